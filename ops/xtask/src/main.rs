@@ -35,6 +35,8 @@ const CONFIGURATION_PAGE: &str = "ops/docs/configuration.md";
 const TOPIC_CONFIGURATION_PAGE: &str = "ops/docs/topic-configuration.md";
 /// Page that is generated from the tables of metrics.
 const METRICS_PAGE: &str = "ops/docs/metrics.md";
+/// Page that is generated from the definitions of the command line.
+const COMMANDS_PAGE: &str = "ops/docs/commands.md";
 
 const FIX: &[Step] = &[
     Step {
@@ -67,6 +69,7 @@ fn main() -> ExitCode {
                 (CONFIGURATION_PAGE, || write_page(CONFIGURATION_PAGE, "list")),
                 (TOPIC_CONFIGURATION_PAGE, || write_page(TOPIC_CONFIGURATION_PAGE, "topics")),
                 (METRICS_PAGE, || write_page(METRICS_PAGE, "metrics")),
+                (COMMANDS_PAGE, || write_page(COMMANDS_PAGE, "commands")),
             ],
         ),
         ["mutants", ref rest @ ..] => match mutants::Options::parse(rest) {

@@ -1,5 +1,6 @@
-//! `strandline config`: documents the configuration keys and metrics, and checks a node's configuration.
+//! `strandline config`: documents the configuration keys, metrics and commands, and checks a node's configuration.
 
+use super::reference;
 use crate::exit::Failure;
 use crate::gateway_host::ingest_config;
 use crate::metrics;
@@ -14,7 +15,7 @@ use strandline_node::config::{
 use strandline_node::env::{Env, RealEnv};
 use strandline_node::{NodeTls, without_secrets};
 
-/// List configuration keys and metrics, print a sample file, check a configuration
+/// List configuration keys, metrics and commands, print a sample file, check a configuration
 #[derive(Debug, clap::Subcommand)]
 pub enum ConfigCommand {
     /// List configuration keys with type, default and meaning
@@ -57,6 +58,18 @@ Examples:
         #[arg(long, conflicts_with = "name")]
         markdown: bool,
     },
+    /// List all commands
+    #[command(after_help = "\
+Examples:
+    strandline config commands
+    strandline config commands topic")]
+    Commands {
+        /// Only commands whose name contains this
+        name: Option<String>,
+        /// Print the reference page of all commands as Markdown
+        #[arg(long, conflicts_with = "name")]
+        markdown: bool,
+    },
     /// Print a sample file with every key; defaults are commented out
     #[command(after_help = "Example:\n    strandline config sample > node.toml")]
     Sample,
@@ -73,6 +86,8 @@ pub fn run(command: ConfigCommand, out: Output) -> Result<(), Failure> {
         ConfigCommand::Topics { name, .. } => topics(name.as_deref().unwrap_or(""), out),
         ConfigCommand::Metrics { markdown: true, .. } => out.line(&metrics::page()),
         ConfigCommand::Metrics { name, .. } => metrics::list(name.as_deref().unwrap_or(""), out),
+        ConfigCommand::Commands { markdown: true, .. } => out.line(&reference::page()),
+        ConfigCommand::Commands { name, .. } => reference::list(name.as_deref().unwrap_or(""), out),
         ConfigCommand::Sample => out.show(&json!({ "toml": sample_toml() }), sample_toml),
         ConfigCommand::Check(args) => check(&args, out),
     }

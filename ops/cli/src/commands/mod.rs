@@ -14,6 +14,7 @@ pub mod dlq;
 pub mod gateway;
 pub mod group;
 pub mod produce;
+mod reference;
 pub mod serve;
 pub mod topic;
 pub mod user;
