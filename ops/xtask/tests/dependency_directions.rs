@@ -22,7 +22,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("wire", &["record"]),
     ("client", &["record", "wire"]),
     ("gateway", &["client", "metrics"]),
-    ("node", &["core", "gateway", "metadata", "metrics", "raft", "record", "storage", "wire"]),
+    ("node", &["core", "metadata", "metrics", "raft", "record", "storage", "wire"]),
     ("demo", &["client", "gateway"]),
     ("cli", &["client", "demo", "gateway", "metrics", "node", "record"]),
     ("bench", &["client", "gateway", "record"]),
