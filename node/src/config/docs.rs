@@ -1,6 +1,7 @@
 //! The configuration page and a commented sample file, written from the table of keys.
 
-use super::keys::{KEYS, Key};
+use super::keys::{KEYS, Key, NodeConfig};
+use super::value::{BYTE_SUFFIXES, TIME_SUFFIXES};
 use std::fmt::Write;
 
 /// Content of `ops/docs/configuration.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
@@ -35,14 +36,31 @@ pub fn markdown() -> String {
     page
 }
 
-/// Type, default and example of a key in one line.
+/// Type and default of a key in one line, with the example if it differs from the default.
 fn facts(key: &Key) -> String {
     let default = match key.default() {
-        Some(text) => format!("default `{text}`"),
+        Some(text) => format!("default `{}`", with_unit(key, text)),
         None if key.required => "required".to_owned(),
         None => "no default".to_owned(),
     };
-    format!("{} ({}) · {default} · example `{}`", key.kind(), key.allowed(), key.example)
+    let mut line = format!("{} ({}) · {default}", key.kind(), key.allowed());
+    let mut example = NodeConfig::default();
+    if key.set(&mut example, key.example).is_err() || key.default() != Some(key.get(&example)) {
+        write!(line, " · example `{}`", key.example).expect("writing to a string");
+    }
+    line
+}
+
+/// Writes a size or a time in the largest unit that divides it.
+fn with_unit(key: &Key, value: String) -> String {
+    let suffixes = match key.kind() {
+        "bytes" => BYTE_SUFFIXES,
+        "milliseconds" => TIME_SUFFIXES,
+        _ => return value,
+    };
+    let Ok(number @ 1..) = value.parse::<u64>() else { return value };
+    let largest = suffixes.iter().rfind(|(_, factor)| *factor > 1 && number.is_multiple_of(*factor));
+    largest.map_or(value, |(suffix, factor)| format!("{}{suffix}", number / factor))
 }
 
 /// A TOML file with every key: required ones to fill in, the others commented out with their defaults.
@@ -99,6 +117,20 @@ mod tests {
             let mut again = NodeConfig::default();
             key.set(&mut again, &key.get(&config)).unwrap();
             assert_eq!(again, config, "{}", key.name);
+        }
+    }
+
+    #[test]
+    fn defaults_are_shown_with_a_unit_and_examples_only_if_they_differ() {
+        let of = |name: &str| facts(KEYS.iter().find(|key| key.name == name).unwrap());
+        assert!(of("disk.reserved.bytes").ends_with("default `256MiB`"));
+        assert!(of("log.retention.ms").ends_with("default `7d` · example `30d`"));
+        assert!(of("message.max.bytes").ends_with("default `1048588`"));
+        for key in KEYS {
+            let Some(text) = key.default() else { continue };
+            let mut config = NodeConfig::default();
+            key.set(&mut config, &with_unit(key, text)).unwrap_or_else(|e| panic!("{}: {e}", key.name));
+            assert_eq!(config, NodeConfig::default(), "{}", key.name);
         }
     }
 

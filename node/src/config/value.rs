@@ -75,9 +75,9 @@ fn scaled(text: &str, suffixes: &[(&str, u64)], bare: u64) -> Result<u64, String
     number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too large"))
 }
 
-const BYTE_SUFFIXES: &[(&str, u64)] =
+pub(super) const BYTE_SUFFIXES: &[(&str, u64)] =
     &[("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
-const TIME_SUFFIXES: &[(&str, u64)] =
+pub(super) const TIME_SUFFIXES: &[(&str, u64)] =
     &[("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 impl ConfigValue for u64 {
