@@ -1,14 +1,7 @@
 //! The Strandline broker. [`run()`] runs a whole node; [`env::Env`] is everything outside of it: files,
 //! sockets, clocks and randomness.
 //!
-//! Four flows, file by file:
-//! * produce: `front/grpc/produce.rs` → `partition/produce.rs` → `core::partition::Leader` → storage; the
-//!   answer waits in `partition/leading.rs` until the high watermark passes the batch
-//! * replication: `replica/fetcher.rs` with `partition/following.rs` on the follower ⇄ `replica/server.rs`
-//!   with `partition/replicate.rs` on the leader
-//! * metadata: `controller/` decides → Raft → `background.rs` receives the new image → `broker.rs` →
-//!   `partition/mod.rs`
-//! * consumer groups: `front/grpc/groups.rs` → `group/` → `core::group` → Raft → back through the image
+//! `ops/docs/architecture.md` follows a produce request, replication and a commit through the code, file by file.
 
 pub(crate) mod access;
 mod background;

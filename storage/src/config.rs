@@ -140,8 +140,7 @@ pub struct StoreConfig {
     /// Memory for the keys of the log that is being compacted, in bytes; more keys take several passes
     /// (`log.cleaner.dedupe.buffer.size`).
     pub dedupe_buffer_bytes: usize,
-    /// Largest number of idempotency keys remembered, of all logs together (`dedup.max.keys`); each takes
-    /// about 35 bytes.
+    /// Largest number of idempotency keys remembered, of all logs together (`dedup.max.keys`).
     pub dedup_keys_max: usize,
 }
 

@@ -248,7 +248,7 @@ node_config! {
         tls_key_file: Option<String> = None, "tls.key.file", "/etc/strandline/node.key";
         /// Authorities of the certificates of clients and nodes (PEM).
         tls_ca_file: Option<String> = None, "tls.ca.file", "/etc/strandline/ca.pem";
-        /// Whether clients identify themselves with a certificate. It holds for the listeners for clients that
+        /// Whether clients identify themselves with a certificate. It applies to the client listeners that
         /// use TLS. `requested`: they may. HTTP callers log in otherwise, and need a certificate only if this is
         /// `required` and neither logins nor access rules are.
         tls_client_auth: TlsClientAuth = TlsClientAuth::None, "tls.client.auth", "requested";
@@ -283,7 +283,7 @@ node_config! {
         /// Time after which a Kafka client must log in again on its connection. 0 never asks for it (KIP-368).
         /// Clients that do not are disconnected. A token's own end counts if it is earlier.
         connections_max_reauth: Duration = ms(0), "connections.max.reauth.ms", "1h";
-        /// Keys that verify tokens (JWT): a JWKS file or an https URL. They hold for OAUTHBEARER and for
+        /// Keys that verify tokens (JWT): a JWKS file or an https URL. They apply to OAUTHBEARER and to
         /// `Bearer` logins. Without it, tokens are refused.
         sasl_oauthbearer_jwks_endpoint_url: Option<String> = None, "sasl.oauthbearer.jwks.endpoint.url", "https://login.example/keys";
         /// Issuer (`iss`) that a token must name.
@@ -350,9 +350,9 @@ node_config! {
         /// Memory for the keys of the partition that is being compacted. Each key takes 24 bytes and some
         /// overhead; a partition with more keys takes several passes.
         log_cleaner_dedupe_buffer_size: u64 = 16 * MIB, "log.cleaner.dedupe.buffer.size", "16MiB" [KIB, 4096 * MIB];
-        /// Maximum idempotency keys (`dedup.key`) remembered for all partitions together. Each key takes 30
-        /// to 60 bytes of memory. Above the limit the oldest keys are forgotten before their window ends, and
-        /// a resend of such a record is stored again.
+        /// Maximum idempotency keys (`dedup.key`) remembered for all partitions together. Above the limit the
+        /// oldest keys are forgotten before their window ends, and a resend of their records is stored again.
+        /// `ops/docs/sizing.md` has the memory per key.
         dedup_max_keys: usize = 4_000_000, "dedup.max.keys", "4000000" [1, 1_000_000_000];
         /// Size of one journal file. The journal makes records of all partitions durable with one sync.
         journal_file_bytes: u64 = 64 * MIB, "journal.file.bytes", "64MiB" [MIB, 4096 * MIB];
@@ -405,8 +405,8 @@ node_config! {
         /// Time after which the replicas of an absent node are replaced on others. A node that comes back
         /// earlier keeps them. `cluster replace-node` and `cluster remove-node` do not wait.
         replica_replace_after: Duration = ms(900_000), "replica.replace.after.ms", "900000" [1000];
-        /// Maximum rate at which this node copies partitions to new replicas. It holds for sending and for
-        /// receiving; 0 stands for no limit. Replicas that are or were in sync catch up without a limit.
+        /// Maximum rate at which this node copies partitions to new replicas. It applies to sending and to
+        /// receiving; 0 is no limit. Replicas that are or were in sync catch up without a limit.
         replica_copy_bytes_per_second: u64 = 32 * MIB, "replica.copy.bytes.per.second", "32MiB";
         /// Returns leadership to the preferred (first) replica once it is in sync.
         auto_leader_rebalance_enable: bool = true, "auto.leader.rebalance.enable", "true";
@@ -420,7 +420,7 @@ node_config! {
         /// Longest silence of the leader after which a voter starts an election.
         raft_election_max: Duration = ms(400), "raft.election.max.ms", "400" [20];
         /// Metadata changes after which a snapshot is taken. A fifth of that number stays in the log, for
-        /// nodes that were away briefly.
+        /// nodes that were down briefly.
         raft_snapshot_entries: usize = 5000, "raft.snapshot.entries", "5000" [10, 1_000_000];
         /// Size at which a file of the metadata log is closed. A file is deleted once a snapshot covers all
         /// of it.
@@ -486,7 +486,7 @@ node_config! {
         http_idempotency_window: Duration = ms(600_000), "http.idempotency.window.ms", "10min" [1000];
         /// Maximum responses kept for `Idempotency-Key`. Above the limit the oldest are dropped.
         http_idempotency_max_keys: usize = 100_000, "http.idempotency.max.keys", "100000" [1, 10_000_000];
-        /// Maximum topics, partitions and groups with series of their own at `/metrics`. The limit applies to
+        /// Maximum topics, partitions and groups with their own series at `/metrics`. The limit applies to
         /// each kind. Totals include all of them; `strandline_metrics_omitted` counts those without.
         http_metrics_max_partitions: usize = 1000, "http.metrics.max.partitions", "1000" [0, 1_000_000];
     }

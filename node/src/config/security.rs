@@ -86,7 +86,7 @@ impl ConfigValue for MappingRules {
         "list of rules"
     }
     fn allowed(_: Unit) -> &'static str {
-        "rules of the form RULE:PATTERN/REPLACEMENT/, with L or U behind it for lower or upper case, or DEFAULT"
+        "rules of the form RULE:PATTERN/REPLACEMENT/, with L or U after it for lower or upper case, or DEFAULT"
     }
     fn parse(text: &str, _: Unit) -> Result<Self, String> {
         text.parse()

@@ -65,7 +65,7 @@ table! {
     REPLICAS = gauge("strandline_replicas", &[], "Partitions with a replica on this node");
     LED = gauge("strandline_leader_partitions", &[], "Partitions that this node leads");
     UNDER_REPLICATED = gauge("strandline_under_replicated_partitions", &[],
-        "Partitions led by this node that have fewer replicas in sync than they are to have");
+        "Partitions led by this node that have fewer replicas in sync than they should have");
     AT_MIN_ISR = gauge("strandline_at_min_isr_partitions", &[],
         "Partitions led by this node that lack an in-sync replica and refuse writes if they lose another");
     UNDER_MIN_ISR = gauge("strandline_under_min_isr_partitions", &[],
@@ -164,5 +164,5 @@ table! {
 
     // The metrics themselves.
     OMITTED = gauge("strandline_metrics_omitted", &["kind"],
-        "Topics, partitions and groups without series of their own, because there are more than http.metrics.max.partitions");
+        "Topics, partitions and groups without their own series, because there are more than http.metrics.max.partitions");
 }
