@@ -375,11 +375,6 @@ impl CheckpointWorker {
 
     fn work(&mut self) -> io::Result<()> {
         let requests = self.shared.take_requests();
-        if requests.write_back {
-            for log in self.shared.all_logs() {
-                log.start_write_back();
-            }
-        }
         if requests.checkpoint || self.retry {
             self.retry = !run(&self.shared, Kind::Running)?;
         }

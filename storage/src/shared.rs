@@ -47,7 +47,6 @@ pub(crate) enum Garbage {
 struct RequestFlags {
     checkpoint: AtomicBool,
     prepare: AtomicBool,
-    write_back: AtomicBool,
     intervals: AtomicBool,
 }
 
@@ -55,7 +54,6 @@ struct RequestFlags {
 pub(crate) struct Requests {
     pub checkpoint: bool,
     pub prepare: bool,
-    pub write_back: bool,
     pub intervals: bool,
 }
 
@@ -232,10 +230,6 @@ impl Shared {
         self.wake_background(&self.requested.prepare);
     }
 
-    pub fn request_write_back(&self) {
-        self.wake_background(&self.requested.write_back);
-    }
-
     pub fn intervals_changed(&self) {
         self.wake_background(&self.requested.intervals);
     }
@@ -245,7 +239,6 @@ impl Shared {
         Requests {
             checkpoint: take(&self.requested.checkpoint),
             prepare: take(&self.requested.prepare),
-            write_back: take(&self.requested.write_back),
             intervals: take(&self.requested.intervals),
         }
     }

@@ -5,7 +5,7 @@ use crate::compaction::CompactionWorker;
 use crate::config::{LogConfig, StoreConfig};
 use crate::disk::Disk;
 use crate::error::{BindError, OpenError};
-use crate::journal::{JournalWriter, Op, SegmentSync};
+use crate::journal::{JournalWriter, Op, SegmentSync, WriteBack};
 use crate::log::{Health, LogRecord, PartitionLog};
 use crate::meta::Meta;
 use crate::recovery::{self, RecoveryReport};
@@ -67,7 +67,8 @@ impl Store {
         shared.measure_space();
         let store = Store { shared: shared.clone(), meta: Mutex::new(meta), clean_epoch };
         let sync = SegmentSync::start(&shared, host);
-        let journal = host.spawn(Box::new(JournalWriter::new(shared.clone(), next_group, sync)));
+        let write_back = WriteBack::start(&shared, host);
+        let journal = host.spawn(Box::new(JournalWriter::new(shared.clone(), next_group, sync, write_back)));
         shared.journal.set_waker(journal);
         let background = host.spawn(Box::new(CheckpointWorker::new(shared.clone())));
         assert!(shared.background.set(background).is_ok(), "a store is opened once");

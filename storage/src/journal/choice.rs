@@ -10,6 +10,7 @@
 
 use super::Pending;
 use super::format::{Op, Place};
+use super::write_back::ALLOWANCE_BYTES;
 use crate::config::CommitMode;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,7 +81,7 @@ pub struct Choice {
     doubts: u32,
     /// Place of the last group of bulk.
     last: Option<Place>,
-    /// Bytes of small groups that the next sync of the segments writes as well.
+    /// Bytes of journaled groups that the next sync of the segments writes as well. Older ones have been written back.
     small: usize,
 }
 
@@ -146,7 +147,7 @@ impl Choice {
 
     /// Records a group that was written to the journal without a choice.
     pub fn passed(&mut self, load: Load) {
-        self.small = self.small.saturating_add(load.bytes);
+        self.small = self.small.saturating_add(load.bytes).min(ALLOWANCE_BYTES as usize);
     }
 
     /// Records how long a group took to become durable.
@@ -252,6 +253,18 @@ mod tests {
             place == Place::Segments
         });
         assert_eq!(in_segments.count() as u64, LOOK_AGAIN - LOOKS, "all but those that measure the journal");
+    }
+
+    #[test]
+    fn bytes_that_were_written_back_long_ago_do_not_make_the_segments_look_fast() {
+        let mut choice = Choice::new(CommitMode::Measured);
+        assert_eq!(bulk_in_segments(&mut choice, 20, 30), 620);
+        let usual = choice.usual(BULK);
+        for _ in 0..10_000 {
+            choice.passed(BULK);
+        }
+        choice.took(Place::Segments, BULK, Duration::from_millis(30));
+        assert!(choice.usual(BULK) > usual.mul_f64(0.9));
     }
 
     #[test]

@@ -22,6 +22,7 @@ mod files;
 pub mod format;
 pub mod reader;
 mod segment_sync;
+mod write_back;
 mod writer;
 
 use crate::log::{FlushedEnd, PartitionLog};
@@ -33,6 +34,7 @@ pub use segment_sync::SegmentSync;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use strandline_record::TopicPartition;
+pub use write_back::WriteBack;
 pub use writer::JournalWriter;
 
 #[derive(Debug)]

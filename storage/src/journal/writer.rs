@@ -3,6 +3,7 @@
 use super::choice::{Choice, Load};
 use super::format::{self, Op, Place};
 use super::segment_sync::SegmentSync;
+use super::write_back::WriteBack;
 use super::{Pending, cost};
 use crate::checkpoint;
 use crate::disk::{BlockBuffer, DiskFile};
@@ -29,9 +30,6 @@ const BACKLOG_BYTES: usize = 1 << 20;
 const BUFFER_KEPT: u64 = 8 << 20;
 /// Bytes written to an unprepared file after which preparing the next one is worthwhile.
 const PREPARE_AFTER: u64 = 1 << 20;
-/// Journaled bytes after which write-back of the segments' dirty pages is started, so that the sync of a
-/// checkpoint finds few of them.
-const WRITE_BACK_EVERY: u64 = 16 << 20;
 /// Delay before a write is tried again after the disk was full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
 
@@ -57,14 +55,19 @@ pub struct JournalWriter {
     begun: bool,
     /// Buffer for one encoded group.
     buffer: BlockBuffer,
-    since_write_back: u64,
+    write_back: WriteBack,
     choice: Choice,
     /// `None`: the disk is a simulated one, and this worker syncs the segments by itself.
     sync: Option<SegmentSync>,
 }
 
 impl JournalWriter {
-    pub fn new(shared: Arc<Shared>, next_group: u64, sync: Option<SegmentSync>) -> Self {
+    pub fn new(
+        shared: Arc<Shared>,
+        next_group: u64,
+        sync: Option<SegmentSync>,
+        write_back: WriteBack,
+    ) -> Self {
         let choice = Choice::new(shared.config.commit_mode);
         JournalWriter {
             choice,
@@ -76,7 +79,7 @@ impl JournalWriter {
             refused: false,
             begun: false,
             buffer: BlockBuffer::default(),
-            since_write_back: 0,
+            write_back,
         }
     }
 
@@ -103,6 +106,7 @@ impl JournalWriter {
                 position: 0,
             });
             if files.used() > 1 {
+                self.write_back.forget();
                 self.shared.request_checkpoint();
             }
         }
@@ -162,9 +166,13 @@ impl JournalWriter {
             }
         }
         self.write(group, place)?;
-        if place == Place::Segments {
-            // These bytes are read again after a crash, like those that bypass the journal.
-            self.shared.appended_unjournaled(load.bytes);
+        match place {
+            Place::Journal => self.write_back.journaled(group),
+            Place::Segments => {
+                self.write_back.forget();
+                // These bytes are read again after a crash, like those that bypass the journal.
+                self.shared.appended_unjournaled(load.bytes);
+            }
         }
         let took = self.shared.disk.clock().saturating_sub(began);
         match chosen {
@@ -195,11 +203,6 @@ impl JournalWriter {
         current.position += size;
         if !current.prepared && current.position >= PREPARE_AFTER && !self.shared.journal_files.has_ready() {
             self.shared.request_prepare();
-        }
-        self.since_write_back += size;
-        if self.since_write_back >= WRITE_BACK_EVERY {
-            self.since_write_back = 0;
-            self.shared.request_write_back();
         }
         Ok(())
     }

@@ -170,8 +170,6 @@ pub(crate) struct Inner {
     pub new_names: bool,
     /// Length of the active segment when its index was last written.
     pub indexed: u64,
-    /// Length of the active segment when write-back of its dirty pages was last started.
-    pub written_back: u64,
     /// Length of the active segment's prefix that was handed to [`crate::page_cache`].
     pub dropped: u64,
     /// The newest batches were appended as the partition's leader.
@@ -232,7 +230,6 @@ impl PartitionLog {
             dirty: BTreeSet::new(),
             new_names: false,
             indexed: active,
-            written_back: active,
             dropped: 0,
             led: false,
         };
@@ -421,22 +418,6 @@ impl PartitionLog {
     /// Whether the batch to which the tail cache gave this id is still cached.
     pub(crate) fn is_cached(&self, id: u64) -> bool {
         self.lock().cache.contains(id)
-    }
-
-    /// Starts write-back of the active segment's dirty pages, so that the next sync finds few.
-    pub(crate) fn start_write_back(&self) {
-        let (segment, from) = {
-            let mut inner = self.lock();
-            let Some(active) = inner.active().copied() else { return };
-            let from = std::mem::replace(&mut inner.written_back, active.bytes);
-            (active, from.min(active.bytes))
-        };
-        if segment.bytes > from
-            && let Ok(file) = open_segment(&self.shared, self.tp, &segment)
-            && let Err(error) = file.start_write_back(from, segment.bytes - from)
-        {
-            self.shared.write_failed(self.tp, error);
-        }
     }
 
     /// Queues an operation for the journal right after it was done. The caller holds the lock of `inner`.

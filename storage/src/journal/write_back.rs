@@ -1,0 +1,218 @@
+//! Writes journaled bytes of the segments back to the disk, in small pieces and as fast as new ones arrive.
+//!
+//! A sync of the journal waits for all writes that the device has accepted. If the segments' dirty pages were left to
+//! the next checkpoint, tens of megabytes would be written at once, and every acknowledgement would wait for them.
+//!
+//! ```text
+//!   journal:  group ──► backlog: one range for each file, oldest first
+//!   this:                  └─ above the allowance: start writing one piece
+//! ```
+//!
+//! Durability does not depend on this module: only a checkpoint's sync frees the journal.
+
+use super::Pending;
+use super::format::Op;
+use crate::disk::BLOCK;
+use crate::files::FileKey;
+use crate::shared::Shared;
+use crate::worker::{Waker, Worker, WorkerHost};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Smallest range that is worth a request to the device. Shorter ones grow, or are left to the checkpoint.
+const PIECE_BYTES_MIN: u64 = 64 << 10;
+/// Largest request. A sync of the journal may have to wait for it.
+const PIECE_BYTES_MAX: u64 = 256 << 10;
+/// Bytes that may wait, so that pieces are larger than the minimum.
+pub(super) const ALLOWANCE_BYTES: u64 = 1 << 20;
+
+/// Ranges of segments whose write-back has not been started.
+#[derive(Debug, Default)]
+struct Backlog {
+    ranges: BTreeMap<FileKey, Range<u64>>,
+    /// Files whose range has [`PIECE_BYTES_MIN`], in the order in which they reached it.
+    ready: VecDeque<FileKey>,
+    /// Sum of the ranges of `ready`.
+    ready_bytes: u64,
+    allowance_bytes: u64,
+}
+
+/// Bytes of a range that count as ready.
+fn ready_bytes(range: &Range<u64>) -> u64 {
+    Some(range.end - range.start).filter(|bytes| *bytes >= PIECE_BYTES_MIN).unwrap_or(0)
+}
+
+impl Backlog {
+    fn add(&mut self, key: FileKey, written: Range<u64>) {
+        let range = self.ranges.entry(key).or_insert(written.start..written.start);
+        let before = ready_bytes(range);
+        // After a truncation the range may reach beyond the end of the file, which does no harm.
+        *range = range.start.min(written.start)..range.end.max(written.end);
+        let after = ready_bytes(range);
+        self.ready_bytes += after - before;
+        if before == 0 && after > 0 {
+            self.ready.push_back(key);
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.ready_bytes > self.allowance_bytes
+    }
+
+    /// Takes the next piece, unless the rest may wait.
+    fn take(&mut self) -> Option<(FileKey, Range<u64>)> {
+        if !self.is_due() {
+            return None;
+        }
+        let key = self.ready.pop_front()?;
+        let range = self.ranges.remove(&key)?;
+        self.ready_bytes -= ready_bytes(&range);
+        // The next append changes the last block again.
+        let end = range.end.min(range.start + PIECE_BYTES_MAX) / BLOCK as u64 * BLOCK as u64;
+        self.add(key, end..range.end);
+        Some((key, range.start..end))
+    }
+
+    fn clear(&mut self) {
+        *self = Backlog { allowance_bytes: self.allowance_bytes, ..Backlog::default() };
+    }
+}
+
+/// The journal's handle of the write-back worker.
+#[derive(Debug)]
+pub struct WriteBack {
+    backlog: Arc<Mutex<Backlog>>,
+    waker: Waker,
+}
+
+impl WriteBack {
+    /// Starts the worker.
+    pub fn start(shared: &Arc<Shared>, host: &dyn WorkerHost) -> WriteBack {
+        // Replicas receive the same bytes at the same time. Different allowances keep their writes apart.
+        let allowance_bytes = ALLOWANCE_BYTES + shared.directory_id.as_u64_pair().1 % PIECE_BYTES_MAX;
+        let backlog = Arc::new(Mutex::new(Backlog { allowance_bytes, ..Backlog::default() }));
+        let worker = WriteBackWorker { shared: shared.clone(), backlog: backlog.clone() };
+        WriteBack { backlog, waker: host.spawn(Box::new(worker)) }
+    }
+
+    /// Records the appends of a group that is durable in the journal only.
+    pub fn journaled(&self, group: &[Pending]) {
+        let mut backlog = self.backlog.lock();
+        for Pending { entry, .. } in group {
+            if let Op::Append { number, position, bytes, .. } = &entry.op {
+                let start = u64::from(*position);
+                backlog.add((entry.tp, *number), start..start + bytes.len() as u64);
+            }
+        }
+        if backlog.is_due() {
+            drop(backlog);
+            self.waker.wake();
+        }
+    }
+
+    /// Forgets all ranges, because a sync of the segments covers them. This bounds the backlog by the files that one
+    /// journal file names.
+    pub fn forget(&self) {
+        self.backlog.lock().clear();
+    }
+}
+
+/// Has its own thread, because checkpoints and removals of files take long enough for megabytes to gather.
+#[derive(Debug)]
+struct WriteBackWorker {
+    shared: Arc<Shared>,
+    backlog: Arc<Mutex<Backlog>>,
+}
+
+impl Worker for WriteBackWorker {
+    fn name(&self) -> &'static str {
+        "write-back"
+    }
+
+    fn run(&mut self) -> io::Result<()> {
+        while !self.shared.is_stopped() && !self.shared.is_failed() {
+            let Some((key, piece)) = self.backlog.lock().take() else { break };
+            // A file that is no longer open was removed, or has not been written to for long.
+            if let Some(file) = self.shared.files.opened(&key)
+                && let Err(error) = file.start_write_back(piece.start, piece.end - piece.start)
+            {
+                self.shared.write_failed(key.0, error);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::LogConfig;
+    use crate::disk::SimDisk;
+    use crate::log::testing::{batch_of, open_store, partition};
+    use strandline_record::LeaderEpoch;
+
+    fn backlog() -> Backlog {
+        Backlog { allowance_bytes: ALLOWANCE_BYTES, ..Backlog::default() }
+    }
+
+    #[test]
+    fn a_steady_load_is_written_back_one_small_piece_at_a_time_without_gaps() {
+        const BATCH: u64 = 10_000;
+        const BATCHES: u64 = 500;
+        let mut backlog = backlog();
+        let mut started = BTreeMap::<FileKey, u64>::new();
+        for batch in 0..BATCHES {
+            for key in (0..12).map(|n| (partition(n), 0)) {
+                backlog.add(key, batch * BATCH..(batch + 1) * BATCH);
+                let pieces: Vec<_> = std::iter::from_fn(|| backlog.take()).collect();
+                assert!(pieces.len() <= 2, "{pieces:?}");
+                for (key, piece) in pieces {
+                    assert!(
+                        piece.end - piece.start <= PIECE_BYTES_MAX && piece.end.is_multiple_of(BLOCK as u64)
+                    );
+                    assert_eq!(started.insert(key, piece.end).unwrap_or(0), piece.start);
+                }
+            }
+        }
+        let left = 12 * BATCHES * BATCH - started.values().sum::<u64>();
+        assert!(left <= ALLOWANCE_BYTES + 12 * PIECE_BYTES_MIN, "{left} bytes are left to the checkpoint");
+    }
+
+    #[test]
+    fn a_busy_file_is_written_back_and_many_quiet_ones_are_left_to_the_checkpoint() {
+        let mut backlog = backlog();
+        for n in 1..=1000 {
+            backlog.add((partition(n), 0), 0..5000);
+        }
+        assert_eq!(backlog.take(), None);
+        let busy = (partition(0), 0);
+        backlog.add(busy, 0..ALLOWANCE_BYTES + 1);
+        assert_eq!(backlog.take(), Some((busy, 0..PIECE_BYTES_MAX)));
+        assert_eq!(backlog.take(), None);
+    }
+
+    #[test]
+    fn bytes_that_replace_truncated_ones_are_written_back_again() {
+        let (mut backlog, key) = (backlog(), (partition(0), 0));
+        backlog.add(key, 0..ALLOWANCE_BYTES + 1);
+        assert_eq!(backlog.take(), Some((key, 0..PIECE_BYTES_MAX)));
+        backlog.add(key, 0..100);
+        assert_eq!(backlog.take(), Some((key, 0..PIECE_BYTES_MAX)));
+    }
+
+    #[test]
+    fn a_store_starts_to_write_back_long_before_its_journal_file_is_full() {
+        let disk = SimDisk::new(1);
+        let (store, host, _) = open_store(&disk);
+        let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
+        for sequence in 0..40 {
+            let batch = batch_of(1, 0, sequence, 1, &[7; 50_000]);
+            log.append_as_leader(&batch.into(), LeaderEpoch(1), 0).unwrap();
+            host.run_all().unwrap();
+        }
+        assert!(disk.counters().write_backs >= 3, "{:?}", disk.counters());
+    }
+}
