@@ -2,7 +2,7 @@
 
 use crate::admin::Admin;
 use crate::call::{Answer, CallFuture, Effect, answers};
-use crate::connection::Channel;
+use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, Result};
 use crate::scram;
 use rand::RngExt;
@@ -392,13 +392,13 @@ pub struct AccessAnswer {
 }
 
 impl Admin {
-    async fn access<T: Answer>(
+    pub(crate) async fn access<T: Answer>(
         &self,
         what: String,
         effect: Effect,
         call: impl Fn(AccessClient<Channel>) -> CallFuture<T>,
     ) -> Result<T> {
-        let call = |channel| call(AccessClient::new(channel));
+        let call = |channel| call(AccessClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES));
         self.client.inner.call_service(what, effect, call).await
     }
 

@@ -30,11 +30,13 @@ pub use admin::Admin;
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
 pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalProgress};
 pub use admin::groups::{CommittedOffset, GroupDescription, GroupListing, GroupMember};
+pub use admin::node_settings::NodeSetting;
 pub use admin::nodes::{CertificateReport, DiskHealth, DiskReport, DrainProgress, NodeReport, NodeStatus};
 pub use admin::observe::NodeView;
 pub use admin::replicas::{MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};
 pub use admin::stop::StopCheck;
 pub use admin::topics::{CreatedTopic, ListedOffset, NewTopic, TopicConfig};
+pub use admin::users::{StoredCredential, StoredUser};
 pub use admin_access::{
     AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, NameMatching, User, WhoAmI,
 };

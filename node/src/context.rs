@@ -13,7 +13,6 @@ use crate::peers::Peers;
 use crate::problems::Problems;
 use crate::quota::Quotas;
 use crate::replica::CopyLimits;
-use crate::settings::Settings;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -46,8 +45,6 @@ pub struct Context {
     pub tls: NodeTls,
     /// Runs everything that may wait for the disk.
     pub reads: DiskReads,
-    /// Configuration keys that can be changed while the node runs.
-    pub settings: Settings,
     /// Limits for copying partitions to new replicas.
     pub copying: CopyLimits,
     /// Logins and rights of clients.
@@ -109,7 +106,6 @@ impl Context {
             topic_defaults: [config.topic_defaults(), TopicConfigs::new()],
             access: Access::new(&config, &*env, this.clone()),
             reads: DiskReads::new(&*env.workers()),
-            settings: Settings::new(&config),
             copying: CopyLimits::new(config.replica_copy_bytes_per_second),
             disk: NodeDisk::new(&config, &store),
             clock: Mutex::new(NodeClock::after(store.newest_append_ms())),

@@ -44,6 +44,8 @@ pub trait Env: Send + Sync + Debug + 'static {
     fn open_files(&self) -> Option<(u64, u64)> {
         None
     }
+    /// Changes the level of the process's log; `None` returns to the one with which it was started.
+    fn change_log_level(&self, _level: Option<&str>) {}
     /// Seed of an independent random stream. In a simulation, the same name gives the same stream.
     fn fork_seed(&self, stream: &str) -> u64;
     /// Seed of a random stream for keys and secrets, which nobody may guess.
@@ -71,6 +73,7 @@ pub struct RealEnv {
     workers: Arc<ThreadHost>,
     seed: u64,
     version: &'static str,
+    change_log_level: fn(Option<&str>),
 }
 
 impl Debug for RealEnv {
@@ -88,12 +91,22 @@ impl RealEnv {
         hang_up::prepare();
         let on_fatal = Arc::new(|worker: &str, error: &io::Error| end_process(worker, error));
         let workers = Arc::new(ThreadHost::new(on_fatal));
-        RealEnv { workers, seed: rand::random(), version: env!("CARGO_PKG_VERSION") }
+        RealEnv {
+            workers,
+            seed: rand::random(),
+            version: env!("CARGO_PKG_VERSION"),
+            change_log_level: |_| {},
+        }
     }
 
     /// Sets the version that the node reports.
     pub fn with_version(self, version: &'static str) -> Self {
         RealEnv { version, ..self }
+    }
+
+    /// Sets the function behind [`Env::change_log_level`]. The log belongs to the program, not to the node.
+    pub fn with_log(self, change_log_level: fn(Option<&str>)) -> Self {
+        RealEnv { change_log_level, ..self }
     }
 }
 
@@ -156,6 +169,10 @@ impl Env for RealEnv {
 
     fn version(&self) -> String {
         self.version.to_owned()
+    }
+
+    fn change_log_level(&self, level: Option<&str>) {
+        (self.change_log_level)(level);
     }
 
     fn open_files(&self) -> Option<(u64, u64)> {

@@ -1,27 +1,38 @@
-//! Configuration keys that can be changed while the nodes run, with Kafka's IncrementalAlterConfigs.
+//! Settings that can be changed while the nodes run, by the SDK or with Kafka's IncrementalAlterConfigs.
 //!
 //! ```text
-//!   AlterNodeConfigs ─▶ metadata of every node ─▶ Settings ─▶ whoever uses the key asks for the current value
+//!                                             ┌─▶ follow ─────▶ limits of copies, log level
+//!   alter ─▶ AlterNodeConfigs ─▶ every image ─┤
+//!                                             └─▶ controller ─▶ when the replicas of an absent node are replaced
 //! ```
 //!
-//! A value for this node counts first, then one for all nodes, then the node's own configuration. A node that starts
+//! A value for one node counts first, then one for all nodes, then the node's own configuration. A node that starts
 //! reads them from its copy of the metadata.
 
 use crate::config::{self, NodeConfig};
 use crate::context::{Context, PROPOSE_DEADLINE};
 use crate::error::ServeError;
-use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_metadata::{Command, MetadataVersion, NodeConfigs, Rejection};
+use strandline_metadata::{Command, Image, MetadataVersion, NodeConfigs, Rejection};
 use strandline_record::BrokerId;
 
-/// Keys of [`NodeConfig`] that can be changed. Their users read them from [`Settings::current`] each time.
-pub const DYNAMIC: [&str; 1] = ["replica.copy.bytes.per.second"];
-/// Kafka's limits for copies that a node sends and receives, which `kafka-reassign-partitions --throttle` sets for the time
-/// of a move. They replace `replica.copy.bytes.per.second` in that direction.
-pub const SENDING_RATE: &str = "leader.replication.throttled.rate";
-pub const RECEIVING_RATE: &str = "follower.replication.throttled.rate";
+const COPY_RATE: &str = "replica.copy.bytes.per.second";
+const REPLACE_AFTER: &str = "replica.replace.after.ms";
+const LOG_LEVEL: &str = "log.level";
+/// While this is `true`, a node keeps its replicas however long it is away.
+const SUSPENDED: &str = "replica.replace.suspended";
+/// Kafka's limits for copies that a node sends and receives, which `kafka-reassign-partitions --throttle` sets for the
+/// time of a move. They replace `replica.copy.bytes.per.second` in that direction.
+const SENDING_RATE: &str = "leader.replication.throttled.rate";
+const RECEIVING_RATE: &str = "follower.replication.throttled.rate";
+
+/// Keys of [`NodeConfig`] that can be changed.
+pub const DYNAMIC: [&str; 3] = [COPY_RATE, REPLACE_AFTER, LOG_LEVEL];
+/// Keys for the time of some work. They exist only in the metadata, where the operator sees them, and in no file.
+pub const TEMPORARY: [&str; 3] = [SUSPENDED, SENDING_RATE, RECEIVING_RATE];
+
+const LEVELS: [&str; 5] = ["error", "warn", "info", "debug", "trace"];
 
 /// Where the value in force comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,62 +43,67 @@ pub enum SettingSource {
     Cluster,
 }
 
-/// The values in force on this node.
-#[derive(Debug)]
-pub struct Settings {
-    id: BrokerId,
-    state: RwLock<State>,
+/// The changes that hold for one node.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings<'a> {
+    node: BrokerId,
+    all: &'a NodeConfigs,
 }
 
-#[derive(Debug)]
-struct State {
-    changed: NodeConfigs,
-    current: Arc<NodeConfig>,
-}
-
-impl Settings {
-    pub fn new(config: &NodeConfig) -> Self {
-        let state = State { changed: NodeConfigs::new(), current: Arc::new(config.clone()) };
-        Settings { id: config.node_id, state: RwLock::new(state) }
-    }
-
-    /// The node's configuration with all changes.
-    pub fn current(&self) -> Arc<NodeConfig> {
-        self.state.read().current.clone()
+impl<'a> Settings<'a> {
+    pub fn of(image: &'a Image, node: BrokerId) -> Self {
+        Settings { node, all: &image.node_configs }
     }
 
     /// The value of a key that was changed, and for whom. `None`: the node's own configuration counts.
-    pub fn changed(&self, key: &str) -> Option<(SettingSource, Arc<str>)> {
-        let state = self.state.read();
-        find(&state.changed, self.id, key).map(|(source, value)| (source, value.clone()))
+    pub fn changed(self, key: &str) -> Option<(SettingSource, &'a Arc<str>)> {
+        let of = |node, source| Some((source, self.all.get(&node)?.get(key)?));
+        of(Some(self.node), SettingSource::Node).or_else(|| of(None, SettingSource::Cluster))
     }
 
-    /// Bytes per second that this node may send and receive for new replicas.
-    pub fn copy_rates(&self) -> [u64; 2] {
-        let usual = self.current().replica_copy_bytes_per_second;
+    /// Returns a configuration with the changes.
+    pub fn over(self, own: &NodeConfig) -> NodeConfig {
+        let mut current = own.clone();
+        for (name, value) in self.valid() {
+            if DYNAMIC.contains(&name) {
+                set(&mut current, name, &value).expect("the value was checked");
+            }
+        }
+        current
+    }
+
+    /// Whether the node keeps its replicas however long it is away.
+    pub fn is_replacement_suspended(self) -> bool {
+        self.changed(SUSPENDED).is_some()
+    }
+
+    /// The changes that this release understands. A node of another one may have accepted more.
+    fn valid(self) -> BTreeMap<&'static str, Arc<str>> {
+        let changed = changeable().filter_map(|name| Some((name, self.changed(name)?.1.clone())));
+        changed.filter(|(name, value)| check(name, value).is_ok()).collect()
+    }
+
+    /// Bytes per second that the node may send and receive for new replicas.
+    fn copy_rates(self, own: &NodeConfig) -> [u64; 2] {
+        let usual = self.over(own).replica_copy_bytes_per_second;
         let changed = |key| self.changed(key).and_then(|(_, rate)| rate.parse().ok());
         [SENDING_RATE, RECEIVING_RATE].map(|key| changed(key).unwrap_or(usual))
     }
-
-    /// Takes over the changes that the cluster has agreed on. `own` is the node's own configuration.
-    fn take_over(&self, own: &NodeConfig, changed: &NodeConfigs) {
-        let mut current = own.clone();
-        for name in DYNAMIC {
-            let Some((_, value)) = find(changed, self.id, name) else { continue };
-            let mut next = current.clone();
-            match set(&mut next, name, value) {
-                Ok(()) => current = next,
-                // It was checked by a node of another release.
-                Err(why) => tracing::warn!(key = name, %value, why, "ignored a changed setting"),
-            }
-        }
-        *self.state.write() = State { changed: changed.clone(), current: Arc::new(current) };
-    }
 }
 
-fn find<'a>(changed: &'a NodeConfigs, id: BrokerId, key: &str) -> Option<(SettingSource, &'a Arc<str>)> {
-    let of = |node, source| Some((source, changed.get(&node)?.get(key)?));
-    of(Some(id), SettingSource::Node).or_else(|| of(None, SettingSource::Cluster))
+/// Returns all keys that can be changed.
+pub fn changeable() -> impl Iterator<Item = &'static str> {
+    DYNAMIC.into_iter().chain(TEMPORARY)
+}
+
+/// Returns how long each broker may be away before its replicas are replaced. A value for one node is about that
+/// node's absence, whichever node is the controller; `own` is the controller's configuration.
+pub fn replace_after_ms(own: &NodeConfig, image: &Image) -> BTreeMap<BrokerId, u64> {
+    let of = |settings: Settings<'_>| match settings.is_replacement_suspended() {
+        true => u64::MAX,
+        false => settings.over(own).replica_replace_after.as_millis() as u64,
+    };
+    image.brokers.keys().map(|id| (*id, of(Settings::of(image, *id)))).collect()
 }
 
 fn set(config: &mut NodeConfig, name: &str, value: &str) -> Result<(), String> {
@@ -95,68 +111,128 @@ fn set(config: &mut NodeConfig, name: &str, value: &str) -> Result<(), String> {
     key.set(config, value).map_err(|why| format!("{why}; allowed: {}", key.allowed()))
 }
 
-/// Checks whether a key can be changed, and to this value; `None` removes the change.
-pub fn check(name: &str, value: Option<&str>) -> Result<(), ServeError> {
-    let invalid =
-        |reason: String| Err(ServeError::Rejected(Rejection::InvalidConfig { key: name.to_owned(), reason }));
-    let checked = match value {
-        _ if [SENDING_RATE, RECEIVING_RATE].contains(&name) => {
-            let valid = value.is_none_or(|value| value.parse::<u64>().is_ok());
-            if valid { Ok(()) } else { Err("bytes per second are a whole number".to_owned()) }
+/// Checks whether a key can be changed, and to this value. The error is the reason.
+fn check(name: &str, value: &str) -> Result<(), String> {
+    match name {
+        SUSPENDED if value == "true" => Ok(()),
+        SUSPENDED => Err("the only value is true; remove the key to resume the replacement".to_owned()),
+        SENDING_RATE | RECEIVING_RATE => {
+            value.parse::<u64>().map(drop).map_err(|_| "bytes per second are a whole number".to_owned())
         }
-        _ if !DYNAMIC.contains(&name) => Err(format!(
-            "it cannot be changed while nodes run; change it in the configuration of each node, and restart that. These \
-             can be changed: {}",
-            DYNAMIC.join(", ")
+        LOG_LEVEL if !is_log_level(value) => Err(format!(
+            "`{value}` is not a log level; use one of {}, then perhaps others for modules: info,strandline_raft=debug",
+            LEVELS.join(", ")
         )),
-        Some(value) => set(&mut NodeConfig::default(), name, value),
-        None => Ok(()),
-    };
-    checked.or_else(invalid)
+        _ if DYNAMIC.contains(&name) => set(&mut NodeConfig::default(), name, value),
+        _ => {
+            let why = match config::key(name) {
+                Some(_) => {
+                    "it cannot be changed while nodes run; change each node's configuration, and restart it"
+                }
+                None => "there is no such key",
+            };
+            Err(format!("{why}. These can be changed: {}", DYNAMIC.join(", ")))
+        }
+    }
 }
 
-/// Sets keys of one node, or of all nodes (`None`), and removes earlier changes of others.
+/// Whether a text is a level, followed by levels of modules. The log's filter would take any other word for the name
+/// of a module, so one typing error would silence all nodes.
+fn is_log_level(text: &str) -> bool {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':'))
+    };
+    let is_for_module = |part: &str| {
+        part.split_once('=')
+            .is_some_and(|(module, level)| is_name(module) && (level == "off" || LEVELS.contains(&level)))
+    };
+    let mut parts = text.split(',');
+    parts.next().is_some_and(|level| LEVELS.contains(&level)) && parts.all(is_for_module)
+}
+
+/// A request to change the settings of one node, or of all nodes.
+#[derive(Debug)]
+pub struct SettingsChange {
+    /// `None` stands for all nodes.
+    pub node: Option<BrokerId>,
+    pub set: BTreeMap<String, String>,
+    /// Keys whose change ends. Those that were not changed are ignored: Kafka's tools remove all that they know.
+    pub unset: Vec<String>,
+    pub validate_only: bool,
+}
+
+/// Changes settings. `audit` gets the command unless it was refused, so also if its outcome is unknown.
 ///
 /// # Errors
 /// A key cannot be changed while nodes run, or not to this value; then nothing is changed.
 pub async fn alter(
     context: &Context,
-    node: Option<BrokerId>,
-    set: BTreeMap<String, String>,
-    unset: Vec<String>,
-    validate_only: bool,
+    change: SettingsChange,
+    audit: impl FnOnce(&Command),
 ) -> Result<(), ServeError> {
+    let SettingsChange { node, set, unset, validate_only } = change;
+    for (key, value) in &set {
+        let checked = match unset.contains(key) {
+            true => Err("the key is both set and unset".to_owned()),
+            false => check(key, value),
+        };
+        checked
+            .map_err(|reason| ServeError::Rejected(Rejection::InvalidConfig { key: key.clone(), reason }))?;
+    }
+    // In an older image, a key that was just set through another node would have nothing to remove.
+    context.linearize().await?;
+    let image = context.image();
+    let is_changed = |key: &Arc<str>| image.node_configs.get(&node).is_some_and(|all| all.contains_key(key));
+    let unset: BTreeSet<Arc<str>> = unset.into_iter().map(Arc::<str>::from).filter(is_changed).collect();
     if set.is_empty() && unset.is_empty() {
         return Ok(());
     }
-    set.iter().try_for_each(|(key, value)| check(key, Some(value)))?;
-    unset.iter().try_for_each(|key| check(key, None))?;
-    let version = context.image().metadata_version;
-    if version < MetadataVersion::V4 {
+    if let Some(id) = node.filter(|id| image.broker(*id).is_none()) {
+        return Err(ServeError::Rejected(Rejection::UnknownBroker(id)));
+    }
+    if image.metadata_version < MetadataVersion::V4 {
         return Err(ServeError::InvalidRequest(format!(
-            "changing settings of running nodes needs metadata version 4, and the cluster uses version {version}; when all \
-             nodes run this release, run `strandline cluster upgrade`"
+            "changing settings of running nodes needs metadata version 4, and the cluster uses version {}; when all \
+             nodes run this release, run `strandline cluster upgrade`",
+            image.metadata_version
         )));
     }
     if validate_only {
         return Ok(());
     }
     let set = set.into_iter().map(|(key, value)| (Arc::from(key), Arc::from(value))).collect();
-    let unset = unset.into_iter().map(Arc::from).collect();
-    context.propose(Command::AlterNodeConfigs { node, set, unset }, PROPOSE_DEADLINE).await?;
-    // So that this node shows the change to the same client.
-    context.linearize().await
+    let command = Command::AlterNodeConfigs { node, set, unset };
+    let done = context.propose(command.clone(), PROPOSE_DEADLINE).await;
+    if !matches!(done, Err(ServeError::Rejected(_))) {
+        audit(&command);
+    }
+    done?;
+    // So that this node shows the change to the same client. The change is made even if this fails.
+    if let Err(error) = context.linearize().await {
+        tracing::debug!(%error, "this node may not show a changed setting yet");
+    }
+    Ok(())
 }
 
-/// Follows the changes until the node stops.
+/// Applies the changes to this node until it stops.
 pub async fn follow(context: Arc<Context>) {
     let mut images = context.raft.images();
     let mut image = context.image();
+    let mut applied = BTreeMap::new();
     loop {
-        context.settings.take_over(&context.config, &image.node_configs);
-        let [sending, receiving] = context.settings.copy_rates();
-        context.copying.sending.limit(sending);
-        context.copying.receiving.limit(receiving);
+        let settings = Settings::of(&image, context.id);
+        let changed = settings.valid();
+        if changed != applied {
+            let [sending, receiving] = settings.copy_rates(&context.config);
+            context.copying.sending.limit(sending);
+            context.copying.receiving.limit(receiving);
+            let level = changed.get(LOG_LEVEL);
+            if level != applied.get(LOG_LEVEL) {
+                context.env.change_log_level(level.map(|level| &**level));
+            }
+            tracing::info!(settings = ?changed, "these settings override the node's configuration");
+            applied = changed;
+        }
         image = loop {
             let (next, delta) = tokio::select! {
                 biased;
@@ -173,47 +249,87 @@ pub async fn follow(context: Arc<Context>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strandline_metadata::{Broker, BrokerEndpoints};
+    use strandline_record::BrokerEpoch;
 
-    const COPY: &str = DYNAMIC[0];
-
-    fn changes(of: &[(Option<u64>, &str, &str)]) -> NodeConfigs {
-        let mut changed = NodeConfigs::new();
-        for (node, key, value) in of {
-            let node = changed.entry(node.map(BrokerId)).or_default();
+    /// Three brokers with these changes.
+    fn image(changes: &[(Option<u64>, &str, &str)]) -> Image {
+        let mut image = Image::default();
+        for id in (1..=3).map(BrokerId) {
+            let broker = Broker {
+                id,
+                directory: uuid::Uuid::nil(),
+                endpoints: BrokerEndpoints::default(),
+                rack: None,
+                epoch: BrokerEpoch(1),
+                fenced: false,
+                draining: false,
+            };
+            image.brokers.insert_mut(id, Arc::new(broker));
+        }
+        for (node, key, value) in changes {
+            let node = image.node_configs.entry(node.map(BrokerId)).or_default();
             node.insert((*key).into(), (*value).into());
         }
-        changed
+        image
     }
 
     #[test]
     fn a_change_for_this_node_counts_before_one_for_all_and_before_the_nodes_own_value() {
         let own = NodeConfig { replica_copy_bytes_per_second: 7, ..NodeConfig::new(BrokerId(2), "/data") };
-        let settings = Settings::new(&own);
-        assert_eq!((settings.copy_rates(), settings.changed(COPY)), ([7; 2], None));
-        settings.take_over(&own, &changes(&[(None, COPY, "1MiB"), (Some(3), COPY, "5")]));
-        assert_eq!(settings.copy_rates(), [1 << 20; 2]);
-        let both = [(None, COPY, "1MiB"), (Some(2), COPY, "5"), (Some(2), SENDING_RATE, "9")];
-        settings.take_over(&own, &changes(&both));
-        assert_eq!(settings.copy_rates(), [9, 5]);
-        assert_eq!(settings.changed(COPY), Some((SettingSource::Node, "5".into())));
-        // A value that this release does not allow, and the end of all changes.
-        settings.take_over(&own, &changes(&[(None, COPY, "fast"), (None, "later.key", "1")]));
-        assert_eq!(*settings.current(), own);
+        let rates = |changes: &[(Option<u64>, &str, &str)]| {
+            Settings::of(&image(changes), own.node_id).copy_rates(&own)
+        };
+        assert_eq!(rates(&[]), [7; 2]);
+        assert_eq!(rates(&[(None, COPY_RATE, "1MiB"), (Some(3), COPY_RATE, "5")]), [1 << 20; 2]);
+        let both = [(None, COPY_RATE, "1MiB"), (Some(2), COPY_RATE, "5"), (Some(2), SENDING_RATE, "9")];
+        assert_eq!(rates(&both), [9, 5]);
+        let of_a_later_release = image(&[(None, COPY_RATE, "fast"), (None, "later.key", "1")]);
+        assert_eq!(Settings::of(&of_a_later_release, own.node_id).over(&own), own);
+    }
+
+    #[test]
+    fn the_time_of_a_replacement_is_that_of_the_absent_node() {
+        let own = NodeConfig::new(BrokerId(1), "/data");
+        let times = |changes: &[(Option<u64>, &str, &str)]| -> Vec<u64> {
+            replace_after_ms(&own, &image(changes)).into_values().collect()
+        };
+        assert_eq!(times(&[]), [900_000; 3]);
+        assert_eq!(times(&[(Some(1), REPLACE_AFTER, "2s")]), [2000, 900_000, 900_000]);
+        assert_eq!(
+            times(&[(None, REPLACE_AFTER, "1min"), (Some(3), SUSPENDED, "true")]),
+            [60_000, 60_000, u64::MAX]
+        );
+        assert_eq!(times(&[(Some(2), REPLACE_AFTER, "1min"), (None, SUSPENDED, "true")]), [u64::MAX; 3]);
     }
 
     #[test]
     fn only_known_values_of_changeable_keys_are_accepted() {
-        for (key, value) in [(COPY, Some("64MiB")), (COPY, None), (SENDING_RATE, Some("1000"))] {
+        for (key, value) in [
+            (COPY_RATE, "64MiB"),
+            (SENDING_RATE, "1000"),
+            (REPLACE_AFTER, "4h"),
+            (SUSPENDED, "true"),
+            (LOG_LEVEL, "debug"),
+            (LOG_LEVEL, "warn,strandline_node::controller=trace,h2=off"),
+        ] {
             check(key, value).unwrap();
         }
         for (key, value, says) in [
             ("node.id", "3", "cannot be changed while nodes run"),
-            ("no.such.key", "3", "These can be changed: replica.copy"),
-            (COPY, "fast", "allowed: "),
+            ("no.such.key", "3", "no such key. These can be changed: replica.copy"),
+            (COPY_RATE, "fast", "allowed: "),
+            (REPLACE_AFTER, "5", "too small"),
             (RECEIVING_RATE, "-1", "whole number"),
+            (SUSPENDED, "false", "remove the key"),
+            (LOG_LEVEL, "inof", "not a log level"),
+            (LOG_LEVEL, "", "not a log level"),
+            (LOG_LEVEL, "off", "not a log level"),
+            (LOG_LEVEL, "strandline_raft=debug", "not a log level"),
+            (LOG_LEVEL, "info,audit[{allowed}]=off", "not a log level"),
         ] {
-            let error = check(key, Some(value)).unwrap_err().to_string();
-            assert!(error.contains(says) && error.contains(key), "{error}");
+            let error = check(key, value).unwrap_err();
+            assert!(error.contains(says), "{error}");
         }
     }
 }

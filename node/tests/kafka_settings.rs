@@ -63,6 +63,13 @@ fn the_speed_of_copies_changes_without_a_restart_and_survives_one() {
         until(&mut wire, "2000", 2).await;
         // `kafka-reassign-partitions --verify` deletes keys that may never have been set.
         assert_eq!(alter(&mut wire, "1", "follower.replication.throttled.rate", DELETE, None).await, 0);
+        // `kafka-configs` deletes only keys that the broker describes.
+        let throttle = "leader.replication.throttled.rate";
+        assert_eq!(alter(&mut wire, "1", throttle, SET, Some("3000")).await, 0);
+        assert_eq!(describe(&mut wire, throttle).await, ("3000".to_owned(), 2, false));
+        assert_eq!(alter(&mut wire, "", "replica.replace.after.ms", SET, Some("1h")).await, 0);
+        assert_eq!(describe(&mut wire, "replica.replace.after.ms").await, ("3600000".to_owned(), 3, false));
+        assert_eq!(alter(&mut wire, "1", "log.level", SET, Some("inof")).await, InvalidConfig.code());
         assert_eq!(alter(&mut wire, "1", COPY, DELETE, None).await, 0);
         until(&mut wire, "1000", 3).await;
         usual.0

@@ -1,15 +1,17 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
-//! [`cluster`], [`nodes`], [`stop`], [`observe`] and [`backup`].
+//! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`users`] and [`backup`].
 
 pub mod backup;
 pub mod cluster;
 pub mod groups;
+pub mod node_settings;
 pub mod nodes;
 pub mod observe;
 mod operate;
 pub mod replicas;
 pub mod stop;
 pub mod topics;
+pub mod users;
 
 use crate::client::Client;
 

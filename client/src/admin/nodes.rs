@@ -148,6 +148,8 @@ pub struct NodeStatus {
     pub cordoned: bool,
     /// Whether the node leads no partition until its [drain](Admin::drain) ends.
     pub standby: bool,
+    /// Whether the node [keeps its replicas](Admin::suspend_replacement) however long it is away.
+    pub replacement_suspended: bool,
     /// The node's report; `None` if it could not be asked.
     pub report: Option<NodeReport>,
     /// Reason why there is no report; otherwise empty.
@@ -184,6 +186,7 @@ impl Admin {
             id: node.node_id,
             cordoned: node.cordoned,
             standby: node.standby,
+            replacement_suspended: node.replacement_suspended,
             report: node.report.map(NodeReport::parse),
             unreachable: node.unreachable,
         };

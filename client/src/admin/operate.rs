@@ -17,6 +17,7 @@ answers!(
     CancelMovesResponse,
     DescribeElectionResponse,
     DrainProgressResponse,
+    ListSettingsResponse,
 );
 
 impl Admin {

@@ -62,6 +62,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
             of_report(broker.id, report, facts.now_ms, &mut findings);
         }
     }
+    suspension(facts, &mut findings);
     clocks(facts, &mut findings);
     differences(facts, &mut findings);
     findings
@@ -314,6 +315,16 @@ fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Findi
 
 pub(super) fn reports(facts: &Facts) -> impl Iterator<Item = (u64, &NodeReport)> {
     facts.nodes.iter().filter_map(|node| Some((node.id, node.report.as_ref()?)))
+}
+
+fn suspension(facts: &Facts, findings: &mut Vec<Finding>) {
+    let ids: Vec<u64> =
+        facts.nodes.iter().filter(|node| node.replacement_suspended).map(|node| node.id).collect();
+    if !ids.is_empty() {
+        let what = format!("the replicas of {} are not replaced, however long a node is away", nodes(&ids));
+        let cure = "When the planned work is done, run `strandline cluster resume-replacement`";
+        add(findings, &REPLACEMENT_SUSPENDED, ids, what, cure);
+    }
 }
 
 fn clocks(facts: &Facts, findings: &mut Vec<Finding>) {

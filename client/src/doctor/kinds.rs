@@ -69,6 +69,7 @@ kinds! {
     OPEN_TO_STRANGERS: "open-to-strangers", "Open to strangers", Warning;
     GROUP_STUCK: "group-makes-no-progress", "Group makes no progress", Warning;
     CONFIG_DIFFERS: "configuration-differs", "Configuration differs", Warning;
+    REPLACEMENT_SUSPENDED: "replacement-suspended", "Replacement suspended", Warning;
     VERSIONS_DIFFER: "versions-differ", "Versions differ", Notice;
     UPGRADE: "upgrade-not-finished", "Upgrade not finished", Notice;
     OUT_OF_SERVICE: "node-taken-out-of-service", "Node taken out of service", Notice;

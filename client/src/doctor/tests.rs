@@ -49,6 +49,7 @@ fn healthy() -> Facts {
         id,
         cordoned: false,
         standby: false,
+        replacement_suspended: false,
         report: Some(report()),
         unreachable: String::new(),
     };
@@ -123,6 +124,13 @@ fn found(change: impl FnOnce(&mut Facts)) -> Vec<Finding> {
 #[test]
 fn a_healthy_cluster_has_no_findings() {
     assert_eq!(all(&healthy()), []);
+}
+
+#[test]
+fn a_suspended_replacement_is_not_forgotten() {
+    let findings = found(|facts| facts.nodes[2].replacement_suspended = true);
+    assert_eq!(names(&findings), ["replacement-suspended"].into());
+    assert!(findings[0].nodes == [3] && findings[0].cure.contains("resume-replacement"), "{findings:?}");
 }
 
 #[test]

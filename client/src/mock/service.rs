@@ -249,5 +249,7 @@ impl Operations for Service {
         drain: DrainRequest -> MovesResponse;
         drain_progress: DrainProgressRequest -> DrainProgressResponse;
         replace_node: ReplaceNodeRequest -> MovesResponse;
+        list_settings: ListSettingsRequest -> ListSettingsResponse;
+        alter_settings: AlterSettingsRequest -> AdminResponse;
     }
 }

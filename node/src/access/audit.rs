@@ -8,7 +8,7 @@
 //! | `request` | name of the request: `CreateAcls`, `PutUser`, `DELETE /v1/topics/{topic}` |
 //! | `operation` | Kafka's name of the operation: `Read`, `Create`, …, or `Login` |
 //! | `resource`, `name` | `Topic` and its name, `Cluster` and `kafka-cluster`, … |
-//! | `change` | the user or rule that was changed, or the topic that a right on the cluster allowed to create |
+//! | `change` | the user, rule or setting that was changed, or the topic that a right on the cluster allowed to create |
 //! | `allowed` | `true` or `false` |
 //! | `reason` | why a login failed |
 //! | `repeated` | how often the same was decided since the last line about it |
@@ -109,7 +109,7 @@ fn is_change(operation: AclOperation) -> bool {
     }
 }
 
-/// Describes the users and rules that a command changes. Never shows a credential.
+/// Describes the users, rules and settings that a command changes. Never shows a credential.
 fn changes(command: &Command) -> Vec<String> {
     match command {
         Command::AlterCredentials { changes } => {
@@ -122,6 +122,11 @@ fn changes(command: &Command) -> Vec<String> {
         Command::AlterAcls { add, remove } => {
             let added = add.iter().map(|acl| format!("added the rule: {acl}"));
             added.chain(remove.iter().map(|acl| format!("removed the rule: {acl}"))).collect()
+        }
+        Command::AlterNodeConfigs { node, set, unset } => {
+            let whom = node.map_or_else(|| "all nodes".to_owned(), |node| format!("node {node}"));
+            let set = set.iter().map(|(key, value)| format!("set {key}={value} for {whom}"));
+            set.chain(unset.iter().map(|key| format!("unset {key} for {whom}"))).collect()
         }
         _ => Vec::new(),
     }
@@ -193,11 +198,15 @@ impl Audit {
         self.record(decision, always, now_ms);
     }
 
-    /// Records users and rules that were changed, each with a line of its own.
+    /// Records users, rules and settings that were changed, each with a line of its own.
     pub fn changed(&self, who: &Identity, request: &str, command: &Command, now_ms: u64) {
+        let operation = match command {
+            Command::AlterNodeConfigs { .. } => AclOperation::AlterConfigs,
+            _ => AclOperation::Alter,
+        };
         for change in changes(command) {
             let asked = Asked { request, change: &change };
-            self.decided(who, asked, AclOperation::Alter, Resource::Cluster, true, now_ms);
+            self.decided(who, asked, operation, Resource::Cluster, true, now_ms);
         }
     }
 

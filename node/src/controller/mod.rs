@@ -14,6 +14,7 @@ pub use operations::Move;
 pub use replace::awaited;
 
 use crate::context::Context;
+use crate::settings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -167,6 +168,7 @@ impl Controller {
             ..ControllerConfig::default()
         };
         let mut core = Core::new(self.context.id, config, &image, self.context.now_ms());
+        core.set_replace_after(settings::replace_after_ms(&self.context.config, &image));
         if let Some(at_ms) = *self.handed_over_ms.lock() {
             core.remember_hand_over(at_ms);
         }
@@ -202,6 +204,9 @@ impl Controller {
                 },
                 (newer, delta) = images.changed() => {
                     image = newer;
+                    if delta.full || delta.node_configs || !delta.brokers.is_empty() {
+                        core.set_replace_after(settings::replace_after_ms(&self.context.config, &image));
+                    }
                     core.image(&image, &delta, self.context.now_ms())
                 }
                 _ = tick.tick() => {

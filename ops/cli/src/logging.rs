@@ -3,16 +3,37 @@
 use crate::exit::Failure;
 use crate::otlp::{SPANS, Traces};
 use std::io::IsTerminal;
+use std::sync::OnceLock;
 use strandline_node::config::LogFormat;
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
+use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
+
+type FilterHandle = reload::Handle<EnvFilter, Registry>;
+
+/// The filter of a node's log, and the level with which the node was started.
+static NODE_LOG: OnceLock<(FilterHandle, String)> = OnceLock::new();
 
 /// Starts the log of a node or gateway, and the export of its spans if `traces` is given.
 pub fn for_node(level: &str, format: LogFormat, traces: Option<&Traces>) -> Result<(), Failure> {
-    init(filter("log.level", level)?, format, traces);
+    let handle = init(filter("log.level", level)?, format, traces);
+    NODE_LOG.get_or_init(|| (handle, level.to_owned()));
     Ok(())
+}
+
+/// Changes the level of a node's log; `None` returns to the one with which it was started. A changed level never hides
+/// the audit log, or the right to change settings would allow to act unseen.
+pub fn change_level(level: Option<&str>) {
+    let Some((handle, own)) = NODE_LOG.get() else { return };
+    let filter = filter("log.level", level.unwrap_or(own)).map(|filter| match level {
+        Some(_) => filter.add_directive("audit=info".parse().expect("the directive is constant")),
+        None => filter,
+    });
+    let changed = filter.map_err(|failure| failure.message);
+    if let Err(error) = changed.and_then(|filter| handle.reload(filter).map_err(|error| error.to_string())) {
+        tracing::warn!(%error, "the log keeps its level");
+    }
 }
 
 /// Starts the log of the other commands: errors of the SDK, and more with each `-v`.
@@ -43,7 +64,8 @@ fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
     })
 }
 
-fn init(filter: EnvFilter, format: LogFormat, traces: Option<&Traces>) {
+fn init(filter: EnvFilter, format: LogFormat, traces: Option<&Traces>) -> FilterHandle {
+    let (filter, handle) = reload::Layer::new(filter);
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let lines = match format {
         LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
@@ -52,6 +74,7 @@ fn init(filter: EnvFilter, format: LogFormat, traces: Option<&Traces>) {
     let traces =
         traces.map(|traces| traces.layer().with_filter(filter_fn(|metadata| metadata.target() == SPANS)));
     tracing_subscriber::registry().with(lines.with_filter(filter)).with(traces).init();
+    handle
 }
 
 /// Whether the node that this process was to run logs in JSON. Looks at command line, environment and file itself,

@@ -14,7 +14,7 @@ mod table;
 mod tokens;
 
 const LIMIT: Duration = Duration::from_secs(30);
-const ADMIN_PASSWORD: &str = "correct horse";
+pub const ADMIN_PASSWORD: &str = "correct horse";
 
 /// One node whose clients must log in, and which enforces access rules.
 pub struct Secured {
@@ -66,7 +66,7 @@ impl Secured {
         format!("127.0.0.1:{}", self.grpc)
     }
 
-    fn log(&self) -> String {
+    pub fn log(&self) -> String {
         self.node.log()
     }
 

@@ -24,5 +24,6 @@ mod postgres;
 mod recover;
 mod released_data;
 mod secure;
+mod settings;
 mod streams;
 mod traces;

@@ -151,6 +151,8 @@ pub struct Controller {
     reports: LogEndReports,
     next_balance_ms: u64,
     absences: Absences,
+    /// See [`Controller::set_replace_after`].
+    replace_after_ms: BTreeMap<BrokerId, u64>,
     /// Bytes that new replicas may take up on each broker, as far as it reports them.
     room: BTreeMap<BrokerId, u64>,
     sizes: LogSizes,
@@ -175,6 +177,7 @@ impl Controller {
             reports: LogEndReports::new(),
             next_balance_ms: now_ms + config.balance_interval_ms,
             absences: Absences::default(),
+            replace_after_ms: BTreeMap::new(),
             room: BTreeMap::new(),
             sizes: LogSizes::default(),
             planned_ms: 0,
@@ -185,6 +188,12 @@ impl Controller {
         controller.absences.update(image, now_ms);
         controller.index.rebuild(image, now_ms);
         controller
+    }
+
+    /// Sets how long each of these brokers may be away before its replicas are replaced, in milliseconds; `u64::MAX`:
+    /// for ever. Others have [`ControllerConfig::replace_after_ms`]. Absences count from their beginning.
+    pub fn set_replace_after(&mut self, times_ms: BTreeMap<BrokerId, u64>) {
+        self.replace_after_ms = times_ms;
     }
 
     /// A broker opened a session stream. Its earlier one, if any, no longer matters.

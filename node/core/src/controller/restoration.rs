@@ -18,7 +18,7 @@
 
 use super::placement::{Placer, target_replicas};
 use super::space::{ASKED_AT_ONCE, Space};
-use super::{Controller, ControllerConfig, Effect, Subject};
+use super::{Controller, Effect, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
 use strandline_metadata::{Command, Image, MetadataVersion, Partition, TopicSettings};
@@ -51,16 +51,16 @@ impl Absences {
         }
     }
 
-    fn longer_than(&self, ms: u64, now_ms: u64) -> BTreeSet<BrokerId> {
-        let is_long = |since: &u64| now_ms.saturating_sub(*since) >= ms;
-        self.0.iter().filter(|(_, since)| is_long(since)).map(|(id, _)| *id).collect()
+    fn longer_than(&self, ms: impl Fn(BrokerId) -> u64, now_ms: u64) -> BTreeSet<BrokerId> {
+        let is_long = |id: BrokerId, since: u64| now_ms.saturating_sub(since) >= ms(id);
+        self.0.iter().filter(|(id, since)| is_long(**id, **since)).map(|(id, _)| *id).collect()
     }
 
     /// Brokers whose replicas are to be replaced. If half of all brokers or more are away, the cause is probably a
     /// network or a power supply, and copying everything to the others would make it worse.
-    fn lost(&self, config: &ControllerConfig, brokers: usize, now_ms: u64) -> BTreeSet<BrokerId> {
+    fn lost(&self, after_ms: impl Fn(BrokerId) -> u64, brokers: usize, now_ms: u64) -> BTreeSet<BrokerId> {
         match self.0.len() * 2 < brokers {
-            true => self.longer_than(config.replace_after_ms, now_ms),
+            true => self.longer_than(after_ms, now_ms),
             false => BTreeSet::new(),
         }
     }
@@ -68,8 +68,10 @@ impl Absences {
 
 impl Controller {
     fn fitness(&self, image: &Image, now_ms: u64) -> Fitness {
-        let lost = self.absences.lost(&self.config, image.brokers.size(), now_ms);
-        let silent = self.absences.longer_than(self.config.abandon_copy_after_ms, now_ms);
+        let after_ms =
+            |id: BrokerId| self.replace_after_ms.get(&id).copied().unwrap_or(self.config.replace_after_ms);
+        let lost = self.absences.lost(after_ms, image.brokers.size(), now_ms);
+        let silent = self.absences.longer_than(|_| self.config.abandon_copy_after_ms, now_ms);
         let poor = self.sessions.with_poor_disk();
         // Of two troubles, a disk reports the worse one.
         let has_no_room =

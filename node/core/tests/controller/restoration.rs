@@ -88,6 +88,19 @@ fn a_node_that_is_away_keeps_its_replicas_for_a_while_and_is_then_replaced() {
 }
 
 #[test]
+fn a_node_keeps_its_replicas_for_the_time_that_is_set_for_it() {
+    let mut cluster = upgraded(4);
+    cluster.topic(&[THREE], &[]);
+    let mut led = led(cluster);
+    led.controller.set_replace_after([(id(2), 1_000), (id(3), u64::MAX)].into());
+    led.fence(3);
+    assert_eq!(led.carry_on(REPLACE_AFTER_MS * 2), []);
+    led.controller.set_replace_after([(id(3), REPLACE_AFTER_MS)].into());
+    led.carry_on(5_000);
+    assert_eq!(led.replicas(0), [1, 2, 3, 4], "the time of the suspension counts as absence");
+}
+
+#[test]
 fn replicas_are_not_replaced_while_half_of_the_nodes_are_away() {
     let mut cluster = upgraded(4);
     cluster.topic(&[&[1, 2]], &[]);

@@ -21,6 +21,8 @@ use tonic::{Request, Response};
 
 /// Most questions in one [`CheckAccessRequest`].
 const MAX_QUESTIONS: usize = 10_000;
+/// Most users in one [`ExportUsersResponse`].
+const EXPORTED_AT_ONCE: usize = 1000;
 
 pub struct AccessFront {
     pub context: Arc<Context>,
@@ -268,6 +270,28 @@ impl Access for AccessFront {
         Ok(Response::new(ListUsersResponse { error: None, users }))
     }
 
+    async fn export_users(&self, request: Request<ExportUsersRequest>) -> Answer<ExportUsersResponse> {
+        let image = match self.image().await {
+            Ok(image) => image,
+            Err(error) => {
+                return Ok(Response::new(ExportUsersResponse {
+                    error: self.error(&error),
+                    users: Vec::new(),
+                }));
+            }
+        };
+        let after = request.into_inner().after;
+        let next = image.users.iter().filter(|(name, _)| name[..] > after[..] && !is_reserved(name));
+        let users = next.take(EXPORTED_AT_ONCE).map(|(name, credentials)| StoredUser {
+            name: name.to_string(),
+            credentials: credentials
+                .iter()
+                .map(|(mechanism, stored)| wire_credential(*mechanism, stored))
+                .collect(),
+        });
+        Ok(Response::new(ExportUsersResponse { error: None, users: users.collect() }))
+    }
+
     async fn put_user(&self, request: Request<PutUserRequest>) -> Answer<AdminResponse> {
         let caller = Caller::of(request.extensions());
         self.admin(self.set_credentials(&caller, request.into_inner()).await)
@@ -445,6 +469,16 @@ fn mechanism(wire: ScramMechanism) -> Mechanism {
     match wire {
         ScramMechanism::ScramSha256 => Mechanism::Sha256,
         ScramMechanism::ScramSha512 => Mechanism::Sha512,
+    }
+}
+
+fn wire_credential(mechanism: Mechanism, stored: &Credential) -> ScramCredential {
+    ScramCredential {
+        mechanism: wire_mechanism(mechanism) as i32,
+        salt: stored.salt.to_vec().into(),
+        iterations: stored.iterations,
+        stored_key: stored.stored_key.to_vec().into(),
+        server_key: stored.server_key.to_vec().into(),
     }
 }
 

@@ -1,11 +1,13 @@
 //! The service `Operations`: replicas, leadership and nodes, for the person who runs the cluster.
 
+use super::front::Caller;
 use super::{Answer, Out, convert, metadata};
 use crate::broker::Broker;
 use crate::context::Context;
 use crate::controller::{Controller, Move, awaited, removal_cancelled};
 use crate::error::ServeError;
 use crate::report;
+use crate::settings::{self, Settings, SettingsChange};
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,13 +134,21 @@ impl Operations for OperationsFront {
         let asked = image.brokers.values().map(|broker| {
             let cordoned = image.cordoned.contains(&broker.id);
             let standby = image.gives_up_leadership(broker.id);
+            let replacement_suspended = Settings::of(&image, broker.id).is_replacement_suspended();
             async move {
                 let report = match broker.id == context.id {
                     true => Ok(report::own(context)),
                     false => report_of(context, &broker.endpoints.peer).await,
                 };
                 let unreachable = report.as_ref().err().cloned().unwrap_or_default();
-                NodeAnswer { node_id: broker.id.0, report: report.ok(), unreachable, cordoned, standby }
+                NodeAnswer {
+                    node_id: broker.id.0,
+                    report: report.ok(),
+                    unreachable,
+                    cordoned,
+                    standby,
+                    replacement_suspended,
+                }
             }
         });
         let nodes = futures::future::join_all(asked).await;
@@ -264,6 +274,28 @@ impl Operations for OperationsFront {
             stuck: progress.stuck as u32,
             orphaned: progress.orphaned as u32,
         }))
+    }
+
+    async fn list_settings(&self, _: Request<ListSettingsRequest>) -> Answer<ListSettingsResponse> {
+        if let Err(error) = self.wire(self.context().linearize().await) {
+            return Ok(Response::new(ListSettingsResponse { error, settings: Vec::new() }));
+        }
+        let image = self.context().image();
+        let settings = image.node_configs.iter().flat_map(|(node, values)| {
+            values.iter().map(move |(key, value)| NodeSetting {
+                node_id: node.map(|id| id.0),
+                key: key.to_string(),
+                value: value.to_string(),
+            })
+        });
+        Ok(Response::new(ListSettingsResponse { error: None, settings: settings.collect() }))
+    }
+
+    async fn alter_settings(&self, request: Request<AlterSettingsRequest>) -> Answer<AdminResponse> {
+        let caller = Caller::of(request.extensions());
+        let AlterSettingsRequest { node_id, set, unset } = request.into_inner();
+        let change = SettingsChange { node: node_id.map(BrokerId), set, unset, validate_only: false };
+        self.done(settings::alter(self.context(), change, |command| caller.audit_changes(command)).await)
     }
 
     async fn replace_node(&self, request: Request<ReplaceNodeRequest>) -> Answer<MovesResponse> {

@@ -135,6 +135,10 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("Drain", Cluster(Alter)),
             ("DrainProgress", Cluster(Describe)),
             ("ReplaceNode", Cluster(Alter)),
+            // DescribeConfigs
+            ("ListSettings", Cluster(DescribeConfigs)),
+            // IncrementalAlterConfigs
+            ("AlterSettings", Cluster(AlterConfigs)),
         ],
     ),
     (
@@ -143,6 +147,8 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("WhoAmI", Login),
             // DescribeUserScramCredentials
             ("ListUsers", Cluster(Describe)),
+            // The hashes allow to guess passwords at leisure, so only those get them who can set every password.
+            ("ExportUsers", Cluster(Alter)),
             // AlterUserScramCredentials
             ("PutUser", Cluster(Alter)),
             ("DeleteUser", Cluster(Alter)),

@@ -78,7 +78,7 @@ async fn run_node(
     on_start: impl FnOnce(Inspect) + Send,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Failure> {
-    let env = Arc::new(RealEnv::new().with_version(crate::version::VERSION));
+    let env = Arc::new(RealEnv::new().with_version(crate::version::VERSION).with_log(logging::change_level));
     let started = |node: Inspect| {
         on_start(node);
         tell_systemd(NotifyState::Ready);

@@ -1,5 +1,5 @@
 //! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources. Topics have Kafka's keys and
-//! defaults. A broker's configuration can be read here, but is changed only in its file.
+//! defaults. A broker's configuration can be read here; [`settings`] has the keys that can be changed.
 
 use super::cluster::refused;
 use super::{Code, NONE, text, wire_id};
@@ -12,7 +12,7 @@ use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::front::kafka::versions::METADATA_VERSION;
 use crate::report::without_secrets;
-use crate::settings::{self, DYNAMIC, SettingSource};
+use crate::settings::{self, DYNAMIC, SettingSource, Settings, SettingsChange, TEMPORARY};
 use kafka_protocol::error::ResponseError::{InvalidRequest, UnsupportedVersion};
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Altered;
 use kafka_protocol::messages::describe_configs_response::{
@@ -28,9 +28,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use strandline_metadata::configs::{self, ConfigKind};
-use strandline_metadata::{AclOperation, Image, Rejection, Topic};
+use strandline_metadata::{AclOperation, Command, Rejection, Topic};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 
 /// Resource types.
@@ -225,32 +224,34 @@ fn described(value: &TopicValue, detail: &Detail) -> DescribeConfigsResourceResu
 /// Describes this node's own configuration. Clients ask each broker for its own.
 fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str) -> bool) -> Described {
     let own = call.context().id;
-    let settings = &call.context().settings;
+    let image = call.context().image();
+    let settings = Settings::of(&image, own);
+    let source_of = |source: SettingSource| match source {
+        SettingSource::Node => DYNAMIC_BROKER_CONFIG,
+        SettingSource::Cluster => DYNAMIC_DEFAULT_BROKER_CONFIG,
+    };
+    let changed = |key: &str, value: &str, source: SettingSource| {
+        let result = DescribeConfigsResourceResult::default().with_name(text(key));
+        let result = result.with_value(Some(text(value))).with_config_source(source_of(source));
+        if detail.types { result.with_config_type(STRING) } else { result }
+    };
     // The empty name stands for what was changed for all brokers.
     if name.is_empty() {
-        let image = call.context().image();
-        let changed = image.node_configs.get(&None).into_iter().flatten();
-        let result = |(key, value): (&Arc<str>, &Arc<str>)| {
-            let result = DescribeConfigsResourceResult::default().with_name(text(key));
-            let result =
-                result.with_value(Some(text(value))).with_config_source(DYNAMIC_DEFAULT_BROKER_CONFIG);
-            if detail.types { result.with_config_type(STRING) } else { result }
-        };
-        return Ok(changed.filter(|(key, _)| wanted(key)).map(result).collect());
+        let for_all = image.node_configs.get(&None).into_iter().flatten().filter(|(key, _)| wanted(key));
+        return Ok(for_all.map(|(key, value)| changed(key, value, SettingSource::Cluster)).collect());
     }
     if name.parse::<BrokerId>() != Ok(own) {
         let why = format!("this is broker {own}; ask each broker for its own configuration");
         return Err((InvalidRequest.code(), Some(text(&why))));
     }
-    let config = settings.current();
+    let config = settings.over(&call.context().config);
     let rows = KEYS.iter().filter(|key| wanted(key.name)).map(|key| {
         let value = key.get(&config);
         // Addresses of other services may contain a password.
         let secret = without_secrets(key.name, &value) != value;
         let default = key.default().unwrap_or_default();
         let source = match settings.changed(key.name) {
-            Some((SettingSource::Node, _)) => DYNAMIC_BROKER_CONFIG,
-            Some((SettingSource::Cluster, _)) => DYNAMIC_DEFAULT_BROKER_CONFIG,
+            Some((source, _)) => source_of(source),
             None if value == default => DEFAULT_CONFIG,
             None => STATIC_BROKER_CONFIG,
         };
@@ -273,7 +274,12 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
             let result = result.with_read_only(true).with_config_source(DEFAULT_CONFIG);
             if detail.types { result.with_config_type(STRING) } else { result }
         });
-    Ok(rows.chain(kafkas).collect())
+    // `kafka-configs` deletes only what it finds here.
+    let temporary = TEMPORARY.into_iter().filter(|key| wanted(key)).filter_map(|key| {
+        let (source, value) = settings.changed(key)?;
+        Some(changed(key, value, source))
+    });
+    Ok(rows.chain(kafkas).chain(temporary).collect())
 }
 
 /// Lists the resources that can be described (KIP-1142). Version 0 asks only for client metrics, and there
@@ -346,7 +352,13 @@ async fn apply(
     let controller = &call.front.controller;
     let altered = match change {
         Ok((set, unset)) if kind == BROKER => match broker(name) {
-            Ok(node) => settings::alter(call.context(), node, set, unset, validate_only).await,
+            Ok(node) => {
+                let context = call.context();
+                let audit = |command: &Command| {
+                    context.access.audit_changes(call.rights.identity(), call.name(), command)
+                };
+                settings::alter(context, SettingsChange { node, set, unset, validate_only }, audit).await
+            }
             Err(error) => Err(error),
         },
         Ok((set, unset)) => controller.alter_topic(name, set, unset, validate_only).await,
@@ -365,17 +377,13 @@ fn broker(name: &str) -> Result<Option<BrokerId>, ServeError> {
     }
 }
 
-/// Changes of a broker's settings. What was not changed before has nothing to return to.
-fn broker_changes(image: &Image, name: &str, operations: &[Operation<'_>]) -> Result<Change, ServeError> {
-    let changed = image.node_configs.get(&broker(name)?);
+/// Reads the changes of a broker's settings.
+fn broker_changes(operations: &[Operation<'_>]) -> Result<Change, ServeError> {
     let (mut set, mut unset): Change = Default::default();
     for (key, operation, value) in operations {
         match *operation {
             SET => drop(set.insert((*key).to_owned(), value.ok_or_else(|| without_value(key))?.to_owned())),
-            DELETE if changed.is_some_and(|changed| changed.contains_key(*key)) => {
-                unset.push((*key).to_owned())
-            }
-            DELETE => {}
+            DELETE => unset.push((*key).to_owned()),
             APPEND | SUBTRACT => return Err(invalid(key, "it is not a list")),
             other => return Err(ServeError::InvalidRequest(format!("operation {other} does not exist"))),
         }
@@ -402,12 +410,10 @@ pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsRes
                 let sets =
                     resource.configs.iter().map(|config| (&*config.name, SET, config.value.as_deref()));
                 let sets: Vec<Operation<'_>> = sets.collect();
-                broker_changes(&image, &resource.resource_name, &sets).and_then(|(set, _)| {
-                    let changed = image.node_configs.get(&broker(&resource.resource_name)?);
-                    let changed = changed.into_iter().flat_map(|changed| changed.keys());
-                    let unset = changed.filter(|key| !set.contains_key(&***key)).map(ToString::to_string);
-                    let unset = unset.collect();
-                    Ok((set, unset))
+                broker_changes(&sets).map(|(set, _)| {
+                    let unset = settings::changeable().filter(|key| !set.contains_key(*key));
+                    let unset = unset.map(str::to_owned).collect();
+                    (set, unset)
                 })
             }
             None => Err(ServeError::UnknownTopic(resource.resource_name.to_string())),
@@ -455,9 +461,7 @@ pub async fn incremental_alter(
             .map(|config| (&*config.name, config.config_operation, config.value.as_deref()))
             .collect();
         let change = match topic {
-            _ if resource.resource_type == BROKER => {
-                broker_changes(&image, &resource.resource_name, &operations)
-            }
+            _ if resource.resource_type == BROKER => broker_changes(&operations),
             None => Err(ServeError::UnknownTopic(resource.resource_name.to_string())),
             Some(topic) => changes(topic, &operations),
         };

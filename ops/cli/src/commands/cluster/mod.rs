@@ -8,6 +8,7 @@ mod moves;
 mod recover;
 mod remove;
 mod replace;
+mod settings;
 mod status;
 
 pub use drain::names;
@@ -34,6 +35,10 @@ pub enum ClusterCommand {
     Drain(drain::DrainArgs),
     Cordon(drain::CordonArgs),
     Uncordon(drain::UncordonArgs),
+    SuspendReplacement(settings::SuspendArgs),
+    ResumeReplacement(settings::ResumeArgs),
+    #[command(subcommand)]
+    Settings(settings::SettingsCommand),
     RemoveNode(remove::RemoveArgs),
     Recover(recover::RecoverArgs),
     /// Enable the new features of a release that all nodes run
@@ -50,11 +55,14 @@ Examples:
         dry_run: bool,
     },
     TransferLeadership(leadership::TransferArgs),
-    /// Copy topics, committed offsets, quotas and access rules to a directory, while the cluster is in use
+    /// Copy topics, committed offsets, users, rules and settings to a directory, while the cluster is in use
     ///
     /// The backup is consistent: it has every record that was acknowledged (with acks=all) before the backup
     /// began, and no committed offset lies beyond the records. Records that are written meanwhile may be in
     /// it or not.
+    ///
+    /// The hashes of the users' passwords go to a file that only its owner can read. They need the right to alter
+    /// the cluster.
     #[command(after_help = "\
 Examples:
     strandline cluster backup /backups/monday
@@ -62,11 +70,11 @@ Examples:
 
 Exits with 8 if it lacks partitions that could not be read; the rest is complete.")]
     Backup(BackupArgs),
-    /// Restore the topics, committed offsets, quotas and access rules of a backup
+    /// Restore the topics, committed offsets, users, rules and settings of a backup
     ///
     /// Records keep their offsets, timestamps and headers. All files are checked before anything is changed.
     /// A topic that exists is not touched: the restore refuses. Nothing may write to the new topics before it
-    /// has ended.
+    /// has ended. Users and settings that the cluster has stay as they are.
     #[command(after_help = "\
 Examples:
     strandline cluster restore /backups/monday
@@ -104,6 +112,7 @@ async fn execute(
             | ClusterCommand::Doctor(_)
             | ClusterCommand::Moves(_)
             | ClusterCommand::CanStop(_)
+            | ClusterCommand::Settings(settings::SettingsCommand::List)
     );
     if !only_reads {
         watch.may_change();
@@ -121,6 +130,9 @@ async fn execute(
         ClusterCommand::Drain(args) => drain::run(&args, &admin, out, watch).await,
         ClusterCommand::Cordon(args) => drain::cordon(&args, &admin, out).await,
         ClusterCommand::Uncordon(args) => drain::uncordon(&args, &admin, out).await,
+        ClusterCommand::SuspendReplacement(args) => settings::suspend(&args, &admin, out).await,
+        ClusterCommand::ResumeReplacement(args) => settings::resume(&args, &admin, out).await,
+        ClusterCommand::Settings(command) => settings::run(command, &admin, out).await,
         ClusterCommand::RemoveNode(args) => remove::run(&args, &admin, out, watch).await,
         ClusterCommand::Upgrade { dry_run } => upgrade(&admin, dry_run, out).await,
         ClusterCommand::TransferLeadership(args) => leadership::run(&args, &admin, global, out).await,

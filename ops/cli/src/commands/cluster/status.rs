@@ -160,6 +160,9 @@ fn state(broker: &Broker, details: &Details) -> String {
     if details.node(broker.id).is_some_and(|node| node.cordoned) {
         words.push("cordoned");
     }
+    if details.node(broker.id).is_some_and(|node| node.replacement_suspended) {
+        words.push("replacement suspended");
+    }
     words.extend(details.disk(broker.id).and_then(|disk| match disk.health {
         DiskHealth::NearlyFull => Some("disk nearly full"),
         DiskHealth::Full => Some("disk full"),
@@ -192,6 +195,7 @@ fn document(status: &ClusterStatus, details: &Details) -> Value {
                 "replicas": count(broker.id).map_or(0, |c| c.replicas),
                 "state": state(broker, details), "cordoned": node.map(|node| node.cordoned),
                 "standby": node.map(|node| node.standby),
+                "replacement_suspended": node.map(|node| node.replacement_suspended),
                 "disk": disk(broker.id),
             })
         })

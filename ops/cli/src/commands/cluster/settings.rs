@@ -1,0 +1,145 @@
+//! `strandline cluster settings`, `suspend-replacement` and `resume-replacement`.
+
+use crate::cli::parse_pair;
+use crate::commands::watch::parse_node;
+use crate::exit::Failure;
+use crate::output::Output;
+use crate::table::table;
+use serde_json::{Value, json};
+use strandline_client::{Admin, NodeSetting};
+
+/// Change the speed of copies, the replacement time or the log level without a restart
+///
+/// A value for one node counts first, then one for all nodes, then the node's own configuration. The cluster keeps
+/// the values over restarts, until they are unset.
+#[derive(Debug, clap::Subcommand)]
+pub enum SettingsCommand {
+    /// List the settings that override the configuration of nodes
+    #[command(after_help = "Example:\n    strandline cluster settings list")]
+    List,
+    /// Change settings of all nodes, or of one
+    #[command(after_help = "\
+Examples:
+    strandline cluster settings set replica.copy.bytes.per.second=100MiB
+    strandline cluster settings set log.level=info,strandline_raft=debug --node 2
+
+Keys:
+    replica.copy.bytes.per.second  speed at which a node copies partitions to new replicas; 0: no limit
+    replica.replace.after.ms       time for which a node may be away before its replicas are replaced
+    log.level                      error, warn, info, debug or trace, then perhaps levels of modules")]
+    Set {
+        /// Keys with their values; either all are changed or none
+        #[arg(value_name = "KEY=VALUE", required = true, value_parser = parse_pair)]
+        settings: Vec<(String, String)>,
+        /// Only for this node
+        #[arg(long, value_parser = parse_node)]
+        node: Option<u64>,
+    },
+    /// Undo `set`
+    #[command(after_help = "\
+Examples:
+    strandline cluster settings unset replica.copy.bytes.per.second
+    strandline cluster settings unset log.level --node 2")]
+    Unset {
+        /// Keys that were set
+        #[arg(value_name = "KEY", required = true)]
+        keys: Vec<String>,
+        /// The node for which they were set, if not for all
+        #[arg(long, value_parser = parse_node)]
+        node: Option<u64>,
+    },
+}
+
+/// Let nodes keep their replicas however long they are away, during planned work
+///
+/// Otherwise the replicas of a node are copied to other nodes after replica.replace.after.ms (15 minutes). Copies
+/// that have begun go on, and so do drain, replace-node and remove-node. `cluster status` and `cluster doctor` show
+/// the suspension until `cluster resume-replacement` ends it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+    strandline cluster suspend-replacement 3
+    strandline cluster suspend-replacement")]
+pub struct SuspendArgs {
+    /// Id of the node [default: all nodes]
+    #[arg(value_parser = parse_node)]
+    node: Option<u64>,
+}
+
+/// End suspend-replacement
+///
+/// The replicas of a node that has been away for longer than replica.replace.after.ms are replaced at once.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+    strandline cluster resume-replacement 3
+    strandline cluster resume-replacement")]
+pub struct ResumeArgs {
+    /// Id of the node [default: every suspension ends]
+    #[arg(value_parser = parse_node)]
+    node: Option<u64>,
+}
+
+/// Carries a command out, and shows all settings afterwards: a value for one node may still hide the changed one.
+pub async fn run(command: SettingsCommand, admin: &Admin, out: Output) -> Result<(), Failure> {
+    match command {
+        SettingsCommand::List => {}
+        SettingsCommand::Set { settings, node } => admin.alter_node_settings(node, settings, []).await?,
+        SettingsCommand::Unset { keys, node } => {
+            let before = admin.node_settings().await?;
+            for key in &keys {
+                if !before.iter().any(|setting| setting.node == node && setting.key == *key) {
+                    out.remark(&format!("warning: {key} was not set for {}", whom(node)));
+                }
+            }
+            admin.alter_node_settings(node, [], keys).await?;
+        }
+    }
+    let settings = admin.node_settings().await?;
+    let document =
+        |setting: &NodeSetting| json!({ "key": setting.key, "node": setting.node, "value": setting.value });
+    out.show(&settings.iter().map(document).collect::<Vec<Value>>(), || {
+        if settings.is_empty() {
+            return "no setting is changed: each node uses its own configuration".to_owned();
+        }
+        let rows = settings.iter().map(|setting| {
+            let node = setting.node.map_or_else(|| "all".to_owned(), |node| node.to_string());
+            [setting.key.clone(), node, setting.value.clone()]
+        });
+        table(["key", "node", "value"], rows)
+    })
+}
+
+pub async fn suspend(args: &SuspendArgs, admin: &Admin, out: Output) -> Result<(), Failure> {
+    admin.suspend_replacement(args.node).await?;
+    show_suspended(admin, out).await
+}
+
+pub async fn resume(args: &ResumeArgs, admin: &Admin, out: Output) -> Result<(), Failure> {
+    admin.resume_replacement(args.node).await?;
+    show_suspended(admin, out).await
+}
+
+async fn show_suspended(admin: &Admin, out: Output) -> Result<(), Failure> {
+    let settings = admin.node_settings().await?;
+    let suspended: Vec<Option<u64>> = settings
+        .iter()
+        .filter(|setting| setting.suspends_replacement())
+        .map(|setting| setting.node)
+        .collect();
+    let nodes: Vec<u64> = suspended.iter().flatten().copied().collect();
+    out.show(&json!({ "all_suspended": suspended.contains(&None), "suspended": nodes }), || {
+        if suspended.is_empty() {
+            return "the replicas of nodes that stay away are replaced".to_owned();
+        }
+        let named: Vec<String> = suspended.iter().copied().map(whom).collect();
+        format!(
+            "replacement is suspended for {}, until `strandline cluster resume-replacement`",
+            named.join(", ")
+        )
+    })
+}
+
+fn whom(node: Option<u64>) -> String {
+    node.map_or_else(|| "all nodes".to_owned(), |node| format!("node {node}"))
+}
