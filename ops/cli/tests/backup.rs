@@ -1,11 +1,13 @@
 //! A backup of a cluster in use, restored into another cluster.
 #![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
-use crate::access::Secured;
+use crate::access::{ADMIN_PASSWORD, Secured};
 use crate::common::{Dev, Single, wait_for};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -255,6 +257,87 @@ fn a_backup_of_all_topics_needs_the_right_to_see_all() {
 }
 
 #[test]
+fn users_log_in_after_a_restore_with_their_rules_and_the_settings_are_back() {
+    let old = Secured::start();
+    old.admin(&["topic", "create", "orders"]);
+    old.add_user("alice", "of alice");
+    old.add_user("bob", "old one");
+    old.admin(&["acl", "add", "--user", "alice", "--cluster", "--allow", "describe,describe-configs"]);
+    old.admin(&["acl", "add", "--user", "alice", "--topic", "*", "--allow", "read,describe-configs"]);
+    old.admin(&[
+        "cluster",
+        "settings",
+        "set",
+        "replica.replace.after.ms=4h",
+        "replica.copy.bytes.per.second=1MiB",
+    ]);
+    old.admin(&["cluster", "suspend-replacement"]);
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let passwords = |name: &str| directory.path().join(name).join("passwords.json");
+
+    let said = old.ok_as("alice", "of alice", &["--json", "cluster", "backup", &path("of-alice")]);
+    assert!(said.contains("the backup has no passwords") && !passwords("of-alice").exists(), "{said}");
+    old.admin(&["cluster", "backup", &path("without"), "--no-passwords"]);
+    assert!(!passwords("without").exists());
+    old.admin(&["cluster", "backup", &path("whole")]);
+    assert_eq!(std::fs::metadata(passwords("whole")).unwrap().permissions().mode() & 0o777, 0o600);
+    let text = std::fs::read_to_string(passwords("whole")).unwrap();
+    assert!(text.contains("alice") && !text.contains("__cluster_secret"));
+    assert!(old.log().lines().any(|line| line.contains("ExportUsers") && line.contains("User:admin")));
+    drop(old);
+
+    let new = Secured::start();
+    new.add_user("bob", "new one");
+    new.admin(&["cluster", "settings", "set", "replica.copy.bytes.per.second=2MiB"]);
+    let said = new.admin(&["--json", "cluster", "restore", &path("without")]);
+    assert!(said.contains("1 user could not be restored") && said.contains("add alice with"), "{said}");
+    std::fs::remove_file(passwords("whole")).unwrap();
+    let restore = ["cluster", "restore", &path("whole")];
+    new.refuses("admin", ADMIN_PASSWORD, &restore, 1, &["passwords.json", "--no-passwords"]);
+    std::fs::write(passwords("whole"), text).unwrap();
+    new.admin(&restore);
+    assert!(new.ok_as("alice", "of alice", &["topic", "list"]).contains("orders"));
+    new.ok_as("bob", "new one", &["topic", "list"]);
+    let settings: Value =
+        serde_json::from_str(&new.admin(&["--json", "cluster", "settings", "list"])).unwrap();
+    let values: Vec<&Value> = settings.as_array().unwrap().iter().map(|setting| &setting["value"]).collect();
+    assert_eq!(values, ["2MiB", "4h"], "the cluster's own value stays, and no suspension is restored");
+}
+
+/// Regression test: a topic that was deleted while it was copied cost the whole backup.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_that_is_deleted_during_a_backup_is_left_out() {
+    let single = Single::start(&[]);
+    for topic in ["kept", "scratch"] {
+        single.cli.ok(&["topic", "create", topic, "--partitions", "1"]);
+    }
+    single.cli.produce_ok(&["scratch"], &format!("{}\n", "x".repeat(100_000)).repeat(100));
+    // The copy takes as long as this quota holds.
+    let admin = client(&single.cli.bootstrap).admin();
+    let limits = BTreeMap::from([("consumer_byte_rate".to_owned(), 50_000)]);
+    admin.set_quota(&Quota { user: Some(QuotaName::Default), client_id: None, limits }).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut backup = single.cli.command(&["--json", "cluster", "backup", directory.path().to_str().unwrap()]);
+    let backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let file = directory.path().join("topics/scratch/0.batches");
+    wait_for("the copy to begin", Duration::from_secs(60), || {
+        file.metadata().is_ok_and(|file| file.len() > 0)
+    });
+    admin.delete_topic("scratch").await.unwrap();
+    let limits = BTreeMap::from([("consumer_byte_rate".to_owned(), 1 << 40)]);
+    admin.set_quota(&Quota { user: Some(QuotaName::Default), client_id: None, limits }).await.unwrap();
+    let ended = backup.wait_with_output().unwrap();
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success() && said.contains("topic scratch is not in the backup"), "{said}");
+    let topics = &read_manifest(directory.path())["topics"];
+    assert!(
+        topics.as_array().unwrap().len() == 1 && topics[0]["name"] == "kept" && !file.exists(),
+        "{topics}"
+    );
+}
+
+#[test]
 fn restored_records_are_kept_as_long_as_in_the_old_cluster() {
     let old = Single::start(&["--log-retention-ms=-1"]);
     let topic = ["topic", "create", "t", "--partitions", "1"];
@@ -276,8 +359,10 @@ fn restored_records_are_kept_as_long_as_in_the_old_cluster() {
     assert!(described["configs"].to_string().contains("\"-1\""), "{described}");
     assert_eq!(new.cli.read("t"), "kept\n");
 
-    // A backup of an older release has no retention, and is restored with the defaults.
+    // A backup of an older release has fewer fields. Without a retention, it is restored with the defaults.
     let mut manifest = read_manifest(directory.path());
+    let released = ["format", "version", "created_ms", "cluster_id", "topics", "groups", "quotas"];
+    manifest.as_object_mut().unwrap().retain(|field, _| released.contains(&field.as_str()));
     manifest["topics"][0].as_object_mut().unwrap().remove("retention").unwrap();
     std::fs::write(directory.path().join("manifest.json"), manifest.to_string()).unwrap();
     new.cli.ok(&["topic", "delete", "t"]);

@@ -1,10 +1,12 @@
-//! Users and access rules in a backup. The cluster never shows what it knows of passwords, so a backup has only the names
-//! of users, and a restore says which of them need a new password.
+//! Users and access rules in a backup. The manifest has the rules and the names of the users; the hashes of their
+//! passwords are in a file of their own ([`super::passwords`]).
 
+use super::is_refused;
 use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use serde::{Deserialize, Serialize};
-use strandline_client::{AclFilter, AclRule, Admin, Error, ErrorCode, ErrorKind};
+use std::collections::BTreeSet;
+use strandline_client::{AclFilter, AclRule, Admin, Error, StoredUser};
 
 /// Most rules in one request.
 const RULES_AT_ONCE: usize = 1000;
@@ -16,6 +18,24 @@ pub struct AccessBackup {
     /// Names of the users that log in with a password.
     pub users: Vec<String>,
     pub rules: Vec<RuleBackup>,
+    /// SHA-256 of the file with the passwords, if the backup has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passwords_sha256: Option<String>,
+}
+
+impl AccessBackup {
+    /// Returns the rules, those that deny first: a restore that ends halfway must not allow more than the whole.
+    pub fn checked_rules(&self) -> Result<Vec<AclRule>, Failure> {
+        let rules: Result<Vec<AclRule>, Error> = self.rules.iter().map(RuleBackup::rule).collect();
+        let mut rules = rules.map_err(|error| {
+            Failure::new(
+                Exit::Failure,
+                format_args!("the backup has an access rule that is not valid: {error}"),
+            )
+        })?;
+        rules.sort_by_key(|rule| rule.allow);
+        Ok(rules)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,15 +77,6 @@ impl RuleBackup {
     }
 }
 
-/// Whether the cluster refuses this: the user may not do it, or the nodes run an older release.
-fn is_refused(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Protocol | ErrorKind::Authentication)
-        || matches!(
-            error.code(),
-            Some(ErrorCode::AccessDenied | ErrorCode::Rejected | ErrorCode::InvalidRequest)
-        )
-}
-
 /// Asks for users and rules. If that is not allowed, the backup lacks them, with a warning.
 pub async fn save(admin: &Admin, warnings: &mut Vec<String>) -> Result<AccessBackup, Failure> {
     let filter = AclFilter::default();
@@ -73,6 +84,7 @@ pub async fn save(admin: &Admin, warnings: &mut Vec<String>) -> Result<AccessBac
         Ok((users, rules)) => Ok(AccessBackup {
             users: users.into_iter().map(|user| user.name).collect(),
             rules: rules.into_iter().map(RuleBackup::from).collect(),
+            passwords_sha256: None,
         }),
         Err(error) if is_refused(&error) => {
             warnings.push(format!("the backup has no users and access rules: {error}"));
@@ -82,19 +94,67 @@ pub async fn save(admin: &Admin, warnings: &mut Vec<String>) -> Result<AccessBac
     }
 }
 
-/// Adds the rules, and returns warnings about them and about users that have no password here.
-pub async fn restore(admin: &Admin, saved: &AccessBackup) -> Result<Vec<String>, Failure> {
-    if *saved == AccessBackup::default() {
+/// Asks for the hashes of the passwords. If that is not allowed, the backup lacks them, with a warning.
+pub async fn save_passwords(admin: &Admin, warnings: &mut Vec<String>) -> Result<Vec<StoredUser>, Failure> {
+    match admin.export_users().await {
+        Err(error) if is_refused(&error) => {
+            warnings.push(format!("the backup has no passwords (--no-passwords accepts that): {error}"));
+            Ok(Vec::new())
+        }
+        users => Ok(users?),
+    }
+}
+
+/// Adds the users that the cluster does not have, and returns warnings about those of `names` that are still missing.
+pub async fn restore_users(
+    admin: &Admin,
+    names: &[String],
+    stored: &[StoredUser],
+) -> Result<Vec<String>, Failure> {
+    if names.is_empty() {
         return Ok(Vec::new());
     }
-    let rules: Result<Vec<AclRule>, Error> = saved.rules.iter().map(RuleBackup::rule).collect();
-    let rules = rules.map_err(|error| {
-        Failure::new(Exit::Failure, format_args!("the backup has an access rule that is not valid: {error}"))
-    })?;
+    let mut known: BTreeSet<String> = admin.list_users().await?.into_iter().map(|user| user.name).collect();
+    let mut refusal = None;
+    for user in stored {
+        if known.contains(&user.name) {
+            continue;
+        }
+        match admin.import_user(user).await {
+            Ok(()) => drop(known.insert(user.name.clone())),
+            Err(error) if error.is_access_denied() => {
+                refusal = Some(error);
+                break;
+            }
+            Err(error) if is_refused(&error) => refusal = refusal.or(Some(error)),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let missing: Vec<&str> = names.iter().filter(|name| !known.contains(*name)).map(String::as_str).collect();
+    if missing.is_empty() {
+        return Ok(Vec::new());
+    }
+    let more = match missing.len().saturating_sub(NAMED) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Ok(vec![format!(
+        "{} could not be restored ({}); add {}{more} with `strandline user add NAME`",
+        count(missing.len(), "user"),
+        refusal.map_or_else(|| "there are no passwords to restore".to_owned(), |error| error.to_string()),
+        missing[..missing.len().min(NAMED)].join(", ")
+    )])
+}
+
+/// Adds the rules, and returns a warning about those that the cluster refuses.
+pub async fn restore_rules(admin: &Admin, rules: &[AclRule]) -> Result<Vec<String>, Failure> {
     let mut refused = Vec::new();
     for some in rules.chunks(RULES_AT_ONCE) {
         match admin.add_acls(some).await {
             Ok(()) => {}
+            Err(error) if error.is_access_denied() => {
+                refused.extend(some.iter().map(|rule| (rule, error.clone())))
+            }
             // One rule that this release refuses must not cost the others.
             Err(error) if is_refused(&error) => {
                 for rule in some {
@@ -108,34 +168,16 @@ pub async fn restore(admin: &Admin, saved: &AccessBackup) -> Result<Vec<String>,
             Err(error) => return Err(error.into()),
         }
     }
-    let mut warnings = Vec::new();
-    if let Some((rule, error)) = refused.first() {
-        warnings.push(format!(
+    let warning = refused.first().map(|(rule, error)| {
+        format!(
             "{} could not be restored, the first for {} on {} {}: {error}",
             count(refused.len(), "access rule"),
             rule.principal,
             rule.resource,
             rule.pattern()
-        ));
-    }
-    let known = admin.list_users().await?;
-    let missing: Vec<&str> = saved
-        .users
-        .iter()
-        .filter(|name| !known.iter().any(|user| user.name == **name))
-        .map(String::as_str)
-        .collect();
-    if !missing.is_empty() {
-        let more = match missing.len().saturating_sub(NAMED) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        warnings.push(format!(
-            "passwords are not in a backup: set new ones with `strandline user add NAME --new-password-file FILE` for {}{more}",
-            missing[..missing.len().min(NAMED)].join(", ")
-        ));
-    }
-    Ok(warnings)
+        )
+    });
+    Ok(warning.into_iter().collect())
 }
 
 #[cfg(test)]

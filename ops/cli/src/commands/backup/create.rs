@@ -4,7 +4,7 @@ use super::format::{
     BatchWriter, GroupBackup, Manifest, OffsetBackup, PartitionBackup, TopicBackup, create_directory,
     remove_topic,
 };
-use super::{BackupArgs, CONCURRENCY, RETENTION, access, replicas, summary};
+use super::{BackupArgs, CONCURRENCY, RETENTION, access, passwords, replicas, settings, summary};
 use crate::commands::cluster::names;
 use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
@@ -43,6 +43,12 @@ pub async fn run(args: &BackupArgs, admin: &Admin, patience: Duration, out: Outp
     };
     let mut warnings = Vec::new();
     let configs = all_effective_configs(admin, &topics, &mut warnings).await?;
+    let replication = match admin.replication(&[]).await {
+        // Nodes of an older release have no intended numbers.
+        Err(error) if error.code() == Some(ErrorCode::Rejected) => BTreeMap::new(),
+        replication => replication?,
+    };
+    let mut users = Vec::new();
     if args.topics.is_empty() {
         match admin.quotas().await {
             Ok(quotas) => manifest.quotas = quotas.into_iter().map(Into::into).collect(),
@@ -52,6 +58,10 @@ pub async fn run(args: &BackupArgs, admin: &Admin, patience: Duration, out: Outp
             Err(error) => return Err(error.into()),
         }
         manifest.access = access::save(admin, &mut warnings).await?;
+        if !manifest.access.users.is_empty() && !args.no_passwords {
+            users = access::save_passwords(admin, &mut warnings).await?;
+        }
+        manifest.settings = settings::save(admin).await?;
     }
     let all = topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|p| TopicPartition::new(topic.name.clone(), p.partition))
@@ -104,7 +114,6 @@ pub async fn run(args: &BackupArgs, admin: &Admin, patience: Duration, out: Outp
         remove_topic(&args.directory, topic)?;
         warnings.push(format!("topic {topic} is not in the backup, because it was {why} meanwhile"));
     }
-    let replication = admin.replication(&[]).await.unwrap_or_default();
 
     let is_kept = |offset: &OffsetBackup| {
         let tp = TopicPartition::new(offset.topic.as_str(), offset.partition);
@@ -143,6 +152,10 @@ pub async fn run(args: &BackupArgs, admin: &Admin, patience: Duration, out: Outp
             partitions,
         });
     }
+    if !users.is_empty() {
+        manifest.access.users = users.iter().map(|user| user.name.clone()).collect();
+        manifest.access.passwords_sha256 = Some(passwords::write(&args.directory, &users, &mut warnings)?);
+    }
     manifest.write(&args.directory)?;
 
     warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
@@ -168,7 +181,7 @@ pub async fn run(args: &BackupArgs, admin: &Admin, patience: Duration, out: Outp
 
 /// Returns the partitions that have no leader and do not elect one.
 async fn leaderless(admin: &Admin, wanted: &[TopicPartition]) -> Result<BTreeSet<TopicPartition>, Failure> {
-    let begun = Instant::now();
+    let (begun, wanted) = (Instant::now(), wanted.iter().collect::<BTreeSet<_>>());
     loop {
         let topics = admin.list_confirmed_topics().await?;
         let partitions = topics.iter().flat_map(|topic| {

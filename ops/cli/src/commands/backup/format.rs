@@ -1,7 +1,8 @@
 //! The files of a backup.
 //!
 //! ```text
-//!   manifest.json           topics, committed offsets, quotas; size and SHA-256 of each other file
+//!   manifest.json           topics, committed offsets, quotas, users, rules, settings; SHA-256 of each other file
+//!   passwords.json          hashes of the users' passwords ([`super::passwords`])
 //!   topics/NAME/N.batches   records of partition N: Kafka record batches (version 2) as they were stored
 //! ```
 //!
@@ -10,6 +11,7 @@
 //! at both ends of a file.
 
 use super::access::AccessBackup;
+use super::settings::SettingBackup;
 use crate::exit::{Exit, Failure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,6 +51,9 @@ pub struct Manifest {
     /// Older releases neither write this field nor read it.
     #[serde(default)]
     pub access: AccessBackup,
+    /// Older releases neither write this field nor read it.
+    #[serde(default)]
+    pub settings: Vec<SettingBackup>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -191,6 +196,7 @@ impl Manifest {
             groups: Vec::new(),
             quotas: Vec::new(),
             access: AccessBackup::default(),
+            settings: Vec::new(),
         }
     }
 
@@ -303,8 +309,8 @@ impl BatchWriter {
     }
 }
 
-fn hex(digest: &[u8]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Reads the batches of one partition.

@@ -7,7 +7,9 @@
 mod access;
 pub mod create;
 mod format;
+mod passwords;
 pub mod restore;
+mod settings;
 
 use crate::exit::{Exit, Failure};
 use crate::output::{grouped, human_bytes};
@@ -15,7 +17,7 @@ use format::Manifest;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use strandline_client::PartitionDescription;
+use strandline_client::{Error, ErrorCode, ErrorKind, PartitionDescription};
 
 /// Partitions that are copied at the same time.
 const CONCURRENCY: usize = 4;
@@ -27,10 +29,13 @@ const RETENTION: [&str; 2] = ["retention.ms", "retention.bytes"];
 pub struct BackupArgs {
     /// Directory of the backup
     pub directory: PathBuf,
-    /// Only this topic, with the offsets that groups have committed for it; may be repeated. Quotas and access
-    /// rules are left out then
+    /// Only this topic, with the offsets that groups have committed for it; may be repeated. Quotas, users,
+    /// access rules and settings are left out then
     #[arg(long = "topic", value_name = "NAME")]
     pub topics: Vec<String>,
+    /// Leave out the hashes of the users' passwords
+    #[arg(long)]
+    pub no_passwords: bool,
 }
 
 impl BackupArgs {
@@ -53,19 +58,33 @@ fn replicas(partition: &PartitionDescription) -> usize {
     }
 }
 
+/// Whether the cluster refuses a request, and would do so again: the user may not make it, the nodes run an older
+/// release, or something in it is not valid here.
+fn is_refused(error: &Error) -> bool {
+    use ErrorCode::{AccessDenied, InvalidConfig, InvalidRequest, NodeNotFound, Rejected};
+    matches!(error.kind(), ErrorKind::Protocol | ErrorKind::Authentication)
+        || matches!(
+            error.code(),
+            Some(AccessDenied | Rejected | InvalidRequest | InvalidConfig | NodeNotFound)
+        )
+}
+
 /// Summary of a backup or a restore, as JSON and as text.
 fn summary(manifest: &Manifest, args: &BackupArgs, warnings: &[String]) -> (Value, String) {
     let partitions = || manifest.topics.iter().flat_map(|topic| &topic.partitions);
     let records: u64 = partitions().map(|partition| partition.records).sum();
     let bytes: u64 = partitions().map(|partition| partition.bytes).sum();
     let (topics, groups, quotas) = (manifest.topics.len(), manifest.groups.len(), manifest.quotas.len());
-    let rules = manifest.access.rules.len();
+    let (users, rules, settings) =
+        (manifest.access.users.len(), manifest.access.rules.len(), manifest.settings.len());
     let document = json!({
         "directory": args.directory.display().to_string(), "topics": topics, "partitions": partitions().count(),
-        "records": records, "bytes": bytes, "groups": groups, "quotas": quotas, "access_rules": rules, "warnings": warnings,
+        "records": records, "bytes": bytes, "groups": groups, "quotas": quotas, "users": users, "access_rules": rules,
+        "passwords": manifest.access.passwords_sha256.is_some(), "settings": settings, "warnings": warnings,
     });
     let text = format!(
-        "{} records ({}); topics: {topics}, groups: {groups}, quotas: {quotas}, access rules: {rules}",
+        "{} records ({}); topics: {topics}, groups: {groups}, quotas: {quotas}, users: {users}, access rules: {rules}, \
+         settings: {settings}",
         grouped(records),
         human_bytes(bytes as f64)
     );

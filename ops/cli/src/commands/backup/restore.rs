@@ -1,7 +1,7 @@
 //! `strandline cluster restore`.
 
 use super::format::{BatchReader, GroupBackup, Manifest, PartitionBackup, TopicBackup};
-use super::{BackupArgs, CONCURRENCY, RETENTION, access, replicas, summary};
+use super::{BackupArgs, CONCURRENCY, RETENTION, access, passwords, replicas, settings, summary};
 use crate::commands::watch::{Watch, count};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -30,20 +30,29 @@ pub async fn run(args: &BackupArgs, admin: &Admin, out: Output, watch: &Watch) -
     manifest.topics = args.choose(manifest.topics, |topic| &topic.name, &whole)?;
     if !args.topics.is_empty() {
         manifest.quotas.clear();
+        manifest.settings.clear();
         manifest.access = Default::default();
+    }
+    if args.no_passwords {
+        manifest.access.passwords_sha256 = None;
     }
     for group in &mut manifest.groups {
         group.offsets.retain(|offset| manifest.topics.iter().any(|topic| topic.name == offset.topic));
     }
     manifest.groups.retain(|group| !group.offsets.is_empty());
     // Everything is checked before anything is changed.
+    let rules = manifest.access.checked_rules()?;
+    let users = match &manifest.access.passwords_sha256 {
+        Some(sha256) => passwords::read(&args.directory, sha256)?,
+        None => Vec::new(),
+    };
     verify(&manifest, &args.directory, out).await?;
     admin.quotas().await.map_err(failed)?;
     must_have_no_members(admin, &manifest.groups).await?;
     let warn = |warnings: &[String]| {
         warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
     };
-    let mut warnings = warn_of_missing(admin, &manifest).await?;
+    let mut warnings = warn_of_missing(&manifest);
     warn(&warnings);
     let missing = missing_topics(admin, &manifest.topics).await?;
     for topic in &missing {
@@ -59,9 +68,13 @@ pub async fn run(args: &BackupArgs, admin: &Admin, out: Output, watch: &Watch) -
         warn(&prolonged);
         warnings.extend(prolonged);
         fill(admin, &manifest, &args.directory, out).await?;
-        let of_access = access::restore(admin, &manifest.access).await?;
-        warn(&of_access);
-        warnings.extend(of_access);
+        let mut later = warn_of_fewer_replicas(admin, &manifest.topics).await?;
+        later.extend(settings::restore(admin, &manifest.settings).await?);
+        later.extend(access::restore_users(admin, &manifest.access.users, &users).await?);
+        // Last, because a rule may take rights from the user who restores.
+        later.extend(access::restore_rules(admin, &rules).await?);
+        warn(&later);
+        warnings.extend(later);
         Ok(())
     };
     filled.await.map_err(|failure: Failure| {
@@ -113,23 +126,31 @@ async fn must_have_no_members(admin: &Admin, groups: &[GroupBackup]) -> Result<(
     }
 }
 
-/// Warns of what the restored topics lack: records that the backup does not have, and replicas for which there are too
-/// few nodes.
-async fn warn_of_missing(admin: &Admin, manifest: &Manifest) -> Result<Vec<String>, Failure> {
+/// Warns of partitions whose records the backup does not have.
+fn warn_of_missing(manifest: &Manifest) -> Vec<String> {
     let missing = manifest.missing().map(|(partition, why)| {
         format!("{partition} is restored without records, because it could not be read for the backup: {why}")
     });
-    let mut warnings: Vec<String> = missing.collect();
-    let brokers = admin.cluster_status().await?.brokers;
-    let nodes = brokers.iter().filter(|broker| !broker.draining).count().max(1) as i32;
-    warnings.extend(manifest.topics.iter().filter(|topic| topic.replication_factor > nodes).map(|topic| {
-        format!(
-            "topic {} gets {nodes} replicas instead of {}, because the cluster has no more nodes; it gets the others when \
-             nodes join",
-            topic.name, topic.replication_factor
-        )
-    }));
-    Ok(warnings)
+    missing.collect()
+}
+
+/// Warns of restored topics that are to have fewer replicas than in the old cluster.
+async fn warn_of_fewer_replicas(admin: &Admin, topics: &[TopicBackup]) -> Result<Vec<String>, Failure> {
+    let replication = admin.replication(&[]).await?;
+    let warning = |topic: &TopicBackup| {
+        let (name, wanted) = (&topic.name, topic.replication_factor);
+        let known = replication.get(name)?;
+        let has = known.intended.iter().copied().min().filter(|has| i64::from(*has) < i64::from(wanted))?;
+        let cure = match known.awaited {
+            Some(_) => "it gets the others when nodes join".to_owned(),
+            // The topic was there before, or the cluster's metadata version cannot record the number.
+            None => format!(
+                "when there are enough nodes, run `strandline topic alter {name} --replication {wanted}`"
+            ),
+        };
+        Some(format!("topic {name} has {has} replicas instead of {wanted}; {cure}"))
+    };
+    Ok(topics.iter().filter_map(warning).collect())
 }
 
 /// Keeps records as long as the old cluster did. Returns warnings.
