@@ -250,7 +250,7 @@ node_config! {
         tls_ca_file: Option<String> = None, "tls.ca.file", "/etc/strandline/ca.pem";
         /// Whether clients identify themselves with a certificate. It applies to the client listeners that
         /// use TLS. `requested`: they may. HTTP callers log in otherwise, and need a certificate only if this is
-        /// `required` and neither logins nor access rules are.
+        /// `required` and `client.authentication` is not.
         tls_client_auth: TlsClientAuth = TlsClientAuth::None, "tls.client.auth", "requested";
         /// DNS names by which nodes recognise each other's certificates. No client may have a certificate with
         /// one of them. `strandline cert node` issues certificates with the default name.

@@ -146,10 +146,10 @@ impl NodeConfig {
     }
 
     /// Whether clients of a listener identify themselves with a certificate. Nobody does over HTTP. Where its callers
-    /// need a login or rights, they are not asked for one, so that probes, Prometheus and browsers are served.
+    /// need a login, they are not asked for one, so that probes, Prometheus and browsers are served. Access rules do not
+    /// replace the certificate: those for everybody would hold for strangers.
     pub fn client_auth(&self, listener: TlsListener) -> TlsClientAuth {
-        let is_guarded =
-            self.client_authentication == ClientAuthentication::Required || self.authorizer_enable;
+        let is_guarded = self.client_authentication == ClientAuthentication::Required;
         match self.tls_client_auth {
             TlsClientAuth::Required if listener == TlsListener::Http && !is_guarded => {
                 TlsClientAuth::Required

@@ -58,17 +58,29 @@ impl KeyFiles {
         let private = PrivateKeyDer::from_pem_slice(&pem.key).map_err(|_| {
             match pem.key.windows(9).any(|text| text == b"ENCRYPTED") {
                 true => format!("{key} is protected by a password; a node needs the key without one"),
-                false => format!("{key} has no private key in PEM form"),
+                false => format!("{key} has no private key in PEM form{}", binary_advice(&pem.key)),
             }
         })?;
         let signing = provider
             .key_provider
             .load_private_key(private)
             .map_err(|error| format!("{key}: this private key cannot be used: {error}"))?;
-        let certified = CertifiedKey::new(chain, signing);
-        if certified.keys_match() == Err(rustls::InconsistentKeys::KeyMismatch.into()) {
-            return Err(format!("{key} is not the private key of the certificate in {certificate}"));
+        let fits = |one: &CertificateDer<'static>| {
+            let pair = CertifiedKey::new(vec![one.clone()], signing.clone());
+            pair.keys_match() != Err(rustls::InconsistentKeys::KeyMismatch.into())
+        };
+        match chain.iter().position(fits) {
+            Some(0) => {}
+            Some(at) => {
+                return Err(format!(
+                    "the certificates in {certificate} are in the wrong order: the node's own is number {}, and must \
+                     come first",
+                    at + 1
+                ));
+            }
+            None => return Err(format!("{key} is not the private key of the certificate in {certificate}")),
         }
+        let certified = CertifiedKey::new(chain, signing);
         let mut roots = RootCertStore::empty();
         if let Some(path) = &self.authorities {
             let found = certificates(&pem.authorities).map_err(|why| format!("{}: {why}", path.display()))?;
@@ -84,8 +96,18 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err("there is no certificate in PEM form".to_owned()),
+        Ok(_) => Err(format!("there is no certificate in PEM form{}", binary_advice(pem))),
         Err(error) => Err(format!("the PEM text is damaged: {error}")),
+    }
+}
+
+/// Says how to convert a file that is not PEM, if it begins like everything in DER form.
+fn binary_advice(content: &[u8]) -> &'static str {
+    match content.first() {
+        Some(0x30) => {
+            "; the file is binary (PKCS#12 or DER): convert PKCS#12 with `openssl pkcs12 -in FILE -nodes -out PEM_FILE`"
+        }
+        _ => "",
     }
 }
 

@@ -262,3 +262,41 @@ async fn renewed_files_are_used_and_broken_ones_are_not() {
     assert_eq!(files.check(), files::Check::Renewed);
     assert!(subject().starts_with("CN=third"));
 }
+
+#[test]
+fn files_that_cannot_be_used_are_named_with_their_cause() {
+    let ca = Authority::new();
+    ca.issue("node", "node", &["strandline-node"], VALID);
+    let read = |file: &str| std::fs::read(ca.path(file)).unwrap();
+    std::fs::write(ca.path("chain.pem"), [read("ca.pem"), read("node.pem")].concat()).unwrap();
+    std::fs::write(ca.path("a.p12"), [0x30, 0x82, 9, 9, 2, 1, 3]).unwrap();
+    for (certificate, key, authorities, says) in [
+        ("chain.pem", "node.key", "ca.pem", ["chain.pem", "wrong order"]),
+        ("a.p12", "node.key", "ca.pem", ["a.p12", "PKCS#12"]),
+        ("node.pem", "a.p12", "ca.pem", ["a.p12", "PKCS#12"]),
+        ("node.pem", "node.key", "a.p12", ["a.p12", "PKCS#12"]),
+    ] {
+        let config = NodeConfig {
+            tls_listeners: TlsListener::ALL.to_vec(),
+            tls_certificate_file: Some(ca.path(certificate)),
+            tls_key_file: Some(ca.path(key)),
+            tls_ca_file: Some(ca.path(authorities)),
+            ..NodeConfig::new(BrokerId(1), Path::new("unused"))
+        };
+        let Err(why) = NodeTls::open(&config, &env()) else { panic!("{says:?} is accepted") };
+        assert!(says.iter().all(|part| why.contains(part)), "{why}");
+    }
+}
+
+#[test]
+fn only_a_login_replaces_the_certificate_of_http_callers() {
+    let mut config = NodeConfig {
+        tls_client_auth: TlsClientAuth::Required,
+        authorizer_enable: true,
+        ..NodeConfig::new(BrokerId(1), Path::new("unused"))
+    };
+    assert_eq!(config.client_auth(TlsListener::Http), TlsClientAuth::Required);
+    config.client_authentication = crate::config::ClientAuthentication::Required;
+    assert_eq!(config.client_auth(TlsListener::Http), TlsClientAuth::None);
+    assert_eq!(config.client_auth(TlsListener::Kafka), TlsClientAuth::Required);
+}
