@@ -337,13 +337,15 @@ impl Caller {
         }
     }
 
-    /// The client and its node, if quotas hold for it: not for nodes, nor where there are no quotas.
+    /// The client and its node, if quotas hold for it. The gateway in a node reports the traffic of each of its
+    /// callers. Where nobody logs in, it is one more client without a login.
     fn limited(&self) -> Option<(&Context, quota::Client<'_>)> {
-        let login = self.0.as_deref().filter(|login| !login.identity.is_node)?;
+        let login = self.0.as_deref().filter(|login| !login.identity.is_node || is_open(&login.context))?;
         if login.context.image().quotas.is_empty() {
             return None;
         }
-        Some((&login.context, quota::Client { user: login.identity.user_name(), id: &login.client_id }))
+        let user = if login.identity.is_node { "ANONYMOUS" } else { login.identity.user_name() };
+        Some((&login.context, quota::Client { user, id: &login.client_id }))
     }
 
     /// Waits until the client has paid for its earlier requests, at most for `limit`. Returns the time

@@ -1,8 +1,10 @@
 //! Quotas of a user, as the SDK and HTTP clients notice them.
 
-use super::{ADMIN_PASSWORD, Secured, doors};
+use super::{ADMIN_PASSWORD, LIMIT, Secured, doors};
+use crate::common::{Node, NodeFlags, free_ports, http, wait_for};
+use crate::secure::certificate_flags;
 use std::time::{Duration, Instant};
-use strandline_client::{Quota, QuotaName, Record};
+use strandline_client::{Client, Quota, QuotaName, Record, Tls};
 
 /// Bytes per second.
 const RATE: u64 = 500_000;
@@ -58,5 +60,35 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
         let before = throttled("fetch");
         read();
         assert!(throttled("fetch") > before, "the first read was not paid");
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_quota_of_any_user_holds_over_http_without_logins() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let address = format!("127.0.0.1:{}", free_ports(1));
+    let flags = NodeFlags::new(1, directory.path().join("node"), &["--listen-http", &address]);
+    let form = format!("1=127.0.0.1:{}", flags.peer);
+    // With TLS, the gateway logs in as its node as soon as the cluster has a secret.
+    let mut flags = flags.with(&["--form-cluster", &form, "--tls-listeners", "grpc"]);
+    flags.more.extend(certificate_flags(directory.path()));
+    let _node = Node::start(&flags);
+    wait_for("the node", LIMIT, || {
+        http::try_request(&address, "GET", "/readyz", &[], "").is_ok_and(|answer| answer.status == 200)
+    });
+    let client = Client::builder().bootstrap(format!("127.0.0.1:{}", flags.grpc));
+    let client = client.tls(Tls::new().ca_file(directory.path().join("ca.pem"))).connect().await;
+    let limits = [("producer_byte_rate".to_owned(), RATE)].into();
+    let quota = Quota { user: Some(QuotaName::Default), client_id: None, limits };
+    client.expect("it serves").admin().set_quota(&quota).await.expect("it is valid");
+    // Without this time the gateway may have no token yet, and the test would show less.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+
+    let large = format!(r#"{{"value":"{}"}}"#, "x".repeat(900_000));
+    let metric = r#"strandline_throttled_requests_total{protocol="grpc",request="produce"} "#;
+    wait_for("a write to be held back", LIMIT, || {
+        http::post(&address, "/produce", &large);
+        let page = http::get(&address, "/metrics").body;
+        page.lines().filter_map(|line| line.strip_prefix(metric)).any(|count| count.parse::<f64>() != Ok(0.0))
     });
 }
