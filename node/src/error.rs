@@ -27,14 +27,18 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
         }
         name_of_operation.push(letter.to_ascii_lowercase());
     }
+    // The command is pasted into a shell, and the names are the client's.
+    let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+    let is_plain = user.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+    let (who, which) = (if is_plain { user.to_owned() } else { quoted(user) }, quoted(name));
     let (thing, option) = match resource {
-        ResourceType::Topic => (format!("topic {name}"), format!("--topic '{name}'")),
-        ResourceType::Group => (format!("group {name}"), format!("--group '{name}'")),
+        ResourceType::Topic => (format!("topic {name}"), format!("--topic {which}")),
+        ResourceType::Group => (format!("group {name}"), format!("--group {which}")),
         ResourceType::Cluster => ("the cluster".to_owned(), "--cluster".to_owned()),
         ResourceType::TransactionalId => {
-            (format!("transactional id {name}"), format!("--transactional-id '{name}'"))
+            (format!("transactional id {name}"), format!("--transactional-id {which}"))
         }
-        ResourceType::User => (format!("user {name}"), format!("--user-principal '{name}'")),
+        ResourceType::User => (format!("user {name}"), format!("--user-principal {which}")),
     };
     // Consumers and producers ask where a group or topic is before anything else, and need more than that.
     let (needed, others) = match (operation, resource) {
@@ -47,7 +51,7 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
         _ => (&*name_of_operation, ""),
     };
     format!(
-        "user {user} may not {name_of_operation} {thing}; `strandline acl add --user {user} {option} --allow {needed}` \
+        "user {user} may not {name_of_operation} {thing}; `strandline acl add --user {who} {option} --allow {needed}` \
          allows it{others}, unless another rule denies it"
     )
 }
@@ -179,5 +183,18 @@ fn in_use_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrInUse => " (another process has this port; stop it or choose another port)",
         _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_the_rule_that_makes_the_command_work() {
+        let of_group = denied("User:ann", AclOperation::Describe, ResourceType::Group, "g");
+        assert!(of_group.contains("`strandline acl add --user ann --group 'g' --allow read`"), "{of_group}");
+        let odd = denied(r"User:Doe\, Jane", AclOperation::Delete, ResourceType::Group, "ann's");
+        assert!(odd.contains(r"--user 'Doe\, Jane' --group 'ann'\''s' --allow delete`"), "{odd}");
     }
 }
