@@ -115,7 +115,8 @@ impl Controller {
     }
 
     fn push(&self, event: Event) {
-        if self.events.try_send(event).is_err() {
+        // The queue is closed when the node stops.
+        if let Err(mpsc::error::TrySendError::Full(_)) = self.events.try_send(event) {
             tracing::warn!("the controller's queue is full; dropped a session event");
         }
     }

@@ -546,3 +546,20 @@ fn with_fewer_replicas_than_the_minimum_writes_are_refused_and_other_topics_go_o
     assert_eq!(cli.read("strict"), strict);
     assert_eq!(back.stop(), Some(0));
 }
+
+#[test]
+fn nodes_that_stop_cleanly_report_no_fault_of_raft_or_the_controller() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = [1, 2, 3].map(|id| NodeFlags::new(id, dir.path().join(id.to_string()), &[]));
+    let form = flags.each_ref().map(|flags| format!("{}=127.0.0.1:{}", flags.id, flags.peer)).join(",");
+    let flags = flags.map(|flags| flags.with(&["--form-cluster", &form]));
+    let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
+    let nodes = flags.each_ref().map(Node::start);
+    let create = ["topic", "create", "t", "--replication", "3", "--if-not-exists"];
+    wait_for("all nodes to serve", Duration::from_secs(60), || cli.run(&create).status.success());
+    nodes.iter().for_each(|node| signal(node.pid(), libc::SIGTERM));
+    for node in nodes {
+        let (_, log) = node.wait(Duration::from_secs(60));
+        assert!(!log.contains("queue is full") && !log.contains("raft stopped"), "{log}");
+    }
+}
