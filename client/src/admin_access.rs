@@ -1,5 +1,9 @@
 //! Administration of users and access rules.
 
+mod callers;
+
+pub use callers::{AccessAnswer, AccessQuestion, CallerCheck};
+
 use crate::admin::Admin;
 use crate::call::{Answer, CallFuture, Effect, answers};
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
@@ -20,7 +24,6 @@ answers!(
     DeleteUserResponse,
     ListAclsResponse,
     RemoveAclsResponse,
-    CheckAccessResponse,
     CountTrafficResponse,
 );
 
@@ -282,6 +285,18 @@ pub struct WhoAmI {
     pub rules_apply: bool,
 }
 
+impl WhoAmI {
+    fn parse(wire: v1::WhoAmIResponse) -> Self {
+        WhoAmI {
+            principal: wire.principal,
+            host: wire.host,
+            expires_at_ms: (wire.expires_at_ms != 0).then_some(wire.expires_at_ms),
+            login_required: wire.login_required,
+            rules_apply: wire.rules_apply,
+        }
+    }
+}
+
 /// A user of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -292,103 +307,6 @@ pub struct User {
     pub mechanisms: Vec<String>,
     /// Iterations of the hash function in its credentials.
     pub iterations: u32,
-}
-
-/// Something that a caller of a gateway wants to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AccessQuestion {
-    /// The operation.
-    pub operation: AclOperation,
-    /// Kind of the thing.
-    pub resource: AclResource,
-    /// Its name. For the cluster, the audit log shows it as that which the caller wants to change.
-    pub name: String,
-}
-
-/// Questions of a gateway about a request of somebody else. Made by [`Admin::check_caller`].
-#[derive(Clone)]
-pub struct CallerCheck<'a> {
-    admin: &'a Admin,
-    /// Without the questions.
-    request: v1::CheckAccessRequest,
-}
-
-/// Does not show the caller's credentials.
-impl fmt::Debug for CallerCheck<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CallerCheck").field("host", &self.request.host).finish_non_exhaustive()
-    }
-}
-
-impl CallerCheck<'_> {
-    /// Names the caller's request for the audit log, such as `DELETE /v1/topics/{topic}`.
-    #[must_use]
-    pub fn for_request(mut self, name: &str) -> Self {
-        name.clone_into(&mut self.request.request);
-        self
-    }
-
-    /// The answers decide what a list leaves out. Nothing is refused by that, so it is not audited.
-    #[must_use]
-    pub fn for_list(mut self, is_list: bool) -> Self {
-        self.request.is_list = is_list;
-        self
-    }
-
-    /// Says what the cluster demands, as [`WhoAmI`] has told. A node that demands less does not decide
-    /// ([`AccessAnswer::undecided`]).
-    #[must_use]
-    pub fn demanding(mut self, login_required: bool, rules_apply: bool) -> Self {
-        (self.request.login_required, self.request.rules_apply) = (login_required, rules_apply);
-        self
-    }
-
-    /// Asks a node.
-    ///
-    /// # Errors
-    /// Those of [`Admin::check_access`].
-    pub async fn ask(&self, questions: &[AccessQuestion]) -> Result<AccessAnswer> {
-        let asked = questions.iter().map(|question| v1::AccessQuestion {
-            resource: question.resource.wire(),
-            name: question.name.clone(),
-            operation: question.operation.wire(),
-        });
-        let request = v1::CheckAccessRequest { questions: asked.collect(), ..self.request.clone() };
-        let answer = self
-            .admin
-            .access("check access".to_owned(), Effect::ReadOnly, |mut wire| {
-                let request = request.clone();
-                Box::pin(async move { wire.check_access(request).await })
-            })
-            .await?;
-        Ok(AccessAnswer {
-            principal: answer.principal,
-            expires_at_ms: (answer.expires_at_ms != 0).then_some(answer.expires_at_ms),
-            allowed: answer.allowed,
-            version: answer.version,
-            refused: (!answer.refused.is_empty()).then_some(answer.refused),
-            undecided: answer.undecided,
-        })
-    }
-}
-
-/// The answer to [`Admin::check_access`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct AccessAnswer {
-    /// `User:NAME` of the caller.
-    pub principal: String,
-    /// End of the caller's login in milliseconds since the Unix epoch.
-    pub expires_at_ms: Option<i64>,
-    /// Whether each question is allowed, in their order.
-    pub allowed: Vec<bool>,
-    /// The answer holds until this number changes, which is at each change of users or rules.
-    pub version: u64,
-    /// Why the caller's login is refused. Nothing is allowed then.
-    pub refused: Option<String>,
-    /// The node that answered demands less than the cluster ([`CallerCheck::demanding`]), and has decided nothing:
-    /// ask again, for another node. This happens while the configuration of a running cluster changes.
-    pub undecided: bool,
 }
 
 impl Admin {
@@ -412,13 +330,7 @@ impl Admin {
                 Box::pin(async move { wire.who_am_i(v1::WhoAmIRequest {}).await })
             })
             .await?;
-        Ok(WhoAmI {
-            principal: answer.principal,
-            host: answer.host,
-            expires_at_ms: (answer.expires_at_ms != 0).then_some(answer.expires_at_ms),
-            login_required: answer.login_required,
-            rules_apply: answer.rules_apply,
-        })
+        Ok(WhoAmI::parse(answer))
     }
 
     /// Returns all users that have a password, ordered by name.
@@ -475,8 +387,9 @@ impl Admin {
     }
 
     /// Removes a user and, unless `keep_rules` is set, the access rules that allow this user something. Rules that
-    /// deny stay, because a certificate or token of this name may still be valid. The user's connections end at
-    /// their next request. Returns the number of removed rules.
+    /// deny stay, because a certificate or token of this name may still be valid. With
+    /// `allow.everyone.if.no.acl.found`, so do the last rules of a resource. The user's connections end at their next
+    /// request. Returns the number of removed rules.
     ///
     /// # Errors
     /// `REJECTED` if there is no such user.
@@ -521,76 +434,6 @@ impl Admin {
             })
             .await?;
         Ok(answer.removed.into_iter().filter_map(AclRule::parse).collect())
-    }
-
-    /// Checks the login and the rights of somebody else, for a gateway that serves callers with its own
-    /// login. `authorization` is the caller's HTTP header, empty without one; `host` the caller's address.
-    /// The cluster writes the answers to its audit log.
-    ///
-    /// # Errors
-    /// `ACCESS_DENIED` unless this client may `cluster-action` on the cluster.
-    pub async fn check_access(
-        &self,
-        authorization: &str,
-        host: &str,
-        questions: &[AccessQuestion],
-    ) -> Result<AccessAnswer> {
-        self.check_caller(authorization, host).ask(questions).await
-    }
-
-    /// Like [`Admin::check_access`], to leave out of a list what the caller may not see. Nothing is audited.
-    ///
-    /// # Errors
-    /// Those of [`Admin::check_access`].
-    pub async fn filter_access(
-        &self,
-        authorization: &str,
-        host: &str,
-        questions: &[AccessQuestion],
-    ) -> Result<AccessAnswer> {
-        self.check_caller(authorization, host).for_list(true).ask(questions).await
-    }
-
-    /// Like [`Admin::check_access`], with more about the caller's request.
-    pub fn check_caller(&self, authorization: &str, host: &str) -> CallerCheck<'_> {
-        let request = v1::CheckAccessRequest {
-            authorization: authorization.to_owned(),
-            host: host.to_owned(),
-            ..Default::default()
-        };
-        CallerCheck { admin: self, request }
-    }
-
-    /// Reports bytes that a gateway has received from a caller since its last report. Waits until the caller's
-    /// quota allows its next request, for some seconds at most, and returns whether it has a quota at all.
-    /// `principal` is that of [`AccessAnswer`].
-    ///
-    /// # Errors
-    /// Those of [`Admin::check_access`].
-    pub async fn count_produced(&self, principal: &str, bytes: u64) -> Result<bool> {
-        self.count_traffic(principal, v1::TrafficKind::Produced, bytes).await
-    }
-
-    /// Like [`Admin::count_produced`], for bytes that the gateway has sent to the caller.
-    ///
-    /// # Errors
-    /// Those of [`Admin::check_access`].
-    pub async fn count_consumed(&self, principal: &str, bytes: u64) -> Result<bool> {
-        self.count_traffic(principal, v1::TrafficKind::Consumed, bytes).await
-    }
-
-    async fn count_traffic(&self, principal: &str, traffic: v1::TrafficKind, bytes: u64) -> Result<bool> {
-        let answer = self
-            .access(format!("count traffic of {principal}"), Effect::NotIdempotent, |mut wire| {
-                let request = v1::CountTrafficRequest {
-                    principal: principal.to_owned(),
-                    traffic: traffic as i32,
-                    bytes,
-                };
-                Box::pin(async move { wire.count_traffic(request).await })
-            })
-            .await?;
-        Ok(answer.has_quota)
     }
 }
 

@@ -44,6 +44,11 @@ pub(crate) type CallFuture<T> = BoxFuture<'static, Result<tonic::Response<T>, to
 /// A response that can carry an error for the whole call.
 pub(crate) trait Answer {
     fn error(&self) -> Option<&v1::Error>;
+
+    /// Whether the broker leaves the call to another one. The answer of the last broker counts all the same.
+    fn defers(&self) -> bool {
+        false
+    }
 }
 
 macro_rules! answers {
@@ -156,7 +161,7 @@ impl Inner {
         self.call_connection(address, timeout, |connection| call(connection.wire)).await
     }
 
-    async fn call_connection<T: Answer>(
+    pub(crate) async fn call_connection<T: Answer>(
         &self,
         address: &str,
         timeout: Duration,
@@ -247,6 +252,7 @@ impl Inner {
                 Err(error) => Err(error),
             };
             let error = match attempt {
+                Ok(answer) if answer.defers() && !candidates.is_empty() => continue,
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };

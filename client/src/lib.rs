@@ -38,7 +38,8 @@ pub use admin::stop::StopCheck;
 pub use admin::topics::{CreatedTopic, ListedOffset, NewTopic, TopicConfig};
 pub use admin::users::{StoredCredential, StoredUser};
 pub use admin_access::{
-    AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, NameMatching, User, WhoAmI,
+    AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, CallerCheck, NameMatching,
+    User, WhoAmI,
 };
 pub use async_trait::async_trait;
 pub use client::{Client, ClientBuilder};

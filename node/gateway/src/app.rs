@@ -123,7 +123,7 @@ impl App {
         let meters = Arc::new(Meters::default());
         Ok(Arc::new(App {
             admission: Admission::new(&config),
-            access: Access::new(config.https),
+            access: Access::new(config.access),
             idempotency: Arc::new(IdempotencyCache::new(
                 config.idempotency_window,
                 config.idempotency_max_keys,
@@ -175,9 +175,13 @@ impl App {
         if self.default_exists.load(Ordering::Acquire) {
             return Ok(());
         }
-        if self.client.admin().describe_topic(&self.default_topic).await.is_ok() {
-            self.default_exists.store(true, Ordering::Release);
-            return Ok(());
+        match self.client.admin().describe_topic(&self.default_topic).await {
+            Ok(_) => {
+                self.default_exists.store(true, Ordering::Release);
+                return Ok(());
+            }
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {}
+            Err(error) => return Err(Problem::from(error).may_have_happened(false)),
         }
         // The gateway may create topics, and this caller perhaps not.
         access::require_on_cluster_or(AclOperation::Create, AclResource::Topic, &self.default_topic).await?;

@@ -1,5 +1,6 @@
 //! Configuration of a gateway: names and limits.
 
+pub use crate::http::access::AccessConfig;
 use crate::ingest::IngestConfig;
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ pub struct GatewayConfig {
     pub max_consumers: usize,
     /// Time without requests after which such a consumer leaves its group.
     pub consumer_idle: Duration,
-    /// Whether clients reach the gateway by HTTPS.
-    pub https: bool,
+    /// Whether callers must log in and have rights, whatever other nodes demand.
+    pub access: AccessConfig,
     /// Time for which the answer to a request with an `Idempotency-Key` is repeated to retries.
     pub idempotency_window: Duration,
     /// Maximum number of such answers. The oldest are dropped first.
@@ -61,7 +62,7 @@ impl Default for GatewayConfig {
             client_header: None,
             max_consumers: 100,
             consumer_idle: Duration::from_secs(300),
-            https: false,
+            access: AccessConfig::default(),
             idempotency_window: Duration::from_secs(600),
             idempotency_max_keys: 100_000,
         }

@@ -27,5 +27,5 @@ mod server;
 mod throttled_connection;
 
 pub use app::{App, AppState, GatewayExtension, Host, OwnNode};
-pub use config::{GatewayConfig, ServeError};
+pub use config::{AccessConfig, GatewayConfig, ServeError};
 pub use server::serve;

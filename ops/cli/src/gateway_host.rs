@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use strandline_client::{Client, ClientBuilder};
 use strandline_demo::Demonstration;
 use strandline_gateway::ingest::{IngestConfig, StoreLocation};
-use strandline_gateway::{GatewayConfig, GatewayExtension};
-use strandline_node::config::{HostPort, NodeConfig, TlsListener};
+use strandline_gateway::{AccessConfig, GatewayConfig, GatewayExtension};
+use strandline_node::config::{ClientAuthentication, HostPort, NodeConfig, TlsListener};
 use strandline_node::inspect::Inspect;
 
 /// The node in this process, once it has started.
@@ -41,7 +41,11 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
         consumer_idle: config.http_consumer_idle,
         idempotency_window: config.http_idempotency_window,
         idempotency_max_keys: config.http_idempotency_max_keys,
-        https: config.uses_tls(TlsListener::Http),
+        access: AccessConfig {
+            login_required: config.client_authentication == ClientAuthentication::Required,
+            rules_apply: config.authorizer_enable,
+            https: config.uses_tls(TlsListener::Http),
+        },
         ..GatewayConfig::default()
     }
 }

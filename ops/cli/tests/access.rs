@@ -168,6 +168,7 @@ fn a_user_may_do_what_a_rule_allows_and_learns_what_it_may_not() {
     );
     let listed = cluster.ok_as("alice", "a secret", &["topic", "list"]);
     assert!(listed.contains("orders") && !listed.contains("secret"), "{listed}");
+    assert!(!cluster.log().contains("DescribeReplication"), "a list is refused nothing: {}", cluster.log());
     let mut produce = cluster.cli().command(&["produce", "orders"]);
     produce.env("STRANDLINE_USER", "alice").env("STRANDLINE_PASSWORD", "a secret").stdin(Stdio::piped());
     let mut produce = produce.spawn().expect("it starts");
@@ -274,5 +275,36 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
             text.contains(&format!("{user} {}\n", written - 1)),
             "the last acknowledged record of {user}"
         );
+    }
+}
+
+#[test]
+fn removing_a_user_opens_no_topic_to_everybody() {
+    let cluster = Secured::start_with(|_| vec!["--allow-everyone-if-no-acl-found=true".to_owned()]);
+    for user in ["alice", "bob"] {
+        cluster.add_user(user, "x");
+        cluster.admin(&["acl", "add", "--user", user, "--topic", "shared", "--allow", "read"]);
+    }
+    cluster.admin(&["acl", "add", "--user", "alice", "--topic", "secret", "--allow", "read"]);
+    cluster.admin(&["topic", "create", "secret"]);
+    let says = ["removed user alice and 1 access rule", "rules that still allow alice something: 1"];
+    let output = cluster.run_as("admin", ADMIN_PASSWORD, &["user", "remove", "alice"]);
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(says.iter().all(|part| said.contains(part)), "{said}");
+    assert!(!cluster.ok_as("bob", "x", &["topic", "list"]).contains("secret"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_learns_the_intended_replicas_of_the_topics_that_it_may_describe() {
+    let cluster = Secured::start();
+    for topic in ["orders", "secret"] {
+        cluster.admin(&["topic", "create", topic]);
+    }
+    cluster.add_user("alice", "x");
+    cluster.admin(&["acl", "add", "--user", "alice", "--topic", "orders", "--allow", "describe"]);
+    let admin = cluster.client("alice", "x").connect().await.expect("the password is right").admin();
+    for asked in [&[][..], &["orders", "secret"]] {
+        let known = admin.intended_replicas(asked).await.expect("it is a list");
+        assert_eq!(known.into_keys().collect::<Vec<_>>(), ["orders"]);
     }
 }

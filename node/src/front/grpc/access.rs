@@ -7,6 +7,7 @@ use crate::access::{Asked, Door, Identity, Resource};
 use crate::context::{Context, PROPOSE_DEADLINE};
 use crate::error::ServeError;
 use crate::quota::{self, Traffic};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
 use strandline_metadata::access::{MAX_ACCESS_CHANGES, check_new_user, check_reach, is_reserved};
@@ -114,10 +115,16 @@ impl AccessFront {
         let image = self.writable().await?;
         let principal = format!("User:{name}");
         let goes = |acl: &&Acl| *acl.principal == *principal && acl.permission == Permission::Allow;
-        let rules: Vec<Acl> = match keep_rules {
+        let mut rules: Vec<Acl> = match keep_rules {
             true => Vec::new(),
             false => image.acls.iter().filter(goes).cloned().collect(),
         };
+        if self.context.config.allow_everyone_if_no_acl_found {
+            // A resource that loses its last rule is open to everybody.
+            let resource = |acl: &Acl| (acl.resource, acl.pattern, acl.name.clone());
+            let protected: BTreeSet<_> = image.acls.iter().filter(|acl| !goes(acl)).map(resource).collect();
+            rules.retain(|acl| protected.contains(&resource(acl)));
+        }
         let user = image.users.get_key_value(name).filter(|(name, _)| !is_reserved(name));
         if user.is_none() && rules.is_empty() {
             return Err(rejected(format!("there is no user {name}; `strandline user list` shows all")));
@@ -175,11 +182,12 @@ impl AccessFront {
         // While a running cluster is secured, node by node, this one would still allow everything.
         if request.login_required && !access.login_required() || request.rules_apply && !access.rules_apply()
         {
-            return Ok(CheckAccessResponse { undecided: true, ..Default::default() });
+            return Ok(CheckAccessResponse { undecided: Some(true), ..Default::default() });
         }
         let version = self.context.image().access_changed_at;
         let host = request.host.as_str();
-        let refuse = |refused| Ok(CheckAccessResponse { refused, version, ..Default::default() });
+        let undecided = Some(false);
+        let refuse = |refused| Ok(CheckAccessResponse { refused, version, undecided, ..Default::default() });
         let identity = match request.authorization.as_str() {
             "" => Identity::anonymous(host).at(Door::Http),
             header => {
@@ -225,7 +233,7 @@ impl AccessFront {
             principal: identity.principal.to_string(),
             expires_at_ms: identity.expires_at_ms.unwrap_or(0),
             version,
-            undecided: false,
+            undecided,
         })
     }
 }

@@ -1,7 +1,9 @@
 //! The service `Operations`: replicas, leadership and nodes, for the person who runs the cluster.
 
 use super::front::Caller;
+use super::front::Caller;
 use super::{Answer, Out, convert, metadata};
+use crate::access::Resource;
 use crate::broker::Broker;
 use crate::context::Context;
 use crate::controller::{Controller, Move, awaited, removal_cancelled};
@@ -11,7 +13,7 @@ use crate::settings::{self, Settings, SettingsChange};
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::{Image, Rejection, Topic, TopicSettings};
+use strandline_metadata::{AclOperation, Image, Rejection, Topic, TopicSettings};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 use strandline_wire::peer::ReportRequest;
 use strandline_wire::v1::operations_server::Operations;
@@ -164,6 +166,7 @@ impl Operations for OperationsFront {
         &self,
         request: Request<DescribeReplicationRequest>,
     ) -> Answer<DescribeReplicationResponse> {
+        let caller = Caller::of(request.extensions());
         let names = request.into_inner().topics;
         let image = match self.wire(self.ready()) {
             Ok(image) => image,
@@ -171,13 +174,16 @@ impl Operations for OperationsFront {
                 return Ok(Response::new(DescribeReplicationResponse { error, topics: Vec::new() }));
             }
         };
-        let topics = match names.is_empty() {
+        let mut topics: Vec<TopicReplication> = match names.is_empty() {
             true => image.topics.values().map(|topic| intended(&image, topic)).collect(),
             false => {
                 let known = metadata::distinct(&names).filter_map(|name| image.topic_by_name(name));
                 known.map(|topic| intended(&image, topic)).collect()
             }
         };
+        if !caller.sees(AclOperation::Describe, Resource::Cluster) {
+            topics.retain(|topic| caller.sees_topic(&topic.topic));
+        }
         Ok(Response::new(DescribeReplicationResponse { error: None, topics }))
     }
 

@@ -125,7 +125,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
         &[
             ("DescribeNodes", Cluster(Describe)),
             ("SetReplication", Cluster(Alter)),
-            ("DescribeReplication", Cluster(Describe)),
+            ("DescribeReplication", TopicOrCluster(Describe)),
             ("Rebalance", Cluster(Alter)),
             ("ListMoves", Cluster(Describe)),
             ("CancelMoves", Cluster(Alter)),

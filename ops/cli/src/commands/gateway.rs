@@ -1,5 +1,6 @@
 //! `strandline gateway`: the HTTP gateway as a process of its own, in front of a cluster.
 
+use super::name_bootstrap;
 use super::serve::{runtime, stopped};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
@@ -61,8 +62,7 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
             Failure::new(Exit::Failure, format_args!("cannot listen for signals: {error}"))
         })?;
         let listener = https::listen(&config, &address).await?;
-        let client =
-            client_with(&gateway, global.client()?).map_err(|failure| failure.context("--bootstrap"))?;
+        let client = client_with(&gateway, global.client()?).map_err(name_bootstrap)?;
         tracing::info!(%address, bootstrap = %global.bootstrap, "serving HTTP");
         strandline_gateway::serve(gateway, listener, client, host, stopped(signals))
             .await
@@ -81,5 +81,23 @@ fn configuration(args: &GatewayArgs) -> Result<NodeConfig, Failure> {
             Failure::usage(message).hint("`strandline config list http` documents every key")
         })?;
     }
-    Ok(config)
+    // The cluster decides about these two. They must not excuse callers from `tls.client.auth` either.
+    let NodeConfig { client_authentication, authorizer_enable, .. } = NodeConfig::default();
+    Ok(NodeConfig { client_authentication, authorizer_enable, ..config })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline_node::config::{TlsClientAuth, TlsListener};
+
+    #[test]
+    fn a_gateway_demands_certificates_whatever_its_flags_say_about_logins() {
+        let values = [("tls.client.auth", "required"), ("client.authentication", "required")];
+        let values = values.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let args = GatewayArgs { flags: GatewayFlags { values }, log_level: String::new() };
+        let Ok(config) = configuration(&args) else { panic!("the flags are valid") };
+        assert_eq!(config.client_auth(TlsListener::Http), TlsClientAuth::Required);
+        assert!(!gateway_config(&config).access.login_required);
+    }
 }

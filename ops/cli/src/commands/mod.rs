@@ -108,12 +108,15 @@ fn client(global: &Global) -> Result<ClientBuilder, Failure> {
     Ok(client.request_timeout(global.timeout).operation_timeout(global.timeout))
 }
 
+/// Names the flag if a client cannot be built because of its addresses. Errors about files name the file.
+fn name_bootstrap(error: impl Into<Failure>) -> Failure {
+    let failure: Failure = error.into();
+    if failure.message.contains("bootstrap") { failure.context("--bootstrap") } else { failure }
+}
+
 /// Connects to the cluster that `--bootstrap` names.
 async fn connect(global: &Global) -> Result<Client, Failure> {
-    let client = client(global)?.build().map_err(|error| match Failure::from(error) {
-        failure if failure.message.contains("bootstrap") => failure.context("--bootstrap"),
-        failure => failure,
-    })?;
+    let client = client(global)?.build().map_err(name_bootstrap)?;
     tokio::spawn(explain_waits(client.clone(), Output { json: global.json }));
     match client.reach().await {
         Ok(()) => Ok(client),

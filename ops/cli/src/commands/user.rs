@@ -51,7 +51,8 @@ Examples:
     },
     /// Remove a user and the access rules that allow it something; its connections end
     ///
-    /// Rules that deny stay: a certificate or token of the same name may still be valid.
+    /// Rules that deny stay: a certificate or token of the same name may still be valid. With
+    /// allow.everyone.if.no.acl.found, so do the last rules of a resource.
     #[command(after_help = "\
 Examples:
     strandline user remove alice
@@ -159,10 +160,18 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
                 _ => format!("removed user {name} and {rules} access rules"),
             })?;
             let left = AclFilter { principal: Some(format!("User:{name}")), ..AclFilter::default() };
-            let left = admin.list_acls(&left).await.map_or(0, |rules| rules.len());
-            if left > 0 && !keep_rules {
+            let left = if keep_rules { Vec::new() } else { admin.list_acls(&left).await.unwrap_or_default() };
+            let allowing = left.iter().filter(|rule| rule.allow).count();
+            if allowing > 0 {
                 out.remark(&format!(
-                    "rules that still deny {name} something: {left}; they hold for certificates and tokens of this name. \
+                    "rules that still allow {name} something: {allowing}; they are the last ones of their resources, \
+                     which would be open to everybody without them (allow.everyone.if.no.acl.found)"
+                ));
+            }
+            let denying = left.len() - allowing;
+            if denying > 0 {
+                out.remark(&format!(
+                    "rules that still deny {name} something: {denying}; they hold for certificates and tokens of this name. \
                      `strandline acl remove --user {name}` removes them"
                 ));
             }

@@ -1,8 +1,8 @@
 //! Gateways ask the cluster what it demands of their callers.
 
 use super::doors::http_as;
-use super::{LIMIT, Secured};
-use crate::common::{Gateway, Node, NodeFlags, free_ports, http, wait_for};
+use super::{ADMIN_PASSWORD, LIMIT, Secured};
+use crate::common::{Cli, Gateway, Node, NodeFlags, free_ports, http, wait_for};
 
 const DEMANDS: [&str; 4] = ["--client-authentication", "required", "--authorizer-enable", "true"];
 
@@ -28,6 +28,14 @@ fn a_gateway_does_not_lend_its_own_rights_whatever_its_flags_say() {
     let form = http::request(&nobody.address, "POST", "/login", &[], "user=a&password=b");
     assert!(form.body.contains("not allowed to check logins"), "{form:?}");
 
+    let wrong = cluster.directory.path().join("wrong.password");
+    std::fs::write(&wrong, "wrong").expect("it is written");
+    let wrong = ["--user", "admin", "--password-file", wrong.to_str().expect("text")];
+    let wrong = Gateway::start_with(&cluster.bootstrap(), &wrong);
+    wait_for("a gateway to learn that its password is wrong", LIMIT, || {
+        http::get(&wrong.address, "/v1/topics").expect(503)["type"] == "/docs#gateway-not-allowed"
+    });
+
     let unreachable = Gateway::start(&format!("127.0.0.1:{}", free_ports(1)));
     let problem = http::get(&unreachable.address, "/v1/topics").expect(503);
     assert_eq!(problem["type"], "/docs#cluster-unreachable", "{problem}");
@@ -43,6 +51,88 @@ fn a_gateway_creates_the_default_topic_only_for_those_who_may_create_it() {
     assert!(refused["detail"].as_str().is_some_and(|why| why.contains("may not create")), "{refused}");
     cluster.admin(&["acl", "add", "--user", "bob", "--topic", "events", "--allow", "create"]);
     wait_for("the new rule to count", LIMIT, || write().status == 200);
+
+    // The topic exists, so a gateway that cannot see it must not tell its caller to create it.
+    cluster.add_user("ann", "x");
+    cluster.admin(&["acl", "add", "--user", "ann", "--topic", "events", "--allow", "write"]);
+    cluster.add_user("web", "x");
+    cluster.admin(&["acl", "add", "--user", "web", "--cluster", "--allow", "cluster-action"]);
+    let password = cluster.directory.path().join("new.password").display().to_string();
+    let gateway = Gateway::start_with(&cluster.bootstrap(), &["--user", "web", "--password-file", &password]);
+    let ann = ["authorization: Basic YW5uOng="];
+    wait_for("the gateway to name its own missing right", LIMIT, || {
+        let answer = http::request(&gateway.address, "POST", "/produce", &ann, r#"{"value":1}"#);
+        answer.expect(503)["type"] == "/docs#gateway-not-allowed"
+    });
+}
+
+#[test]
+fn a_session_writes_only_from_the_gateways_pages_and_other_callers_from_anywhere() {
+    let cluster = Secured::start();
+    let address = cluster.http();
+    let form = format!("user=admin&password={}", ADMIN_PASSWORD.replace(' ', "+"));
+    let mut cookie = None;
+    wait_for("the login", LIMIT, || {
+        let answer = http::request(&address, "POST", "/login", &[], &form);
+        cookie = answer.header("set-cookie").and_then(|line| line.split(';').next()).map(str::to_owned);
+        cookie.is_some()
+    });
+    let cookie = format!("cookie: {}", cookie.expect("it is there"));
+    let create = |headers: &[&str]| http::request(&address, "POST", "/v1/topics", headers, r#"{"name":"t"}"#);
+    for foreign in ["sec-fetch-site: same-site", "origin: http://127.0.0.1:1"] {
+        assert_eq!(create(&[&cookie, foreign]).expect(403)["type"], "/docs#cross-site");
+        assert_eq!(create(&[foreign]).expect(401)["type"], "/docs#not-logged-in", "it has no session");
+    }
+    create(&[&cookie, &format!("origin: http://{address}")]).expect(201);
+}
+
+#[test]
+fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_logins() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let password = directory.path().join("password").display().to_string();
+    std::fs::write(&password, ADMIN_PASSWORD).expect("it is written");
+    let admin = ["--super-users", "User:admin", "--super-user-password-file", &password];
+    let flags = [1, 2].map(|id| NodeFlags::new(id, directory.path().join(format!("{id}")), &admin));
+    let form = format!("1=127.0.0.1:{},2=127.0.0.1:{}", flags[0].peer, flags[1].peer);
+    let flags = flags.map(|flags| flags.with(&["--form-cluster", &form]));
+    let (_open, secured) = (Node::start(&flags[0]), Node::start(&flags[1].with(&DEMANDS)));
+    let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
+    let login = ["--user", "admin", "--password-file", &password];
+    let create = [&["topic", "create", "t", "--replication", "2", "--if-not-exists"], &login[..]].concat();
+    wait_for("both nodes to serve", LIMIT, || cli.run(&create).status.success());
+
+    // It knows only the address of the node without the keys.
+    let start = || Gateway::start_with(&cli.bootstrap, &[&login[..], &["--ingest-store", "none"]].concat());
+    let status = |gateway: &Gateway| http::get(&gateway.address, "/v1/topics").status;
+    wait_for("a new gateway to refuse its first caller", LIMIT, || status(&start()) == 401);
+
+    let gateway = start();
+    wait_for("the gateway to demand a login", LIMIT, || status(&gateway) == 401);
+    secured.stop();
+    let _opened = Node::start(&flags[1]);
+    wait_for("the gateway to serve everybody", LIMIT, || status(&gateway) == 200);
+}
+
+#[test]
+fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let flags = [1, 2].map(|id| NodeFlags::new(id, directory.path().join(format!("{id}")), &[]));
+    let form = format!("1=127.0.0.1:{},2=127.0.0.1:{}", flags[0].peer, flags[1].peer);
+    let flags = flags.map(|flags| flags.with(&["--form-cluster", &form]));
+    let address = format!("127.0.0.1:{}", free_ports(1));
+    let first = flags[0].with(&["--listen-http", &address]);
+    let serves = |path: &str| {
+        let answer = || http::try_request(&address, "GET", path, &[], "");
+        wait_for(path, LIMIT, || answer().is_ok_and(|answer| answer.status == 200));
+    };
+    let node = Node::start(&first);
+    serves("/metrics");
+    let other = Node::start(&flags[1]);
+    serves("/readyz");
+    other.kill();
+    node.kill();
+    let _node = Node::start(&first);
+    serves("/metrics");
 }
 
 #[test]

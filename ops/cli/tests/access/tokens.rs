@@ -1,10 +1,13 @@
 //! Logins with tokens of an identity provider, which end while a program runs.
 
-use super::{LIMIT, Secured};
+use super::{ADMIN_PASSWORD, LIMIT, Secured, doors};
+use crate::common::{free_ports, http, wait_for};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kafka_protocol::messages::DescribeConfigsRequest;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -76,6 +79,11 @@ fn a_token_names_its_user_in_the_configured_claim_and_its_faults_are_named() {
     let exp = now() + 600;
     let right = ask(&format!(r#""sub":"f47ac10b","preferred_username":"billing","exp":{exp}"#));
     assert!(right.contains("billing") && !right.contains("f47ac10b"), "{right}");
+    let token = provider.sign(&format!(r#""preferred_username":"billing","exp":{exp}"#));
+    wait_for("the dashboard's form to take a token", LIMIT, || {
+        let form = http::request(&cluster.http(), "POST", "/login", &[], &format!("user=&password={token}"));
+        form.headers.iter().any(|(name, value)| name == "set-cookie" && value.contains("=billing;"))
+    });
     for (claims, says) in [
         (format!(r#""sub":"f47ac10b","exp":{exp}"#), "the token has no preferred_username"),
         (format!(r#""preferred_username":7,"exp":{exp}"#), "preferred_username is not text"),
@@ -133,4 +141,26 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
     let error = error.await.expect("the token ends");
     assert_eq!(error.kind(), &ErrorKind::Authentication, "{error}");
     assert!(error.to_string().contains("the token expired"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_in_the_address_of_the_keys_is_neither_logged_nor_described() {
+    let cluster = Secured::start_with(|_| {
+        vec![
+            format!(
+                "--sasl-oauthbearer-jwks-endpoint-url=https://me:hunter2@127.0.0.1:{}/keys",
+                free_ports(1)
+            ),
+            "--sasl-oauthbearer-expected-issuer=https://login.example".to_owned(),
+            "--sasl-oauthbearer-expected-audience=strandline".to_owned(),
+        ]
+    });
+    wait_for("the warning", LIMIT, || cluster.log().contains("cannot read the keys for tokens"));
+    assert!(!cluster.log().contains("hunter2"), "{}", cluster.log());
+    let mut wire = doors::kafka_login(&cluster, "admin", ADMIN_PASSWORD).await;
+    let broker = DescribeConfigsResource::default().with_resource_type(4).with_resource_name("1".into());
+    let request =
+        DescribeConfigsRequest::default().with_resources(vec![broker.with_configuration_keys(None)]);
+    let described = format!("{:?}", wire.ask(4, &request).await);
+    assert!(described.contains("jwks.endpoint.url") && !described.contains("hunter2"), "{described}");
 }

@@ -1,11 +1,12 @@
 //! Whether callers must log in and whether access rules apply to them. The cluster decides, not the gateway's
 //! configuration: a gateway has rights of its own, which it must not lend to strangers.
 //!
-//! The gateway asks at its start and then every [`AGAIN`]. It refuses its callers until the first answer. While the
-//! cluster does not answer, the last one holds.
+//! The gateway asks all nodes at its start and then every [`AGAIN`], and demands what any of them does: a node whose
+//! configuration lacks the keys must not open the others. It refuses its callers until the first answer. While no node
+//! answers, the last demands hold.
 
 use std::time::Duration;
-use strandline_client::{Client, Error, ErrorCode, ErrorKind};
+use strandline_client::{Client, Error, ErrorCode, ErrorKind, WhoAmI};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -13,12 +14,9 @@ use tokio::time::Instant;
 const AGAIN: Duration = Duration::from_secs(2);
 /// The same while there is no answer.
 const SOON: Duration = Duration::from_millis(200);
-/// Time for one answer. Another node is asked after that.
-const PATIENCE: Duration = Duration::from_secs(2);
 /// Time for which a caller waits for the first answer.
 const FIRST: Duration = Duration::from_secs(5);
-/// Time for which a demand holds after the last node that made it. Each question reaches some node, and a node whose
-/// configuration lacks the keys must not open the others.
+/// Time for which a demand holds that no node makes any more, if some do not answer. The one that made it may restart.
 const HOLD: Duration = Duration::from_secs(30);
 
 /// What the cluster demands of everybody who uses it.
@@ -33,6 +31,10 @@ pub(crate) struct Demands {
 impl Demands {
     fn any(self) -> bool {
         self.login || self.rights
+    }
+
+    fn and(self, other: Demands) -> Demands {
+        Demands { login: self.login || other.login, rights: self.rights || other.rights }
     }
 }
 
@@ -78,43 +80,120 @@ impl Known {
         }
     }
 
-    /// Asks the cluster again and again. `report` gets the refusals of the gateway's own login.
-    pub async fn follow(&self, client: &Client, report: impl Fn(&Error)) -> ! {
-        let (mut login, mut rights) = (None, None);
+    /// Asks the cluster again and again. The demands are never less than `own`, those of the gateway's own node.
+    /// `report` gets the refusals of the gateway's login.
+    pub async fn follow(&self, client: &Client, own: Demands, report: impl Fn(&str)) -> ! {
+        let mut held = Held::default();
         loop {
-            let asked = tokio::time::timeout(PATIENCE, ask(client, &report)).await;
-            let Ok(Some(demands)) = asked else {
-                let has_answer = self.0.borrow().is_some();
-                tokio::time::sleep(if has_answer { AGAIN } else { SOON }).await;
-                continue;
-            };
-            let now = Instant::now();
-            let holds = |until: &mut Option<Instant>, demanded: bool| {
-                if demanded {
-                    *until = Some(now + HOLD);
-                }
-                until.is_some_and(|until| now < until)
-            };
-            let login = holds(&mut login, demands.login);
-            self.set(Demands { login, rights: holds(&mut rights, demands.rights) });
-            tokio::time::sleep(AGAIN).await;
+            let answers = client.admin().who_am_i_at_each_node().await;
+            let answers: Vec<Answer> = answers.into_iter().map(Answer::of).collect();
+            if let Some(why) = refusal(&answers) {
+                report(why);
+            }
+            if let Some(demands) = held.update(&answers, Instant::now()) {
+                self.set(demands.and(own));
+            }
+            let is_known = self.0.borrow().is_some();
+            tokio::time::sleep(if is_known { AGAIN } else { SOON }).await;
         }
     }
 }
 
-/// Returns what one node demands; `None` if none answers.
-async fn ask(client: &Client, report: impl Fn(&Error)) -> Option<Demands> {
-    match client.admin().who_am_i().await {
-        Ok(me) => Some(Demands { login: me.login_required, rights: me.rules_apply }),
-        Err(error) if *error.kind() == ErrorKind::Authentication => {
-            report(&error);
-            Some(Demands { login: true, rights: false })
+/// The answer of one node.
+#[derive(Clone, Debug)]
+enum Answer {
+    Demands(Demands),
+    /// The node refuses the gateway's own login, for this reason.
+    Refused(String),
+    Missing,
+}
+
+impl Answer {
+    fn of(answer: Result<WhoAmI, Error>) -> Answer {
+        match answer {
+            Ok(me) => Answer::Demands(Demands { login: me.login_required, rights: me.rules_apply }),
+            Err(error) if *error.kind() == ErrorKind::Authentication => {
+                Answer::Refused(error.message().to_owned())
+            }
+            // The node runs a release that has no users and no rules.
+            Err(error) if error.code() == Some(ErrorCode::Rejected) => Answer::Demands(Demands::default()),
+            Err(error) => {
+                tracing::debug!(%error, "a node has not said whether callers must log in");
+                Answer::Missing
+            }
         }
-        // All nodes run a release that has no users and no rules.
-        Err(error) if error.code() == Some(ErrorCode::Rejected) => Some(Demands::default()),
-        Err(error) => {
-            tracing::debug!(%error, "the cluster has not said whether callers must log in");
-            None
+    }
+
+    fn demands(&self) -> Option<Demands> {
+        if let Answer::Demands(demands) = self { Some(*demands) } else { None }
+    }
+}
+
+/// Returns why the cluster refuses the gateway. Single nodes do not count: the gateway has no rights to lend there,
+/// and the cause may be a wrong clock or certificate in a cluster without logins.
+fn refusal(answers: &[Answer]) -> Option<&str> {
+    if answers.iter().any(|answer| answer.demands().is_some()) {
+        return None;
+    }
+    answers.iter().find_map(|answer| if let Answer::Refused(why) = answer { Some(&**why) } else { None })
+}
+
+/// Times until which earlier demands hold.
+#[derive(Default)]
+struct Held {
+    login: Option<Instant>,
+    rights: Option<Instant>,
+}
+
+impl Held {
+    /// Returns the demands after these answers of all nodes; `None` if they say nothing.
+    fn update(&mut self, answers: &[Answer], now: Instant) -> Option<Demands> {
+        let demands = match refusal(answers) {
+            Some(_) => Demands { login: true, rights: false },
+            None => answers.iter().filter_map(Answer::demands).reduce(Demands::and)?,
+        };
+        if answers.iter().all(|answer| answer.demands().is_some()) {
+            *self = Held::default();
         }
+        let holds = |until: &mut Option<Instant>, demanded: bool| {
+            if demanded {
+                *until = Some(now + HOLD);
+            }
+            until.is_some_and(|until| now < until)
+        };
+        let login = holds(&mut self.login, demands.login);
+        Some(Demands { login, rights: holds(&mut self.rights, demands.rights) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOTHING: Demands = Demands { login: false, rights: false };
+    const LOGIN: Demands = Demands { login: true, rights: false };
+    const BOTH: Demands = Demands { login: true, rights: true };
+    const OPEN: Answer = Answer::Demands(NOTHING);
+    const SECURED: Answer = Answer::Demands(BOTH);
+
+    #[test]
+    fn the_demand_of_one_node_holds_until_it_takes_it_back_or_is_long_gone() {
+        let (mut held, now) = (Held::default(), Instant::now());
+        assert_eq!(held.update(&[Answer::Missing], now), None);
+        assert_eq!(held.update(&[OPEN, Answer::Missing, Answer::Missing], now), Some(NOTHING), "no majority");
+        assert_eq!(held.update(&[OPEN, SECURED, OPEN], now), Some(BOTH));
+        assert_eq!(held.update(&[OPEN, Answer::Missing, OPEN], now + HOLD / 2), Some(BOTH));
+        assert_eq!(held.update(&[OPEN, Answer::Missing, OPEN], now + HOLD), Some(NOTHING));
+        assert_eq!(held.update(&[OPEN, SECURED, OPEN], now + HOLD), Some(BOTH));
+        assert_eq!(held.update(&[OPEN, OPEN, OPEN], now + HOLD), Some(NOTHING), "the keys were removed");
+    }
+
+    #[test]
+    fn a_refused_login_counts_only_if_no_node_accepts_it() {
+        let (mut held, now) = (Held::default(), Instant::now());
+        let refused = || Answer::Refused("wrong password".to_owned());
+        assert_eq!(held.update(&[OPEN, refused()], now), Some(NOTHING));
+        assert_eq!(held.update(&[Answer::Missing, refused()], now), Some(LOGIN));
+        assert_eq!(held.update(&[OPEN, refused()], now), Some(LOGIN), "the earlier demand holds");
     }
 }

@@ -159,7 +159,7 @@ async fn log_in(
     let user = principal.strip_prefix("User:").unwrap_or(&principal);
     app.access.sessions.end(&headers);
     match app.access.sessions.begin(authorization) {
-        Some(cookie) => to("/", &headers, Some((&cookie, user)), app.access.https),
+        Some(cookie) => to("/", &headers, Some((&cookie, user)), app.access.config.https),
         None => {
             page(StatusCode::SERVICE_UNAVAILABLE, Some("This machine has no random numbers yet. Try again."))
         }
@@ -171,7 +171,7 @@ async fn log_out(State(app): State<AppState>, headers: HeaderMap) -> Response {
         return problem.into_response();
     }
     app.access.sessions.end(&headers);
-    to("/login", &headers, None, app.access.https)
+    to("/login", &headers, None, app.access.config.https)
 }
 
 /// Redirects the browser, and sets the cookies of a session and its user, or removes them.

@@ -45,10 +45,19 @@ const RECHECK: Duration = Duration::from_secs(30);
 const MAX_ANSWERS: usize = 20_000;
 /// Questions in one request to the cluster. Nodes accept no more.
 const MAX_QUESTIONS: usize = 10_000;
-/// Nodes that are asked about a caller, until one of them demands what the cluster demands.
-const MAX_NODES_ASKED: usize = 20;
 /// Minimum time between two log lines about the same refusal of the gateway's own login.
 const REPORT_AGAIN: Duration = Duration::from_secs(600);
+
+/// The settings of a gateway's own node. Callers need at least this; the gateway asks all nodes what they demand.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AccessConfig {
+    /// Callers must log in (`client.authentication=required`).
+    pub login_required: bool,
+    /// Access rules hold (`authorizer.enable`).
+    pub rules_apply: bool,
+    /// The gateway is reached by HTTPS, so cookies are sent only there.
+    pub https: bool,
+}
 
 type Fingerprint = [u8; 32];
 
@@ -61,8 +70,7 @@ struct Verdict {
 
 #[derive(Debug, Default)]
 pub(crate) struct Access {
-    /// The gateway is reached by HTTPS, so cookies are sent only there.
-    https: bool,
+    config: AccessConfig,
     demands: demands::Known,
     answers: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
     sessions: login::Sessions,
@@ -90,13 +98,14 @@ tokio::task_local! {
 }
 
 impl Access {
-    pub(crate) fn new(https: bool) -> Self {
-        Access { https, ..Access::default() }
+    pub(crate) fn new(config: AccessConfig) -> Self {
+        Access { config, ..Access::default() }
     }
 
     /// Keeps the cluster's demands current.
     pub(crate) async fn follow(&self, client: &Client) -> ! {
-        self.demands.follow(client, |error| self.report(error.message())).await
+        let own = Demands { login: self.config.login_required, rights: self.config.rules_apply };
+        self.demands.follow(client, own, |why| self.report(why)).await
     }
 
     /// A cluster in which everybody may do everything, without asking one.
@@ -133,7 +142,9 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         None if rule == Rule::Page => return next.run(request).await,
         None => return unknown_demands().into_response(),
     };
-    if let Err(problem) = origin::check(request.method(), request.headers()) {
+    if app.access.sessions.find(request.headers()).is_some()
+        && let Err(problem) = origin::check(request.method(), request.headers())
+    {
         return problem.into_response();
     }
     let host = request.extensions().get::<Peer>().map(|peer| peer.0.ip().to_string()).unwrap_or_default();
@@ -278,7 +289,7 @@ impl Caller {
         }
     }
 
-    /// Asks one node after another, until one demands itself what the cluster demands.
+    /// Asks a node that demands itself what the cluster demands.
     async fn ask_node(&self, questions: &[AccessQuestion], is_list: bool) -> Result<AccessAnswer, Problem> {
         let admin = self.app.client.admin();
         let check = admin
@@ -286,16 +297,14 @@ impl Caller {
             .for_request(&self.request)
             .for_list(is_list)
             .demanding(self.demands.login, self.demands.rights);
-        for _ in 0..MAX_NODES_ASKED {
-            let answer = check.ask(questions).await.map_err(|error| {
-                if problem::refuses_gateway(&error) {
-                    self.app.access.report(error.message());
-                }
-                Problem::from(error)
-            })?;
-            if !answer.undecided {
-                return Ok(answer);
+        let answer = check.ask(questions).await.map_err(|error| {
+            if problem::refuses_gateway(&error) {
+                self.app.access.report(error.message());
             }
+            Problem::from(error)
+        })?;
+        if !answer.undecided {
+            return Ok(answer);
         }
         let detail = "no node was found that demands the same of its clients as the cluster did a moment ago";
         Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-not-ready", detail)

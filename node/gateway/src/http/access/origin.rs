@@ -3,7 +3,7 @@
 //! host in the same domain.
 
 use crate::http::problem::Problem;
-use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
+use axum::http::header::{AUTHORIZATION, ORIGIN};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 
 /// Refuses a write that only the cookie authorises, unless it comes from a page of this gateway.
@@ -14,8 +14,9 @@ pub(super) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem>
         return Ok(());
     }
     let detail = "the session of a browser may write only from the pages of this gateway";
-    Err(Problem::new(StatusCode::FORBIDDEN, "cross-site", detail)
-        .hint("send a login of your own with the header Authorization"))
+    let hint = "a program sends its login in the header Authorization; a proxy in front of the gateway must pass on \
+                the browser's Host with its port, as Host or X-Forwarded-Host";
+    Err(Problem::new(StatusCode::FORBIDDEN, "cross-site", detail).hint(hint))
 }
 
 fn is_own_page(headers: &HeaderMap) -> bool {
@@ -26,13 +27,21 @@ fn is_own_page(headers: &HeaderMap) -> bool {
     // Browsers send that to https and localhost only, but `Origin` with each write. Other programs send neither.
     let Some(origin) = text(ORIGIN.as_str()) else { return true };
     let origin = origin.ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
-    let own = [HOST.as_str(), "x-forwarded-host"].into_iter().filter_map(|name| text(name)?.ok());
-    origin.is_some_and(|origin| own.into_iter().any(|host| host.eq_ignore_ascii_case(origin)))
+    // Each proxy may add an item. A page of another origin cannot set these headers.
+    let items =
+        |name: &str| text(name).and_then(Result::ok).unwrap_or_default().split([',', ';']).map(str::trim);
+    let forwarded = items("forwarded").filter_map(|item| {
+        let (name, value) = item.split_once('=')?;
+        name.eq_ignore_ascii_case("host").then(|| value.trim_matches('"'))
+    });
+    let mut own = items("host").chain(items("x-forwarded-host")).chain(forwarded);
+    origin.is_some_and(|origin| own.any(|host| host.eq_ignore_ascii_case(origin)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::http::header::HOST;
 
     #[test]
     fn a_session_writes_only_from_the_pages_of_its_gateway() {
@@ -48,6 +57,10 @@ mod tests {
         assert!(post(&[("sec-fetch-site", "same-origin"), ("origin", "https://node-1:8080")]));
         assert!(post(&[("origin", "http://NODE-1:8080")]));
         assert!(post(&[("origin", "http://kafka.example"), ("x-forwarded-host", "kafka.example")]));
+        assert!(post(&[("origin", "http://kafka.example"), ("x-forwarded-host", "kafka.example, proxy:81")]));
+        let forwarded = ("forwarded", r#"for=10.0.0.7;Host="kafka.example:81", for=10.0.0.9"#);
+        assert!(post(&[("origin", "http://kafka.example:81"), forwarded]));
+        assert!(!post(&[("origin", "http://kafka.example"), forwarded]));
         for origin in
             ["http://node-1:3000", "http://node-1", "http://wiki.example", "null", "http://node-1:80800"]
         {

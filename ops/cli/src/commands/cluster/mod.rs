@@ -102,7 +102,7 @@ async fn execute(
     let admin = match &command {
         // Without a node that serves, it waits for one.
         ClusterCommand::Status(args) if args.waits() => {
-            client(global)?.build().map_err(|error| Failure::from(error).context("--bootstrap"))?.admin()
+            client(global)?.build().map_err(super::name_bootstrap)?.admin()
         }
         _ => connect(global).await?.admin(),
     };

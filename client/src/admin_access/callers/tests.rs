@@ -1,0 +1,121 @@
+use super::*;
+use crate::connection::Io;
+use crate::inner::Task;
+use crate::{Client, Connector};
+use std::sync::Arc;
+use strandline_wire::v1::access_server::{Access, AccessServer};
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+type Reply<T> = std::result::Result<Response<T>, Status>;
+
+/// A node without any rule: it allows nothing if rules apply, and otherwise everything.
+#[derive(Clone, Copy)]
+struct Node {
+    rules_apply: bool,
+    /// Its release does not compare its demands with those of the request.
+    is_old: bool,
+}
+
+fn unused<T>() -> Reply<T> {
+    Err(Status::unimplemented("the tests do not call this"))
+}
+
+#[tonic::async_trait]
+impl Access for Node {
+    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
+        Ok(Response::new(v1::WhoAmIResponse { rules_apply: self.rules_apply, ..Default::default() }))
+    }
+
+    async fn check_access(&self, request: Request<v1::CheckAccessRequest>) -> Reply<v1::CheckAccessResponse> {
+        let undecided = (!self.is_old).then_some(request.get_ref().rules_apply && !self.rules_apply);
+        let allowed = if undecided == Some(true) { Vec::new() } else { vec![!self.rules_apply] };
+        Ok(Response::new(v1::CheckAccessResponse { allowed, undecided, ..Default::default() }))
+    }
+
+    async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Reply<v1::ListUsersResponse> {
+        unused()
+    }
+
+    async fn export_users(&self, _: Request<v1::ExportUsersRequest>) -> Reply<v1::ExportUsersResponse> {
+        unused()
+    }
+
+    async fn put_user(&self, _: Request<v1::PutUserRequest>) -> Reply<v1::AdminResponse> {
+        unused()
+    }
+
+    async fn delete_user(&self, _: Request<v1::DeleteUserRequest>) -> Reply<v1::DeleteUserResponse> {
+        unused()
+    }
+
+    async fn list_acls(&self, _: Request<v1::ListAclsRequest>) -> Reply<v1::ListAclsResponse> {
+        unused()
+    }
+
+    async fn add_acls(&self, _: Request<v1::AddAclsRequest>) -> Reply<v1::AdminResponse> {
+        unused()
+    }
+
+    async fn remove_acls(&self, _: Request<v1::RemoveAclsRequest>) -> Reply<v1::RemoveAclsResponse> {
+        unused()
+    }
+
+    async fn count_traffic(&self, _: Request<v1::CountTrafficRequest>) -> Reply<v1::CountTrafficResponse> {
+        unused()
+    }
+}
+
+/// Starts the nodes in memory. The port of each is its position, from 1 on.
+fn start(nodes: &[Node]) -> (Admin, Vec<Task>) {
+    let (mut listeners, mut servers) = (Vec::new(), Vec::new());
+    for node in nodes {
+        let (accept, incoming) = mpsc::channel::<std::io::Result<DuplexStream>>(16);
+        let server = tonic::transport::Server::builder().add_service(AccessServer::new(*node));
+        listeners.push(accept);
+        servers.push(Task::spawn(async move {
+            let _ = server.serve_with_incoming(ReceiverStream::new(incoming)).await;
+        }));
+    }
+    let connector: Connector = Arc::new(move |address| {
+        let port: usize = address.rsplit_once(':').unwrap().1.parse().unwrap();
+        let accept = listeners[port - 1].clone();
+        Box::pin(async move {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            accept.send(Ok(far)).await.map_err(|_| std::io::Error::other("the node has stopped"))?;
+            Ok(Box::new(near) as Box<dyn Io>)
+        })
+    });
+    let addresses: Vec<String> = (1..=nodes.len()).map(|port| format!("node:{port}")).collect();
+    let client = Client::builder().bootstrap(addresses.join(",")).connector(connector).seed(1);
+    (client.build().unwrap().admin(), servers)
+}
+
+async fn may_delete(admin: &Admin) -> AccessAnswer {
+    let question =
+        AccessQuestion { operation: AclOperation::Delete, resource: AclResource::Topic, name: "t".into() };
+    admin.check_caller("", "10.0.0.7").demanding(false, true).ask(&[question]).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_node_that_demands_as_much_as_the_cluster_decides_whatever_its_release() {
+    let open = [false, true, false, true].map(|is_old| Node { rules_apply: false, is_old });
+    for is_old in [false, true] {
+        let (admin, _servers) = start(&[&open[..], &[Node { rules_apply: true, is_old }]].concat());
+        let answers = admin.who_am_i_at_each_node().await;
+        let rules_apply: Vec<bool> = answers.into_iter().map(|me| me.unwrap().rules_apply).collect();
+        assert_eq!(rules_apply, [false, false, false, false, true]);
+        // The order of the nodes is random.
+        for _ in 0..20 {
+            let answer = may_delete(&admin).await;
+            assert_eq!((answer.undecided, answer.allowed), (false, vec![false]));
+        }
+    }
+    let (admin, _servers) = start(&open);
+    for _ in 0..20 {
+        let answer = may_delete(&admin).await;
+        assert!(answer.undecided && answer.allowed.is_empty(), "{answer:?}");
+    }
+}
