@@ -1,8 +1,9 @@
 //! Conditions that must hold after every step (the invariants of hazards.md), and once faults have stopped.
 
 use crate::log::Record;
-use crate::world::{BROKERS, Node, Position, World};
+use crate::world::{BROKERS, Node, Position, TP, World};
 use std::collections::BTreeSet;
+use strandline_metadata::Command;
 use strandline_record::{BrokerId, LeaderEpoch};
 
 type Check = Result<(), String>;
@@ -182,8 +183,24 @@ impl World {
         Ok(())
     }
 
+    /// Adds a replica in place of one that was given up, as the controller does. Until then the lost one counts for
+    /// `min.insync.replicas`.
+    fn restore_replica(&mut self) {
+        let partition = self.partition();
+        let is_missing = self.agreed().counted_replicas(TP, partition) > partition.replicas.len();
+        let spare = (1..=BROKERS).map(BrokerId).find(|id| !partition.replicas.contains(id));
+        if is_missing && let Some(spare) = spare {
+            let replicas = partition.replicas.iter().copied().chain([spare]).collect();
+            let command =
+                Command::SetReplicas { tp: TP, partition_epoch: partition.partition_epoch, replicas };
+            let line = self.agree_on(command, false);
+            self.trace.push(line);
+        }
+    }
+
     fn heal_once(&mut self) {
         self.now_ms += 150;
+        self.restore_replica();
         for command in std::mem::take(&mut self.proposals) {
             let line = self.agree_on(command, true);
             self.trace.push(line);
