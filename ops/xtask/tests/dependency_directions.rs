@@ -91,6 +91,8 @@ const SEAMS: &[(&str, &[&str])] = &[
         "std::thread",
         &[
             "storage/src/worker.rs",
+            // Pauses before a failed read is repeated.
+            "storage/src/disk/real.rs",
             "raft/src/state_store/sled_store.rs",
             "node/gateway/src/ingest/store/sqlite/worker.rs",
             "client/src/producer/sender/last_delivery.rs",
@@ -281,6 +283,13 @@ fn only_the_listed_files_use_files_sockets_clocks_threads_or_randomness() {
     assert!(found.is_empty(), "\n{}\n", found.join("\n"));
 }
 
+/// Whether a line contains the text. `.await` is a keyword, so a field such as `.awaited` does not count.
+fn mentions(line: &str, text: &str) -> bool {
+    let continues =
+        |at: usize| line[at + text.len()..].starts_with(|c: char| c.is_alphanumeric() || c == '_');
+    line.match_indices(text).any(|(at, _)| text != ".await" || !continues(at))
+}
+
 #[test]
 fn pure_crates_have_no_runtime_clock_randomness_or_unordered_maps() {
     let mut found = Vec::new();
@@ -291,7 +300,7 @@ fn pure_crates_have_no_runtime_clock_randomness_or_unordered_maps() {
             found.extend(
                 IMPURE
                     .iter()
-                    .filter(|word| line.contains(*word))
+                    .filter(|word| mentions(line, word))
                     .map(|word| format!("{file}:{number}: {word}: {}", line.trim())),
             );
         }
