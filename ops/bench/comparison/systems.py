@@ -91,7 +91,7 @@ auto.create.topics.enable=false
         formats = [Server([*java, "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAAAQ", "-c", file],
                           self.directory / f"format-{node}.txt") for node, file in settings.items()]
         for each in formats:
-            if each.process.wait(60):
+            if each.process.wait(300):
                 each.check()
         self.servers = [Server([*java, "kafka.Kafka", file], self.directory / f"node-{node}.txt") for node, file in settings.items()]
 

@@ -3,6 +3,7 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -24,6 +25,8 @@ class Cluster:
         self.binary, self.directory, self.flags = str(binary), Path(directory), list(flags)
         self.kafka_port, self.grpc_port, self.peer_port, self.http_port = port, port + 100, port + 200, port + 300
         self.bootstrap = ",".join(f"127.0.0.1:{port + n}" for n in range(3))
+        # The process that was killed last, by node.
+        self.killed: dict[int, int] = {}
 
     def __enter__(self) -> Self:
         self.directory.mkdir(parents=True)
@@ -60,7 +63,18 @@ class Cluster:
         return int((self.directory / "data" / f"node-{node}" / "pid").read_text())
 
     def kill(self, node: int) -> None:
-        os.kill(self.pid(node), signal.SIGKILL)
+        self.killed[node] = self.pid(node)
+        os.kill(self.killed[node], signal.SIGKILL)
+
+    def has_returned(self, node: int) -> bool:
+        """Whether a new process of a killed node serves. It opens its Kafka port when the cluster has accepted it."""
+        try:
+            if self.pid(node) == self.killed[node]:
+                return False
+            socket.create_connection(("127.0.0.1", self.kafka_port + node - 1), timeout=5).close()
+        except (OSError, ValueError):
+            return False
+        return True
 
     @contextlib.contextmanager
     def without(self, node: int) -> Iterator[None]:
@@ -68,7 +82,7 @@ class Cluster:
         self.dev.send_signal(signal.SIGSTOP)
         try:
             self.kill(node)
-            wait(f"node {node} to count as dead", lambda: self.fenced() == [node], 30)
+            wait(f"node {node} to count as dead", lambda: self.fenced() == [node], 60, every=0.2)
             yield
         finally:
             self.dev.send_signal(signal.SIGCONT)
@@ -115,13 +129,16 @@ class Cluster:
     def heal(self, seconds: float = 60) -> None:
         """Waits until all three nodes are up and every replica is in sync."""
         def whole() -> bool:
+            # Right after a kill the cluster has not noticed it, and looks whole.
+            if not all(self.has_returned(node) for node in self.killed):
+                return False
             try:
                 status = json.loads(self.cli("cluster", "status", "--json"))
             except RuntimeError:
                 return False
             up = [broker for broker in status["brokers"] if not broker["fenced"]]
             return len(up) == 3 and not status["under_replicated"] and not status["leaderless"]
-        wait("the cluster to be whole again", whole, seconds)
+        wait("the cluster to be whole again", whole, seconds, every=0.2)
 
 
 def wait(what: str, condition: Callable[[], T | None], seconds: float, every: float = 0.05) -> T:

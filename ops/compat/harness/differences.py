@@ -22,6 +22,8 @@ _REASONS: list[tuple[str, list[str], str]] = [
     ("topic configurations", ["an unknown operation"], "Kafka answers with an internal error"),
     ("listed configurations", ["dedup.key", "dedup.window.ms", "flush"], "not in Kafka"),
     ("listed configurations", ["file.delete.delay.ms"], "set for Kafka by the comparison"),
+    ("listed configurations", ["message.timestamp.after.max.ms"], "timestamps in the future are accepted"),
+    ("listed configurations", ["min.insync.replicas"], "Kafka's controller stores its default as a setting of all brokers"),
     ("listed configurations", ["flush.ms"], "has an effect with flush=interval only"),
     ("listed configurations", ["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"],
      "Kafka 3 had them, and tools still set them"),

@@ -18,7 +18,8 @@ Written by `ops/compat/run` and `ops/compat/failover`; do not edit. Every cell i
 LEGEND = """**ok** is followed by the seconds that the step took; **n/a** names the feature that the client lacks; **FAIL** is
 explained below the table. "Stall" is the longest wait for an acknowledgement while a node died. "Written again" counts duplicates
 of a producer without idempotence, which cannot know whether its first attempt succeeded. "Read again" counts records that a
-group read twice because partitions moved.
+group read twice because partitions moved. A run of some clients or steps leaves the other cells as they were; an empty cell
+was not run. The seconds depend on the machine's load.
 
 """
 

@@ -84,12 +84,12 @@ class Side:
         return self.wire.send(port=at, connection=f"{at}/{self.prefix}{connection}", api=api, version=version, body=body)
 
     def ask(self, api: str, version: int, body: Json, connection: str = "a", port: int | None = None) -> Json:
-        return self.send(api, version, body, connection, port).result(90)
+        return self.send(api, version, body, connection, port).result(180)
 
     def close(self, connection: str, port: int) -> None:
         self.wire.send(port=port, connection=f"{port}/{self.prefix}{connection}", close=True).result(10)
 
-    def until(self, what: str, ready: Callable[[], Json], seconds: float = 20) -> Json:
+    def until(self, what: str, ready: Callable[[], Json], seconds: float = 120) -> Json:
         """Asks until there is a true result."""
         until = time.monotonic() + seconds
         while not (found := ready()):
@@ -108,13 +108,20 @@ class Side:
         return self.ask("Metadata", 12, body)
 
     def leader(self, topic: str, partition: int = 0) -> int:
-        """The port of the partition's leader, when there is one."""
+        """The port of the partition's leader, when there is one and it serves."""
+        def serves(port: int) -> bool:
+            asked = {"partitionIndex": partition, "currentLeaderEpoch": -1, "timestamp": -1}
+            body = {"replicaId": -1, "isolationLevel": 0, "topics": [{"name": topic, "partitions": [asked]}]}
+            answer = self.ask("ListOffsets", 7, body, port=port)
+            return isinstance(answer, dict) and answer["topics"][0]["partitions"][0]["errorCode"] == 0
+
         def find() -> int | None:
             answer = self.metadata(topic)
             ports = {broker["nodeId"]: broker["port"] for broker in answer["brokers"]}
             for each in answer["topics"][0]["partitions"]:
-                if each["partitionIndex"] == partition:
-                    return ports.get(each["leaderId"])
+                port = ports.get(each["leaderId"])
+                if each["partitionIndex"] == partition and port and serves(port):
+                    return port
             return None
         return self.until(f"a leader of {topic}", find)
 

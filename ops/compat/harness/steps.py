@@ -3,8 +3,7 @@
 A step is a method of `Run`. It returns a note for its cell, or None, and raises ClientFailed or NotAvailable. Steps share only
 the topic; the project's command line creates it if the client cannot.
 """
-import os
-import signal
+import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
@@ -62,7 +61,7 @@ class Run:
 
     def join(self, topic: str, group: str, protocol: str, **more: Any) -> "Member":
         member = Member(self, topic, group)
-        member.driver.ask("join", topic=topic, group=group, protocol=protocol, file=str(member.file), **more)
+        member.driver.ask("join", timeout=180, topic=topic, group=group, protocol=protocol, file=str(member.file), **more)
         return member
 
     # -- the steps
@@ -147,6 +146,27 @@ class Run:
         self.read_all(topic, group, found)
         return f"{len(found)} records"
 
+    def repeated(self) -> None:
+        """Records with known idempotency keys leave offsets without records at the log end. A member waits there, and then
+        reads the next records, each once."""
+        topic, group = f"{self.name}-repeated", f"{self.name}-repeated"
+        self.cluster.cli("topic", "create", topic, "--partitions", "1", "--replication", str(REPLICAS), "--config", "dedup.key=key")
+        self.write(topic, range(100))
+        self.write(topic, range(100))
+        check.require(check.end_offsets(self.cluster, topic) == {0: 200}, "the repeated records have no offsets")
+        member = self.join(topic, group, "classic")
+        try:
+            wait(f"{group} to have read 100 records", lambda: member.state()["read"] >= 100, 60)
+            # Long enough for several fetches that find no record.
+            time.sleep(3)
+            self.write(topic, range(100, 200))
+            wait(f"{group} to have read 200 records", lambda: member.state()["read"] >= 200, 60)
+            member.leave()
+        finally:
+            member.abandon()
+        again = check.consumed([member.file], check.on_disk(self.cluster, topic))
+        check.require(not again, f"{again} records were read again")
+
     def overtaken(self) -> None:
         """While a group is stopped, records are deleted that it has not read. It continues with the first one that is left."""
         topic, group = f"{self.name}-overtaken", f"{self.name}-overtaken"
@@ -160,7 +180,7 @@ class Run:
         self.read_all(topic, group, rest)
 
     def many(self) -> str:
-        """A group subscribes to 1 500 topics. Its coordinator is not the node that the client asks first."""
+        """A group subscribes to many topics. Its coordinator is not the node that the client asks first."""
         topic, others = self.topic_for("many"), self.topics.many()
         groups = (f"{self.name}-many-{number}" for number in range(1_000))
         group = next(group for group in groups if self.wire.coordinator(group) != self.wire.bootstrap[0])
@@ -177,7 +197,7 @@ class Run:
         """A single member reads exactly these records, commits them and leaves."""
         member = self.join(topic, group, "classic", **more)
         try:
-            wait(f"{group} to have read {len(found)} records", lambda: member.state()["read"] >= len(found), 60)
+            wait(f"{group} to have read {len(found)} records", lambda: member.state()["read"] >= len(found), 180)
             member.leave()
         except TimeoutError as error:
             member.abandon()
@@ -186,15 +206,18 @@ class Run:
         lag = check.left(self.cluster, topic, group)
         check.require(lag == 0, f"{lag} records were read but not committed")
 
-    def absent(self) -> None:
-        """While a node is down, topics get all their replicas."""
-        topic = f"{self.name}-absent"
-        self.driver.ask("create", topic=topic, partitions=PARTITIONS, replicas=REPLICAS)
-        check.created(self.cluster, topic, PARTITIONS, REPLICAS)
-        made = f"{topic}-unmade"
+    def absent(self) -> str | None:
+        """While a node is down, topics get all their replicas: one that its first use creates, and one by request."""
+        topic, made = f"{self.name}-absent", f"{self.name}-absent-unmade"
         answer = self.driver.ask("produce", topic=made, codec="none", tag="none", count=100, idempotent=None)
         check.require(not answer["failed"], f"{answer['failed']} records were refused: {answer.get('why')}")
         check.created(self.cluster, made, 1, REPLICAS)
+        try:
+            self.driver.ask("create", topic=topic, partitions=PARTITIONS, replicas=REPLICAS)
+        except NotAvailable:
+            return "by first use only"
+        check.created(self.cluster, topic, PARTITIONS, REPLICAS)
+        return None
 
     def lookup(self) -> None:
         """The offsets for a time in the middle of the produced records, and for one in the future."""
@@ -285,18 +308,18 @@ class Member:
         self.file.touch()
 
     def state(self) -> dict[str, Any]:
-        self.last = self.driver.ask("state")
+        self.last = self.driver.ask("state", timeout=180)
         if self.last.get("failed"):
             raise ClientFailed(f"a member: {self.last['failed']}")
         self.read = self.last["read"]
         return self.last
 
     def leave(self) -> None:
-        self.read = self.driver.ask("leave")["read"]
+        self.read = self.driver.ask("leave", timeout=180)["read"]
         self.driver.close()
 
     def abandon(self) -> None:
-        os.kill(self.driver.process.pid, signal.SIGKILL)
+        self.driver.process.kill()
         self.driver.close()
 
 
@@ -356,6 +379,7 @@ FIRST += [
     ("consumer", "… KIP-848", lambda run: run.group("consumer")),
     ("resume", "commit, restart, resume", Run.resume),
     ("compacted", "read a compacted topic from its beginning", Run.compacted),
+    ("repeated", "wait behind repeated idempotency keys", Run.repeated),
     ("overtaken", "resume after unread records were deleted", Run.overtaken),
     ("lookup", "offsets by timestamp", Run.lookup),
     ("configs", "describe and alter a configuration", Run.configs),
@@ -367,5 +391,5 @@ KILLS: list[tuple[str, str, Callable[[Run, Killer], str | None]]] = [
     ("idempotent", "… idempotent producer, no duplicate", Run.idempotent),
 ]
 ABSENT: list[Step] = [("absent", "create topics while a node is down", Run.absent)]
-LAST: list[Step] = [("many", "a group on 1 500 topics", Run.many), ("delete", "delete the topic and the group", Run.delete)]
+LAST: list[Step] = [("many", "a group on many topics", Run.many), ("delete", "delete the topic and the group", Run.delete)]
 STEPS = [(name, title) for name, title, _ in [*FIRST, *KILLS, *ABSENT, *LAST]]

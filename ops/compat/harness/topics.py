@@ -7,12 +7,14 @@ from . import check, wire
 from .cluster import Cluster, wait
 
 KEYS, RECORDS, VALUE = 5, 6_000, 2_000
-MANY = 1_500
+# Bytes of the names of the many topics together.
+MANY_BYTES = 72_000
 
 
 class Topics:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
+    def __init__(self, cluster: Cluster, count: int = 1_500) -> None:
+        """`count` is the number of the many topics, at least 300: a name has at most 249 characters."""
+        self.cluster, self.count = cluster, count
         self.making = threading.Lock()
         self.compacted_rows: list[check.Row] | None = None
         self.many_names: list[str] | None = None
@@ -39,10 +41,10 @@ class Topics:
         return wait("the cleaner to compact the table", lambda: few(check.on_disk(self.cluster, topic), last_segment), 120, every=1)
 
     def many(self) -> list[str]:
-        """The names of 1 500 empty topics, long enough that a request with all of them has more than 64 KiB."""
+        """The names of many empty topics, long enough that a request with all of them has more than 64 KiB."""
         with self.making:
             if self.many_names is None:
-                names = [f"compat-many.region-eu-central.tenant-{number:04}.events.v1.view" for number in range(MANY)]
+                names = [f"compat-many.{number:04}.".ljust(MANY_BYTES // self.count, "x") for number in range(self.count)]
                 wire.Cluster(self.cluster.bootstrap, self.cluster.login()).create_topics(names)
                 self.many_names = names
         return self.many_names

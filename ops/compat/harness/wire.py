@@ -26,6 +26,7 @@ class Batch(NamedTuple):
     records: int
 
 
+TOPIC_ALREADY_EXISTS = 36
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 EARLIEST, LATEST = -2, -1
 HEADER = struct.Struct(">qiibIhiqqqhii")
@@ -185,16 +186,16 @@ class Cluster:
         return answer.text(), answer.take("i")
 
     def create_topics(self, names: Sequence[str]) -> None:
-        """Creates topics with one partition and the default number of replicas."""
+        """Creates topics with one partition and the default number of replicas, unless they exist."""
         connection = Connection(*self.bootstrap[0], self.login, timeout=60)
-        for at in range(0, len(names), 500):
-            some = names[at:at + 500]
+        for at in range(0, len(names), 100):
+            some = names[at:at + 100]
             topics = b"".join(text(name) + struct.pack(">ihii", 1, -1, 0, 0) for name in some)
             answer = connection.call(19, 4, struct.pack(">i", len(some)) + topics + struct.pack(">ib", 30_000, 0))
             answer.take("i")
             for _ in range(answer.take("i")):
                 name, error, _message = answer.text(), answer.take("h"), answer.text()
-                if error:
+                if error not in (0, TOPIC_ALREADY_EXISTS):
                     raise Refused(f"CreateTopics {name}: error {error}")
         connection.close()
 

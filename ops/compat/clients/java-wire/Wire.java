@@ -97,8 +97,9 @@ public final class Wire {
         new ResponseHeaderData(reader, key.responseHeaderVersion(version));
         Class<?> data = Class.forName(MESSAGES + api + "ResponseData");
         Object answer = data.getConstructor(Readable.class, short.class).newInstance(reader, version);
+        // With `false`, the size of records is written in their place; otherwise they are always empty.
         return (JsonNode) Class.forName(MESSAGES + api + "ResponseDataJsonConverter")
-            .getMethod("write", data, short.class).invoke(null, answer, version);
+            .getMethod("write", data, short.class, boolean.class).invoke(null, answer, version, false);
     }
 
     private static byte[] frame(RequestHeaderData header, short headerVersion, Message body, short version) {

@@ -18,6 +18,10 @@ CompressionCodecs[CompressionTypes.ZSTD] = () => ({
 export const codecs = { none: CompressionTypes.None, gzip: CompressionTypes.GZIP, snappy: CompressionTypes.Snappy,
   lz4: CompressionTypes.LZ4, zstd: CompressionTypes.ZSTD }
 
-export const settings = logLevel => ({ clientId: 'compat', brokers: bootstrap, logLevel, ...login && {
+/** The work of kafkajs grows with the square of the number of topics; with many, it sends no heartbeat for a long time. */
+export const timeouts = request =>
+  request.others ? { sessionTimeout: 180000, rebalanceTimeout: 180000 } : { sessionTimeout: 10000, rebalanceTimeout: 20000 }
+
+export const settings = logLevel => ({ clientId: 'compat', brokers: bootstrap, logLevel, connectionTimeout: 30000, ...login && {
   ssl: { ca: [authority] },
   sasl: { mechanism: login.mechanism.toLowerCase(), username: login.user, password: login.password } } })

@@ -1,7 +1,7 @@
 // Driver of kafkajs.
 import { createRequire } from 'node:module'
 import kafkajs from 'kafkajs'
-import { codecs, settings } from './kafkajs-settings.mjs'
+import { codecs, settings, timeouts } from './kafkajs-settings.mjs'
 import { NotAvailable, ONE_BY_ONE, Rows, byPartition, produce, serve } from './driver.mjs'
 
 const { ConfigResourceTypes, Kafka, Partitioners, logLevel } = kafkajs
@@ -39,7 +39,7 @@ serve({
     if (request.protocol === 'cooperative') throw new NotAvailable('eager assignors only')
     if (request.protocol === 'consumer') throw new NotAvailable('no KIP-848')
     rows = new Rows(request)
-    consumer = kafka.consumer({ groupId: request.group, sessionTimeout: 10000, rebalanceTimeout: 20000,
+    consumer = kafka.consumer({ groupId: request.group, ...timeouts(request),
       maxWaitTimeInMs: 500, retry: { retries: 50, maxRetryTime: 1000 } })
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => { assigned = payload.memberAssignment[request.topic] ?? [] })
     consumer.on(consumer.events.REBALANCING, () => { assigned = [] })

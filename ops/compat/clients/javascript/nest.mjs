@@ -5,7 +5,7 @@ import { ClientKafka, ServerKafka } from '@nestjs/microservices'
 import kafkajs from 'kafkajs'
 import { lastValueFrom } from 'rxjs'
 import { NotAvailable, Rows, produce, serve } from './driver.mjs'
-import { codecs, settings } from './kafkajs-settings.mjs'
+import { codecs, settings, timeouts } from './kafkajs-settings.mjs'
 
 const client = settings(kafkajs.logLevel.WARN)
 let server, rows, assigned = []
@@ -38,7 +38,7 @@ serve({
     if (request.limit) throw new NotAvailable('handlers take every event')
     rows = new Rows(request)
     server = new Server({ client, postfixId: '', subscribe: { fromBeginning: true },
-      consumer: { groupId: request.group, sessionTimeout: 10000, rebalanceTimeout: 20000, maxWaitTimeInMs: 500,
+      consumer: { groupId: request.group, ...timeouts(request), maxWaitTimeInMs: 500,
         retry: { retries: 50, maxRetryTime: 1000 } } })
     server.addHandler(request.topic, async (data, context) => {
       rows.row(context.getPartition(), context.getMessage().offset, context.getMessage().key, data)

@@ -47,6 +47,8 @@ class Member(driver.Member):
     async def start(self):
         self.consumer = AIOKafkaConsumer(
             **login(), bootstrap_servers=self.bootstrap, group_id=self.group, auto_offset_reset="earliest", enable_auto_commit=False,
+            # Not the default, but the only level at which this client looks into control batches.
+            isolation_level="read_committed",
             session_timeout_ms=10_000, partition_assignment_strategy=[RangePartitionAssignor])
         self.consumer.subscribe(self.topics, listener=Revoked(self))
         await self.consumer.start()

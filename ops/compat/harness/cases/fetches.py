@@ -14,7 +14,7 @@ class Reader:
         one = [{"partitionIndex": partition, "brokerIds": [1]} for partition in range(PARTITIONS)]
         topic = {"name": self.topic, "numPartitions": -1, "replicationFactor": -1, "assignments": one, "configs": []}
         side.ask("CreateTopics", 7, {"topics": [topic], "timeoutMs": 5000, "validateOnly": False})
-        self.port = side.leader(self.topic, PARTITIONS - 1)
+        (self.port,) = {side.leader(self.topic, partition) for partition in range(PARTITIONS)}
         self.id = side.named(side.topic_id(self.topic))
         for partition in range(PARTITIONS):
             side.produce(self.topic, batch([A] * 5, THEN), self.port, partition)
