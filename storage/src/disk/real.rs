@@ -4,7 +4,7 @@
 use super::failure::{failed, is_device_error};
 use super::pending::{self, InProgress};
 use super::spare::Spares;
-use super::syncfs::{is_ext4, is_syncfs_reliable, sync_tree, syncfs};
+use super::syncfs::{Watched, is_ext4, is_syncfs_reliable, sync_tree, syncfs};
 use super::{
     DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks, check_small,
     replace_file,
@@ -30,7 +30,7 @@ pub struct RealDisk {
     /// Directories whose file systems are watched for write errors. The kernel reports an error once to every
     /// open descriptor, and to a descriptor opened later only if the error was not reported to any before. So
     /// these stay open.
-    watched: Arc<Mutex<BTreeMap<PathBuf, Arc<File>>>>,
+    watched: Arc<Mutex<BTreeMap<PathBuf, Arc<Watched>>>>,
 }
 
 impl RealDisk {
@@ -190,14 +190,14 @@ impl Disk for RealDisk {
     fn sync_filesystem(&self, path: &Path) -> io::Result<()> {
         let _in_progress = begin_lengthy("syncfs", path);
         let watched = self.watched.lock().get(path).cloned();
-        let file = match watched {
-            Some(file) => file,
-            None => Arc::new(open_directory(path).map_err(|e| failed("open", path, e))?),
+        let watched = match watched {
+            Some(watched) => watched,
+            None => Arc::new(Watched::new(open_directory(path).map_err(|e| failed("open", path, e))?)),
         };
-        match is_syncfs_reliable(&file) {
-            true => syncfs(&file).map_err(|e| failed("syncfs", path, e)),
+        watched.sync(|file| match is_syncfs_reliable(file) {
+            true => syncfs(file).map_err(|e| failed("syncfs", path, e)),
             false => sync_tree(path).map_err(|e| failed("sync", path, e)),
-        }
+        })
     }
 
     fn syncs_at_once(&self, path: &Path) -> bool {
@@ -214,7 +214,7 @@ impl Disk for RealDisk {
 
     fn watch_filesystem(&self, path: &Path) -> io::Result<()> {
         let file = open_directory(path).map_err(|e| failed("open", path, e))?;
-        self.watched.lock().entry(path.to_owned()).or_insert_with(|| Arc::new(file));
+        self.watched.lock().entry(path.to_owned()).or_insert_with(|| Arc::new(Watched::new(file)));
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Syncing a whole file system, and where one call does that reliably.
 
 use super::real::{check, open_directory};
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -10,6 +11,30 @@ use std::sync::OnceLock;
 /// Types (`f_type`) of the file systems whose `syncfs` syncs everything and reports every write error: ext4, XFS,
 /// Btrfs and F2FS. That of FUSE returns success without asking its server, and that of overlayfs misses errors.
 const RELIABLE_SYNCFS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
+
+/// An open directory through which its file system is synced.
+///
+/// The kernel reports a write error once for each descriptor. If `logs/` is a file system of its own, checkpoints and
+/// commits of bulk share one. So syncs take turns, and all fail after the first that did.
+#[derive(Debug)]
+pub(super) struct Watched {
+    directory: File,
+    failure: Mutex<Option<(io::ErrorKind, String)>>,
+}
+
+impl Watched {
+    pub fn new(directory: File) -> Self {
+        Watched { directory, failure: Mutex::new(None) }
+    }
+
+    pub fn sync(&self, sync: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        let mut failure = self.failure.lock();
+        if let Some((kind, reason)) = &*failure {
+            return Err(io::Error::new(*kind, reason.clone()));
+        }
+        sync(&self.directory).inspect_err(|error| *failure = Some((error.kind(), error.to_string())))
+    }
+}
 
 #[cfg(target_os = "linux")]
 pub(super) fn syncfs(file: &File) -> io::Result<()> {
@@ -67,22 +92,29 @@ fn is_since_5_17(release: &str) -> bool {
 
 /// Syncs each file and directory at and below `path`. Every kernel reports the errors of these syncs.
 pub(super) fn sync_tree(path: &Path) -> io::Result<()> {
+    walk(path, true, &mut File::sync_all)
+}
+
+/// Visits each file and directory at and below `path`. Only links in `path` itself are followed: `logs` and `journal`
+/// may be links, and further down they could form a cycle.
+fn walk(path: &Path, follows: bool, visit: &mut impl FnMut(&File) -> io::Result<()>) -> io::Result<()> {
     let file = open_directory(path)?;
     if file.metadata()?.is_dir() {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             let kind = entry.file_type()?;
-            if !kind.is_dir() && !kind.is_file() {
+            let is_followed = follows && kind.is_symlink() && entry.path().is_dir();
+            if !kind.is_dir() && !kind.is_file() && !is_followed {
                 continue;
             }
-            match sync_tree(&entry.path()) {
+            match walk(&entry.path(), false, visit) {
                 // Either removed meanwhile, or not written by this process, such as `lost+found`.
                 Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {}
                 synced => synced?,
             }
         }
     }
-    file.sync_all()
+    visit(&file)
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -105,6 +137,29 @@ mod tests {
         ] {
             assert_eq!(is_since_5_17(release), reports, "{release}");
         }
+    }
+
+    #[test]
+    fn an_error_that_one_sync_has_received_fails_the_next_ones_too() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let watched = Watched::new(open_directory(dir.path()).expect("it opens"));
+        watched.sync(|_| Ok(())).expect("it syncs");
+        assert!(watched.sync(|_| Err(io::Error::other("a write failed"))).is_err());
+        assert_eq!(watched.sync(|_| Ok(())).expect_err("it stays").to_string(), "a write failed");
+    }
+
+    #[test]
+    fn a_tree_includes_logs_that_are_a_link() {
+        let (disk, dir) = (RealDisk::new(), tempfile::tempdir().expect("a directory"));
+        let (root, large) = (dir.path().join("root"), dir.path().join("large"));
+        [&root, &large].into_iter().for_each(|path| disk.create_dir_all(path).expect("it is created"));
+        disk.write_file_atomically(&large.join("segment"), b"bytes").expect("it is written");
+        std::os::unix::fs::symlink(&large, root.join("logs")).expect("a link");
+        std::os::unix::fs::symlink(&root, large.join("back")).expect("a link");
+        let mut files = 0;
+        let mut count = |file: &File| file.metadata().map(|found| files += u32::from(found.is_file()));
+        walk(&root, true, &mut count).expect("it is read");
+        assert_eq!(files, 1);
     }
 
     #[test]
