@@ -24,6 +24,7 @@ mod checkpoint;
 mod compaction;
 mod config;
 mod dedup;
+mod deletion;
 pub mod disk;
 mod epochs;
 mod error;
@@ -52,6 +53,7 @@ pub mod worker;
 pub use compaction::CompactionStats;
 pub use config::{CommitMode, CompactionConfig, DedupConfig, LogConfig, StoreConfig};
 pub use dedup::{DedupStats, DuplicateRecord};
+pub use deletion::{Deletion, RecordSpan, RetentionRule};
 pub use error::{AppendError, BindError, LogError, OpenError, ReadError};
 pub use high_watermarks::KnownHighWatermark;
 pub use log::{

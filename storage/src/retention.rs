@@ -1,6 +1,7 @@
 //! Periodic maintenance: deleting old segments, rolling by time, forgetting idle producers, and scrubbing,
 //! which slowly reads everything to find damage.
 
+use crate::deletion::{Deletion, RetentionRule};
 use crate::epochs::EpochCache;
 use crate::log::{Inner, PartitionLog, StorageFault, closed_index, open_segment, read_fault, segment_path};
 use crate::segment::{Scanner, Segment};
@@ -27,20 +28,21 @@ pub struct ScrubCursor {
 
 impl Store {
     /// Applies retention by time and size, rolls segments by time and forgets idle producers. Call it every
-    /// few seconds to minutes.
+    /// few seconds to minutes. Returns what it has deleted.
     ///
     /// `now_ms` is the wall clock, or `None` while it may be wrong; then nothing is deleted because of its
     /// age. The same applies to logs for which `leads` returns `false`: their leader decides, and they follow
     /// its log start.
-    pub fn maintain(&self, now_ms: Option<i64>, leads: impl Fn(TopicPartition) -> bool) {
+    pub fn maintain(&self, now_ms: Option<i64>, leads: impl Fn(TopicPartition) -> bool) -> Vec<Deletion> {
         let shared = self.shared();
         if shared.is_stopped() || shared.is_failed() {
-            return;
+            return Vec::new();
         }
-        for log in shared.all_logs() {
-            let leads = leads(log.topic_partition());
-            log.maintain(now_ms, leads);
-        }
+        shared
+            .all_logs()
+            .iter()
+            .filter_map(|log| log.maintain(now_ms, leads(log.topic_partition())))
+            .collect()
     }
 
     /// Continues the scrub: checks at least one batch, and about `budget_bytes`, of the closed segments.
@@ -90,11 +92,9 @@ enum ScrubStep {
 }
 
 impl PartitionLog {
-    fn maintain(self: &Arc<Self>, now_ms: Option<i64>, leads: bool) {
+    fn maintain(self: &Arc<Self>, now_ms: Option<i64>, leads: bool) -> Option<Deletion> {
         let mut inner = self.lock();
-        if inner.usable().is_err() {
-            return;
-        }
+        inner.usable().ok()?;
         let tp = self.topic_partition();
         inner.expire_producers(&self.shared);
         let count_from_ms = self.shared.timestamps_count_from_ms.load(Ordering::Relaxed);
@@ -103,10 +103,20 @@ impl PartitionLog {
             inner.date_from_future(now_ms);
             inner.roll_by_time(&self.shared, tp, now_ms, ages);
         }
-        let start = inner.retained_from(ages);
-        if start > inner.start {
-            self.raise_start(&mut inner, start);
+        let (start, _) = inner.retained_from(ages)?;
+        drop(inner);
+        let mut records = self.records_before(start)?;
+        // The log, its bound or its settings may have changed during that read.
+        let mut inner = self.lock();
+        inner.usable().ok()?;
+        let (still, rule) = inner.retained_from(ages)?;
+        if still < start || start <= inner.start || !inner.segments.iter().any(|segment| segment.end == start)
+        {
+            return None;
         }
+        records.offsets.start = inner.start;
+        self.raise_start(&mut inner, start);
+        Some(Deletion { tp, records, rule })
     }
 
     /// Checks batches of one closed segment, from `from` on.
@@ -233,22 +243,26 @@ impl Inner {
         }
     }
 
-    /// Returns the log start that retention asks for: by size and, where ages are known, by time.
-    fn retained_from(&self, ages: Option<Ages>) -> Offset {
-        let mut start = self.start;
+    /// Returns the log start that retention asks for: by size and, where ages are known, by time. `None`: it stays.
+    fn retained_from(&self, ages: Option<Ages>) -> Option<(Offset, RetentionRule)> {
+        let (mut start, mut rule) = (self.start, None);
         let mut bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
         for segment in &self.segments {
             if !segment.closed || segment.end > self.retention_bound {
                 break;
             }
-            let much = self.config.retention_bytes.is_some_and(|max| bytes - segment.bytes >= max);
-            if !much && !self.has_expired(segment, ages) {
+            if self.has_expired(segment, ages) {
+                rule = rule.or(self.config.retention_ms.map(RetentionRule::Age));
+            } else if let Some(max) = self.config.retention_bytes.filter(|max| bytes - segment.bytes >= *max)
+            {
+                rule = Some(RetentionRule::Size(max));
+            } else {
                 break;
             }
             bytes -= segment.bytes;
             start = segment.end;
         }
-        start
+        rule.map(|rule| (start, rule))
     }
 }
 

@@ -3,7 +3,7 @@
 //! The wall clock of a node may be wrong when it starts: it may have no battery, and be set seconds later. So a
 //! store does not date anything before its node knows the time ([`Store::set_time`]). Until then an append has the
 //! time [`TIME_UNKNOWN`], which lies beyond all others, and nothing has an age. Once the time is known, these appends
-//! are dated to the present.
+//! are dated to the present, but not before the newest append that the log had at the start.
 //!
 //! A known time may lie in the future because the clocks were ahead then, or because they are behind now. Those of this
 //! process are dated to the present, so that a clock that was ahead does not stop compaction; when the clocks are set
@@ -11,10 +11,11 @@
 //! power failure, old records must not seem to be from that time once the clocks are set. So a record may count as
 //! younger than it is, not as older.
 
-use crate::log::{Inner, PartitionLog};
+use crate::log::{Inner, LogRecord, PartitionLog};
 use crate::shared::Shared;
 use crate::store::Store;
 use std::sync::atomic::Ordering;
+use strandline_record::Offset;
 
 /// Time of an append whose time is not known, and the present time while that is not known.
 pub const TIME_UNKNOWN: i64 = i64::MAX;
@@ -22,6 +23,27 @@ pub const TIME_UNKNOWN: i64 = i64::MAX;
 /// Returns how long ago something happened. While either time is unknown, it happened just now.
 pub fn age_ms(now_ms: i64, at_ms: i64) -> i64 {
     if now_ms == TIME_UNKNOWN { 0 } else { now_ms.saturating_sub(at_ms).max(0) }
+}
+
+/// The times that a log had before this process dated anything.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RestoredTimes {
+    /// A segment that ends after this offset is dated by this process: it was appended to or replayed, or had no time.
+    pub end: Offset,
+    /// The newest of the times; 0 if there was none.
+    newest_ms: i64,
+}
+
+impl RestoredTimes {
+    pub fn of(record: &LogRecord) -> Self {
+        let undated = record.segments.iter().find(|segment| segment.newest_append_ms == TIME_UNKNOWN);
+        let times =
+            record.segments.iter().flat_map(|segment| [segment.first_append_ms, segment.newest_append_ms]);
+        RestoredTimes {
+            end: undated.map_or(record.end, |segment| segment.base),
+            newest_ms: times.filter(|at_ms| *at_ms != TIME_UNKNOWN).max().unwrap_or(0),
+        }
+    }
 }
 
 impl Store {
@@ -74,13 +96,11 @@ impl PartitionLog {
 impl Inner {
     /// Dates what has no time to the present, and what was appended since the start and lies in the future.
     pub fn date_from_future(&mut self, now_ms: i64) {
+        let latest_ms = now_ms.max(self.restored.newest_ms);
         for segment in &mut self.segments {
-            let is_restored = segment.base < self.restored_end;
-            for at_ms in [&mut segment.first_append_ms, &mut segment.newest_append_ms] {
-                if !is_restored || *at_ms == TIME_UNKNOWN {
-                    *at_ms = now_ms.min(*at_ms);
-                }
-            }
+            segment.newest_append_ms = segment.newest_append_ms.min(latest_ms);
+            // If this one is too early, the segment is only closed and compacted sooner.
+            segment.first_append_ms = segment.first_append_ms.min(now_ms);
         }
         self.dedup.date_from_future(now_ms);
         if let Some(loaded) = &mut self.loaded {
@@ -90,8 +110,7 @@ impl Inner {
 
     /// Moves the times of this process forward.
     fn move_times(&mut self, by_ms: i64) {
-        for segment in self.segments.iter_mut().filter(|segment| segment.base >= self.restored_end) {
-            segment.first_append_ms = segment.first_append_ms.saturating_add(by_ms);
+        for segment in self.segments.iter_mut().filter(|segment| segment.end > self.restored.end) {
             segment.newest_append_ms = segment.newest_append_ms.saturating_add(by_ms);
         }
         self.dedup.move_times(by_ms);

@@ -4,7 +4,11 @@ use crate::common::*;
 use std::sync::Arc;
 use strandline_record::{LeaderEpoch, Offset, TimestampType};
 use strandline_storage::disk::SimDisk;
-use strandline_storage::{CompactionConfig, LogConfig, PartitionLog, ReadError, TIME_UNKNOWN};
+use strandline_storage::{
+    CompactionConfig, Deletion, LogConfig, PartitionLog, ReadError, RecordSpan, RetentionRule, TIME_UNKNOWN,
+};
+
+const DAY: i64 = 86_400_000;
 
 #[test]
 fn retention_removes_whole_segments_by_time_and_size_but_nothing_above_its_bound() {
@@ -42,6 +46,39 @@ fn retention_removes_whole_segments_by_time_and_size_but_nothing_above_its_bound
     let log = node.log(0);
     assert_eq!((log.log_start(), log.log_end()), (Offset(10), Offset(10)));
     assert_eq!(append(&node, 0, 1, 1), Offset(10));
+}
+
+#[test]
+fn retention_says_what_it_has_deleted_and_why() {
+    let disk = SimDisk::new(1);
+    let node = Node::open(&disk);
+    let log = node.log(0);
+    for id in 0..10 {
+        let at = NOW + id as i64 * 1000;
+        log.append_as_leader(&batch_with(id, 1, 1400, None, at), LeaderEpoch(1), at).unwrap();
+    }
+    log.set_retention_bound(log.log_end());
+    let span = |from: i64, to: i64| RecordSpan {
+        offsets: Offset(from)..Offset(to),
+        first_ms: Some(NOW + from * 1000),
+        last_ms: Some(NOW + (to - 1) * 1000),
+    };
+    let maintain = || node.store.maintain(Some(NOW + 13_500), |_| true);
+    log.set_config(LogConfig { retention_ms: Some(10_000), ..log_config() });
+    assert_eq!(maintain(), [Deletion { tp: tp(0), records: span(0, 4), rule: RetentionRule::Age(10_000) }]);
+    assert_eq!(maintain(), []);
+    log.advance_log_start(Offset(5)).unwrap();
+    assert_eq!([5, 9].map(|end| log.records_before(Offset(end))), [None, Some(span(5, 9))]);
+    // Records that cannot be read are deleted all the same.
+    let (oldest, _) = disk
+        .files()
+        .into_iter()
+        .find(|(path, _)| path.ends_with("00000000000000000004-00000003.log"))
+        .unwrap();
+    disk.spoil(&oldest, 0, None).unwrap();
+    log.set_config(LogConfig { retention_bytes: Some(1500), ..log_config() });
+    let records = RecordSpan { first_ms: None, ..span(5, 8) };
+    assert_eq!(maintain(), [Deletion { tp: tp(0), records, rule: RetentionRule::Size(1500) }]);
 }
 
 #[test]
@@ -89,7 +126,6 @@ fn nothing_is_deleted_for_its_age_by_a_follower_or_by_a_clock_that_may_be_wrong(
 
 #[test]
 fn records_recovered_while_the_clock_is_wrong_are_not_deleted_once_it_is_set() {
-    const DAY: i64 = 86_400_000;
     let node = Node::open(&SimDisk::new(1));
     let log = node.log(0);
     let config = LogConfig { retention_ms: Some(7 * DAY), ..log_config() };
@@ -126,7 +162,6 @@ fn records_recovered_while_the_clock_is_wrong_are_not_deleted_once_it_is_set() {
 
 #[test]
 fn clocks_that_are_behind_for_hours_after_a_start_make_no_record_older() {
-    const DAY: i64 = 86_400_000;
     let node = Node::open(&SimDisk::new(1));
     let log = node.log(0);
     // Timestamps in the future do not count, so the times of the appends do.
@@ -161,6 +196,47 @@ fn clocks_that_are_behind_for_hours_after_a_start_make_no_record_older() {
     assert_eq!(log.log_start(), Offset(0));
     node.store.maintain(Some(NOW + 9 * DAY), |_| true);
     assert_eq!(log.log_start(), Offset(3));
+}
+
+/// Returns a store that starts after a crash, and its log, whose only segment has a record in the checkpoint, appended at
+/// `first_ms`, and one in the journal. Retention is a week, by the times of the appends.
+fn with_a_replayed_record(first_ms: i64) -> (Node, Arc<PartitionLog>) {
+    let node = Node::open(&SimDisk::new(1));
+    node.log(0).append_as_leader(&batch_with(0, 1, 100, None, -1), LeaderEpoch(1), first_ms).unwrap();
+    node.checkpoint();
+    let config = LogConfig { retention_ms: Some(7 * DAY), segment_ms: 100 * DAY, ..log_config() };
+    let log = node.store.open_log(tp(0), &config).unwrap();
+    log.append_as_leader(&batch_with(1, 1, 100, None, -1), LeaderEpoch(1), NOW).unwrap();
+    node.host.run_named("journal").unwrap();
+    drop(log);
+    let node = Node::open_at(&node.kill(), TIME_UNKNOWN);
+    let log = node.store.open_log(tp(0), &config).unwrap();
+    log.set_retention_bound(Offset(2));
+    (node, log)
+}
+
+#[test]
+fn replayed_records_that_wrong_clocks_have_dated_move_with_the_clocks() {
+    let (node, log) = with_a_replayed_record(NOW - 40 * DAY);
+    // Nothing in the directory contradicts clocks that are a month behind.
+    node.store.set_time(Some(NOW - 30 * DAY));
+    node.store.clocks_set_forward(30 * DAY);
+    node.store.set_time(Some(NOW + DAY));
+    node.store.maintain(Some(NOW + DAY), |_| true);
+    assert_eq!(log.log_start(), Offset(0));
+    node.store.maintain(Some(NOW + 8 * DAY), |_| true);
+    assert_eq!(log.log_start(), Offset(2));
+}
+
+#[test]
+fn replayed_records_are_not_dated_before_those_of_the_checkpoint() {
+    let (node, _log) = with_a_replayed_record(NOW);
+    node.store.set_time(Some(NOW - 30 * DAY));
+    assert_eq!(node.store.newest_append_ms(), Some(NOW));
+    // That time does not move into the future when the clocks are set.
+    node.store.clocks_set_forward(30 * DAY);
+    node.store.set_time(Some(NOW + DAY));
+    assert_eq!(node.store.newest_append_ms(), Some(NOW + DAY));
 }
 
 #[test]

@@ -4,11 +4,13 @@
 use crate::common::*;
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
-use strandline_storage::{AppendError, CommitMode, OpenError, ReadError, ScrubCursor};
+use strandline_storage::worker::ManualHost;
+use strandline_storage::{AppendError, CommitMode, OpenError, ReadError, ScrubCursor, Store, StoreConfig};
 
 const PAGE: u64 = 4096;
 
@@ -175,6 +177,59 @@ fn a_repair_cuts_no_record_that_is_intact_by_then() {
 }
 
 #[test]
+fn a_lack_of_memory_does_not_count_towards_the_time_for_which_the_device_has_failed() {
+    let disk = checkpointed();
+    let node = Node::open(&disk);
+    disk.inject(SimFault::enomem(SimOp::Read).on(".log").always());
+    assert!(read_all(&node, 0).is_err());
+    pass(&node, 0..60);
+    disk.clear_faults();
+    disk.inject(SimFault::eio(SimOp::Read).on(".log").always());
+    pass(&node, 60..65);
+    assert_eq!(node.log(0).damaged(), None);
+    pass(&node, 65..75);
+    assert_eq!(node.log(0).damaged(), Some(Offset(0)));
+}
+
+#[test]
+fn a_mark_stays_when_another_place_can_be_read_again() {
+    let disk = checkpointed();
+    let segments = files(&disk, ".log");
+    disk.flip_bit(&segments[3].0, segments[3].1 / 2, 1).unwrap();
+    let node = Node::open(&disk);
+    disk.inject(SimFault::eio(SimOp::Read).on(".log").always());
+    assert!(matches!(read_all(&node, 0), Err(ReadError::Failed(_))));
+    disk.clear_faults();
+    let Err(ReadError::Damaged { from }) = read_all(&node, 0) else { panic!("the flipped bit is found") };
+    assert_eq!(node.log(0).repair().unwrap(), from);
+    assert_eq!(check_consistent(&node.log(0)).end, from.get());
+}
+
+#[test]
+fn a_log_that_has_lost_its_end_stays_damaged_wherever_its_mark_moves() {
+    COMMIT_MODE.set(CommitMode::Journal);
+    let disk = checkpointed();
+    let node = Node::open(&disk);
+    append(&node, 0, 50).unwrap();
+    node.host.run_named("journal").unwrap();
+    assert_eq!(node.log(0).flushed_end(), Offset(21));
+    let disk = node.kill();
+    // Two segments are away at the start, so that the last append is not replayed. They come back one by one.
+    let segments = files(&disk, ".log");
+    let aside = |at: usize| PathBuf::from(format!("/data/aside-{at}"));
+    [1, 3].into_iter().for_each(|at| disk.rename(&segments[at].0, &aside(at)).unwrap());
+    let node = Node::open(&disk);
+    let first = node.log(0).damaged();
+    disk.rename(&aside(1), &segments[1].0).unwrap();
+    assert!(node.log(0).examine_damage() > first);
+    node.host.run_named("journal").unwrap();
+    let disk = node.kill();
+    disk.rename(&aside(3), &segments[3].0).unwrap();
+    let log = Node::open(&disk).log(0);
+    assert_eq!((log.log_end(), log.damaged()), (Offset(20), Some(Offset(20))));
+}
+
+#[test]
 fn a_new_leader_keeps_the_segments_behind_the_damage() {
     let disk = checkpointed();
     let segments = files(&disk, ".log");
@@ -280,6 +335,58 @@ fn an_unreadable_part_of_the_journal_concerns_only_the_logs_in_it() {
     }
 }
 
+/// Returns the disk of a store that was killed. Log 0 is in the checkpoint, and has two more batches in two groups of one
+/// page each; log 1 is created in the third group.
+fn with_three_groups() -> (SimDisk, PathBuf) {
+    COMMIT_MODE.set(CommitMode::Journal);
+    let node = Node::open(&SimDisk::new(1));
+    append(&node, 0, 0).unwrap();
+    node.store.close_clean(None).unwrap();
+    let node = Node::open(&node.kill());
+    for (log, id) in [(0, 1), (0, 2), (1, 3)] {
+        append(&node, log, id).unwrap();
+        node.host.run_named("journal").unwrap();
+    }
+    let disk = node.kill();
+    let [(journal, len)] = &files(&disk, ".journal")[..] else { panic!("so little is one file") };
+    assert_eq!(*len, 3 * PAGE);
+    let journal = journal.clone();
+    (disk, journal)
+}
+
+#[test]
+fn an_unreadable_end_of_the_journal_is_not_taken_for_its_end() {
+    for first in [0, 1] {
+        let (disk, journal) = with_three_groups();
+        (first..3).for_each(|page| disk.spoil(&journal, page * PAGE, None).unwrap());
+        let node = Node::open(&disk);
+        let damaged = |node: &Node| node.report.damaged.iter().map(|it| (it.tp, it.from)).collect::<Vec<_>>();
+        let expected = [(tp(0), Offset(1 + first as i64)), (tp(1), Offset(0))];
+        assert_eq!(damaged(&node), expected, "acknowledged records may be missing");
+        assert_eq!(files(&disk, "/orphaned/").len(), 1, "the segment of log 1 is kept");
+
+        // The groups become readable again, and are not mixed with newer ones.
+        disk.heal();
+        let node = Node::open(&node.kill());
+        assert_eq!(damaged(&node), expected);
+        let ends = [0, 1].map(|log| node.log(log).repair().unwrap());
+        append(&node, 0, 50).unwrap();
+        node.run();
+        let node = Node::open(&node.power_loss());
+        assert_eq!(damaged(&node), []);
+        assert_eq!([0, 1].map(|log| check_consistent(&node.log(log)).end), [ends[0].get() + 1, 0]);
+    }
+}
+
+#[test]
+fn one_unreadable_block_at_the_end_of_the_journal_is_a_torn_group() {
+    let (disk, journal) = with_three_groups();
+    disk.spoil(&journal, 2 * PAGE, None).unwrap();
+    let node = Node::open(&disk);
+    assert_eq!(node.report.damaged, []);
+    assert_eq!(check_consistent(&node.log(0)).end, 3);
+}
+
 #[test]
 fn unreadable_bytes_that_the_journal_refers_to_are_damage_of_their_log() {
     COMMIT_MODE.set(CommitMode::Segments);
@@ -352,11 +459,14 @@ fn logs_that_are_unmounted_from_a_running_store_are_not_damaged() {
         let _ = read_all(&node, 0);
         pass(&node, second..second + 1);
     }
+    assert!(matches!(append(&node, 2, 50), Err(AppendError::Unreadable(_))));
+    assert_eq!(files(&disk, "/data/logs/"), [], "nothing is written below the mount point");
     let logs = Path::new(ROOT).join("logs");
     disk.remove_dir_all(&logs).unwrap();
     disk.rename(&away, &logs).unwrap();
     assert_eq!(node.log(0).damaged(), None);
     assert_eq!(read_all(&node, 0).unwrap(), Offset(20));
+    assert_eq!(append(&node, 2, 50).unwrap(), Offset(0));
 }
 
 #[test]
@@ -418,8 +528,11 @@ fn a_file_that_was_closed_with_unsynced_bytes_is_not_trusted_to_report_their_err
 #[test]
 fn an_error_of_writing_back_ends_the_process() {
     COMMIT_MODE.set(CommitMode::Journal);
-    let disk = SimDisk::new(1);
-    let node = Node::open(&disk);
+    let (disk, host) = (SimDisk::new(1), ManualHost::new());
+    // A full journal file would leave the bytes to a checkpoint.
+    let config = StoreConfig { journal_file_bytes: 32 << 20, ..store_config() };
+    let (store, report) = Store::open(Arc::new(disk.clone()), Path::new(ROOT), config, &host, NOW).unwrap();
+    let node = Node { disk: disk.clone(), host, store, report };
     append(&node, 0, 1).unwrap();
     node.run();
     disk.inject(SimFault::eio(SimOp::WriteBack).on(".log"));

@@ -6,6 +6,7 @@ use super::failure::{is_device_error, may_pass};
 use super::{BLOCK, Disk, DiskFile};
 use std::cell::Cell;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 /// Time that all repeated reads of one start wait together. A disk with many bad sectors must not delay it by this
@@ -26,12 +27,12 @@ pub struct PatientReads<'a> {
 }
 
 /// Result of [`PatientReads::read_around`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadAround {
     /// Number of bytes up to the end of the buffer or of the file.
     pub filled: usize,
-    /// Some of them are unreadable and were replaced by zeros.
-    pub has_gaps: bool,
+    /// Positions in the file of those that are unreadable and were replaced by zeros.
+    pub gaps: Vec<Range<u64>>,
 }
 
 impl<'a> PatientReads<'a> {
@@ -59,7 +60,7 @@ impl<'a> PatientReads<'a> {
     /// Fills the buffer up to the end of the file. Blocks that stay unreadable become zeros, so that the checksums over
     /// them do not match.
     pub fn read_around(&self, file: &dyn DiskFile, buffer: &mut [u8], at: u64) -> io::Result<ReadAround> {
-        let (mut filled, mut has_gaps, mut failed) = (0, false, 0u32);
+        let (mut filled, mut gaps, mut failed) = (0, Vec::new(), 0u32);
         while filled < buffer.len() {
             let position = at + filled as u64;
             match self.repeat(|| file.read_at(&mut buffer[filled..], position)) {
@@ -75,12 +76,13 @@ impl<'a> PatientReads<'a> {
                     }
                     let end = buffer.len().min(filled + (next - position) as usize);
                     buffer[filled..end].fill(0);
-                    (filled, has_gaps) = (end, true);
+                    gaps.push(position..at + end as u64);
+                    filled = end;
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(ReadAround { filled, has_gaps })
+        Ok(ReadAround { filled, gaps })
     }
 }
 
@@ -110,7 +112,7 @@ mod tests {
         let (reads, file) = (PatientReads::new(&disk), disk.open(Path::new(PATH), OpenMode::Read).unwrap());
         let mut buffer = vec![0; 50_000];
         let found = reads.read_around(&*file, &mut buffer, 100).unwrap();
-        assert_eq!(found, ReadAround { filled: content.len() - 100, has_gaps: false });
+        assert_eq!(found, ReadAround { filled: content.len() - 100, gaps: Vec::new() });
         assert_eq!(buffer[..found.filled], content[100..]);
     }
 
@@ -120,7 +122,7 @@ mod tests {
         let (reads, file) = (PatientReads::new(&disk), disk.open(Path::new(PATH), OpenMode::Read).unwrap());
         let mut buffer = vec![7; content.len()];
         let found = reads.read_around(&*file, &mut buffer, 0).unwrap();
-        assert_eq!(found, ReadAround { filled: content.len(), has_gaps: true });
+        assert_eq!(found, ReadAround { filled: content.len(), gaps: vec![4096..8192, 36_864..40_000] });
         content[BLOCK..2 * BLOCK].fill(0);
         content[9 * BLOCK..].fill(0);
         assert_eq!(buffer, content);

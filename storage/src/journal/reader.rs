@@ -3,7 +3,8 @@
 //! A group is written only after the previous one is durable. So all groups before the highest one that is
 //! found were once complete, and a missing or unreadable one among them is damage. Only the highest group may
 //! be torn. Nothing in it was acknowledged in that case, so it is dropped. Blocks that the disk cannot return are
-//! judged like blocks with other bytes.
+//! judged like blocks with other bytes, except where the next group would begin: more than one block may hide several
+//! groups, and then acknowledged ones ([`JournalScan::may_hide_groups`]).
 
 use super::files::{FoundFile, JOURNAL, file_name, list, path};
 use super::format::{self, BLOCK, Entry, GROUP_HEADER_BYTES, GroupHeader, Op, TableEntry};
@@ -33,6 +34,8 @@ struct GroupRef {
 #[derive(Debug)]
 pub struct JournalScan {
     groups: BTreeMap<u64, GroupRef>,
+    /// Parts of files that the search for groups could not read, by the id of the file.
+    gaps: BTreeMap<u32, Vec<Range<u64>>>,
     pub files: Vec<FoundFile>,
 }
 
@@ -52,10 +55,11 @@ pub fn scan(
     from_generation: u64,
 ) -> io::Result<JournalScan> {
     let files = reads.repeat(|| list(disk, root))?;
-    let mut scan = JournalScan { groups: BTreeMap::new(), files };
+    let mut scan = JournalScan::of_clean(files);
     for found in &mut scan.files {
         let file = reads.repeat(|| disk.open(&path(root, found.id), OpenMode::Read))?;
-        found.needed = scan_file(&file, reads, *found, directory, from_generation, &mut scan.groups)?;
+        let gaps = scan.gaps.entry(found.id).or_default();
+        found.needed = scan_file(&file, reads, *found, directory, from_generation, &mut scan.groups, gaps)?;
         file.advise_dont_need(0, found.len);
     }
     Ok(scan)
@@ -68,6 +72,7 @@ fn scan_file(
     directory: Uuid,
     from_generation: u64,
     groups: &mut BTreeMap<u64, GroupRef>,
+    gaps: &mut Vec<Range<u64>>,
 ) -> io::Result<Option<u64>> {
     let mut needed = None;
     let mut buffer = vec![0; SCAN_BYTES.min(len as usize)];
@@ -77,8 +82,9 @@ fn scan_file(
         let within =
             position >= buffered_at && position + GROUP_HEADER_BYTES as u64 <= buffered_at + buffered as u64;
         if !within {
-            buffered = reads.read_around(&**file, &mut buffer, position)?.filled;
-            buffered_at = position;
+            let read = reads.read_around(&**file, &mut buffer, position)?;
+            (buffered_at, buffered) = (position, read.filled);
+            gaps.extend(read.gaps);
             if buffered < GROUP_HEADER_BYTES {
                 break;
             }
@@ -117,6 +123,19 @@ fn scan_file(
         }
     }
     Ok(needed)
+}
+
+/// Takes files with unreadable blocks out of the journal, once a checkpoint covers them. Otherwise the next start would
+/// judge these blocks again, or replay groups that have become readable. The files stay, so that nothing reuses the blocks.
+pub fn retire(disk: &dyn Disk, root: &Path, ids: &[u32]) -> io::Result<()> {
+    for id in ids {
+        let from = path(root, *id);
+        let to = from.with_extension("unreadable");
+        disk.rename(&from, &to)?;
+        disk.sync_dir(&root.join(JOURNAL))?;
+        tracing::error!(path = %to.display(), "a file of the journal is unreadable and no longer used; check the disk");
+    }
+    Ok(())
 }
 
 /// Whether the group has a known version and only its version field is damaged; the checksum decides.
@@ -171,7 +190,32 @@ fn read_table(
 impl JournalScan {
     /// The scan after a clean stop, when the journal holds nothing to replay.
     pub fn of_clean(files: Vec<FoundFile>) -> Self {
-        JournalScan { groups: BTreeMap::new(), files }
+        JournalScan { groups: BTreeMap::new(), gaps: BTreeMap::new(), files }
+    }
+
+    /// Returns the files with unreadable blocks.
+    pub fn unreadable_files(&self) -> Vec<u32> {
+        self.gaps.iter().filter(|(_, gaps)| !gaps.is_empty()).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether unreadable blocks may hide acknowledged groups behind the highest one found. The next group would
+    /// lie directly behind that one, or at the start of a file that is not in use. A single unreadable block there
+    /// is what a power loss may leave of a torn group.
+    pub fn may_hide_groups(&self) -> bool {
+        let highest = self.groups.values().next_back();
+        let mut unreadable = 0;
+        for file in &self.files {
+            let (from, next) = match highest.filter(|group| group.id == file.id) {
+                Some(group) => (group.position, group.position + group.header.size()),
+                None if file.needed.is_none() => (0, 0),
+                None => continue,
+            };
+            let gaps = self.gaps.get(&file.id).map_or(&[][..], Vec::as_slice);
+            if gaps.iter().any(|gap| gap.contains(&next)) {
+                unreadable += gaps.iter().map(|gap| gap.end.saturating_sub(gap.start.max(from))).sum::<u64>();
+            }
+        }
+        unreadable > BLOCK as u64
     }
 
     /// The highest generation of all groups found.
@@ -189,7 +233,7 @@ impl JournalScan {
             let mut bytes =
                 vec![0; usize::try_from(highest.header.size()).expect("a group fits into memory")];
             let read = reads.read_around(&*highest.file, &mut bytes, highest.position)?;
-            if !read.has_gaps {
+            if read.gaps.is_empty() {
                 file.write_all_at(&[IoSlice::new(&bytes[..read.filled])], highest.position)?;
             }
         }

@@ -38,7 +38,7 @@ const READ_BYTES: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Doubt {
     from: Offset,
-    /// Uptime of the process at the first failure, in ms.
+    /// Uptime of the process since which only the device has failed, in ms.
     since_ms: i64,
 }
 
@@ -164,6 +164,10 @@ impl PartitionLog {
     /// Reads a marked place again at once. Returns what remains of the mark. Call it before records are given up because
     /// of the mark.
     pub fn examine_damage(self: &Arc<Self>) -> Option<Offset> {
+        // A doubt in front of the mark is read first.
+        if self.lock().doubt.is_some() {
+            self.examine(true);
+        }
         self.examine(true);
         self.damaged()
     }
@@ -194,8 +198,10 @@ impl PartitionLog {
         match (&finding, inner.damaged) {
             (Finding::Unreadable(at, error), mark) if mark.is_none_or(|mark| *at < mark) => {
                 self.note_unreadable(&mut inner, *at, error);
-                let since_ms = inner.doubt.map_or(now_ms, |doubt| doubt.since_ms);
-                if !is_device_error(error) || now_ms - since_ms < LASTING_MS {
+                let lasting = inner.doubt.filter(|_| is_device_error(error));
+                let since_ms = lasting.map_or(now_ms, |doubt| doubt.since_ms);
+                if now_ms - since_ms < LASTING_MS {
+                    inner.doubt = Some(Doubt { from: *at, since_ms });
                     return false;
                 }
                 inner.doubt = None;
@@ -207,10 +213,18 @@ impl PartitionLog {
                 self.note_damage(&mut inner, *at);
                 true
             }
+            // Another place was read, which says nothing about the marked one.
+            (_, Some(mark)) if mark != from => {
+                (inner.doubt, inner.examine_at_ms) = (None, 0);
+                false
+            }
             (_, Some(mark)) => {
                 inner.doubt = None;
                 let left = inner.mark_after(mark, &finding);
-                left != Some(mark) && self.move_mark(&mut inner, left)
+                if left != Some(mark) {
+                    self.move_mark(&mut inner, left);
+                }
+                left != Some(mark)
             }
             (_, None) => {
                 tracing::info!(log = %tp, %from, "the log can be read again");
@@ -221,19 +235,21 @@ impl PartitionLog {
     }
 
     /// Replaces the mark of damage by one further on, or removes it.
-    fn move_mark(self: &Arc<Self>, inner: &mut Inner, to: Option<Offset>) -> bool {
+    fn move_mark(self: &Arc<Self>, inner: &mut Inner, to: Option<Offset>) {
         let tp = self.topic_partition();
         tracing::warn!(log = %tp, from = ?inner.damaged, ?to, "records that counted as damaged are intact");
+        inner.damaged = to;
+        if to.is_some() {
+            // The journal could say this only as a repair and a new mark, and the repair would forget a lost end. Until
+            // the checkpoint, a start finds the earlier mark and reads that place again.
+            self.shared.request_checkpoint();
+            return;
+        }
         // As the replay of the repair does, so that both continue in the same file.
         inner.close_active(&self.shared, tp);
-        inner.damaged = to;
         let op = Op::Repair { end: inner.end, next_number: inner.next_number };
         self.journal(inner, op);
-        if let Some(from) = to {
-            self.journal(inner, Op::Damage { from });
-        }
         self.shared.journal.wake();
-        true
     }
 }
 

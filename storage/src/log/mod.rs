@@ -29,6 +29,7 @@ use crate::producers::KnownProducer;
 use crate::producers::Producers;
 use crate::segment::Segment;
 use crate::shared::Shared;
+use crate::time::RestoredTimes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
@@ -128,8 +129,8 @@ pub(crate) struct Inner {
     pub health: Health,
     pub start: Offset,
     pub end: Offset,
-    /// The log end at the start of the process; 0 if the log is newer.
-    pub restored_end: Offset,
+    /// The times of appends that the log had at the start of the process.
+    pub restored: RestoredTimes,
     pub flushed: Offset,
     /// Number of truncations since the start of the process.
     pub truncations: u64,
@@ -205,7 +206,7 @@ impl PartitionLog {
             health: Health::Good,
             start: record.start,
             end: record.end,
-            restored_end: record.end,
+            restored: RestoredTimes::of(&record),
             flushed: record.end,
             truncations: 0,
             applied_seq: record.applied_seq,

@@ -304,6 +304,10 @@ impl Inner {
             // This is the log's first segment, or the directory was lost, and the segments that it held are
             // damaged.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if !shared.has_logs() {
+                    // The volume is no longer mounted, and the file would lie on the disk below it.
+                    return Err(StorageFault::Unreadable(self.end, error));
+                }
                 shared.disk.create_dir_all(&log_dir(&shared.root, tp))?;
                 create()?
             }

@@ -249,7 +249,7 @@ impl Inner {
         self.hold = self.hold.map(|hold| hold.min(end));
         self.damaged = self.damaged.map(|from| from.min(end));
         self.compacted_to = self.compacted_to.min(end);
-        self.restored_end = self.restored_end.min(end);
+        self.restored.end = self.restored.end.min(end);
     }
 
     pub(crate) fn reset(&mut self, shared: &Shared, tp: TopicPartition, start: Offset) {

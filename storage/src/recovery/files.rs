@@ -349,7 +349,7 @@ impl Replay<'_> {
     ) -> io::Result<bool> {
         let Some(len) = len.filter(|len| **len > active.bytes) else { return Ok(true) };
         let Some(file) = self.read(|| open_segment(self.shared, tp, active))? else {
-            lower(&mut inner.damaged, inner.end);
+            lose_end(inner);
             return Ok(false);
         };
         let mut scanner = Scanner::new(&*file, active.bytes, *len, inner.end, true);
@@ -365,14 +365,15 @@ impl Replay<'_> {
                     break;
                 }
                 None => {
-                    lower(&mut inner.damaged, inner.end);
+                    lose_end(inner);
                     break;
                 }
             }
         }
         let taken = inner.active().map_or(active.bytes, |active| active.bytes);
         if !self.write_again(&*file, active.bytes..taken)? {
-            lower(&mut inner.damaged, inner.end.min(active.end));
+            lose_end(inner);
+            lower(&mut inner.damaged, active.end);
             return Ok(false);
         }
         Ok(whole)
@@ -394,6 +395,12 @@ impl Replay<'_> {
         }
         Ok(true)
     }
+}
+
+/// Marks a log whose files may hold more records than could be read.
+fn lose_end(inner: &mut Inner) {
+    lower(&mut inner.damaged, inner.end);
+    inner.ends_whole = false;
 }
 
 /// Returns the batches before the first damaged one. If all seem intact, the damage is in a field without a

@@ -14,7 +14,8 @@
 //! where the logs rest on more than the journal:
 //! * after a clean stop, because the next start would not read the journal;
 //! * where batches were adopted that are not in the journal;
-//! * where damage was found, because it must not be judged again after a repair.
+//! * where damage was found, because it must not be judged again after a repair;
+//! * where a file of the journal is partly unreadable, because it is not used again.
 //!
 //! Until the new checkpoint is durable, recovery changes nothing that the old checkpoint or the journal
 //! holds, so that a crash during recovery finds the same state again. All changes that recovery makes to the
@@ -293,8 +294,10 @@ pub(crate) fn open(
         });
     };
     let generation = u64::from(incarnation) << INCARNATION_SHIFT;
+    let retired = scan.unreadable_files();
+    let usable: Vec<_> = scan.files.iter().copied().filter(|file| !retired.contains(&file.id)).collect();
     let journal_files =
-        JournalFiles::new(root, config.journal_file_bytes, config.journal_files_max, generation, &scan.files);
+        JournalFiles::new(root, config.journal_file_bytes, config.journal_files_max, generation, &usable);
     let new_journal =
         Journal::new(JournalPosition { generation, first_group: groups.end, next_seq: manifest.next_seq });
     let parts = SharedParts {
@@ -324,12 +327,13 @@ pub(crate) fn open(
     report.damaged_checkpoints = damaged_checkpoints;
     let damage =
         damaged_checkpoints > 0 || report.damaged_groups > 0 || !report.damaged.is_empty() || reconsidered;
-    if clean || unjournaled || damage {
+    if clean || unjournaled || damage || !retired.is_empty() {
         if !checkpoint::run(&shared, Kind::Running).map_err(failed(root))? {
             let source =
                 io::Error::new(io::ErrorKind::StorageFull, "no space for a checkpoint; free some space");
             return Err(OpenError::Io { path: root.to_owned(), source });
         }
+        reader::retire(&*shared.disk, root, &retired).map_err(failed(&root.join(JOURNAL)))?;
     } else {
         // The data read here (the last groups, and the checkpoint's name) may be only in the page cache, left
         // there by a process that was killed.

@@ -193,6 +193,12 @@ impl Replay<'_> {
                 None => self.lose_groups(1),
             }
         }
+        if scan.may_hide_groups() {
+            self.lose_groups(1);
+        }
+        if self.group_lost {
+            self.create_lost_logs(&removing)?;
+        }
         for (tp, mut log) in std::mem::take(&mut self.logs) {
             self.finish(tp, &mut log)?;
             if let Some(from) = log.log.damaged() {
@@ -217,6 +223,26 @@ impl Replay<'_> {
         }
         self.report.unknown = unknown.iter().cloned().collect();
         self.shared.set_unknown(unknown);
+        Ok(())
+    }
+
+    /// Creates a damaged log for each directory that only a lost group knew. A new, empty log in its place would count
+    /// as complete.
+    fn create_lost_logs(&mut self, removing: &BTreeSet<TopicPartition>) -> io::Result<()> {
+        let with_segments = self.dirs.iter().filter(|(_, files)| !files.segments.is_empty());
+        let lost: Vec<_> = with_segments.map(|(tp, _)| *tp).filter(|tp| !removing.contains(tp)).collect();
+        for tp in lost {
+            self.shared.quarantine(&log_dir_name(tp))?;
+            self.dirs.remove(&tp);
+            self.create_incomplete(tp, 0)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a log whose first entry was lost, so that all that is known is that it is incomplete.
+    fn create_incomplete(&mut self, tp: TopicPartition, seq: u64) -> io::Result<()> {
+        self.create(tp, seq, Offset::ZERO, 1)?;
+        self.logs.get_mut(&tp).expect("it was just created").broken = true;
         Ok(())
     }
 
@@ -347,14 +373,7 @@ impl Replay<'_> {
                 // remainder.
                 return Ok(());
             }
-            (_, None) => {
-                // The entry that created the log was lost, so all that is known is that the log is
-                // incomplete.
-                self.create(tp, entry.seq, Offset::ZERO, 1)?;
-                if let Some(log) = self.logs.get_mut(&tp) {
-                    log.broken = true;
-                }
-            }
+            (_, None) => self.create_incomplete(tp, entry.seq)?,
             (_, Some(_)) => {
                 let mut log = self.logs.remove(&tp).expect("it was just seen");
                 let applied = self.apply(tp, &mut log, &entry, intact);
@@ -564,7 +583,7 @@ impl Replay<'_> {
             .into_iter()
             .filter(|(number, base)| !is_listed(*number, *base));
         self.remove_keys(tp, stray.collect())?;
-        (inner.flushed, inner.restored_end) = (inner.end, inner.end);
+        inner.flushed = inner.end;
         inner.damaged = inner.damaged.map(|from| from.max(inner.start).min(inner.end));
         if let Some(mark) = inner.damaged.filter(|mark| *mark < inner.end) {
             // The mark may be older than this start, and its cause gone.
