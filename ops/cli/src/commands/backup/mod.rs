@@ -61,12 +61,10 @@ fn replicas(partition: &PartitionDescription) -> usize {
 /// Whether the cluster refuses a request, and would do so again: the user may not make it, the nodes run an older
 /// release, or something in it is not valid here.
 fn is_refused(error: &Error) -> bool {
-    use ErrorCode::{AccessDenied, InvalidConfig, InvalidRequest, NodeNotFound, Rejected};
+    use ErrorCode::{InvalidConfig, InvalidRequest, NodeNotFound, Rejected};
     matches!(error.kind(), ErrorKind::Protocol | ErrorKind::Authentication)
-        || matches!(
-            error.code(),
-            Some(AccessDenied | Rejected | InvalidRequest | InvalidConfig | NodeNotFound)
-        )
+        || error.is_access_denied()
+        || matches!(error.code(), Some(Rejected | InvalidRequest | InvalidConfig | NodeNotFound))
 }
 
 /// Summary of a backup or a restore, as JSON and as text.
