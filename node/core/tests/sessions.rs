@@ -339,8 +339,8 @@ fn a_broker_whose_metadata_stands_still_is_fenced_until_it_has_caught_up() {
         assert_eq!(led.tick(now_ms), [], "there is nothing newer");
     }
     led.cluster.configure("retention.ms", "5");
-    let begun = 3 * timeout;
-    for now_ms in (begun + 500..begun + timeout).step_by(500) {
+    let begun = 3 * timeout + 500;
+    for now_ms in (begun..begun + timeout).step_by(500) {
         let _ = beats(&mut led, now_ms);
         assert_eq!(led.tick(now_ms), []);
     }
@@ -362,27 +362,89 @@ fn a_controller_with_a_slow_disk_hands_over_to_a_good_one_and_not_again_for_minu
         led.controller
             .report_disk(id(broker), ReportedDisk { health, flush_p99_us: 1_000, ..ReportedDisk::default() });
     };
-    let metadata = |effects: Vec<Effect>| -> Vec<Effect> {
-        effects.into_iter().filter(|effect| matches!(effect, Effect::HandOver { .. })).collect()
-    };
     report(&mut led, 1, DiskHealth::Slow);
-    assert_eq!(metadata(led.tick(10)), [], "nothing is known of the others' disks");
+    assert_eq!(hand_overs(led.tick(10)), [], "nothing is known of the others' disks");
     report(&mut led, 2, DiskHealth::Slow);
-    assert_eq!(metadata(led.tick(20)), []);
+    assert_eq!(hand_overs(led.tick(20)), []);
     report(&mut led, 3, DiskHealth::Healthy);
-    assert_eq!(metadata(led.tick(30)), hands_over(3, Unfit::Disk));
-    assert_eq!(metadata(led.tick(1_000)), []);
+    assert_eq!(hand_overs(led.tick(25)), [], "any majority has a slow disk");
+    report(&mut led, 1, DiskHealth::Stalled);
+    assert_eq!(hand_overs(led.tick(30)), hands_over(3, Unfit::Disk));
+    assert_eq!(hand_overs(led.tick(1_000)), []);
 
     // It leads again a little later.
     let mut again = new_controller(led.cluster);
     raft_reaches(&mut again, &[1, 2, 3]);
     again.controller.remember_hand_over(30);
     report(&mut again, 1, DiskHealth::Slow);
+    report(&mut again, 2, DiskHealth::Healthy);
     report(&mut again, 3, DiskHealth::Healthy);
-    assert_eq!(metadata(again.tick(1_000)), []);
+    assert_eq!(hand_overs(again.tick(1_000)), []);
     let minutes_later = 30 + config().hand_over_pause_ms;
     for broker in 1..=3 {
         let _ = again.heartbeat(broker, minutes_later);
     }
-    assert_eq!(metadata(again.tick(minutes_later)), hands_over(3, Unfit::Disk));
+    assert_eq!(hand_overs(again.tick(minutes_later)), hands_over(2, Unfit::Disk));
+}
+
+#[test]
+fn metadata_that_arrives_just_after_a_heartbeat_does_not_count_as_standing_still() {
+    // The longest interval that the configuration allows.
+    let interval = config().session_timeout_ms / 2;
+    let mut led = led();
+    let before = beat_of(&led.cluster, 2);
+    led.cluster.configure("retention.ms", "5");
+    let _ = led.controller.heartbeat(&before, &led.cluster.image, interval);
+    let _ = (led.heartbeat(1, interval), led.heartbeat(3, interval));
+    assert_eq!(led.tick(2 * interval + 10), [], "its next heartbeat is only a little late");
+}
+
+fn hand_overs(effects: Vec<Effect>) -> Vec<Effect> {
+    effects.into_iter().filter(|effect| matches!(effect, Effect::HandOver { .. })).collect()
+}
+
+/// After a restart of all nodes, the others cannot even register with a leader that nobody reaches.
+#[test]
+fn a_deaf_controller_hands_over_although_the_others_are_fenced_already_and_tries_again() {
+    let timeout = config().session_timeout_ms;
+    let mut cluster = led().cluster;
+    for broker in [2, 3] {
+        cluster.apply(Command::FenceBroker { id: id(broker), epoch: cluster.epoch(broker) });
+    }
+    let mut led = new_controller(cluster);
+    raft_reaches(&mut led, &[1, 2, 3]);
+    let mut at = vec![];
+    for now_ms in (0..20 * timeout).step_by(500) {
+        let _ = led.heartbeat(1, now_ms);
+        if hand_overs(led.tick(now_ms)) == hands_over(2, Unfit::Deaf) {
+            at.push(now_ms);
+        }
+    }
+    assert_eq!(at, [3 * timeout, 13 * timeout]);
+}
+
+#[test]
+fn a_controller_that_has_handed_over_a_minute_ago_does_so_again_if_it_is_deaf() {
+    let timeout = config().session_timeout_ms;
+    let mut led = led();
+    raft_reaches(&mut led, &[1, 2, 3]);
+    led.controller.remember_hand_over(0);
+    let a_minute_later = 60_000;
+    for broker in 1..=3 {
+        let _ = led.heartbeat(broker, a_minute_later - timeout);
+    }
+    let _ = led.heartbeat(1, a_minute_later);
+    assert_eq!(led.tick(a_minute_later), hands_over(2, Unfit::Deaf));
+}
+
+#[test]
+fn a_controller_with_a_slow_disk_stays_if_the_majority_is_about_to_be_slow() {
+    let mut led = led();
+    raft_reaches(&mut led, &[1, 2, 3]);
+    let disks = [(DiskHealth::Slow, 260_000), (DiskHealth::Healthy, 260_000), (DiskHealth::Healthy, 1_000)];
+    for (broker, (health, flush_p99_us)) in (1..=3).zip(disks) {
+        led.controller
+            .report_disk(id(broker), ReportedDisk { health, flush_p99_us, ..ReportedDisk::default() });
+    }
+    assert_eq!(hand_overs(led.tick(10)), []);
 }

@@ -84,8 +84,8 @@ struct Session {
     last_heard_ms: u64,
     /// Raft index of the broker's image.
     metadata_index: u64,
-    /// When that index last moved, or was the newest.
-    metadata_moved_ms: u64,
+    /// When the broker first reported that index although there was a newer one.
+    stands_since_ms: Option<u64>,
     /// State of the probes while the stream is closed.
     probing: Option<ProbeState>,
     /// This controller has not heard from the broker yet.
@@ -128,12 +128,19 @@ pub(super) struct Sessions {
     sessions: BTreeMap<BrokerId, Session>,
     /// The latest open stream of each broker.
     streams: BTreeMap<BrokerId, StreamId>,
+    /// Since when half of the brokers have sent no heartbeat although Raft reaches them (`succession`).
+    pub half_missed_since_ms: Option<u64>,
 }
 
 impl Sessions {
     pub fn new(config: ControllerConfig, image: &Image, now_ms: u64) -> Self {
-        let mut sessions =
-            Sessions { disks: BTreeMap::new(), config, sessions: BTreeMap::new(), streams: BTreeMap::new() };
+        let mut sessions = Sessions {
+            disks: BTreeMap::new(),
+            config,
+            sessions: BTreeMap::new(),
+            streams: BTreeMap::new(),
+            half_missed_since_ms: None,
+        };
         sessions.image(image, now_ms);
         sessions
     }
@@ -152,7 +159,7 @@ impl Sessions {
                     epoch: broker.epoch,
                     last_heard_ms: now_ms,
                     metadata_index: image.index,
-                    metadata_moved_ms: now_ms,
+                    stands_since_ms: None,
                     probing: (!comes).then_some(ProbeState { failed: 0, next_ms }),
                     never_heard: true,
                     shutting_down: false,
@@ -180,18 +187,18 @@ impl Sessions {
             _ if image.index < beat.epoch.get() => return (HeartbeatVerdict::NotYet, vec![]),
             _ => return (HeartbeatVerdict::Stale, vec![]), // The broker was unregistered.
         };
-        let known =
-            self.sessions.get(&beat.id).filter(|known| known.epoch == beat.epoch && !known.never_heard);
-        let stands = beat.metadata_index < image.index;
-        let since = known.filter(|known| stands && beat.metadata_index <= known.metadata_index);
-        let metadata_moved_ms = since.map_or(now_ms, |known| known.metadata_moved_ms);
+        let known = self.sessions.get(&beat.id);
+        let unmoved =
+            known.filter(|known| known.epoch == beat.epoch && beat.metadata_index <= known.metadata_index);
+        let stands_since_ms = (beat.metadata_index < image.index)
+            .then(|| unmoved.and_then(|known| known.stands_since_ms).unwrap_or(now_ms));
         self.sessions.insert(
             beat.id,
             Session {
                 epoch: beat.epoch,
                 last_heard_ms: now_ms,
                 metadata_index: beat.metadata_index,
-                metadata_moved_ms,
+                stands_since_ms,
                 probing: None,
                 never_heard: false,
                 shutting_down: beat.shutting_down,
@@ -286,9 +293,11 @@ impl Sessions {
             let Some(broker) = image.broker(id).filter(|b| !b.fenced && b.epoch == session.epoch) else {
                 continue;
             };
-            let expired = |since_ms: u64| now_ms.saturating_sub(since_ms) >= self.config.session_timeout_ms;
-            let stands = session.metadata_index < image.index && expired(session.metadata_moved_ms);
-            if expired(session.last_heard_ms) || stands {
+            let timeout_ms = self.config.session_timeout_ms;
+            // Only heartbeats tell: the metadata may have moved since the last one.
+            let stands =
+                session.stands_since_ms.is_some_and(|since| session.last_heard_ms >= since + timeout_ms);
+            if stands || now_ms.saturating_sub(session.last_heard_ms) >= timeout_ms {
                 if !is_deaf {
                     effects.extend(fence(broker, proposals, now_ms));
                 }
@@ -337,6 +346,11 @@ impl Sessions {
     /// Whether a broker has reported a disk that is neither slow nor full nor stalled.
     pub fn has_good_disk(&self, id: BrokerId) -> bool {
         self.disks.contains_key(&id) && self.disk(id) < DiskHealth::Slow
+    }
+
+    /// Time within which 99 of 100 syncs of a broker return, in microseconds; 0 if unknown.
+    pub fn flush_p99_us(&self, id: BrokerId) -> u64 {
+        self.disks.get(&id).map_or(0, |disk| disk.flush_p99_us)
     }
 
     /// Whether a broker is still reading idempotency keys.

@@ -4,10 +4,13 @@
 //! * **It is deaf.** Raft replicates over connections that the leader opens; sessions are opened towards it. If a
 //!   firewall drops what comes in, Raft is content and every broker looks silent. Fencing them would stop the cluster,
 //!   so a controller that would fence half of the live brokers or more, although Raft reaches them, doubts itself.
-//! * **Its disk is slow or stalled**, and another voter has a better one.
+//!   So does one that hears nothing of them for longer although they are fenced already, as after a restart of all nodes.
+//! * **Its disk is stalled**, and another voter has a good one; or it is slow, and a majority has good ones. Otherwise
+//!   every commit waits for a slow disk whoever leads, and so does every vote: the election may take many seconds.
 //!
-//! A broker does this once in [`ControllerConfig::hand_over_pause_ms`]. Otherwise two brokers that are equally unfit
-//! would pass the leadership to each other, and nobody would do the controller's work.
+//! A broker pauses between two hand-overs. Otherwise two brokers that are equally unfit would pass
+//! the leadership to each other, and nobody would do the controller's work. The pause of a deaf broker is short,
+//! because the cluster stands still meanwhile.
 
 use super::sessions::Sessions;
 use super::{Controller, ControllerConfig, Effect, Membership};
@@ -15,6 +18,13 @@ use crate::disk::DiskHealth;
 use std::cmp::Reverse;
 use strandline_metadata::Image;
 use strandline_record::BrokerId;
+
+/// Session timeouts between two hand-overs of a deaf broker.
+const DEAF_PAUSE_SESSIONS: u64 = 10;
+/// Session timeouts within which a broker that Raft reaches has registered and sends heartbeats.
+const START_SESSIONS: u64 = 3;
+/// Time of a sync below which a disk delays no election.
+const QUICK_SYNC_US: u64 = 100_000;
 
 /// Reason why a controller hands its work over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,26 +68,57 @@ impl Controller {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let pause_ms = self.config.hand_over_pause_ms;
-        if self.handed_over_ms.is_some_and(|at| now_ms < at.saturating_add(pause_ms)) {
-            return now_ms < self.doubts_until_ms;
+        let timeout_ms = self.config.session_timeout_ms;
+        let misses_half = misses_half(&self.sessions, &self.config, image, membership, now_ms);
+        let missed_since_ms = &mut self.sessions.half_missed_since_ms;
+        *missed_since_ms = misses_half.then(|| missed_since_ms.unwrap_or(now_ms));
+        let has_lasted = missed_since_ms.is_some_and(|since| now_ms >= since + START_SESSIONS * timeout_ms);
+        let deaf = has_lasted || is_deaf(&self.sessions, &self.config, image, membership, now_ms);
+        let slow = match self.sessions.disk(self.me) {
+            DiskHealth::Slow => self.majority_is_faster(membership),
+            health => health == DiskHealth::Stalled,
+        };
+        let (reason, pause_ms) = match (deaf, slow) {
+            (true, _) => (Unfit::Deaf, DEAF_PAUSE_SESSIONS * timeout_ms),
+            (false, true) => (Unfit::Disk, self.config.hand_over_pause_ms),
+            (false, false) => return now_ms < self.doubts_until_ms,
+        };
+        let pauses = self.handed_over_ms.is_some_and(|at| now_ms < at.saturating_add(pause_ms));
+        let is_better = |to: &BrokerId| deaf || self.sessions.has_good_disk(*to);
+        if !pauses && let Some(to) = self.successor(image, membership).filter(is_better) {
+            self.handed_over_ms = Some(now_ms);
+            if deaf {
+                self.doubts_until_ms = now_ms + timeout_ms;
+            }
+            effects.push(Effect::HandOver { to, reason });
         }
-        let deaf = is_deaf(&self.sessions, &self.config, image, membership, now_ms);
-        let slow = matches!(self.sessions.disk(self.me), DiskHealth::Slow | DiskHealth::Stalled);
-        if !deaf && !slow {
-            return false;
-        }
-        let Some(to) = self.successor(image, membership) else { return false };
-        if !deaf && !self.sessions.has_good_disk(to) {
-            return false;
-        }
-        self.handed_over_ms = Some(now_ms);
-        if deaf {
-            self.doubts_until_ms = now_ms + self.config.session_timeout_ms;
-        }
-        effects.push(Effect::HandOver { to, reason: if deaf { Unfit::Deaf } else { Unfit::Disk } });
-        deaf
+        now_ms < self.doubts_until_ms
     }
+
+    /// Whether a majority of the voters has good disks. Their times count too, because a disk is called slow only after a
+    /// while, and two may become so at the same moment.
+    fn majority_is_faster(&self, membership: &Membership) -> bool {
+        let limit_us = (self.sessions.flush_p99_us(self.me) / 2).max(QUICK_SYNC_US);
+        let is_faster =
+            |id: &&BrokerId| self.sessions.has_good_disk(**id) && self.sessions.flush_p99_us(**id) < limit_us;
+        membership.voters.iter().filter(is_faster).count() > membership.voters.len() / 2
+    }
+}
+
+/// Whether half of the brokers that run, fenced or not, send no heartbeats although Raft reaches them.
+fn misses_half(
+    sessions: &Sessions,
+    config: &ControllerConfig,
+    image: &Image,
+    membership: &Membership,
+    now_ms: u64,
+) -> bool {
+    let reached = |id: &&BrokerId| membership.reached.contains(id);
+    let silent =
+        |id: &&BrokerId| sessions.silent_ms(**id, now_ms).is_none_or(|ms| ms >= config.session_timeout_ms);
+    let running = image.brokers.values().filter(|broker| !broker.fenced || reached(&&broker.id)).count();
+    let missed = image.brokers.keys().filter(reached).filter(silent).count();
+    missed > 0 && missed * 2 >= running
 }
 
 /// Whether the silence is probably this broker's own fault.
