@@ -6,6 +6,7 @@ use crate::disk_health::NodeDisk;
 use crate::disk_reads::DiskReads;
 use crate::env::Env;
 use crate::error::ServeError;
+use crate::lifecycle::DurableLogEnds;
 use crate::lifecycle::identity::Identity;
 use crate::meters::Meters;
 use crate::net::tls::NodeTls;
@@ -16,7 +17,7 @@ use crate::replica::CopyLimits;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,14 +62,13 @@ pub struct Context {
     pub identity: Identity,
     /// Set once the cluster is formed or joined.
     pub cluster_id: OnceLock<Uuid>,
+    /// How much of the metadata each node has had on its disk.
+    pub log_ends: DurableLogEnds,
     /// Cancelled when the node stops serving; tasks end then.
     pub stopping: CancellationToken,
     broker_epoch: AtomicU64,
     /// The voter that should lead the metadata next, as this node's controller sees it; 0 if there is none.
     metadata_successor: AtomicU64,
-    /// Index of the last committed entry that each node has had on its disk, as this node knows from leading Raft, and the
-    /// node's data directory.
-    durable_log_ends: Mutex<BTreeMap<BrokerId, (Uuid, u64)>>,
     clock: Mutex<NodeClock>,
     started: tokio::time::Instant,
     rng: Mutex<StdRng>,
@@ -123,7 +123,7 @@ impl Context {
             stopping,
             broker_epoch: AtomicU64::new(0),
             metadata_successor: AtomicU64::new(0),
-            durable_log_ends: Mutex::default(),
+            log_ends: DurableLogEnds::default(),
             started: tokio::time::Instant::now(),
             rng,
         })
@@ -254,31 +254,6 @@ impl Context {
         tokio::time::timeout(deadline, wait).await.map_err(|_| {
             ServeError::ClusterNotReady("this node has not received the latest metadata yet".to_owned())
         })
-    }
-
-    /// Notes how much of the Raft log the other nodes have, if this node leads.
-    pub fn note_log_ends(&self) {
-        if !self.raft.is_leader() {
-            return;
-        }
-        let image = self.image();
-        let committed = self.raft.metrics().committed.unwrap_or_default();
-        let mut known = self.durable_log_ends.lock();
-        // A node that has lost its disk comes back with another directory.
-        known.retain(|id, (directory, _)| image.broker(*id).is_some_and(|b| b.directory == *directory));
-        for (id, end) in self.raft.log_ends() {
-            if let Some(broker) = image.broker(BrokerId(id)) {
-                let (_, last) = known.entry(broker.id).or_insert((broker.directory, 0));
-                // A later leader may replace entries that were not committed.
-                *last = (*last).max(end.min(committed));
-            }
-        }
-    }
-
-    /// Index of the last committed entry that a node has had on its disk; 0 if this node does not know.
-    pub fn durable_log_end(&self, id: BrokerId) -> u64 {
-        self.note_log_ends();
-        self.durable_log_ends.lock().get(&id).map_or(0, |(_, end)| *end)
     }
 
     pub fn set_metadata_successor(&self, id: Option<BrokerId>) {

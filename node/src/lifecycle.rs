@@ -14,7 +14,7 @@
 //!                  joins that
 //! ```
 //!
-//! * `claim`, `identity`: is another process this node, or another copy of its directory newer?
+//! * `claim`, `identity`, `log_ends`: is another process this node, or another copy of its directory newer?
 //! * `forming`, `joining`: the two ways into a cluster;
 //! * `registration`: this process as the current incarnation of its node, until another one takes its place;
 //! * `address`: a member that has moved.
@@ -35,10 +35,12 @@ mod claim;
 mod forming;
 pub mod identity;
 mod joining;
+mod log_ends;
 mod registration;
 
 pub use address::report_address;
 pub use claim::older_copy;
+pub use log_ends::DurableLogEnds;
 pub use registration::{holds_registration, register, wait_until_replaced};
 
 use crate::context::Context;

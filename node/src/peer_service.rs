@@ -183,7 +183,7 @@ impl PeerService {
             reply.asker_epoch = broker.epoch.0;
             reply.asker_fenced = broker.fenced;
             reply.asker_served = !broker.fenced || image.fenced_at.contains_key(&asker);
-            reply.asker_log_end = context.durable_log_end(asker);
+            reply.asker_log_end = context.log_ends.of(&context.raft, broker);
         }
         if let Some(process) = image.processes.get(&asker) {
             reply.asker_run = process.run.to_string();

@@ -39,6 +39,15 @@ pub async fn wait_until_dismissed(context: &Arc<Context>, session: &Session) -> 
             context.config.data_dir.display(),
             context.id
         )),
+        (leader, entry) = context.raft.contradicted() => RunError::WrongDirectory(format!(
+            "the metadata leader, node {leader}, lacks a committed change that this node has ({entry}, term/index): \
+             another node was started from a snapshot or an older copy of its data directory. {} may have \
+             acknowledged records that the other nodes lack, so this node does not follow and ends. To use its copy, \
+             stop all nodes, run `strandline cluster recover` here, and replace the others. To give it up, run \
+             `strandline cluster replace-node {}` and start this node with an empty data directory",
+            context.config.data_dir.display(),
+            context.id
+        )),
     }
 }
 

@@ -121,6 +121,7 @@ impl Session {
                     Some(reply) => {
                         self.connected.store(true, Ordering::Release);
                         compare_clock(context, reply.cluster_time_ms);
+                        context.log_ends.learn(&reply.log_ends);
                         context.disk.compare(reply.others_flush_p99_micros);
                         if reply.may_shut_down {
                             self.may_shut_down.store(true, Ordering::Release);

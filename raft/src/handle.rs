@@ -250,6 +250,12 @@ impl RaftHandle {
         self.inner.join_barrier.refused_recovery().await
     }
 
+    /// Completes when a leader lacks an entry that this node knows to be committed: with the leader's id, and the position
+    /// of that entry. A member has lost entries that it had acknowledged. The node does not follow, and must stop.
+    pub async fn contradicted(&self) -> (u64, Position) {
+        self.inner.join_barrier.contradicted().await
+    }
+
     /// Keeps this node from starting elections, until called with `false`. It still follows a leader and
     /// grants votes.
     pub fn hold_elections(&self, held: bool) {

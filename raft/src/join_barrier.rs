@@ -28,6 +28,8 @@ pub struct JoinBarrier {
     min_log_end: AtomicU64,
     /// Own position and that of the recovered copy, once recovered metadata was refused.
     refused: watch::Sender<Option<(Position, Position)>>,
+    /// A leader, and a committed entry of this node that it lacks.
+    contradicted: watch::Sender<Option<(u64, Position)>>,
 }
 
 impl JoinBarrier {
@@ -64,6 +66,22 @@ impl JoinBarrier {
         let mut refused = self.refused.subscribe();
         let positions = *refused.wait_for(Option::is_some).await.expect("the sender is in `self`");
         positions.expect("waited for")
+    }
+
+    /// Notes that a leader lacks an entry that this node knows to be committed, and returns the reason for refusing it.
+    /// From now on this node follows nobody and grants no vote, so that its copy stays as it is.
+    pub fn contradict(&self, leader: &Vote, committed: LogId) -> String {
+        let committed = Position::of(Some(committed));
+        self.min_term.store(u64::MAX, Ordering::Release);
+        self.contradicted.send_replace(Some((leader.leader_id.voted_for, committed)));
+        format!("this node has the committed entry {committed}, which the leader lacks")
+    }
+
+    /// Completes after [`JoinBarrier::contradict`], with the leader and the entry.
+    pub async fn contradicted(&self) -> (u64, Position) {
+        let mut contradicted = self.contradicted.subscribe();
+        let found = *contradicted.wait_for(Option::is_some).await.expect("the sender is in `self`");
+        found.expect("waited for")
     }
 
     /// Checks whether requests of a leader with this vote may be accepted.

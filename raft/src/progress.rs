@@ -16,6 +16,22 @@ pub struct MemberProgress {
 }
 
 impl RaftHandle {
+    /// Index of the last entry in this node's log, flushed or not; 0 if there is none.
+    pub fn last_log_index(&self) -> u64 {
+        self.inner().log.end().saturating_sub(1)
+    }
+
+    /// Returns the index of the last committed entry that each member has flushed, this one included. Empty on a node that
+    /// does not lead.
+    pub fn durable_log_ends(&self) -> BTreeMap<u64, u64> {
+        let metrics = self.inner().raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // A later leader may replace entries that are not committed.
+        let committed = metrics.local_committed.map_or(0, |id| id.index);
+        let members = metrics.replication.iter().flatten();
+        members.filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index.min(committed)))).collect()
+    }
+
     /// Returns the progress of every member, this one included; `None` on a node that does not lead.
     pub fn progress(&self) -> Option<BTreeMap<u64, MemberProgress>> {
         let metrics = self.inner().raft.metrics();

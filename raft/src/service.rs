@@ -58,11 +58,18 @@ impl Service {
     /// Decodes a request with entries, or without, that may reach Raft.
     ///
     /// # Errors
-    /// The request is not for this node or cannot be decoded, the leader's time is over, or too many entries
-    /// wait for this node's disk.
+    /// The request is not for this node or cannot be decoded, the leader's time is over, it lacks committed
+    /// entries, or too many entries wait for this node's disk.
     fn open_append(&self, message: &Message) -> Result<Append, Status> {
         let request: Append = self.open(message)?;
         self.inner.join_barrier.check_leader(&request.vote).map_err(Status::failed_precondition)?;
+        let theirs = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+        // openraft would cut the log, and go on with a state that the other nodes do not have.
+        if let Some(committed) = self.inner.log.contradicted(&request.vote, theirs) {
+            return Err(Status::failed_precondition(
+                self.inner.join_barrier.contradict(&request.vote, committed),
+            ));
+        }
         if !request.entries.is_empty() {
             self.inner.log.check_queue().map_err(Status::resource_exhausted)?;
         }

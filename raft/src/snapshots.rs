@@ -236,6 +236,16 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_that_no_node_would_read_is_not_written() {
+        let store = open(&disk(1));
+        store.save(&meta(5), &image(5)).unwrap();
+        // Zeros take no memory until they are read.
+        let error = store.save(&meta(9), &vec![0; MAX_SNAPSHOT_BYTES as usize + 1]).unwrap_err();
+        assert!(error.to_string().contains("delete consumer groups"), "{error}");
+        assert_eq!(store.load().unwrap().map(|(meta, _)| meta), Some(meta(5)));
+    }
+
+    #[test]
     fn any_flipped_bit_is_detected() {
         let disk = disk(1);
         let store = open(&disk);

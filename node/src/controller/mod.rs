@@ -33,8 +33,6 @@ use tonic::Status;
 /// Maximum queued events. A heartbeat lost beyond that is followed by the next one.
 const QUEUE: usize = 4096;
 const TICK: Duration = Duration::from_millis(50);
-/// Interval between notes about how much of the metadata the other nodes have.
-const NOTE_LOG_ENDS: Duration = Duration::from_secs(1);
 const PROBE_DEADLINE: Duration = Duration::from_millis(300);
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 const MEMBERSHIP_DEADLINE: Duration = Duration::from_secs(10);
@@ -176,7 +174,6 @@ impl Controller {
         let mut streams: BTreeMap<u64, Replies> = BTreeMap::new();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut noted = tokio::time::Instant::now();
         if let Some(event) = first {
             for effect in self.event(&mut core, &image, &mut streams, event) {
                 self.carry_out(effect);
@@ -211,10 +208,6 @@ impl Controller {
                     core.image(&image, &delta, self.context.now_ms())
                 }
                 _ = tick.tick() => {
-                    if noted.elapsed() >= NOTE_LOG_ENDS {
-                        noted = tokio::time::Instant::now();
-                        self.context.note_log_ends();
-                    }
                     let membership = self.membership();
                     let effects = core.tick(&image, &membership, self.context.now_ms());
                     self.context.set_metadata_successor(core.successor(&image, &membership));
@@ -270,6 +263,7 @@ impl Controller {
                         may_shut_down: reply.may_shut_down,
                         cluster_time_ms,
                         others_flush_p99_micros,
+                        log_ends: self.context.log_ends.all(&self.context.raft),
                     };
                     let _ = replies.try_send(Ok(wire)); // If the queue is full, the next heartbeat is answered.
                 }

@@ -107,7 +107,7 @@ async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (
     let is_member = |address: &String| members.values().any(|member| member == address);
     let mut unheard: BTreeSet<String> =
         joined.iter().filter(|address| !is_member(address)).cloned().collect();
-    // Only the leader knows for certain how much metadata this node has had (`older_copy`), and it fails if that is gone.
+    // The leader knows best how much metadata this node has had (`older_copy`), and it fails if that is gone.
     unheard.extend(members.iter().filter(|(id, _)| voters.contains(id)).map(|(_, address)| address.clone()));
     unheard.remove(&context.advertised_peer());
     let addresses = removal::known_addresses(context, &context.image());
@@ -240,7 +240,7 @@ pub fn older_copy<'a>(
     let known = replies.into_iter().filter(|reply| reply.asker_directory == directory);
     let had = known.map(|reply| reply.asker_log_end).max()?;
     // Read after the answers, which may count what this process has received since its start.
-    let has = context.raft.metrics().last_index.unwrap_or_default();
+    let has = context.raft.last_log_index();
     (has < had).then(|| {
         let (id, path) = (context.id, context.config.data_dir.display());
         RunError::WrongDirectory(format!(

@@ -30,6 +30,8 @@ impl Cluster {
             plain.iter().map(|node| node.with(&["--form-cluster", &list.join(",")])).collect();
         let nodes = flags.iter().map(|flags| Some(Node::start(flags))).collect();
         let cluster = Cluster { dir, flags: plain, nodes };
+        // A node that is not in service yet would be the preferred leader of no partition.
+        wait_for("all nodes to serve", LIMIT, || (1..=3).all(|id| cluster.peer(id).is_some()));
         // An attempt may create the topic after its time is over.
         let create = ["topic", "create", "t", "--partitions", "3", "--replication", "3", "--if-not-exists"];
         let create = [&create[..], &["--timeout", "5s"]].concat();
@@ -113,6 +115,70 @@ fn a_snapshot_of_a_running_node_does_not_pass_for_the_node() {
     // Nothing was changed: the node can still be replaced.
     std::fs::remove_dir_all(&dir).unwrap();
     cli.ok(&["cluster", "replace-node", &id.to_string()]);
+}
+
+#[test]
+fn a_snapshot_of_the_metadata_leader_does_not_pass_for_it() {
+    let mut cluster = Cluster::start();
+    let cli = cluster.cli();
+    let id = cli.json(&["cluster", "status"])["raft"]["leader"].as_u64().unwrap() as usize;
+    let dir = cluster.flags[id - 1].dir.clone();
+    let snapshot = copy(&dir, cluster.dir.path().join("snapshot"));
+    cli.ok(&["topic", "create", "a", "--partitions", "1", "--replication", "3"]);
+    // This node has never led. It has learnt how far the leader is with the heartbeats that let it back into service.
+    let (restarts, stays) = (id % 3 + 1, (id + 1) % 3 + 1);
+    assert_eq!(cluster.nodes[restarts - 1].take().unwrap().stop(), Some(0));
+    cluster.restart(restarts);
+    cli.ok(&["cluster", "status", "--wait=40s"]);
+    cluster.kill(stays);
+    cluster.kill(id);
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(&snapshot, &dir).unwrap();
+    cluster.flags[id - 1].refused(2, &["an older copy of node", &format!("replace-node {id}")]);
+}
+
+#[test]
+fn the_only_node_with_committed_changes_keeps_them_if_a_snapshot_has_elected_another_leader() {
+    let raft = |cluster: &Cluster| cluster.cli().json(&["cluster", "status"])["raft"].clone();
+    let (mut cluster, keeps, snapshot) = loop {
+        let mut cluster = Cluster::start();
+        let before = raft(&cluster);
+        let keeps = before["leader"].as_u64().unwrap() as usize;
+        let snapshot = copy(&cluster.flags[keeps % 3].dir, cluster.dir.path().join("snapshot"));
+        cluster.kill((keeps + 1) % 3 + 1);
+        let cli = cluster.cli();
+        cli.ok(&["topic", "create", "precious", "--partitions", "1", "--replication", "3"]);
+        cli.produce_ok(&["precious"], "acknowledged\n");
+        cli.ok(&["topic", "create", "later", "--partitions", "1"]);
+        // After an election that the other two have missed, they would use its term a second time.
+        if raft(&cluster)["term"] == before["term"] {
+            break (cluster, keeps, snapshot);
+        }
+    };
+    let (restored, missed) = (keeps % 3 + 1, (keeps + 1) % 3 + 1);
+    cluster.kill(keeps);
+    cluster.kill(restored);
+    let dir = cluster.flags[restored - 1].dir.clone();
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(&snapshot, &dir).unwrap();
+    for id in [restored, missed] {
+        cluster.restart(id);
+    }
+    let create = ["topic", "create", "other", "--if-not-exists", "--timeout", "5s"];
+    wait_for("the two to elect a leader", LIMIT, || cluster.cli().run(&create).status.success());
+    cluster.flags[keeps - 1].refused(2, &["lacks a committed change", "strandline cluster recover"]);
+
+    // As the message says.
+    for id in [restored, missed] {
+        cluster.kill(id);
+    }
+    let cli = cluster.cli();
+    cli.ok(&["cluster", "recover", "--yes", "--data-dir", cluster.flags[keeps - 1].dir.to_str().unwrap()]);
+    cluster.restart(keeps);
+    let alone = ["topic", "alter", "precious", "--config", "min.insync.replicas=1", "--timeout", "5s"];
+    wait_for("the node to take a change", LIMIT, || cli.run(&alone).status.success());
+    let read = ["consume", "precious", "--from", "earliest", "--exit-at-end", "--timeout", "5s"];
+    wait_for("the record", LIMIT, || cli.run(&read).stdout == b"acknowledged\n");
 }
 
 #[test]

@@ -127,6 +127,11 @@ impl LogStore {
         self.shared.lock().state.last_log_id().map_or(0, |id| id.index + 1)
     }
 
+    /// Returns a committed entry of this log in whose place the leader with this vote has one of `theirs`.
+    pub fn contradicted(&self, leader: &Vote, theirs: impl Iterator<Item = LogId>) -> Option<LogId> {
+        self.shared.lock().state.contradicted(leader, theirs)
+    }
+
     /// Bytes of the entries that are not purged.
     pub fn live_bytes(&self) -> u64 {
         self.shared.lock().state.live_bytes()

@@ -69,6 +69,21 @@ impl LogState {
         surplus.next().map(|s| s.log_id.index)
     }
 
+    /// Returns a committed entry of this log in whose place a leader has another one. `theirs` are entries of its log, in
+    /// ascending order. Raft rules that out, unless a member has forgotten entries that it had acknowledged.
+    pub fn contradicted(&self, leader: &Vote, theirs: impl Iterator<Item = LogId>) -> Option<LogId> {
+        let own = |index: u64| self.slot(index).map(|slot| slot.log_id);
+        // While a snapshot is being installed, the entries before it may be ones that were never committed.
+        let committed = self.committed.filter(|committed| own(committed.index) == Some(*committed))?;
+        // A leader whose term is over need not have what was committed later.
+        let term = self.vote?.leader_id.term.max(**self.last_log_id()?.committed_leader_id());
+        if leader.leader_id.term < term {
+            return None;
+        }
+        let mut settled = theirs.take_while(|id| id.index <= committed.index);
+        settled.find_map(|id| own(id.index).filter(|own| *own != id))
+    }
+
     pub fn slot(&self, index: u64) -> Option<&Slot> {
         let first = self.slots.front()?.log_id.index;
         self.slots.get(usize::try_from(index.checked_sub(first)?).ok()?)
@@ -214,5 +229,29 @@ impl LogState {
             }
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::EntryPayload;
+
+    #[test]
+    fn only_a_present_leader_with_another_entry_in_a_committed_place_contradicts_the_log() {
+        let id = |term: u64, index: u64| LogId::new(term.into(), index);
+        let mut log =
+            LogState { vote: Some(Vote::new(2, 1)), committed: Some(id(2, 3)), ..LogState::default() };
+        for index in 0..6 {
+            log.push(Entry { log_id: id(2, index), payload: EntryPayload::Blank }, 10).unwrap();
+        }
+        let found = |log: &LogState, term: u64, theirs: &[(u64, u64)]| {
+            log.contradicted(&Vote::new(term, 2), theirs.iter().map(|(term, index)| id(*term, *index)))
+        };
+        assert_eq!(found(&log, 3, &[(2, 2), (3, 3), (3, 4)]), Some(id(2, 3)));
+        assert_eq!(found(&log, 3, &[(2, 3), (3, 4), (3, 9)]), None, "entry 4 is not committed");
+        assert_eq!(found(&log, 1, &[(1, 2)]), None, "the term of that leader is over");
+        log.committed = Some(id(3, 20));
+        assert_eq!(found(&log, 3, &[(3, 5)]), None, "a snapshot is about to replace these entries");
     }
 }
