@@ -7,6 +7,7 @@
 use crate::context::Context;
 use crate::error::ServeError;
 use crate::meters::{Requests, records_in};
+pub use crate::orphans::Orphans;
 use crate::partition::Partition;
 use crate::replica::Fetchers;
 use parking_lot::{Mutex, RwLock};
@@ -47,12 +48,6 @@ impl Unopened {
         let pause_ms = before.map_or(OPEN_RETRY_MS, |before| (before.pause_ms * 2).min(OPEN_RETRY_MAX_MS));
         Unopened { error, pause_ms, again_ms: now_ms + pause_ms }
     }
-}
-
-/// Whether the data directory has been searched for logs that the metadata does not list. That happens once.
-#[derive(Debug, Default)]
-pub struct Orphans {
-    looked: bool,
 }
 
 impl Broker {
@@ -134,12 +129,9 @@ impl Broker {
         if self.context.broker_epoch().is_none() {
             return;
         }
+        orphans.settle(&self.context, image, delta);
         for tp in self.affected(image, delta) {
             self.apply_one(tp, image);
-        }
-        if !orphans.looked {
-            orphans.looked = true;
-            self.quarantine_unknown(image);
         }
     }
 
@@ -237,17 +229,6 @@ impl Broker {
         // `cluster_log` has one line for all partitions of a change.
         tracing::debug!(partition = %tp, topic = %partition.topic(), reason, "deleting the log");
         self.context.store.delete_log(tp);
-    }
-
-    /// Moves logs that the metadata does not list aside. They are never deleted (hazard 20).
-    fn quarantine_unknown(&self, image: &Image) {
-        for tp in self.context.store.logs() {
-            let mine = image.partition(tp).is_some_and(|p| p.replicas.contains(&self.context.id));
-            if !mine && self.partition(tp).is_none() {
-                tracing::warn!(partition = %tp, "the metadata does not list this log; moving it to orphaned/");
-                self.context.store.quarantine_log(tp);
-            }
-        }
     }
 
     /// Stops every partition. Waiting requests get an unknown outcome; the partitions can still be inspected.

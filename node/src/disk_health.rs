@@ -47,6 +47,8 @@ pub struct NodeDisk {
     stalled: AtomicBool,
     /// Time of the last sample by the disk's clock, in milliseconds.
     pulse: Arc<AtomicU64>,
+    /// Size of `orphaned/` at the last count.
+    orphaned_bytes: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -71,7 +73,12 @@ impl NodeDisk {
         let monitor = DiskMonitor::new(limits, sample, 0);
         let (flush_p99_us, others_p99_us) = (0, 0);
         let observed = Observed { monitor, sample, detail: String::new(), flush_p99_us, others_p99_us };
-        NodeDisk { observed: Mutex::new(observed), stalled: AtomicBool::new(false), pulse: Arc::default() }
+        NodeDisk {
+            observed: Mutex::new(observed),
+            stalled: AtomicBool::new(false),
+            pulse: Arc::default(),
+            orphaned_bytes: AtomicU64::new(0),
+        }
     }
 
     pub fn health(&self) -> DiskHealth {
@@ -144,6 +151,7 @@ pub fn report(context: &Context) -> DiskReport {
         free_bytes: observed.sample.free_bytes,
         reason: observed.reason(&context.config),
         flush_p99_micros: observed.flush_p99_us,
+        orphaned_bytes: context.disk.orphaned_bytes.load(Ordering::Relaxed),
     }
 }
 
@@ -319,6 +327,25 @@ fn break_connections_when_stuck(context: &Context, disk: &Arc<dyn Disk>) {
 
 /// Observes the disk until the node stops.
 pub async fn watch(context: Arc<Context>) {
+    tokio::select! {
+        biased;
+        () = take_samples(context.clone()) => {}
+        () = count_orphaned(&context) => {}
+    }
+}
+
+/// Keeps the size of `orphaned/` up to date. A person may delete it at any time.
+async fn count_orphaned(context: &Context) {
+    loop {
+        let (disk, data_dir) = (context.env.disk(), context.config.data_dir.clone());
+        if let Some(bytes) = context.reads.run(move || crate::orphans::bytes(&*disk, &data_dir)).await {
+            context.disk.orphaned_bytes.store(bytes, Ordering::Relaxed);
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn take_samples(context: Arc<Context>) {
     let disk = context.env.disk();
     context.disk.pulse.store(disk.clock().as_millis() as u64, Ordering::Relaxed);
     break_connections_when_stuck(&context, &disk);

@@ -27,6 +27,7 @@ mod majority;
 mod meters;
 pub mod metrics;
 mod net;
+mod orphans;
 mod partition;
 mod peer_listener;
 mod peer_service;

@@ -55,6 +55,8 @@ pub struct DiskReport {
     pub reason: String,
     /// Duration of a sync in microseconds, 99th percentile of the last minute; `None` if there was none.
     pub flush_p99_micros: Option<u64>,
+    /// Size of the files that the node has set aside in its directory `orphaned`.
+    pub orphaned_bytes: u64,
 }
 
 /// A certificate that a node serves with.
@@ -126,6 +128,7 @@ impl NodeReport {
                 free_bytes: disk.free_bytes,
                 reason: disk.reason,
                 flush_p99_micros: Some(disk.flush_p99_micros).filter(|micros| *micros > 0),
+                orphaned_bytes: disk.orphaned_bytes,
             },
             wall_clock_ms: report.wall_clock_ms,
             open_files: report.open_files,

@@ -271,6 +271,20 @@ fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Findi
         };
         add(findings, kind, vec![id], format!("on node {id}, {what}"), cure);
     }
+    if disk.orphaned_bytes > 0 {
+        add(
+            findings,
+            &ORPHANED,
+            vec![id],
+            format!(
+                "node {id} keeps {} of records that belong to no replica, in the directory orphaned of {}",
+                size(disk.orphaned_bytes.max(1000)),
+                disk.path
+            ),
+            "Delete that directory unless you miss records: it has the logs of topics that were deleted while the node was \
+             down, and those that an unclean election or a recovery gave up",
+        );
+    }
     for problem in &report.problems {
         let cure = format!("If that does not help, read the log of node {id}");
         add(findings, &NODE_PROBLEM, vec![id], format!("node {id}: {problem}"), cure);

@@ -74,6 +74,7 @@ kinds! {
     UPGRADE: "upgrade-not-finished", "Upgrade not finished", Notice;
     OUT_OF_SERVICE: "node-taken-out-of-service", "Node taken out of service", Notice;
     ONE_REPLICA: "topics-with-one-replica", "Topics with one replica", Notice;
+    ORPHANED: "orphaned-files", "Orphaned files", Notice;
     GROUP_ABANDONED: "group-without-members", "Group without members", Notice;
 }
 

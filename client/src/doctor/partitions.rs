@@ -176,13 +176,18 @@ fn hidden(facts: &Facts, leaderless: usize, under: usize, findings: &mut Vec<Fin
     }
 }
 
-/// Cure for missing replicas.
-fn restore(facts: &Facts, missing: &[u64], most_intended: usize) -> String {
+/// Those of these nodes whose disks take no records.
+fn broken_disks(facts: &Facts, among: &[u64]) -> Vec<u64> {
     let cannot_write = |(id, report): (u64, &NodeReport)| {
         let is_broken = matches!(report.disk.health, DiskHealth::Full | DiskHealth::Stalled);
-        (is_broken && missing.contains(&id)).then_some(id)
+        (is_broken && among.contains(&id)).then_some(id)
     };
-    let broken: Vec<u64> = reports(facts).filter_map(cannot_write).collect();
+    reports(facts).filter_map(cannot_write).collect()
+}
+
+/// Cure for missing replicas.
+fn restore(facts: &Facts, missing: &[u64], most_intended: usize) -> String {
+    let broken = broken_disks(facts, missing);
     if !broken.is_empty() {
         return format!("The disk of {} takes no records: see there", nodes(&broken));
     }
@@ -198,10 +203,13 @@ fn restore(facts: &Facts, missing: &[u64], most_intended: usize) -> String {
     }
     let down: Vec<u64> = missing.iter().copied().filter(|id| !is_up(facts, *id)).collect();
     if !down.is_empty() {
+        let ids: Vec<String> = down.iter().map(u64::to_string).collect();
         return format!(
-            "Start {}. If it is lost, run `strandline cluster replace-node {}`",
+            "Start {}. If {} lost, run `strandline cluster replace-node {}`. Other nodes take over only replicas for \
+             which their disks have room",
             nodes(&down),
-            down[0]
+            if down.len() == 1 { "it is" } else { "they are" },
+            ids.join(" ")
         );
     }
     let cordoned = |id: u64| facts.nodes.iter().any(|node| node.id == id && node.cordoned);
@@ -212,6 +220,9 @@ fn restore(facts: &Facts, missing: &[u64], most_intended: usize) -> String {
             "Only {} can hold replicas, and {most_intended} are needed: add a node, or end the cordon or drain of one",
             count(able, "node")
         ),
+        false if missing.is_empty() => "If no copy begins within seconds, no healthy disk has room for the missing \
+                                        replicas: free space, or add a node"
+            .to_owned(),
         false => "The replicas are catching up. If this lasts, look for a slow disk or network with `strandline cluster \
                   status`"
             .to_owned(),
@@ -223,9 +234,13 @@ fn allow_writes(facts: &Facts, partitions: &[&PartitionDescription], most_intend
     let is_up = |id: &u64| is_up(facts, *id);
     // They hold every record that was acknowledged, and may lead as long as the minimum is not lowered.
     let eligible: BTreeSet<u64> = partitions.iter().flat_map(|p| &p.elr).copied().filter(is_up).collect();
+    let eligible: Vec<u64> = eligible.into_iter().collect();
+    if !broken_disks(facts, &eligible).is_empty() {
+        return restore(facts, &eligible, most_intended);
+    }
     if !eligible.is_empty() {
         let leaders: BTreeSet<u64> = partitions.iter().filter_map(|partition| partition.leader).collect();
-        let [eligible, leaders] = [eligible, leaders].map(|ids| nodes(&ids.into_iter().collect::<Vec<_>>()));
+        let (eligible, leaders) = (nodes(&eligible), nodes(&Vec::from_iter(leaders)));
         return format!(
             "All records are also on {eligible}: check the network from there to {leaders}. If {leaders} cannot be reached, \
              stop it, and others lead. Do not lower min.insync.replicas, or only {leaders} could lead"

@@ -36,6 +36,7 @@ fn healthy() -> Facts {
             free_bytes: 50_000_000_000,
             reason: String::new(),
             flush_p99_micros: None,
+            orphaned_bytes: 0,
         },
         wall_clock_ms: NOW_MS,
         open_files: 100,
@@ -185,6 +186,24 @@ fn only_moves_that_copy_are_worth_waiting_for() {
     };
     assert!(cure(true).starts_with("The cluster is copying replicas (1 move, 5 kB left)"));
     assert!(cure(false).starts_with("Start node 3."));
+}
+
+#[test]
+fn disks_are_named_as_the_cause_where_the_network_is_none() {
+    let cure = |name: &str, change: fn(&mut Facts)| {
+        found(change).into_iter().find(|finding| finding.kind.name == name).expect(name).cure
+    };
+    let full = cure("partitions-refuse-writes", |facts| {
+        let partition = &mut facts.topics[0].partitions[0];
+        (partition.isr, partition.elr) = (vec![1], vec![2]);
+        facts.nodes[1].report.as_mut().unwrap().disk.health = DiskHealth::Full;
+    });
+    assert!(full.starts_with("The disk of node 2 takes no records"), "{full}");
+    let without_room = cure("partitions-under-replicated", |facts| {
+        let partition = &mut facts.topics[0].partitions[0];
+        (partition.replicas, partition.isr) = (vec![1, 2], vec![1, 2]);
+    });
+    assert!(without_room.contains("no healthy disk has room"), "{without_room}");
 }
 
 #[test]

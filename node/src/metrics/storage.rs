@@ -21,12 +21,14 @@ pub(super) fn gather(context: &Context, page: &mut Page) {
     if let Some(free) = reading.free_bytes {
         page.add(&FREE_BYTES, &[], free);
     }
-    let health = disk_health::report(context).health();
+    let disk = disk_health::report(context);
+    let health = disk.health();
     for (known, name) in HEALTH {
         page.add(&DISK_HEALTH, &[name], health == *known);
     }
     page.add(&RESERVED_BYTES, &[], reading.reserved_bytes);
     page.add(&LOG_BYTES, &[], reading.log_bytes);
+    page.add(&ORPHANED_BYTES, &[], disk.orphaned_bytes);
     page.add(&TAIL_CACHE_BYTES, &[], reading.cached_bytes);
     page.add(&JOURNAL_PENDING_BYTES, &[], reading.journal_pending_bytes);
     page.add(&JOURNAL_FILES, &[], reading.journal_files);

@@ -141,6 +141,8 @@ table! {
     RESERVED_BYTES = gauge("strandline_storage_reserved_bytes", &[],
         "Free space below which the node refuses new records (disk.reserved.bytes)");
     LOG_BYTES = gauge("strandline_storage_log_bytes", &[], "Size of all segments");
+    ORPHANED_BYTES = gauge("strandline_storage_orphaned_bytes", &[],
+        "Size of the files that were set aside in the directory orphaned");
     TAIL_CACHE_BYTES = gauge("strandline_storage_tail_cache_bytes", &[],
         "Memory used for the newest records (tail.cache.bytes)");
     JOURNAL_PENDING_BYTES = gauge("strandline_journal_pending_bytes", &[], "Bytes appended but not yet durable");

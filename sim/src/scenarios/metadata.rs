@@ -25,12 +25,6 @@ fn kept(harness: &Harness<'_>, id: u64) -> usize {
     files.iter().filter(|(path, _)| is_record_file(path)).count()
 }
 
-/// Number of files that the node has moved to its orphaned directory.
-fn orphaned(harness: &Harness<'_>, id: u64) -> usize {
-    let files = harness.world.node(id).machine().disk.files();
-    files.iter().filter(|(path, _)| path.starts_with("/data/orphaned")).count()
-}
-
 /// Whether the node ended itself with an error that contains `because`.
 fn has_refused(harness: &Harness<'_>, id: u64, because: &str) -> bool {
     matches!(harness.world.node(id).state(), NodeState::Ended(Some(why)) if why.contains(because))
@@ -53,6 +47,14 @@ pub const ORPHAN_DELETE: Scenario = Scenario {
     script: orphan_delete,
 };
 
+fn set_minimum(harness: &mut Harness<'_>, replicas: usize) -> Result<(), Failure> {
+    let set = vec![("min.insync.replicas".to_owned(), replicas.to_string())];
+    let change =
+        harness.commands.submit(AdminCommand::AlterTopic { name: first_partition().topic.to_string(), set });
+    let done = |harness: &Harness<'_>| harness.commands.result(change).is_some_and(|result| result.is_ok());
+    harness.require(seconds(20), "the minimum was changed", done)
+}
+
 fn orphan_delete(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let (leader, away, stays) = get_trio(harness, &first_partition())?;
     let fourth = nodes_except(harness, &[leader, away, stays])[0];
@@ -61,13 +63,22 @@ fn orphan_delete(harness: &mut Harness<'_>) -> Result<(), Failure> {
     harness.commands.submit(AdminCommand::Reassign { tp: first_partition(), replicas: wanted.clone() });
     let moved = |harness: &Harness<'_>| harness.partition(&first_partition()).replicas == wanted;
     harness.require(seconds(40), "the replica moved away", moved)?;
+    // With fewer replicas in sync than the minimum, the old log may be needed. The voters keep their majority.
+    set_minimum(harness, 3)?;
+    harness.crash(if away == 4 { stays } else { 4 });
+    let shrunk = |harness: &Harness<'_>| harness.partition(&first_partition()).isr.len() == 2;
+    harness.require(seconds(20), "a replica left the ISR", shrunk)?;
     harness.start(away);
-    harness.settle()?;
-    if orphaned(harness, away) == 0 {
-        let what =
-            format!("node {away} has found a log that its metadata does not name, and has not kept it");
+    let serves = |harness: &Harness<'_>| harness.agreed().brokers.get(&away).is_some_and(|b| !b.fenced);
+    harness.require(seconds(20), "the node was back", serves)?;
+    harness.run_for(seconds(10))?;
+    if kept(harness, away) == 0 {
+        let what = format!("node {away} has deleted its old log while too few other replicas were in sync");
         return Err(Failure::Safety(Violation { invariant: "I17-integrity", what }));
     }
+    set_minimum(harness, 2)?;
+    harness.settle()?;
+    harness.require(seconds(60), "the old log was deleted", |harness| kept(harness, away) == 0)?;
     let stop = start_storm(harness);
     let with_snapshot = |harness: &Harness<'_>| {
         let replicas = harness.partition(&first_partition()).replicas.clone();
