@@ -276,6 +276,11 @@ impl Controller {
                     let why = format!("node {leaving} is being removed");
                     return Err(ServeError::Rejected(Rejection::InvalidReplicas(why)));
                 }
+                // What is on its way there has been counted already.
+                let coming = image.partition(tp).and_then(|partition| partition.reassignment.as_ref());
+                let added = target.iter().filter(|id| coming.is_none_or(|coming| !coming.contains(id)));
+                let copies = added.map(|id| (tp, *id)).collect();
+                self.check_room(&image, copies).await?;
                 reassignment::order(&image, tp, target)
             }
             None if image.metadata_version >= MetadataVersion::V3 => {

@@ -186,7 +186,7 @@ fn obstacle(image: &Image, partition: &Partition, to: BrokerId) -> Option<String
     (!partition.isr.contains(&to)).then(|| "its replica is not in sync yet. Wait until it is".to_owned())
 }
 
-fn name(image: &Image, tp: TopicPartition) -> String {
+pub(super) fn name(image: &Image, tp: TopicPartition) -> String {
     let topic = image.topics.get(&tp.topic).map(|topic| topic.name.to_string());
     format!("{}-{}", topic.unwrap_or_else(|| tp.topic.to_string()), tp.partition)
 }

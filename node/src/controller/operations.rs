@@ -89,7 +89,7 @@ impl Controller {
     pub async fn drain(&self, id: BrokerId, replicas: bool, dry_run: bool) -> Result<Vec<Move>, ServeError> {
         self.context.linearize().await?;
         let image = self.context.image();
-        let others = image.brokers.values().filter(|b| b.id != id && !b.fenced && !b.draining).count();
+        let others = || image.brokers.values().filter(|b| b.id != id && !b.fenced && !b.draining);
         let command = match replicas {
             true => Command::SetDraining { id, draining: true },
             false => {
@@ -98,9 +98,15 @@ impl Controller {
             }
         };
         let trial = try_out(&image, &command)?;
-        if others == 0 {
+        if others().next().is_none() {
             return Err(ServeError::InvalidRequest(format!(
                 "no other live node could take over from node {id}; start one first"
+            )));
+        }
+        if !replicas && others().all(|other| image.gives_up_leadership(other.id)) {
+            return Err(ServeError::InvalidRequest(format!(
+                "no other node could lead in place of node {id}, because all that run are drained of their leaders; run \
+                 `strandline cluster drain NODE --undo` for one of them first"
             )));
         }
         let mut moves = vec![];

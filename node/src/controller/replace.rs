@@ -1,5 +1,6 @@
 //! Replacement of a node: by another one that takes its replicas over, or by itself after it has lost its disk.
 
+use super::leadership::name;
 use super::operations::by_name;
 use super::{Controller, Move};
 use crate::error::ServeError;
@@ -7,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::controller::reassignment;
-use strandline_metadata::{Broker, Command, Image, Rejection};
+use strandline_metadata::{Broker, Command, Image, MetadataVersion, Rejection};
 use strandline_record::{BrokerId, TopicPartition};
 
 const DEADLINE: Duration = Duration::from_secs(15);
@@ -16,6 +17,8 @@ const PROBE_DEADLINE: Duration = Duration::from_millis(500);
 const FENCE_DEADLINE: Duration = Duration::from_secs(12);
 /// Maximum commands in one Raft entry.
 const BATCH: usize = 1000;
+/// Most partitions that a message names.
+const NAMED: usize = 5;
 
 impl Controller {
     /// Frees `old` for its removal, and returns the moves that this takes. Its replicas go to `with`. If that
@@ -68,7 +71,7 @@ impl Controller {
         }
         // The mark comes last: with an earlier one the controller could choose targets of its own.
         let marks = all.into_iter().map(|id| Command::SetDraining { id, draining: true });
-        let changes = moves.iter().filter_map(|change| command(&image, change, with.is_some()));
+        let changes = moves.iter().flat_map(|change| commands(&image, change, with.is_some()));
         let commands: Vec<Command> = changes.chain(marks).collect();
         for batch in commands.chunks(BATCH) {
             // A topic that was deleted meanwhile needs no move.
@@ -131,18 +134,34 @@ impl Controller {
     }
 }
 
-/// Nodes that are away and without which a node that leaves cannot give up its replicas: too few others are in sync.
-/// Empty while replicas are being copied.
-pub fn awaited(image: &Image, leaving: BrokerId) -> Vec<BrokerId> {
+/// Says for which nodes a node that leaves waits, and what helps. `None` while replicas are being copied, or if it waits
+/// for no node that is away.
+pub fn awaited(image: &Image, leaving: BrokerId) -> Option<String> {
     let held = || image.partitions.iter().filter(|(_, partition)| partition.replicas.contains(&leaving));
     if held().any(|(tp, _)| reassignment::copies(image, *tp)) {
-        return Vec::new();
+        return None;
     }
-    let is_away = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.fenced && !broker.draining);
-    let outside = held().flat_map(|(_, partition)| {
-        partition.replicas.iter().copied().filter(|id| *id != leaving && !partition.isr.contains(id))
-    });
-    outside.filter(is_away).collect::<BTreeSet<_>>().into_iter().collect()
+    let (mut nodes, mut partitions) = (BTreeSet::new(), Vec::new());
+    for (tp, _) in held() {
+        let mut awaited = reassignment::awaited(image, *tp);
+        awaited.retain(|id| image.broker(*id).is_some_and(|broker| !broker.draining));
+        partitions.extend((!awaited.is_empty()).then_some(*tp));
+        nodes.extend(awaited);
+    }
+    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    let mut names: Vec<String> = partitions.iter().take(NAMED).map(|tp| name(image, *tp)).collect();
+    if partitions.len() > NAMED {
+        names.push(format!("{} more", partitions.len() - NAMED));
+    }
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "waiting for nodes that are down ({}), because too few replicas of {} are in sync without them; start them, \
+             or if their data is lost too, run `strandline cluster replace-node {}`",
+            nodes.join(", "),
+            names.join(", "),
+            nodes.join(" ")
+        )
+    })
 }
 
 fn known(image: &Image, id: BrokerId) -> Result<Arc<Broker>, ServeError> {
@@ -164,17 +183,23 @@ fn check_successor(new: &Broker, image: &Image) -> Result<(), ServeError> {
     Err(ServeError::Rejected(Rejection::Invalid(why)))
 }
 
-/// The command for a planned move. The replica of a node that has lost its data is given up at once; everything
+/// The commands for a planned move. The replica of a node that has lost its data is given up at once; everything
 /// else is left to the controller, which waits until the new replica is in sync.
-fn command(image: &Image, change: &Move, has_successor: bool) -> Option<Command> {
-    let (tp, partition) = (change.tp, image.partition(change.tp)?);
-    Some(match has_successor || partition.reassignment.is_some() || partition.leader.is_none() {
-        true => Command::SetReassignment { tp, target: Some(change.to.clone()) },
-        false => {
-            let partition_epoch = partition.partition_epoch;
-            Command::SetReplicas { tp, partition_epoch, replicas: change.to.clone() }
-        }
-    })
+fn commands(image: &Image, change: &Move, has_successor: bool) -> Vec<Command> {
+    let tp = change.tp;
+    let Some(partition) = image.partition(tp) else { return vec![] };
+    let later = Command::SetReassignment { tp, target: Some(change.to.clone()) };
+    if has_successor || partition.reassignment.is_some() || partition.leader.is_none() {
+        return vec![later];
+    }
+    let partition_epoch = partition.partition_epoch;
+    let at_once = Command::SetReplicas { tp, partition_epoch, replicas: change.to.clone() };
+    // The first is rejected if too few replicas are in sync, or if the partition has just changed. The second then keeps
+    // `min.insync.replicas` as it is, which the removal of a drained node would lower.
+    match image.metadata_version >= MetadataVersion::V4 {
+        true => vec![at_once, later],
+        false => vec![at_once],
+    }
 }
 
 /// The partitions whose replicas on `old` have an obvious place to go, or are to be given up.
@@ -198,43 +223,4 @@ fn planned(image: &Image, old: &[BrokerId], with: Option<BrokerId>) -> Vec<Move>
     let mut moves: Vec<Move> = image.partitions.iter().filter_map(change).collect();
     moves.sort_by(|a, b| by_name(a).cmp(&by_name(b)));
     moves
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use strandline_metadata::Partition;
-    use strandline_metadata::command::tp;
-    use strandline_record::TopicId;
-
-    #[test]
-    fn a_removal_names_the_nodes_that_it_waits_for() {
-        let mut image = Image::default();
-        for (id, fenced) in [(1, true), (2, true), (3, false)].map(|(id, fenced)| (BrokerId(id), fenced)) {
-            let broker = Broker {
-                id,
-                directory: uuid::Uuid::nil(),
-                endpoints: Default::default(),
-                rack: None,
-                epoch: Default::default(),
-                fenced,
-                draining: id == BrokerId(1),
-            };
-            image.brokers.insert_mut(id, Arc::new(broker));
-        }
-        let partition = Partition {
-            replicas: [1, 2, 3].map(BrokerId).into(),
-            leader: Some(BrokerId(3)),
-            leader_epoch: Default::default(),
-            partition_epoch: Default::default(),
-            isr: [BrokerId(3)].into(),
-            elr: [1, 2].map(BrokerId).into(),
-            unclean_epoch: Default::default(),
-            reassignment: None,
-            damage_reports: Default::default(),
-        };
-        image.partitions.insert_mut(tp(TopicId(uuid::Uuid::nil()), 0), Arc::new(partition));
-        assert_eq!(awaited(&image, BrokerId(1)), [BrokerId(2)]);
-        assert_eq!(awaited(&image, BrokerId(9)), []);
-    }
 }

@@ -77,14 +77,18 @@ impl Controller {
     pub(super) async fn check_room(
         &self,
         image: &Image,
-        copies: Vec<(TopicPartition, BrokerId)>,
+        mut copies: Vec<(TopicPartition, BrokerId)>,
     ) -> Result<(), ServeError> {
+        copies.retain(|(tp, id)| {
+            image.partition(*tp).is_some_and(|partition| !partition.replicas.contains(id))
+        });
+        if copies.is_empty() {
+            return Ok(());
+        }
         let fitness = self.recent_fitness(image).await;
         let mut needed = BTreeMap::<BrokerId, u64>::new();
         for (tp, id) in copies {
-            if image.partition(tp).is_some_and(|partition| !partition.replicas.contains(&id)) {
-                *needed.entry(id).or_default() += fitness.space.size(tp);
-            }
+            *needed.entry(id).or_default() += fitness.space.size(tp);
         }
         let too_much =
             needed.into_iter().find(|(id, bytes)| fitness.space.room(*id).is_some_and(|room| *bytes > room));

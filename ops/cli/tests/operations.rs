@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::common::{Cli, Dev, Node, NodeFlags, wait_for};
+use crate::identity::Cluster;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -196,4 +197,73 @@ fn a_command_that_waits_fails_if_partitions_stay_where_they_are() {
     let drain = ["cluster", "drain", &node, "--leaders-only"];
     cli.refuses(&drain, "", 1, &[&format!("node {node} keeps the leadership"), "another replica: t-0"]);
     cli.ok(&["cluster", "drain", &node, "--undo"]);
+}
+
+#[test]
+fn commands_do_not_wait_for_a_node_that_is_down_or_cannot_lead() {
+    let dev = Dev::start_with(3, &["--no-restart"]);
+    let cli = dev.cli();
+    cli.ok(&["topic", "create", "t", "--partitions", "3", "--replication", "3"]);
+    cli.ok(&["cluster", "transfer-leadership", "--to", "1"]);
+    dev.kill(3);
+    let (_, said) = cli.fails(&["cluster", "transfer-leadership", "--to", "3"], "");
+    assert!(said.contains("node 3"), "{said}");
+    wait_for("the node to count as down", LIMIT, || broker(&cli, 3)["fenced"] == true);
+
+    for order in ["2,1,3", "1,2,3"] {
+        cli.ok(&["topic", "reassign", "t", "--to", order]);
+    }
+    cli.ok(&["cluster", "drain", "2", "--leaders-only"]);
+    cli.refuses(&["cluster", "drain", "1", "--leaders-only"], "", 6, &["no other node could lead", "--undo"]);
+}
+
+#[test]
+fn replicas_are_not_sent_to_a_disk_without_room() {
+    let mut cluster = Cluster::start();
+    let cli = cluster.cli();
+    cli.ok(&["topic", "create", "pair", "--partitions", "1", "--replication", "2"]);
+    cli.produce_ok(&["pair"], "record\n");
+    cli.ok(&["topic", "delete", "t"]);
+    let held = ids(&partitions(&cli, "pair")[0]["replicas"]);
+    let spare = (1..=3).find(|id| !held.contains(id)).unwrap();
+    let at = spare as usize - 1;
+    assert_eq!(cluster.nodes[at].take().unwrap().stop(), Some(0));
+    cluster.flags[at] = cluster.flags[at].with(&["--disk-reserved-bytes", "100000GiB"]);
+    cluster.restart(at + 1);
+    wait_for("the node to serve", LIMIT, || broker(&cli, spare)["fenced"] == false);
+
+    let (leaves, spare) = (held.first().unwrap().to_string(), spare.to_string());
+    cli.refuses(&["topic", "reassign", "pair", "--to", &spare], "", 6, &["has no room"]);
+    let plan = cli.ok(&["cluster", "remove-node", &leaves, "--dry-run"]);
+    assert!(plan.contains("1 replica could not move"), "{plan}");
+    for command in ["remove-node", "drain"] {
+        cli.refuses(&["cluster", command, &leaves], "", 6, &["no disk has room for 1 replica"]);
+    }
+}
+
+#[test]
+fn a_node_that_returns_deletes_the_replicas_that_have_moved_away_and_reports_what_it_keeps() {
+    let mut cluster = Cluster::start();
+    let cli = cluster.cli();
+    cli.ok(&["topic", "create", "deleted", "--partitions", "1", "--replication", "3"]);
+    cli.ok(&["cluster", "status", "--wait=30s"]);
+    cli.produce_ok(&["deleted"], "record\n");
+    cli.produce_ok(&["t"], "one\ntwo\nthree\n");
+    assert_eq!(cluster.nodes[2].take().unwrap().stop(), Some(0));
+    let dir = cluster.flags[2].dir.clone();
+    let logs_in = |name: &str| {
+        let entries = std::fs::read_dir(dir.join(name)).into_iter().flatten().flatten();
+        entries.filter(|entry| entry.path().is_dir()).count()
+    };
+    assert!(logs_in("logs") >= 2);
+    cli.ok(&["topic", "delete", "deleted"]);
+    cli.ok(&["topic", "reassign", "t", "--to", "1,2"]);
+
+    cluster.restart(3);
+    wait_for("the logs to be gone", 4 * LIMIT, || logs_in("logs") == 0);
+    assert_eq!(logs_in("orphaned"), 1, "only the log of which the metadata knows nothing is kept");
+    wait_for("the doctor to name the files", LIMIT, || {
+        String::from_utf8_lossy(&cli.run(&["cluster", "doctor"]).stdout).contains("Node 3 keeps")
+    });
+    assert_eq!(cli.read("t").lines().count(), 3);
 }

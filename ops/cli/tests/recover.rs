@@ -5,6 +5,8 @@ use crate::common::{Cli, Node, NodeFlags, wait_for};
 use crate::identity::{Cluster, copy};
 use crate::secure::{certificate_flags, three_nodes};
 use serde_json::Value;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(40);
@@ -69,6 +71,44 @@ fn one_good_copy_serves_again_and_takes_in_old_and_new_nodes() {
         status(&cluster)["raft"]["voters"].as_array().is_some_and(|voters| voters.len() == 3)
     });
     assert_eq!(sorted(&cluster.cli().read("t")), sorted(&(lines + "after\n")));
+}
+
+#[test]
+fn lost_nodes_are_replaced_one_after_the_other_and_no_record_is_acknowledged_by_the_only_disk() {
+    let mut cluster = Cluster::start();
+    let cli = cluster.cli();
+    cli.ok(&["cluster", "status", "--wait=40s"]);
+    // Otherwise its copy could show the others as out of sync.
+    let survivor = status(&cluster)["raft"]["leader"].as_u64().unwrap() as usize;
+    let lost = [survivor % 3 + 1, (survivor + 1) % 3 + 1];
+    for id in [survivor, lost[0], lost[1]] {
+        cluster.kill(id);
+    }
+    let dir = cluster.flags[survivor - 1].dir.to_str().unwrap().to_owned();
+    let said = cli.ok(&["cluster", "recover", "--data-dir", &dir]);
+    assert!(
+        said.contains("Every record that the other nodes acknowledged after this one had stopped"),
+        "{said}"
+    );
+    cli.ok(&["cluster", "recover", "--data-dir", &dir, "--yes"]);
+    cluster.restart(survivor);
+    wait_for("all partitions to be led", LIMIT, || {
+        is_up(&cluster, survivor) && status(&cluster)["leaderless"] == 0
+    });
+
+    let [first, second] = lost.map(|id| id.to_string());
+    let plan = cli.ok(&["cluster", "replace-node", &first, "--dry-run"]);
+    assert!(plan.contains(&format!("3 partitions would wait for node {second}")), "{plan}");
+    let mut waits = cli.command(&["cluster", "replace-node", &first]);
+    let mut waits = waits.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut steps = BufReader::new(waits.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let step = steps.find(|step| step.contains("waiting for nodes")).expect("it names the node");
+    assert!(step.contains("t-0, t-1, t-2") && step.contains(&format!("replace-node {second}`")), "{step}");
+    cli.ok(&["cluster", "replace-node", &second]);
+    assert!(waits.wait().unwrap().success());
+
+    let (_, said) = cli.fails(&["produce", "t", "--delivery-timeout", "3s"], "alone\n");
+    assert!(said.contains("min.insync.replicas is 2"), "{said}");
 }
 
 #[test]

@@ -176,6 +176,21 @@ fn a_replica_that_was_given_up_counts_until_there_is_another_one() {
     }
 }
 
+/// Regression test: after a recovery, the replacement of one node after the other left a minimum of 1.
+#[test]
+fn a_replica_that_is_given_up_by_a_reassignment_counts_too_unless_its_node_is_being_removed() {
+    for (is_removed, expected) in [(false, 2), (true, 1)] {
+        let mut world = World::with_brokers(3);
+        world.apply(create_topic("events", &[&[1, 3]], &[]));
+        world.fence(3);
+        world.apply(Command::SetDraining { id: id(3), draining: is_removed });
+        world.apply(Command::SetReassignment { tp: world.tp(), target: Some(vec![id(1)]) });
+        assert_eq!(world.minimum(), expected);
+        assert!(matches!(world.set_replicas(&[1]), Response::Partition(_)));
+        assert_eq!(world.minimum(), expected);
+    }
+}
+
 #[test]
 fn a_person_who_lowers_the_number_of_replicas_lowers_the_minimum_after_a_loss() {
     let lowered: [fn(&mut World); 3] = [

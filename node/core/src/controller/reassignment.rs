@@ -194,6 +194,16 @@ fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: 
     replaces && !target.iter().any(waits) && in_sync >= needed.min(target.len())
 }
 
+/// Returns the brokers that are away and for which a reassignment that has begun waits.
+pub fn awaited(image: &Image, tp: TopicPartition) -> Vec<BrokerId> {
+    let Some(partition) = image.partition(tp).filter(|partition| has_begun(partition)) else { return vec![] };
+    let target = target_replicas(partition);
+    if copies(image, tp) || is_in_sync(image, tp, partition, target) {
+        return vec![];
+    }
+    target.iter().copied().filter(|id| !is_alive(image, *id)).collect()
+}
+
 /// Number of partitions that copy data now.
 fn copying(image: &Image, reassigning: &BTreeSet<TopicPartition>) -> usize {
     let added = image.new_replicas.keys().filter(|tp| !reassigning.contains(*tp));

@@ -256,3 +256,17 @@ fn a_partition_that_only_the_drained_broker_may_lead_is_reported() {
     assert_eq!((progress.replicas_left, progress.orphaned), (1, 1));
     assert_eq!(drain_progress(&led.cluster.image, id(2)).orphaned, 0);
 }
+
+#[test]
+fn a_move_waits_only_for_absent_brokers_that_it_needs() {
+    use strandline_core::controller::reassignment::awaited;
+    let mut cluster = Cluster::of(5);
+    cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::LATEST });
+    cluster.topic(&[&[1, 2, 3], &[1, 2, 3], &[1, 2, 3]], &[]);
+    let mut led = led(cluster);
+    fence(&mut led, 2);
+    led.move_to(0, &[2, 3]);
+    led.move_to(1, &[4, 2, 3]);
+    let awaited = |number| awaited(&led.cluster.image, tp(number));
+    assert_eq!([0, 1, 2].map(awaited), [ids(&[2]), vec![], vec![]], "a spare broker can take over");
+}

@@ -1,7 +1,6 @@
 //! The service `Operations`: replicas, leadership and nodes, for the person who runs the cluster.
 
 use super::front::Caller;
-use super::front::Caller;
 use super::{Answer, Out, convert, metadata};
 use crate::access::Resource;
 use crate::broker::Broker;
@@ -360,14 +359,7 @@ async fn remove(
         if progress.replicas_left == 0 {
             break;
         }
-        let awaited: Vec<String> = awaited(&context.image(), id).iter().map(ToString::to_string).collect();
         let step = match (progress.orphaned, progress.stuck) {
-            (0, _) if !awaited.is_empty() => format!(
-                "waiting for nodes that are down ({}), because too few replicas are in sync without them; start them, or if \
-                 their data is lost too, run `strandline cluster replace-node {}`",
-                awaited.join(", "),
-                awaited.join(" ")
-            ),
             (0, 0) => "moving replicas away".to_owned(),
             (0, _) if progress.without_room > 0 => {
                 format!("no disk has room for {} replicas: free space or add a node", progress.without_room)
@@ -379,7 +371,8 @@ async fn remove(
                  without a leader)"
             ),
         };
-        say(&step, progress.replicas_left, false, None).await;
+        let awaited = awaited(&context.image(), id).filter(|_| progress.orphaned == 0);
+        say(&awaited.unwrap_or(step), progress.replicas_left, false, None).await;
     }
     say("leaving the cluster", 0, false, None).await;
     let error = match tokio::time::timeout(LEAVE_DEADLINE, controller.finish_removal(id)).await {

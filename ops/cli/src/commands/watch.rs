@@ -154,20 +154,20 @@ pub fn count(number: usize, thing: &str) -> String {
 /// Result that a command waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// So many replicas, all of them in sync. The cluster chooses their nodes.
+    /// So many replicas, the new ones in sync. The cluster chooses their nodes.
     Number(usize),
-    /// The replicas that the move gives, all of them in sync.
+    /// The replicas that the move gives, the new ones in sync.
     These,
 }
 
 impl Goal {
-    fn is_reached(self, change: &ReplicaMove, now: &PartitionDescription) -> bool {
+    fn is_reached(self, change: &ReplicaMove, now: &PartitionDescription, down: &BTreeSet<u64>) -> bool {
         let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
         let has_them = match self {
             Goal::Number(number) => now.replicas.len() == number,
             Goal::These => set(&now.replicas) == set(&change.to),
         };
-        now.reassignment.is_empty() && has_them && set(&now.isr) == set(&now.replicas)
+        now.reassignment.is_empty() && has_them && !catches_up(change, now, down)
     }
 
     /// Whether the cluster still intends to reach it, although it makes no move at the moment.
@@ -176,6 +176,12 @@ impl Goal {
         let intended = Intended::of(admin, left).await;
         intended.is_ok_and(|intended| left.iter().any(|change| intended.replicas(change) == Some(number)))
     }
+}
+
+/// Whether a replica has yet to get in sync. One that was there before the move and whose node is `down` is not waited for.
+fn catches_up(change: &ReplicaMove, now: &PartitionDescription, down: &BTreeSet<u64>) -> bool {
+    let is_excused = |id: &u64| change.from.contains(id) && down.contains(id);
+    now.replicas.iter().any(|id| !now.isr.contains(id) && !is_excused(id))
 }
 
 /// How many replicas partitions are to have.
@@ -235,10 +241,14 @@ pub fn bytes_left<'a>(moves: impl IntoIterator<Item = &'a MoveProgress>) -> Opti
     moves.into_iter().map(|progress| progress.bytes_left).sum()
 }
 
+/// The nodes that are down; none if this user may not know.
+async fn nodes_down(admin: &Admin) -> BTreeSet<u64> {
+    let brokers = admin.cluster_status().await.map(|status| status.brokers).unwrap_or_default();
+    brokers.iter().filter(|broker| broker.fenced).map(|broker| broker.id).collect()
+}
+
 /// The reason why these moves make no progress, if it is known.
-async fn obstacle(admin: &Admin, left: &[&ReplicaMove], lacks_nodes: bool) -> Option<String> {
-    let down: BTreeSet<u64> =
-        admin.cluster_status().await.ok()?.brokers.iter().filter(|b| b.fenced).map(|b| b.id).collect();
+fn obstacle(down: &BTreeSet<u64>, left: &[&ReplicaMove], lacks_nodes: bool) -> Option<String> {
     let new = left.iter().flat_map(|change| change.to.iter().filter(|id| !change.from.contains(id)));
     let awaited: BTreeSet<u64> = new.copied().filter(|id| down.contains(id)).collect();
     match awaited.is_empty() {
@@ -274,9 +284,12 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
     let mut steps = Steps::new(out);
     let (mut looks, mut idle, mut unchanged) = (0, 0, 0);
     let mut last = None;
-    let mut why = None;
+    let (mut why, mut down) = (None, BTreeSet::new());
     let mut never_seen: BTreeSet<&TopicPartition> = ordered.iter().map(|change| &change.partition).collect();
     loop {
+        if looks % STANDSTILL == 0 {
+            down = nodes_down(admin).await;
+        }
         let topics = admin.list_topics().await?;
         let now: BTreeMap<TopicPartition, &PartitionDescription> = topics
             .iter()
@@ -289,7 +302,9 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
         // A deleted topic has nothing left to move.
         let left: Vec<&ReplicaMove> = ordered
             .iter()
-            .filter(|change| now.get(&change.partition).is_some_and(|now| !goal.is_reached(change, now)))
+            .filter(|change| {
+                now.get(&change.partition).is_some_and(|now| !goal.is_reached(change, now, &down))
+            })
             .collect();
         let moves_left = left.len() + never_seen.len();
         if out.json && last.is_none_or(|(shown, _)| shown != moves_left) {
@@ -310,8 +325,7 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
             |progress: &&MoveProgress| left.iter().any(|c| c.partition == progress.change.partition);
         let moving = admin.moves().await?;
         let moving: Vec<&MoveProgress> = moving.iter().filter(is_left).collect();
-        let replicas_copy =
-            left.iter().any(|c| now[&c.partition].isr.len() < now[&c.partition].replicas.len());
+        let replicas_copy = left.iter().any(|change| catches_up(change, now[&change.partition], &down));
         idle = if moving.is_empty() && !replicas_copy { idle + 1 } else { 0 };
         if idle > PATIENCE {
             if !goal.is_intended(admin, &left).await {
@@ -326,7 +340,7 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
         last = state;
         if looks % STANDSTILL == 0 {
             let lacks_nodes = matches!(goal, Goal::Number(_)) && moving.is_empty() && unchanged >= STANDSTILL;
-            why = obstacle(admin, &left, lacks_nodes).await;
+            why = obstacle(&down, &left, lacks_nodes);
         }
         looks += 1;
         let moved = format!("{} of {} moved", ordered.len() - moves_left, count(ordered.len(), "partition"));
@@ -360,12 +374,13 @@ pub async fn finish(
         left => Err(Failure::new(
             Exit::Failure,
             format_args!(
-                "{left} of {} {} not moved: other commands have cancelled or replaced the moves",
+                "{left} of {} {} not moved: another command has cancelled or replaced the moves, or the cluster has \
+                 given them up because a disk became full or stalled",
                 count(ordered.len(), "partition"),
                 if left == 1 { "was" } else { "were" }
             ),
         )
-        .hint("`strandline topic describe TOPIC` shows the replicas")),
+        .hint("`strandline topic describe TOPIC` shows the replicas, `strandline cluster doctor` the disks")),
     }
 }
 

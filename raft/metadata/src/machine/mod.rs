@@ -138,7 +138,7 @@ fn decide(
             partitions::set_replicas(image, *tp, *partition_epoch, replicas, delta)
         }
         Command::SetReassignment { tp, target } => {
-            partitions::set_reassignment(image, *tp, target.as_deref(), delta)
+            partitions::plan_reassignment(image, *tp, target.as_deref(), delta)
         }
         Command::AllocateProducerIds { count } => allocate_producer_ids(image, *count),
         Command::PutGeneration { group, expected, next } => {

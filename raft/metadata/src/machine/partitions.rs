@@ -115,6 +115,29 @@ pub(super) fn set_replicas(
     Ok(Response::Partition(put_partition(image, tp, partition, delta)))
 }
 
+/// Like [`set_reassignment`], for a target that does not change the intended number of replicas.
+///
+/// A replica that the target drops while its broker is away, and not being drained, was lost with its disk. It still
+/// counts for `min.insync.replicas`, as in [`set_replicas`].
+pub(super) fn plan_reassignment(
+    image: &mut Image,
+    tp: TopicPartition,
+    target: Option<&[BrokerId]>,
+    delta: &mut Delta,
+) -> Applied {
+    if let Some(target) = target.filter(|_| image.metadata_version >= MetadataVersion::V4) {
+        let partition = find_partition(image, tp)?;
+        check_replicas(image, target, &partition.replicas)?;
+        let is_lost = |b: &BrokerId| image.broker(*b).is_some_and(|broker| broker.fenced && !broker.draining);
+        let held = partition.reassignment.as_ref().unwrap_or(&partition.replicas);
+        if held.iter().any(|b| !target.contains(b) && is_lost(b)) {
+            let counted = image.counted_replicas(tp, &partition).min(image.intended_replicas(tp));
+            image.given_up.insert_mut(tp, u32::try_from(counted).unwrap_or(u32::MAX));
+        }
+    }
+    set_reassignment(image, tp, target, delta)
+}
+
 /// Sets the target replicas, or cancels the reassignment. A target equal to the present list counts as none.
 pub(super) fn set_reassignment(
     image: &mut Image,

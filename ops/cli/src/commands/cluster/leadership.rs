@@ -39,6 +39,12 @@ pub async fn run(args: &TransferArgs, admin: &Admin, global: &Global, out: Outpu
         let message = "leadership was handed over, but no new leader was observed";
         Failure::new(Exit::OutcomeUnknown, message).hint("`strandline cluster status` shows the leader")
     })?;
+    if let Some(to) = args.to.filter(|to| *to != leader) {
+        let message = format!("node {to} has not taken over; node {leader} is the metadata leader");
+        return Err(Failure::new(Exit::Failure, message).hint(format_args!(
+            "`strandline cluster doctor` says whether node {to} runs and can be reached"
+        )));
+    }
     out.show(&json!({ "raft_leader": leader }), || format!("node {leader} is the metadata leader"))
 }
 

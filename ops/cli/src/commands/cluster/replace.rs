@@ -8,7 +8,8 @@ use crate::commands::watch::{
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use serde_json::json;
-use strandline_client::{Admin, Broker, ClusterStatus};
+use std::collections::BTreeSet;
+use strandline_client::{Admin, Broker, ClusterStatus, TopicDescription, TopicPartition};
 
 /// Replace a node by another one, or by itself after it has lost its disk
 ///
@@ -95,8 +96,9 @@ pub async fn run(args: &ReplaceArgs, admin: &Admin, out: Output, watch: &Watch) 
                     ),
                 };
                 format!(
-                    "would take node {node} out of {}; it copies them again once it is started with an empty disk{warning}{}",
+                    "would take node {node} out of {}; it copies them again once it is started with an empty disk{warning}{}{}",
                     count(moves.len(), "partition"),
+                    warn_of_waiting(&topics, &args.nodes),
                     warn_of_hidden(&status, &topics, node)
                 )
             }
@@ -111,6 +113,33 @@ pub async fn run(args: &ReplaceArgs, admin: &Admin, out: Output, watch: &Watch) 
         Some(_) => removed(node),
         None => may_come_back(node),
     })
+}
+
+/// A warning about partitions that cannot give up the replicas on the `lost` nodes yet; otherwise empty. A replica that is
+/// eligible to lead stays while too few are in sync and others may still come back.
+fn warn_of_waiting(topics: &[TopicDescription], lost: &[u64]) -> String {
+    let (mut waiting, mut awaited) = (Vec::new(), BTreeSet::new());
+    for topic in topics {
+        for now in topic.partitions.iter().filter(|now| now.elr.iter().any(|id| lost.contains(id))) {
+            let absent = || now.replicas.iter().filter(|id| !lost.contains(id) && !now.isr.contains(id));
+            if absent().next().is_some() {
+                waiting.push(TopicPartition::new(topic.name.clone(), now.partition));
+                awaited.extend(absent().copied());
+            }
+        }
+    }
+    if waiting.is_empty() {
+        return String::new();
+    }
+    let all: Vec<String> = lost.iter().chain(&awaited).map(ToString::to_string).collect();
+    format!(
+        "\n{} would wait for node {}, because too few replicas are in sync: {}. If that data is lost too, run `strandline \
+         cluster replace-node {}`",
+        count(waiting.len(), "partition"),
+        crate::table::list(&awaited),
+        names(&waiting),
+        all.join(" ")
+    )
 }
 
 fn may_come_back(node: u64) -> String {
@@ -148,7 +177,8 @@ async fn several(args: &ReplaceArgs, admin: &Admin, out: Output, watch: &Watch) 
             ),
         };
         let nodes: Vec<String> = args.nodes.iter().map(ToString::to_string).collect();
-        let summary = format!("would give up all replicas on nodes {}{warning}", nodes.join(", "));
+        let waiting = warn_of_waiting(&topics, &args.nodes);
+        let summary = format!("would give up all replicas on nodes {}{warning}{waiting}", nodes.join(", "));
         return show_plan(out, &moves, &summary);
     }
     for node in &args.nodes {
