@@ -101,12 +101,15 @@ impl Recovered {
     ) -> Result<(), LogError> {
         let file = disk.open(&path, OpenMode::ReadWrite)?;
         let mut bytes = vec![0; usize::try_from(file.len()?).expect("a segment fits into memory")];
-        reads.repeat(|| file.read_exact_at(&mut bytes, 0))?;
         let damaged = |position: usize, what: String| LogError::Damaged {
             path: path.clone(),
             position: position as u64,
             what,
         };
+        // Unlike wrong bytes, unreadable ones cannot be searched for later frames, so they are no torn tail.
+        if let Some(gap) = reads.read_around(&*file, &mut bytes, 0)?.gaps.first() {
+            return Err(damaged(gap.start as usize, "the disk does not return it".to_owned()));
+        }
 
         let header = SegmentHeader::decode(&bytes)
             .map_err(|version| LogError::Version { path: path.clone(), version })?
