@@ -121,7 +121,12 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
             let (store, roles, clock_ms) =
                 (context.store.clone(), broker.clone(), context.trusted_clock_ms());
             let leads = move |tp| roles.partition(tp).is_some_and(|partition| partition.leads());
-            read_until_stopped(&context, move || store.maintain(clock_ms, leads)).await;
+            let deletions = read_until_stopped(&context, move || store.maintain(clock_ms, leads)).await;
+            for deletion in deletions.into_iter().flatten() {
+                if let Some(partition) = broker.partition(deletion.tp) {
+                    partition.report_retention(&deletion);
+                }
+            }
             for partition in broker.partitions() {
                 partition.log_start_may_have_moved();
             }

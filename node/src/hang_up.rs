@@ -54,14 +54,17 @@ pub fn break_connections() {
 /// Closes every connection and listener of a process that is about to end, so that the other side notices at once.
 /// Their descriptors stay taken: another thread must not get one of them for a file and then write a response into it.
 pub fn close_connections() {
-    let nowhere = NOWHERE.get().copied().filter(|nowhere| *nowhere >= 0);
-    // SAFETY: plain system calls on descriptors that nobody needs any more.
-    for_each_socket(true, |descriptor| unsafe {
+    for_each_socket(true, close_socket);
+}
+
+fn close_socket(descriptor: RawFd) {
+    // SAFETY: plain system calls on a descriptor that nobody needs any more.
+    unsafe {
         libc::shutdown(descriptor, libc::SHUT_RDWR);
-        if let Some(nowhere) = nowhere {
+        if let Some(nowhere) = NOWHERE.get().copied().filter(|nowhere| *nowhere >= 0) {
             libc::dup2(nowhere, descriptor);
         }
-    });
+    }
 }
 
 /// Ends the process with this code in [`LAST_WORDS_SECONDS`], whatever its threads wait for.
@@ -81,4 +84,25 @@ pub fn end_soon() {
 pub fn end_now() -> ! {
     // SAFETY: `_exit` does not return.
     unsafe { libc::_exit(crate::env::EXIT_DISK_FAILED) }
+}
+
+#[cfg(test)]
+mod tests {
+    #![cfg(target_os = "linux")]
+    #![allow(clippy::disallowed_methods, reason = "the test looks at a real descriptor")]
+
+    use super::*;
+    use std::io::Read;
+    use std::os::fd::AsRawFd;
+    use std::os::unix::net::UnixStream;
+
+    #[test]
+    fn late_responses_on_a_closed_connection_go_nowhere() {
+        prepare();
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        close_socket(ours.as_raw_fd());
+        assert_eq!(theirs.read(&mut [0]).unwrap(), 0, "the other side sees the end");
+        let target = std::fs::read_link(format!("/proc/self/fd/{}", ours.as_raw_fd())).unwrap();
+        assert_eq!(target.to_str(), Some("/dev/null"));
+    }
 }

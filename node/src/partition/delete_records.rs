@@ -1,16 +1,32 @@
-//! Moving the log start offset, for a client (DeleteRecords) or after retention.
+//! Moving the log start offset, for a client (DeleteRecords) or after retention. Each deletion leaves a line in the
+//! node's log.
 
 use super::{Partition, RoleState, ServeError};
 use strandline_record::Offset;
+use strandline_storage::{Deletion, RecordSpan, RetentionRule};
+
+/// Times that are plausible as seconds since the Unix epoch: the years 2001 to 5138. As milliseconds they lie before
+/// 1974.
+const LIKE_SECONDS: std::ops::Range<i64> = 1_000_000_000..100_000_000_000;
 
 impl Partition {
     /// Deletes the records below `before` (`None`: below the high watermark) and returns the new log start
     /// offset.
-    pub fn delete_records(&self, before: Option<Offset>) -> Result<Offset, ServeError> {
+    pub async fn delete_records(&self, before: Option<Offset>) -> Result<Offset, ServeError> {
+        let high_watermark = self.leading(&mut self.state.lock(), None)?.core.high_watermark();
+        let to = before.unwrap_or(high_watermark);
+        let records = self.on_reader(move |log| Ok(log.records_before(to))).await;
+        let log_start = self.raise_log_start(to)?;
+        if let Ok(Some(records)) = records {
+            self.report_deletion(&records, "a client's request (DeleteRecords)", false);
+        }
+        Ok(log_start)
+    }
+
+    fn raise_log_start(&self, to: Offset) -> Result<Offset, ServeError> {
         let mut state = self.state.lock();
         let leading = self.leading(&mut state, None)?;
         let high_watermark = leading.core.high_watermark();
-        let to = before.unwrap_or(high_watermark);
         if to > high_watermark || to < Offset::ZERO {
             return Err(ServeError::OffsetOutOfRange {
                 log_start: leading.core.log_start(),
@@ -25,6 +41,31 @@ impl Partition {
         Ok(self.log.log_start())
     }
 
+    /// Logs what retention has deleted.
+    pub fn report_retention(&self, Deletion { records, rule, .. }: &Deletion) {
+        match rule {
+            RetentionRule::Age(ms) => {
+                let in_seconds = records.last_ms.is_some_and(|at_ms| LIKE_SECONDS.contains(&at_ms));
+                self.report_deletion(records, &format!("retention.ms={ms}"), in_seconds);
+            }
+            RetentionRule::Size(bytes) => {
+                self.report_deletion(records, &format!("retention.bytes={bytes}"), false)
+            }
+        }
+    }
+
+    fn report_deletion(&self, span: &RecordSpan, rule: &str, in_seconds: bool) {
+        let (topic, partition) = (&*self.topic, self.tp.partition.get());
+        let (log_start, first, last) = (span.offsets.end.get(), time(span.first_ms), time(span.last_ms));
+        let records = log_start - span.offsets.start.get();
+        if in_seconds {
+            tracing::warn!(%topic, partition, records, %first, %last, log_start, rule,
+                "deleted records whose timestamps look like seconds; producers must send milliseconds");
+        } else {
+            tracing::info!(%topic, partition, records, %first, %last, log_start, rule, "deleted records");
+        }
+    }
+
     /// Tells the leader state about a log start offset that retention has moved.
     pub fn log_start_may_have_moved(&self) {
         if let RoleState::Leader(leading) = &mut self.state.lock().role {
@@ -35,4 +76,10 @@ impl Partition {
             }
         }
     }
+}
+
+/// Formats a timestamp. Producers may send any number, also one beyond the calendar.
+fn time(at_ms: Option<i64>) -> String {
+    let Some(at_ms) = at_ms else { return "unknown".to_owned() };
+    jiff::Timestamp::from_millisecond(at_ms).map_or_else(|_| at_ms.to_string(), |at| at.to_string())
 }

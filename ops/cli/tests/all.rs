@@ -23,6 +23,8 @@ mod operations;
 mod postgres;
 mod recover;
 mod released_data;
+mod restart;
+mod retention;
 mod secure;
 mod settings;
 mod streams;

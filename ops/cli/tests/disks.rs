@@ -73,7 +73,7 @@ fn free_bytes(path: &Path) -> usize {
 }
 
 /// Three nodes that form a cluster, with the flags of each.
-fn trio(dir: &Path, more: &[&str]) -> (Vec<NodeFlags>, Cli) {
+pub fn trio(dir: &Path, more: &[&str]) -> (Vec<NodeFlags>, Cli) {
     let nodes: Vec<NodeFlags> =
         (1..=3).map(|id| NodeFlags::new(id, dir.join(format!("node-{id}")), more)).collect();
     let form: Vec<String> = nodes.iter().map(|node| format!("{}=127.0.0.1:{}", node.id, node.peer)).collect();
@@ -83,6 +83,14 @@ fn trio(dir: &Path, more: &[&str]) -> (Vec<NodeFlags>, Cli) {
 }
 
 fn create(cli: &Cli, topic: &str, partitions: &str) {
+    // A node that is not in service yet gets replicas, but is not their preferred leader.
+    wait_for("all nodes to be in service", LIMIT, || {
+        let status = cli.run(&["--json", "--timeout", "2s", "cluster", "status"]);
+        let status: Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+        status["brokers"]
+            .as_array()
+            .is_some_and(|all| all.iter().filter(|it| it["fenced"] == false).count() == 3)
+    });
     let create =
         ["--timeout", "2s", "topic", "create", topic, "--partitions", partitions, "--replication", "3"];
     wait_for("the cluster to take a topic", LIMIT, || cli.run(&create).status.success());

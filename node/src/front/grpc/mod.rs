@@ -239,11 +239,11 @@ impl Strandline for GrpcFront {
         let caller = Caller::of(request.extensions());
         let request = request.into_inner();
         let before = (request.before_offset != -1).then_some(Offset(request.before_offset));
-        let deleted = self
+        let partition = self
             .may_use(&caller, &request.topic_id)
             .and_then(|()| convert::topic_partition(&request.topic_id, request.partition))
-            .and_then(|tp| self.broker.partition_or_error(tp))
-            .and_then(|partition| partition.delete_records(before));
+            .and_then(|tp| self.broker.partition_or_error(tp));
+        let deleted = async { partition?.delete_records(before).await }.await;
         Ok(Response::new(match deleted {
             Ok(log_start) => DeleteRecordsResponse { error: None, log_start_offset: log_start.0 },
             Err(error) => DeleteRecordsResponse { error: self.error(&error), log_start_offset: -1 },

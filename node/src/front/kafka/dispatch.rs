@@ -53,7 +53,7 @@ async fn answer(call: &Call, key: ApiKey) -> Result<Answer, Refusal> {
         ApiKey::ListOffsets => call.encode(&offsets::list_offsets(call, call.decode()?).await),
         ApiKey::OffsetForLeaderEpoch => call.encode(&offsets::offset_for_leader_epoch(call, call.decode()?)),
         ApiKey::InitProducerId => call.encode(&offsets::init_producer_id(call, &call.decode()?).await),
-        ApiKey::DeleteRecords => call.encode(&offsets::delete_records(call, call.decode()?)),
+        ApiKey::DeleteRecords => call.encode(&offsets::delete_records(call, call.decode()?).await),
         ApiKey::FindCoordinator => call.encode(&groups::find_coordinator(call, &call.decode()?)),
         ApiKey::JoinGroup => call.encode(&groups::join(call, call.decode()?).await),
         ApiKey::SyncGroup => call.encode(&groups::sync(call, call.decode()?).await),

@@ -180,10 +180,11 @@ pub async fn init_producer_id(call: &Call, request: &InitProducerIdRequest) -> I
     }
 }
 
-pub fn delete_records(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+pub async fn delete_records(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     const HIGH_WATERMARK: i64 = -1;
     let image = call.context().image();
-    let topics = request.topics.into_iter().map(|topic| {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
         let allowed = call.may(Delete, Resource::Topic(&topic.name));
         // Topics with compaction only hold state, such as schemas, whose beginning must not be deleted by
         // accident.
@@ -191,28 +192,26 @@ pub fn delete_records(call: &Call, request: DeleteRecordsRequest) -> DeleteRecor
             configs::effective(&topic.configs, configs::CLEANUP_POLICY)
                 .is_some_and(|it| !it.contains("delete"))
         });
-        let partitions = topic.partitions.iter().map(|asked| {
+        let refusal = allowed.err().map(|error| code(&error)).or(is_kept.then_some(PolicyViolation.code()));
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for asked in &topic.partitions {
             let result = DeleteRecordsPartitionResult::default()
                 .with_partition_index(asked.partition_index)
                 .with_low_watermark(-1);
-            if let Err(error) = &allowed {
-                return result.with_error_code(code(error));
-            }
-            if is_kept {
-                return result.with_error_code(PolicyViolation.code());
+            if let Some(refusal) = refusal {
+                partitions.push(result.with_error_code(refusal));
+                continue;
             }
             let before = (asked.offset != HIGH_WATERMARK).then_some(Offset(asked.offset));
-            let deleted = leader_of(call, &image, &topic.name, asked.partition_index)
-                .and_then(|partition| partition.delete_records(before));
-            match deleted {
+            let leader = leader_of(call, &image, &topic.name, asked.partition_index);
+            partitions.push(match async { leader?.delete_records(before).await }.await {
                 Ok(log_start) => result.with_low_watermark(log_start.0).with_error_code(NONE),
                 Err(error) => result.with_error_code(code(&error)),
-            }
-        });
-        let partitions = partitions.collect();
-        DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions)
-    });
-    DeleteRecordsResponse::default().with_topics(topics.collect())
+            });
+        }
+        topics.push(DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions));
+    }
+    DeleteRecordsResponse::default().with_topics(topics)
 }
 
 #[cfg(test)]
