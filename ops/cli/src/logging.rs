@@ -52,10 +52,9 @@ pub fn for_command(verbosity: u8) {
 fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
     let quiet = match level.trim() {
         plain @ ("info" | "warn") => {
-            // `raft_inner` logs each call that meets a stopped Raft, also in a clean stop. The node reports failures.
-            format!(
-                "{plain},openraft=error,openraft::raft::raft_inner=off,h2=warn,hyper=warn,tower=warn,sled=warn"
-            )
+            // These log each call that meets a stopped Raft, also in a clean stop. The node reports failures.
+            let calls = "openraft::raft::raft_inner=off,openraft::raft::stream_append=off";
+            format!("{plain},openraft=error,{calls},h2=warn,hyper=warn,tower=warn,sled=warn")
         }
         other => other.to_owned(),
     };

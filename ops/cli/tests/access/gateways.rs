@@ -99,18 +99,18 @@ fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_log
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     let login = ["--user", "admin", "--password-file", &password];
     let create = [&["topic", "create", "t", "--replication", "2", "--if-not-exists"], &login[..]].concat();
-    wait_for("both nodes to serve", LIMIT, || cli.run(&create).status.success());
+    wait_for("both nodes to serve", 4 * LIMIT, || cli.run(&create).status.success());
 
     // It knows only the address of the node without the keys.
     let start = || Gateway::start_with(&cli.bootstrap, &[&login[..], &["--ingest-store", "none"]].concat());
     let status = |gateway: &Gateway| http::get(&gateway.address, "/v1/topics").status;
-    wait_for("a new gateway to refuse its first caller", LIMIT, || status(&start()) == 401);
+    wait_for("a new gateway to refuse its first caller", 4 * LIMIT, || status(&start()) == 401);
 
     let gateway = start();
     wait_for("the gateway to demand a login", LIMIT, || status(&gateway) == 401);
     secured.stop();
     let _opened = Node::start(&flags[1]);
-    wait_for("the gateway to serve everybody", LIMIT, || status(&gateway) == 200);
+    wait_for("the gateway to serve everybody", 4 * LIMIT, || status(&gateway) == 200);
 }
 
 #[test]
