@@ -271,19 +271,27 @@ fn a_repeated_batch_of_an_idempotent_producer_gets_the_first_offset() {
 fn log_append_time_is_returned_to_producers_and_consumers() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
-        wire.create_topic("t", 1, &[("message.timestamp.type", "LogAppendTime")]).await;
+        let by_broker = ("message.timestamp.type", "LogAppendTime");
+        wire.create_topic("t", 1, &[by_broker]).await;
         let taken = wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["a"]))).await;
         assert!(taken.log_append_time_ms > 1_000_000, "{taken:?}");
         let records = wire.ask(11, &fetch("t", 0, 0)).await.responses[0].partitions[0].records.clone();
         let header = BatchHeader::parse(&records.unwrap()).unwrap();
         assert_eq!(header.max_timestamp(), taken.log_append_time_ms);
-        // A repeated batch has the time of its first copy.
+        // A repeated batch has the time of its first copy, also in a topic with idempotency keys.
+        wire.create_topic("u", 1, &[by_broker, ("dedup.key", "key")]).await;
         let init = wire.ask(4, &InitProducerIdRequest::default().with_transactional_id(None)).await;
         let batch = built(Compression::None, Some((init.producer_id.0, 0, 0)), &["b"]);
-        let first = wire.produce_until_taken(9, &produce("t", 0, -1, batch.clone())).await;
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        let again = wire.produce_until_taken(9, &produce("t", 0, -1, batch)).await;
-        assert_eq!((again.base_offset, again.log_append_time_ms), (1, first.log_append_time_ms));
+        for name in ["t", "u"] {
+            let first = wire.produce_until_taken(9, &produce(name, 0, -1, batch.clone())).await;
+            assert!(first.log_append_time_ms > 1_000_000, "{first:?}");
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            let again = wire.produce_until_taken(9, &produce(name, 0, -1, batch.clone())).await;
+            assert_eq!(
+                (again.base_offset, again.log_append_time_ms),
+                (first.base_offset, first.log_append_time_ms)
+            );
+        }
     });
 }
 

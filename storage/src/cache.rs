@@ -6,6 +6,7 @@
 //! released.
 
 use crate::log::PartitionLog;
+use crate::record_reads::Gap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -97,6 +98,8 @@ impl CachedBatch {
 pub struct TailCache {
     batches: VecDeque<CachedBatch>,
     next_id: u64,
+    /// The newest offsets that are known to have no records.
+    pub(crate) gap: Gap,
 }
 
 impl TailCache {

@@ -82,7 +82,12 @@ pub enum AppendError {
     OutOfOrderSequence { producer: i64, expected: i32, found: i32 },
     /// The batch is already in the log, at these offsets (inclusive).
     #[error("duplicate of the batch at offsets {base_offset} to {last_offset}")]
-    Duplicate { base_offset: Offset, last_offset: Offset },
+    Duplicate {
+        base_offset: Offset,
+        last_offset: Offset,
+        /// Time of that append, if the log records it (`LogAppendTime`) and still knows it.
+        log_append_time: Option<i64>,
+    },
     /// The index of idempotency keys is still being rebuilt from the log; retry soon.
     #[error("the idempotency keys of this partition are still being read; try again soon")]
     KeysNotRead,

@@ -17,7 +17,9 @@ use crate::error::AppendError;
 use crate::time::{TIME_UNKNOWN, age_ms};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use strandline_record::{BatchHeader, Offset, ProducerEpoch, ProducerId, ProducerStamp, sequence_plus};
+use strandline_record::{
+    BatchHeader, Offset, ProducerEpoch, ProducerId, ProducerStamp, TimestampType, sequence_plus,
+};
 
 /// Batches remembered for each producer: as many as it may have in flight.
 const WINDOW: usize = 5;
@@ -33,6 +35,9 @@ struct RecentBatch {
     last_sequence: i32,
     base_offset: i64,
     last_offset: i64,
+    /// With `LogAppendTime`. Unknown for a batch that was remembered in a stored index.
+    #[serde(skip)]
+    append_time_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +105,8 @@ impl Producer {
                 last_sequence,
                 base_offset: header.base_offset().get(),
                 last_offset: header.last_offset().get(),
+                append_time_ms: (header.timestamp_type() == TimestampType::LogAppendTime)
+                    .then(|| header.max_timestamp()),
             });
         }
     }
@@ -120,6 +127,7 @@ impl Producer {
                 return Err(AppendError::Duplicate {
                     base_offset: Offset(known.base_offset),
                     last_offset: Offset(known.last_offset),
+                    log_append_time: known.append_time_ms,
                 });
             }
             match self.batches.back() {

@@ -6,12 +6,22 @@ use crate::error::ReadError;
 use crate::log::{PartitionLog, ReadBatches};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
-use strandline_record::{
-    BatchHeader, BatchIter, DecodeLimits, HEADER_BYTES, Offset, TimestampType, decode_verified_batch,
-};
+use strandline_record::{BatchHeader, BatchIter, DecodeLimits, HEADER_BYTES, Offset, decode_verified_batch};
 
 /// Decompressed size up to which a batch is searched for records at or after the requested offset.
 const DECOMPRESSED_MAX: usize = 64 << 20;
+/// Size of the reads that look for the end of a gap, however little the client has asked for.
+const SEARCH_BYTES: usize = 256 << 10;
+
+/// Offsets without records, up to the end of a batch. A log remembers the newest gap that a read has found: some
+/// clients stay before a gap until a record follows, and each of their fetches would read all of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gap {
+    from: Offset,
+    end: Offset,
+    /// The log's count of truncations. After another one, the offsets may have records.
+    truncations: u64,
+}
 
 impl PartitionLog {
     /// Like [`read`](Self::read), but returns only batches with records at or after `from`, and continues with the
@@ -25,9 +35,10 @@ impl PartitionLog {
         min_one_batch: bool,
         upto: Offset,
     ) -> Result<ReadBatches, ReadError> {
+        let truncations = self.truncations();
         let mut at = from;
         loop {
-            at = self.end_of_empty_segments(at, upto);
+            at = self.end_of_known_gap(at, upto);
             let read = self.read(at, max_bytes, min_one_batch, upto)?;
             if read.bytes.is_empty() {
                 return Ok(ReadBatches { bytes: Bytes::new(), base_offset: from, next_offset: at });
@@ -36,7 +47,8 @@ impl PartitionLog {
             if !read.bytes.is_empty() {
                 return Ok(read);
             }
-            at = read.next_offset;
+            at = self.find_end_of_gap(read.next_offset, upto)?;
+            self.remember(Gap { from, end: at, truncations });
         }
     }
 
@@ -48,31 +60,60 @@ impl PartitionLog {
         min_one_batch: bool,
         upto: Offset,
     ) -> Result<Option<ReadBatches>, ReadError> {
-        let Some(read) = self.read_cached(from, max_bytes, min_one_batch, upto)? else { return Ok(None) };
+        let at = self.end_of_known_gap(from, upto);
+        let Some(read) = self.read_cached(at, max_bytes, min_one_batch, upto)? else { return Ok(None) };
         let is_at_end = read.bytes.is_empty();
         let read = read.only_records(from);
         // Batches with records may follow in a file.
         Ok((is_at_end || !read.bytes.is_empty()).then_some(read))
     }
 
-    /// Returns when the batch at `offset` was appended, if the log records that (`LogAppendTime`).
-    pub fn append_time(self: &Arc<Self>, offset: Offset) -> Option<i64> {
-        if self.lock().config.message_timestamp_type != TimestampType::LogAppendTime {
-            return None;
+    /// Returns the end of the batches without records that begin at `from`, the end of a batch.
+    fn find_end_of_gap(self: &Arc<Self>, from: Offset, upto: Offset) -> Result<Offset, ReadError> {
+        let mut at = from;
+        loop {
+            at = self.end_of_known_gap(at, upto);
+            // A larger batch has records.
+            let read = self.read(at, SEARCH_BYTES, false, upto)?;
+            let empty = BatchIter::new(&read.bytes).flatten().take_while(|(header, _)| header.count() == 0);
+            let Some((last, _)) = empty.last() else { return Ok(at) };
+            at = last.next_offset();
+            if at < read.next_offset {
+                return Ok(at);
+            }
         }
-        let read = self.read(offset, 0, true, self.log_end()).ok()?;
-        let header = BatchHeader::parse(&read.bytes).ok()?;
-        (header.timestamp_type() == TimestampType::LogAppendTime).then(|| header.max_timestamp())
     }
 
-    /// Returns the end of the segments from `from` on that hold a single batch without records each. A pass of
-    /// compaction may leave many of them in a row, and this skips them without opening a file.
-    fn end_of_empty_segments(&self, from: Offset, upto: Offset) -> Offset {
+    /// Skips offsets from `from` on that are known to have no record, without opening a file: the remembered gap, and
+    /// segments that hold a single batch without records. A pass of compaction may leave many of those in a row.
+    fn end_of_known_gap(&self, from: Offset, upto: Offset) -> Offset {
         let inner = self.lock();
+        if from < inner.start {
+            // Records were deleted, and the read must say so.
+            return from;
+        }
+        let gap = inner.cache.gap;
+        let is_in_gap = gap.truncations == inner.truncations && (gap.from..gap.end).contains(&from);
+        let from = if is_in_gap && gap.end <= upto { gap.end } else { from };
         let first = inner.segments.partition_point(|segment| segment.end <= from);
         let run = inner.segments.iter().skip(first);
         let run = run.take_while(|segment| segment.bytes == HEADER_BYTES as u64 && segment.end <= upto);
         run.last().map_or(from, |segment| segment.end)
+    }
+
+    /// Keeps a gap, unless a later one is known. Gaps that touch become one.
+    fn remember(&self, found: Gap) {
+        let mut inner = self.lock();
+        let known = inner.cache.gap;
+        if found.truncations != inner.truncations {
+            return;
+        }
+        if known.truncations != found.truncations || known.end < found.from {
+            inner.cache.gap = found;
+        } else if known.from <= found.end {
+            inner.cache.gap =
+                Gap { from: known.from.min(found.from), end: known.end.max(found.end), ..found };
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use strandline_record::{
     BatchHeader, Compression, LeaderEpoch, Offset, SharedBatchIter, decode_batch, filler_batch,
 };
 use strandline_storage::disk::{Disk, SimDisk};
-use strandline_storage::{AppendError, CompactionConfig, LogConfig};
+use strandline_storage::{AppendError, CompactionConfig, LogConfig, ReadError};
 
 #[test]
 fn the_last_record_of_each_key_stays_at_its_offset_and_the_next_checkpoint_removes_old_files() {
@@ -115,6 +115,45 @@ fn a_read_of_records_before_a_gap_up_to_the_log_end_is_empty_and_says_where_the_
     assert_eq!(read(2, 10), (true, 10));
     assert_eq!(read(2, 7), (true, 5), "the second one is not completely below the bound");
     assert_eq!(read(10, 10), (true, 10));
+}
+
+#[test]
+fn a_long_gap_is_read_once_in_large_pieces_and_forgotten_when_the_log_is_truncated() {
+    const END: i64 = 2_001;
+    let node = Node::open(&SimDisk::new(1));
+    let log = node.store.open_log(tp(0), &LogConfig { segment_bytes: 1 << 20, ..log_config() }).unwrap();
+    let record = batch(&[Put { key: 1, value: Some(1) }], Compression::None, None, NOW);
+    log.append_as_leader(&record, LeaderEpoch(1), NOW).unwrap();
+    for offset in 1..END {
+        log.append_as_follower(&filler_batch(Offset(offset), Offset(offset), LeaderEpoch(1)), NOW).unwrap();
+        if offset % 100 == 0 {
+            node.run();
+        }
+    }
+    let read = |from| {
+        let before = node.disk.counters().reads;
+        let read = log.read_records(Offset(from), 1, true, log.log_end()).unwrap();
+        (read.bytes.is_empty(), read.next_offset.get(), node.disk.counters().reads - before)
+    };
+    let (is_empty, next, reads) = read(1);
+    assert!(is_empty && next == END && (1..10).contains(&reads), "{next} after {reads} reads");
+    assert_eq!((read(1), read(700)), ((true, END, 0), (true, END, 0)));
+    let cached = log.read_cached_records(Offset(1), 1, true, log.log_end()).unwrap();
+    assert_eq!(cached.map(|read| read.next_offset.get()), Some(END));
+    assert!(!read(0).0, "the record before the gap");
+    let below = log.read_records(Offset(1), 1, true, Offset(50)).unwrap();
+    assert_eq!(below.next_offset.get(), 50, "the bound holds within the gap");
+
+    log.truncate_to(Offset(1_000)).unwrap();
+    for _ in 1_000..END {
+        log.append_as_leader(&record, LeaderEpoch(2), NOW).unwrap();
+        node.run();
+    }
+    let (is_empty, next, _) = read(1);
+    assert_eq!((is_empty, next), (false, 1_001));
+    log.advance_log_start(Offset(500)).unwrap();
+    let deleted = log.read_records(Offset(1), 1, true, log.log_end());
+    assert!(matches!(deleted, Err(ReadError::OutOfRange { .. })), "{deleted:?}");
 }
 
 #[test]

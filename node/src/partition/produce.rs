@@ -108,10 +108,10 @@ impl Partition {
                 Ok((produced(appended, log_start), end))
             }
             // The answer waits until the first copy is durable, like the answer to the first request.
-            Err(AppendError::Duplicate { base_offset, last_offset }) => {
+            Err(AppendError::Duplicate { base_offset, last_offset, log_append_time }) => {
                 let produced = Produced {
                     base_offset,
-                    log_append_time_ms: self.log.append_time(base_offset),
+                    log_append_time_ms: log_append_time,
                     log_start,
                     duplicate: true,
                     repeats: Vec::new(),

@@ -291,7 +291,7 @@ impl PartitionLog {
             let checked = inner.load(&self.shared, self.topic_partition());
             let checked = checked.map(|loaded| loaded.producers.check(&[header]));
             let checked = checked.map_err(|fault| self.append_error(inner, fault))?;
-            if let Err(AppendError::Duplicate { base_offset, last_offset }) = checked {
+            if let Err(AppendError::Duplicate { base_offset, last_offset, log_append_time }) = checked {
                 // The batch is a retry. The index still shows which of its records were appended the first
                 // time.
                 let dedup = inner.dedup.current.as_ref().expect("it was just there");
@@ -305,7 +305,7 @@ impl PartitionLog {
                 return Ok(AppendOutcome {
                     base_offset,
                     last_offset,
-                    log_append_time: None,
+                    log_append_time,
                     written: false,
                     repeats,
                 });

@@ -203,6 +203,7 @@ impl PartitionLog {
             if appended.written {
                 self.after_append();
             }
+            let log_append_time = if appended.written { log_append_time } else { appended.log_append_time };
             return Ok(AppendOutcome { log_append_time, ..appended });
         }
         if headers.iter().any(|header| header.producer().is_some()) {

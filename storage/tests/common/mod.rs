@@ -513,7 +513,7 @@ pub fn check_producer(log: &Arc<PartitionLog>, n: i32, state: &LogState) {
     let count = (last.end - last.base) as i32;
     let again = batch_with(last.id, count, 1, Some((i64::from(n) + 100, 0, stamp.base_sequence)), NOW);
     match log.append_as_leader(&again, LeaderEpoch(1_000), NOW) {
-        Err(AppendError::Duplicate { base_offset, last_offset }) => {
+        Err(AppendError::Duplicate { base_offset, last_offset, .. }) => {
             assert_eq!((base_offset.get(), last_offset.get() + 1), (last.base, last.end));
         }
         other => panic!("the last batch of log {n}, sent again, is {other:?}; log {state:#?}"),
