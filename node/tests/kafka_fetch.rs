@@ -8,7 +8,7 @@ use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::fetch_request::ForgottenTopic;
 use kafka_protocol::messages::*;
 use std::time::Instant;
-use strandline_record::{BatchBuilder, BatchHeader, Compression};
+use strandline_record::{BatchBuilder, BatchHeader, Compression, DecodeLimits, decode_batch};
 
 #[test]
 fn a_fetch_returns_whole_batches_and_the_first_one_whatever_its_size() {
@@ -77,8 +77,22 @@ fn a_fetch_skips_batches_without_records_and_waits_before_it_reports_that_no_oth
                 "a client that does not move on must not ask again at once: {waited_ms} ms"
             );
             // Clients that wait for the log end reach it.
-            assert_eq!((header.base_offset().get(), header.next_offset().get()), (offset, 4));
+            assert_eq!(header.next_offset().get(), 4);
             assert!(header.is_control() && header.count() == 0);
+        }
+        // With `read_committed`, a control batch must have a marker: that of a commit, which hides nothing.
+        let fetched = wire.ask(11, &fetch("t", 0, 1).with_isolation_level(1)).await;
+        let records = fetched.responses[0].partitions[0].records.clone().unwrap();
+        assert!(BatchHeader::parse(&records).unwrap().is_control());
+        let decoded = decode_batch(records, DecodeLimits { max_decompressed_bytes: 1 << 20 }).unwrap();
+        let markers: Vec<_> =
+            decoded.records().unwrap().into_iter().map(|r| (r.offset.get(), r.key)).collect();
+        assert_eq!(markers, [(3, Some(Bytes::from_static(&[0, 0, 0, 1])))]);
+        // kafka-go would go back to offset 1 after an empty batch, and deliver a marker as a record.
+        for isolation in [0, 1] {
+            let fetched = wire.ask(10, &fetch("t", 0, 1).with_isolation_level(isolation)).await;
+            let partition = &fetched.responses[0].partitions[0];
+            assert_eq!((partition.error_code, partition.records.as_deref()), (0, Some(&[][..])));
         }
         let mut without_key = BatchBuilder::new(Compression::None);
         without_key.append(1, None, Some(b"e"), &[]);

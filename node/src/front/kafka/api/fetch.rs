@@ -35,7 +35,12 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 const TOPIC_IDS: i16 = 13;
 /// From this version on, clients support zstd (KIP-110).
 const KNOWS_ZSTD: i16 = 10;
+/// From this version on, clients are told of offsets without records. kafka-go asks with version 10 at most, and
+/// continues at offset 1 after a response whose only batch is empty.
+const KNOWS_GAPS: i16 = 11;
 const READ_COMMITTED: i8 = 1;
+/// Key and value of the marker of a committed transaction (KIP-98): version and type; version and coordinator epoch.
+const COMMIT_MARKER: (&[u8], &[u8]) = (&[0, 0, 0, 1], &[0; 6]);
 /// Number of partitions that one request reads at the same time.
 const READS_AT_ONCE: usize = 4;
 
@@ -189,9 +194,7 @@ async fn read_all(
         usize::try_from(request.max_bytes).unwrap_or(0).min(call.context().config.fetch_max_bytes as usize);
     let read = |(key, wanted, _): &(Key, FetchPosition, Option<SentOffsets>), room| {
         let (key, wanted) = (key.clone(), *wanted);
-        async move {
-            read_one(call, image, &request.rack_id, &key, &wanted, room).await.unwrap_or_else(|failed| failed)
-        }
+        async move { read_one(call, image, request, &key, &wanted, room).await.unwrap_or_else(|failed| failed) }
     };
     let mut rest = &begun.partitions[..];
     let (mut total, mut answers) = (0, Vec::with_capacity(rest.len()));
@@ -252,7 +255,7 @@ fn near_replica(call: &Call, image: &Image, tp: TopicPartition, rack: &str) -> O
 async fn read_one(
     call: &Call,
     image: &Image,
-    rack: &str,
+    request: &FetchRequest,
     key: &Key,
     wanted: &FetchPosition,
     (room, first): (usize, bool),
@@ -276,6 +279,7 @@ async fn read_one(
         min_one_batch: first,
         only_records: true,
     };
+    let rack: &str = &request.rack_id;
     let near = near_replica(call, image, tp, rack);
     // If another replica serves the records, only errors and offsets are needed here.
     let asked = match near {
@@ -302,7 +306,13 @@ async fn read_one(
             diverging: fetched.diverging.map(|(epoch, end)| (epoch.map_or(-1, LeaderEpoch::get), end.0)),
             leader: None,
             preferred_replica: near.unwrap_or(-1),
-            skipped: skipped(whole.from, &fetched, |last| call.front.broker.partition(tp)?.epoch_at(last)),
+            skipped: match last_skipped(whole.from, &fetched).filter(|_| call.version >= KNOWS_GAPS) {
+                Some(last) => {
+                    let epoch = call.front.broker.partition(tp).and_then(|log| log.epoch_at(last));
+                    end_of_gap(last, epoch, request.isolation_level == READ_COMMITTED)
+                }
+                None => Bytes::new(),
+            },
             records: fetched.batches,
         }),
         Err(error) => {
@@ -334,17 +344,27 @@ fn nothing_new(
     Ok(Fetched { batches, next_offset: from, high_watermark, log_start, leader_epoch, diverging })
 }
 
-/// Returns a batch that covers the offsets from `from` on if nothing but batches without records follows. Clients that
-/// wait until they reach the log end need it. It never completes a response early, since other clients do not move on
-/// without a record, and would ask again at once. As a control batch, it does not make librdkafka raise its fetch size.
-fn skipped(from: Offset, fetched: &Fetched, epoch_at: impl FnOnce(Offset) -> Option<LeaderEpoch>) -> Bytes {
-    if !fetched.batches.is_empty() || fetched.next_offset <= from {
-        return Bytes::new();
-    }
-    let last = fetched.next_offset.plus(-1).min(from.plus(i64::from(i32::MAX)));
-    let filler = filler_batch(from, last, epoch_at(last).unwrap_or(LeaderEpoch(-1)));
-    let header = BatchHeader::parse(&filler).expect("it was just built");
-    let mut builder = BatchBuilder::rewrite(&header);
+/// Returns the last offset that a read has skipped without finding a record.
+fn last_skipped(from: Offset, fetched: &Fetched) -> Option<Offset> {
+    (fetched.batches.is_empty() && fetched.next_offset > from).then(|| fetched.next_offset.plus(-1))
+}
+
+/// Returns a batch that moves a client past `last`, and gives its application no record. Clients that read up to the
+/// log end need it. It never completes a response early: a client that ignores it would ask again at once.
+///
+/// It is a control batch, or librdkafka would raise its fetch size. With `read_committed`, aiokafka fails on a control
+/// batch without a marker, so those clients get one. Others may not know markers, and would deliver it.
+fn end_of_gap(last: Offset, epoch: Option<LeaderEpoch>, read_committed: bool) -> Bytes {
+    let epoch = epoch.unwrap_or(LeaderEpoch(-1));
+    let mut builder = if read_committed {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.set_base_offset(last).set_leader_epoch(epoch);
+        builder.append(-1, Some(COMMIT_MARKER.0), Some(COMMIT_MARKER.1), &[]);
+        builder
+    } else {
+        let header = BatchHeader::parse(&filler_batch(last, last, epoch)).expect("it was just built");
+        BatchBuilder::rewrite(&header)
+    };
     builder.set_control(true);
     builder.build()
 }

@@ -38,7 +38,7 @@ pub struct PartitionAnswer {
     /// The broker to read from instead (KIP-392), or -1.
     pub preferred_replica: i32,
     pub records: Bytes,
-    /// Sent in place of `records` if there are none: a batch that covers skipped offsets.
+    /// Sent in place of `records` if there are none: a batch at the last offset that was skipped.
     pub skipped: Bytes,
 }
 
