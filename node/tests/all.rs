@@ -12,6 +12,7 @@ mod kafka_replicas;
 mod kafka_rights;
 mod kafka_settings;
 mod kafka_strangers;
+mod kafka_tools;
 mod limits;
 mod peer_listener;
 mod power_loss;

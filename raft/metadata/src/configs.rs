@@ -273,7 +273,8 @@ pub const STORED_CONFIGS: &[ConfigKey] = &[
     ),
     stored("message.downconversion.enable", ConfigKind::Boolean, "true"),
     stored("message.format.version", ConfigKind::Text, "3.0-IV1"),
-    stored("message.timestamp.after.max.ms", MS, "3600000"),
+    // Kafka 4 has an hour. No timestamp is refused here, and the default says so.
+    stored("message.timestamp.after.max.ms", MS, "9223372036854775807"),
     stored("message.timestamp.before.max.ms", MS, "9223372036854775807"),
     stored("message.timestamp.difference.max.ms", MS, "9223372036854775807"),
     stored("preallocate", ConfigKind::Boolean, "false"),

@@ -55,9 +55,9 @@ pub fn source_of(value: &TopicValue) -> i8 {
     }
 }
 
-/// Returns keys of Kafka's brokers that this node has under another name or not at all, with their values. Tools derive
-/// from them what a cluster supports.
-fn kafka_broker_values(config: &NodeConfig) -> [(&'static str, String); 8] {
+/// Returns keys of Kafka's brokers that this node has under another name or not at all, with their values and
+/// sources. Tools derive from them what a cluster supports.
+fn kafka_broker_values(config: &NodeConfig) -> [(&'static str, String, i8); 8] {
     let is_encrypted = config.tls_listeners.contains(&TlsListener::Kafka);
     let logs_in = config.client_authentication == ClientAuthentication::Required;
     let protocol = match (logs_in && !config.sasl_enabled_mechanisms.is_empty(), is_encrypted) {
@@ -69,14 +69,14 @@ fn kafka_broker_values(config: &NodeConfig) -> [(&'static str, String); 8] {
     let listener =
         |address: Option<HostPort>| address.map_or_else(String::new, |at| format!("{protocol}://{at}"));
     [
-        ("advertised.listeners", listener(config.advertised_kafka())),
-        ("delete.topic.enable", "true".to_owned()),
-        ("inter.broker.protocol.version", METADATA_VERSION.name.to_owned()),
-        ("listeners", listener(config.listen_kafka.clone())),
-        ("log.cleanup.policy", "delete".to_owned()),
-        ("log.dirs", config.data_dir.display().to_string()),
-        ("process.roles", "broker,controller".to_owned()),
-        ("unclean.leader.election.enable", "false".to_owned()),
+        ("advertised.listeners", listener(config.advertised_kafka()), STATIC_BROKER_CONFIG),
+        ("delete.topic.enable", "true".to_owned(), DEFAULT_CONFIG),
+        ("inter.broker.protocol.version", METADATA_VERSION.name.to_owned(), DEFAULT_CONFIG),
+        ("listeners", listener(config.listen_kafka.clone()), STATIC_BROKER_CONFIG),
+        ("log.cleanup.policy", "delete".to_owned(), DEFAULT_CONFIG),
+        ("log.dirs", config.data_dir.display().to_string(), STATIC_BROKER_CONFIG),
+        ("process.roles", "broker,controller".to_owned(), STATIC_BROKER_CONFIG),
+        ("unclean.leader.election.enable", "false".to_owned(), DEFAULT_CONFIG),
     ]
 }
 
@@ -84,6 +84,7 @@ fn kafka_broker_values(config: &NodeConfig) -> [(&'static str, String); 8] {
 fn broker_key_of(topic_key: &str) -> Cow<'_, str> {
     match topic_key {
         "file.delete.delay.ms" => "log.segment.delete.delay.ms".into(),
+        configs::FLUSH => "log.flush.mode".into(),
         "flush.messages" => "log.flush.interval.messages".into(),
         configs::FLUSH_MS => "log.flush.interval.ms".into(),
         configs::MAX_MESSAGE_BYTES => "message.max.bytes".into(),
@@ -267,13 +268,14 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
         result.documentation = detail.documentation.then(|| text(key.documentation));
         result
     });
-    let kafkas =
-        kafka_broker_values(&config).into_iter().filter(|(name, _)| wanted(name)).map(|(name, value)| {
+    let kafkas = kafka_broker_values(&config).into_iter().filter(|(name, ..)| wanted(name)).map(
+        |(name, value, source)| {
             let value = (!value.is_empty()).then(|| text(&value));
             let result = DescribeConfigsResourceResult::default().with_name(text(name)).with_value(value);
-            let result = result.with_read_only(true).with_config_source(DEFAULT_CONFIG);
+            let result = result.with_read_only(true).with_config_source(source);
             if detail.types { result.with_config_type(STRING) } else { result }
-        });
+        },
+    );
     // `kafka-configs` deletes only what it finds here.
     let temporary = TEMPORARY.into_iter().filter(|key| wanted(key)).filter_map(|key| {
         let (source, value) = settings.changed(key)?;
