@@ -1,7 +1,7 @@
 //! Simulated Strandline clusters: the code of the real node and SDK in one thread, on a simulated network,
 //! clock and disk, with faults and an independent oracle. A seed replays a run.
 //!
-//! Tests of applications use [`Cluster`].
+//! Tests of applications use [`Cluster`], or [`add_to_turmoil`] if they have a `turmoil::Sim` of their own.
 
 pub mod clock;
 pub mod cluster;
@@ -10,6 +10,7 @@ pub mod faults;
 pub mod harness;
 pub mod history;
 pub mod hosts;
+mod in_turmoil;
 pub mod interpose;
 pub mod invariants;
 pub mod life;
@@ -30,3 +31,4 @@ pub mod world;
 pub use cluster::{App, Cluster, check};
 pub use faults::FaultKind;
 pub use faults::plan::Target;
+pub use in_turmoil::{TurmoilCluster, add_to_turmoil};

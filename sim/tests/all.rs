@@ -2,5 +2,6 @@
 
 mod access;
 mod cluster;
+mod in_turmoil;
 mod orders;
 mod runner;

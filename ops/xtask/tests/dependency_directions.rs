@@ -50,6 +50,8 @@ const ONLY: &[(&str, &str)] = &[
     ("sled", "raft"),
     ("clap", "cli bench sim"),
     ("stateright", "model"),
+    ("turmoil", "sim"),
+    ("turmoil-net", "sim"),
 ];
 
 /// Source directories of the product, in which only the files of [`SEAMS`] touch the outside world.
