@@ -342,3 +342,18 @@ impl Inner {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_number_of_remembered_coordinators_is_bounded() {
+        let client = crate::Client::builder().bootstrap("broker-1:7070").build().unwrap();
+        for group in 0..=COORDINATORS_MAX {
+            client.inner.remember_coordinator(&group.to_string(), "broker-1:7070".into());
+        }
+        let known = client.inner.coordinators.lock();
+        assert!(known.len() <= COORDINATORS_MAX && known.contains_key(&COORDINATORS_MAX.to_string()));
+    }
+}

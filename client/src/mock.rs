@@ -57,9 +57,17 @@ pub(crate) struct State {
     commits: BTreeMap<(u8, i32), i64>,
     /// Time for which each produce request holds back the next one, as for a client over its quota.
     pub(crate) throttle: Duration,
+    /// Whether a batch that is sent again is recognised. Otherwise it is appended again, which shows retries.
+    pub(crate) is_idempotent: bool,
+    /// Base offsets by partition, producer id and base sequence.
+    appended: BTreeMap<(i32, i64, i32), i64>,
+    /// Number of producer ids that were handed out.
+    producers: i64,
     /// Time of all records and of all commits, for lookups.
     pub(crate) written_ms: i64,
     pub(crate) committed_ms: i64,
+    /// Time by which the commit of each partition is later than that of the one before it.
+    pub(crate) commit_step_ms: i64,
     /// Accepted calls that change something, and metadata requests, in order.
     pub(crate) calls: Vec<String>,
     faults: BTreeMap<&'static str, VecDeque<Fault>>,
@@ -278,18 +286,25 @@ impl State {
             return ProduceResponse { request_id: request.request_id, throttle_ms, partitions };
         }
         let write = |part: &ProducePartition| {
-            let count = BatchIter::new(&part.batches).next().unwrap().unwrap().0.count();
+            let header = BatchIter::new(&part.batches).next().unwrap().unwrap().0;
+            let stamp = header.producer().filter(|_| self.is_idempotent);
+            let key = stamp.map(|stamp| (part.partition, stamp.id.get(), stamp.base_sequence));
             let mut result = ProducePartitionResult {
                 topic_id: part.topic_id.clone(),
                 partition: part.partition,
                 log_append_time_ms: -1,
                 ..Default::default()
             };
+            if let Some(offset) = key.and_then(|key| self.appended.get(&key)) {
+                result.base_offset = *offset;
+                return result;
+            }
             match self.find(&part.topic_id, part.partition) {
                 None => result.error = error(ErrorCode::UnknownTopicOrPartition),
                 Some(end) => {
                     result.base_offset = *end;
-                    *end += i64::from(count);
+                    *end += i64::from(header.count());
+                    self.appended.extend(key.map(|key| (key, result.base_offset)));
                 }
             }
             result

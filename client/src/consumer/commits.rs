@@ -279,7 +279,7 @@ const RENEWAL: Duration = Duration::from_secs(3600);
 
 /// The task that commits at an interval, and when [`ConsumerHandle::commit_async`] asks for it.
 pub(super) async fn commit_periodically(shared: Arc<Shared>) {
-    let handle = ConsumerHandle { shared: shared.clone() };
+    let handle = ConsumerHandle { shared: shared.clone(), presence: None };
     let period = shared.options.auto_commit;
     let mut next = period.map(|period| Instant::now() + period);
     let mut renewed = Instant::now();

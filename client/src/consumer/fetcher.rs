@@ -87,7 +87,7 @@ struct Committed {
     /// Topic ids by name.
     topics: BTreeMap<Arc<str>, TopicId>,
     offsets: BTreeMap<TopicPartition, OffsetAndMetadata>,
-    /// Partitions that were added after the group's last commit, with a time before their first record.
+    /// Partitions that were added after the group began, with a time before their first record.
     added: BTreeMap<TopicPartition, i64>,
 }
 type CommittedAnswer = (Vec<(TopicPartition, u64)>, Result<Committed>);
@@ -127,12 +127,13 @@ async fn committed(
     Ok(Committed { topics, offsets, added })
 }
 
-/// Returns those of `missing` that were added to their topic after the group's last commit there, with a time
+/// Returns those of `missing` that were added to their topic after the group began to read it, with a time
 /// before their first record. `Latest` was chosen before they existed, so their records are new to the group.
 ///
 /// Partitions are only ever added behind the others, so this looks for commits below. A partition below another
 /// one with a commit existed already, and the group has left it out. One behind all commits may have existed, too:
-/// the time keeps the consumer from reading such a partition from the start of its log.
+/// the time keeps the consumer from reading such a partition from the start of its log. It is that of the oldest
+/// commit, because other members may have committed again since the partition was added.
 async fn added_since(
     inner: &Inner,
     group: &str,
@@ -144,12 +145,12 @@ async fn added_since(
         (0..inner.partitions_of(&topic)).map(move |partition| TopicPartition::new(topic.clone(), partition))
     };
     let all: Vec<_> = topics.into_iter().flat_map(all).collect();
-    // By topic: the last partition with a commit, and the time of the last commit.
+    // By topic: the last partition with a commit, and the time of the oldest commit.
     let mut known: BTreeMap<Arc<str>, (i32, i64)> = BTreeMap::new();
     for (tp, commit) in inner.fetch_commits(group, &all).await? {
         let (partition, time) = known.entry(tp.topic).or_insert((tp.partition, commit.commit_time_ms));
         *partition = tp.partition.max(*partition);
-        *time = commit.commit_time_ms.max(*time);
+        *time = commit.commit_time_ms.min(*time);
     }
     let since = |tp: &TopicPartition| {
         let (last, time) = known.get(&tp.topic).filter(|(_, time)| *time > 0)?;

@@ -340,7 +340,7 @@ impl Driver {
     }
 
     fn handle(&self) -> ConsumerHandle {
-        ConsumerHandle { shared: self.shared.clone() }
+        ConsumerHandle { shared: self.shared.clone(), presence: None }
     }
 
     /// Joins and syncs once. Returns the assignment.

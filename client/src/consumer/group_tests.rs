@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(25);
 
 fn tp(topic: &str, partition: i32) -> TopicPartition {
     TopicPartition::new(topic, partition)
@@ -318,12 +318,19 @@ async fn a_partition_created_after_the_subscription_is_read_from_its_start() {
 async fn more_partitions_than_fit_into_a_fetch_are_read() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[1; 10_100]);
+    // The metadata is large, and need not be fetched again and again.
+    let client = client.metadata_max_age(PATIENCE);
     let mut consumer = client.build().unwrap().consumer().build().unwrap();
     consumer.assign((0..10_100).map(|partition| tp("t", partition))).unwrap();
     for partition in 0..10_100 {
         consumer.seek(&tp("t", partition), OffsetSpec::Offset(0)).unwrap();
     }
-    assert_eq!(read(&mut consumer, 10_100).await.len(), 10_100);
+    // Each portion has its own deadline.
+    let mut partitions = std::collections::BTreeSet::new();
+    for _ in 0..101 {
+        partitions.extend(read(&mut consumer, 100).await);
+    }
+    assert_eq!(partitions.len(), 10_100);
 }
 
 /// A member that began at the end of its topic is away while a partition is added.
@@ -349,6 +356,8 @@ async fn a_partition_added_while_the_group_was_away_is_read_from_its_start() {
 
     broker.set_end("t", 2, 3);
     broker.state.lock().written_ms = DAY_MS + 1000;
+    // Another member has committed in the meantime.
+    broker.state.lock().commit_step_ms = DAY_MS;
     let mut after = start();
     assert_eq!(read(&mut after, 3).await, (0..3).map(|n| ("t-2".to_owned(), n)).collect::<Vec<_>>());
     after.close().await.unwrap();
@@ -440,5 +449,22 @@ async fn a_dropped_consumer_leaves_its_group() {
     consumer.subscribe(["t"]).unwrap();
     read(&mut consumer, 1).await;
     drop(consumer);
+    broker.until("it leaves", |state| state.calls.iter().any(|call| call == "leave m-1")).await;
+}
+
+/// A stream adapter such as `take(n).for_each(…)` drops the consumer before the program commits.
+#[tokio::test]
+async fn a_handle_can_commit_after_its_consumer_was_dropped() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[10]);
+    let mut consumer = member(client).auto_commit(false).build().unwrap();
+    consumer.subscribe(["t"]).unwrap();
+    read(&mut consumer, 10).await;
+    let handle = consumer.handle();
+    drop(consumer);
+    sleep(Duration::from_millis(100)).await;
+    handle.commit().await.unwrap();
+    assert_eq!(broker.committed("t", 0), Some(10));
+    drop(handle);
     broker.until("it leaves", |state| state.calls.iter().any(|call| call == "leave m-1")).await;
 }

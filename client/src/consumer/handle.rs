@@ -1,5 +1,6 @@
 //! The consumer's methods for subscriptions and positions. Those for commits are in [`super::commits`].
 
+use super::heartbeat::Presence;
 use super::positions::Positions;
 use super::progress::Lag;
 use super::shared::Shared;
@@ -15,6 +16,8 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct ConsumerHandle {
     pub(crate) shared: Arc<Shared>,
+    /// Only in the consumer and in the handles that it has given to the application.
+    pub(super) presence: Option<Arc<Presence>>,
 }
 
 impl fmt::Debug for ConsumerHandle {

@@ -5,10 +5,35 @@ use super::shared::Shared;
 use crate::backoff::Backoff;
 use crate::error::{ErrorCode, Result};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_wire::v1;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
+
+/// Leaves the group when a consumer that was not closed and all its handles have been dropped, so that the other
+/// members need not wait for the end of the session. Until then, a handle can still commit.
+pub(super) struct Presence {
+    shared: Arc<Shared>,
+    runtime: Handle,
+    /// Whether the consumer was dropped without being closed.
+    pub(super) is_abandoned: AtomicBool,
+}
+
+impl Presence {
+    pub(super) fn new(shared: Arc<Shared>, runtime: Handle) -> Arc<Self> {
+        Arc::new(Presence { shared, runtime, is_abandoned: AtomicBool::new(false) })
+    }
+}
+
+impl Drop for Presence {
+    fn drop(&mut self) {
+        if *self.is_abandoned.get_mut() && self.shared.group.member().generation >= 0 {
+            let shared = self.shared.clone();
+            self.runtime.spawn(async move { leave(&shared, "the consumer was dropped").await });
+        }
+    }
+}
 
 /// Leaves the group. A static member does not: the group keeps it until its session times out.
 pub(super) async fn leave(shared: &Arc<Shared>, why: &str) {

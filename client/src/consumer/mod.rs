@@ -92,7 +92,6 @@ pub struct Consumer {
     /// The last call found no record, and `State::waiting` has its waker.
     pending: bool,
     tasks: Vec<Task>,
-    runtime: Handle,
 }
 
 impl fmt::Debug for Consumer {
@@ -120,13 +119,15 @@ impl Consumer {
             tasks.push(Task::spawn(guard(shared.clone(), heartbeat::heartbeat(shared.clone()))));
         }
         Consumer {
-            handle: ConsumerHandle { shared },
+            handle: ConsumerHandle {
+                presence: Some(heartbeat::Presence::new(shared.clone(), runtime)),
+                shared,
+            },
             cursor: None,
             handed_out: Vec::new(),
             seen: 0,
             pending: false,
             tasks,
-            runtime,
         }
     }
 
@@ -302,8 +303,9 @@ impl Consumer {
     /// releases its partitions, leaves the group (unless it is a static member) and stops the background
     /// tasks.
     ///
-    /// A consumer that is dropped instead commits nothing, and leaves its group in the background. If the
-    /// program or its runtime ends before that, the consumer stays a member until its session times out.
+    /// A consumer that is dropped instead commits nothing, and leaves its group in the background once its
+    /// [handles](Self::handle) are dropped, too. If the program or its runtime ends before that, the consumer
+    /// stays a member until its session times out.
     ///
     /// # Errors
     /// Returns the error of the last commit. The consumer is closed nevertheless.
@@ -358,11 +360,9 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        let shared = self.handle.shared.clone();
-        let was_closed = shared.change(|state| std::mem::replace(&mut state.closed, true));
-        if !was_closed && shared.group.member().generation >= 0 {
-            // The other members need not wait for the end of the session. If the runtime ends first, they do.
-            self.runtime.spawn(async move { heartbeat::leave(&shared, "the consumer was dropped").await });
+        let was_closed = self.handle.shared.change(|state| std::mem::replace(&mut state.closed, true));
+        if let Some(presence) = &self.handle.presence {
+            presence.is_abandoned.store(!was_closed, Ordering::Relaxed);
         }
     }
 }

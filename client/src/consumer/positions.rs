@@ -488,7 +488,7 @@ impl Positions {
         }
     }
 
-    /// Handles a partition that was added after the group's last commit, which was later than `since_ms`.
+    /// Handles a partition that was added after the group began, and later than `since_ms`.
     pub(crate) fn added_since(&mut self, tp: &TopicPartition, incarnation: u64, since_ms: i64) {
         if self.current(tp, incarnation).is_some() {
             tracing::info!(partition = %tp, "partition added while the group was away; reading its first records");

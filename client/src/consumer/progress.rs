@@ -15,7 +15,8 @@ pub enum AutoOffsetReset {
     /// Start at the first record in the log.
     Earliest,
     /// Start at the end: read only records that are written from now on. Partitions that are added after the
-    /// group began are read from their start, also if the group was stopped at that time.
+    /// group began are read from their start. If the group was stopped at that time, reading begins at the first
+    /// record whose timestamp is not more than a minute before the group's oldest commit in the topic.
     #[default]
     Latest,
     /// Report an error and wait for a seek.

@@ -50,8 +50,10 @@ impl Strandline for Service {
     type RemoveNodeStream = Answers<RemoveNodeProgress>;
 
     calls! {
-        init_producer_id: InitProducerIdRequest -> InitProducerIdResponse = |_state, asked| {
-            InitProducerIdResponse { error: None, producer_id: 7, producer_epoch: asked.producer_epoch + 1 }
+        init_producer_id: InitProducerIdRequest -> InitProducerIdResponse = |state, asked| {
+            state.producers += 1;
+            let producer_id = if state.is_idempotent { state.producers } else { 7 };
+            InitProducerIdResponse { error: None, producer_id, producer_epoch: asked.producer_epoch + 1 }
         };
         delete_records: DeleteRecordsRequest -> DeleteRecordsResponse;
         create_topic: CreateTopicRequest -> CreateTopicResponse;
@@ -94,12 +96,13 @@ impl Strandline for Service {
         offset_fetch: OffsetFetchRequest -> OffsetFetchResponse = |state, asked| {
             let found = asked.topics.iter().flat_map(|topic| {
                 let id = topic.topic_id[0];
-                let (commits, commit_time_ms) = (&state.commits, state.committed_ms);
+                let (commits, first_ms, step_ms) = (&state.commits, state.committed_ms, state.commit_step_ms);
                 topic.partitions.iter().filter_map(move |partition| {
                     let offset = *commits.get(&(id, *partition))?;
                     let (topic_id, partition) = (id_bytes(id), *partition);
                     Some(CommittedOffset {
-                        topic_id, partition, offset, leader_epoch: -1, commit_time_ms, ..Default::default()
+                        topic_id, partition, offset, leader_epoch: -1,
+                        commit_time_ms: first_ms + i64::from(partition) * step_ms, ..Default::default()
                     })
                 })
             });

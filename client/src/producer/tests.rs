@@ -227,6 +227,8 @@ fn a_producer_dropped_at_the_end_of_the_program_delivers_its_records() {
     let home = tokio::runtime::Runtime::new().unwrap();
     let (broker, _server, client) = home.block_on(async { Broker::start() });
     broker.create("t", &[0]);
+    // Batches that are in flight when the runtime ends are sent again.
+    broker.state.lock().is_idempotent = true;
     let mut client = client.build().unwrap();
     // The broker's runtime stays alive, as a broker on a real network would.
     Arc::get_mut(&mut client.inner).unwrap().options.real_network = true;
