@@ -103,9 +103,10 @@ pub(crate) fn of_table(text: &[u8], is_table: bool) -> Result<Bytes, String> {
     let is_value = |name: &str| member(name) == Some("value");
     let mut rows = Rows::open(text, |name| is_table || is_value(name))?.bounded(text.len());
     let names = rows.names();
-    // A table of names and values, for instance, has a column "Value" and is not a table of events.
+    // Many tables have a column "Value" and are not tables of events, such as a series of "Timestamp,Value".
     let has_value = names.iter().any(|name| name == "value")
-        || names.iter().any(|name| is_value(name))
+        || !is_table
+            && names.iter().any(|name| is_value(name))
             && names.iter().all(|name| name.is_empty() || member(name).is_some());
     if !has_value && !is_table {
         return Err(

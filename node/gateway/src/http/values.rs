@@ -29,7 +29,8 @@ pub(crate) fn split(headers: &HeaderMap, body: &Bytes) -> Result<Values, String>
         ("text/plain", _) => lines(body),
         (_, Some(b'[')) => {
             let values: Vec<&RawValue> = serde_json::from_slice(body).map_err(not_json)?;
-            values.into_iter().map(|value| body.slice_ref(value.get().as_bytes())).collect()
+            let values = values.into_iter().take(MAX_EVENTS + 1);
+            values.map(|value| body.slice_ref(value.get().as_bytes())).collect()
         }
         (_, Some(b'{')) => {
             let values = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();

@@ -146,6 +146,8 @@ fn csv_columns_are_event_fields_or_members_of_the_value() {
     // Spaces after a comma, and capital letters.
     let one = Record::to("t").key("k").value("a");
     assert_eq!(made("Key, Value\nk,a\n", false), Ok(Ok(vec![one])));
+    let row = Record::to("t").value(r#"{"Timestamp":"5","Value":"7"}"#);
+    assert_eq!(made("Timestamp,Value\n5,7\n", true), Ok(Ok(vec![row])), "a declared table keeps its columns");
     assert!(made("Name,Value\nk,a\n", false).unwrap_err().contains("text/csv"));
     let table = "value,valueEncoding\nAAE=,base64\n\"{\"\"a\"\":1}\",json\nx,\n";
     let encoded = [&b"\0\x01"[..], br#"{"a":1}"#, b"x"].map(|value| Record::to("t").value(value));
