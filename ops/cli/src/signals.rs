@@ -82,8 +82,12 @@ mod tests {
         let send = || assert_eq!(unsafe { libc::raise(libc::SIGUSR2) }, 0);
         send();
         signals.next().await;
+        assert!(signals.last.is_some());
+        // However slowly this test runs, the next signal comes within the time.
+        signals.last = Some(Instant::now() + Duration::from_secs(3600));
         send();
         assert!(tokio::time::timeout(Duration::from_millis(100), signals.next()).await.is_err());
+        signals.last = Some(Instant::now());
         tokio::time::sleep(REPEATED_WITHIN).await;
         send();
         signals.next().await;
