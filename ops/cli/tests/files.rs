@@ -52,6 +52,12 @@ fn a_file_of_events_is_written_as_a_whole_or_not_at_all() {
     written(&["ingest.events"], json.as_bytes());
     wait_for_totals(&gateway, "j", (2, 3.0));
 
+    let damaged = produce_file(cli, &["ingest.events"], b"{\"client\":\"k\"}\nnonsense\n");
+    assert!(
+        String::from_utf8_lossy(&damaged.stderr).contains("1 lines are not JSON, the first is line 2"),
+        "{damaged:?}"
+    );
+
     let end = cli.read("ingest.events").lines().count();
     let good = "G;buy;1;2024-01-15\n".repeat(3);
     for (rows, says) in [
@@ -136,6 +142,9 @@ fn an_existing_installation_keeps_its_rules_until_it_is_told_otherwise() {
     let orders = r#"[{"id":1,"client":"a","amount":20,"ts":0},{"id":2,"client":"a","amount":20,"ts":0}]"#;
     let duplicates = || post(&gateway.address, "/api/events", orders).expect(200)["duplicates"].clone();
     assert_eq!((duplicates(), duplicates()), (json!(1), json!(2)));
+    let in_text =
+        post(&gateway.address, "/api/events", r#"{"source":"b","payload":"{\"amount\":7}"}"#).expect(200);
+    assert!(in_text["hint"].as_str().is_some_and(|hint| hint.contains("count as 0")), "{in_text}");
     assert_eq!(status()["rulesVersion"], 1);
     let hint = status()["hint"].as_str().expect("a hint").to_owned();
     let command = hint.split('`').nth(1).expect("a command").to_owned();
@@ -170,4 +179,20 @@ fn any_json_or_text_can_be_stored_as_it_is() {
         "{\"date\":1,\"log\":\"a\"}\n{\"value\":2}\n{\"action\":\"opened\"}\n[12:00] one\n[12:01] two\n";
     assert_eq!(single.cli.read("logs"), expected);
     send("/produce?topic=logs&body=lines", "text/plain", "x").expect(400);
+}
+
+#[test]
+fn refused_requests_say_what_to_send_instead() {
+    let single = Single::start(&[]);
+    let gateway = Gateway::start(&single.cli.bootstrap);
+    let form = ["content-type: multipart/form-data; boundary=b"];
+    let upload =
+        request(&gateway.address, "POST", "/api/events", &form, "--b\r\n\r\nclient\r\na\r\n--b--\r\n");
+    let problem = upload.expect(400);
+    assert!(problem["hint"].as_str().is_some_and(|hint| hint.contains("--data-binary")), "{problem}");
+
+    single.cli.ok(&["topic", "create", "t", "--partitions", "2", "--config", "max.message.bytes=2048"]);
+    let events = json!([{"partition": 0, "value": "small"}, {"partition": 1, "value": "x".repeat(10_000)}]);
+    let problem = post(&gateway.address, "/v1/topics/t/records", &events.to_string()).expect(413);
+    assert_eq!(problem["results"][1]["problem"]["may_have_happened"], false, "{problem}");
 }

@@ -17,7 +17,7 @@ mod config;
 pub mod dead_letters;
 mod http;
 pub mod normalise;
-mod otlp;
+pub mod otlp;
 mod pipeline;
 mod processor;
 mod progress;

@@ -8,6 +8,10 @@ use std::borrow::Cow;
 const LOGS: &str = "resourceLogs";
 const OTHERS: [&str; 2] = ["resourceMetrics", "resourceSpans"];
 
+/// Bytes that the events of one request may have. Each repeats its resource and scope, so a small export can
+/// describe gigabytes.
+pub const MAX_SPLIT_BYTES: usize = 64 << 20;
+
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Export<'a> {
@@ -78,11 +82,12 @@ struct LogEvent<'a> {
     log: &'a RawValue,
 }
 
-/// The events of an export, at most `most` of them; `None` if the text is another event.
+/// The events of an export, at most `most` of them; `None` if the text is another event. Their bytes are taken
+/// from `room`.
 ///
 /// # Errors
-/// If the export has no logs, or is damaged.
-pub(super) fn split(text: &str, most: usize) -> Result<Option<Vec<Box<RawValue>>>, String> {
+/// If the export has no logs, is damaged, or needs more room.
+pub fn split(text: &str, most: usize, room: &mut usize) -> Result<Option<Vec<Box<RawValue>>>, String> {
     let begins_with = |member: &str| {
         let rest = text.strip_prefix('{').and_then(|rest| rest.trim_start().strip_prefix('"'));
         rest.and_then(|rest| rest.strip_prefix(member)).is_some_and(|rest| rest.starts_with('"'))
@@ -117,7 +122,11 @@ pub(super) fn split(text: &str, most: usize) -> Result<Option<Vec<Box<RawValue>>
                     scope: of_scope.scope,
                     log,
                 };
-                events.push(serde_json::value::to_raw_value(&event).map_err(|error| error.to_string())?);
+                let event = serde_json::value::to_raw_value(&event).map_err(|error| error.to_string())?;
+                *room = room.checked_sub(event.get().len()).ok_or(
+                    "the log records are too large as events, each of which repeats its resource; send fewer at once",
+                )?;
+                events.push(event);
             }
         }
     }
@@ -129,7 +138,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_large_resource_is_not_repeated_without_a_limit() {
+        let text = format!(
+            r#"{{"resourceLogs":[{{"resource":{{"name":"{}"}},"scopeLogs":[{{"logRecords":[{}]}}]}}]}}"#,
+            "x".repeat(1000),
+            ["{}"; 100].join(",")
+        );
+        let mut room = 150_000;
+        assert_eq!(split(&text, 100, &mut room).unwrap().unwrap().len(), 100);
+        assert!(split(&text, 100, &mut room).unwrap_err().contains("send fewer at once"));
+    }
+
+    #[test]
     fn an_export_is_an_event_for_each_log_record() {
+        let split = |text: &str, most| split(text, most, &mut { MAX_SPLIT_BYTES });
         let text = r#"{"resourceLogs":[{"resource":{"attributes":[{"key":"service.name","value":{"stringValue":"shop"}}]},
             "scopeLogs":[{"logRecords":[{"timeUnixNano":"1767225600500000000","body":{"stringValue":"one"}},
             {"timeUnixNano":"0","observedTimeUnixNano":"1767225600600000000","body":{"stringValue":"two"}}]}]},

@@ -82,15 +82,15 @@ impl Ingest {
         let found: Vec<(EventId, Result<Normalised, Rejection>)> = events
             .iter()
             .enumerate()
-            .map(|(at, original)| match rules.identify(original.get(), now_ms) {
-                Ok(found) => {
-                    let found = match &options.delivery {
-                        Some(delivery) => found.delivered_as(format!("{delivery}\n{at}")),
-                        None => found.or_named(|| format!("{:016x}-{at}", *request)),
-                    };
-                    (found.id(), Ok(found))
+            .map(|(at, original)| {
+                let delivery = options.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"));
+                match rules.identify_delivered(original.get(), now_ms, delivery) {
+                    Ok(found) => {
+                        let found = found.or_named(|| format!("{:016x}-{at}", *request));
+                        (found.id(), Ok(found))
+                    }
+                    Err(rejection) => (EventId::of(original.get().as_bytes()), Err(rejection)),
                 }
-                Err(rejection) => (EventId::of(original.get().as_bytes()), Err(rejection)),
             })
             .collect();
         let record = |at: usize| match &found[at] {

@@ -23,6 +23,8 @@ pub enum Decimals {
     /// The table can be read only once. The first cell that shows the sign decides, and comes too late if an
     /// ambiguous one was read before it.
     Unknown,
+    /// The rules read every amount with a decimal comma (`ingest.rules.decimal_comma`).
+    Configured,
 }
 
 /// What a cell shows about the decimal sign.
@@ -58,6 +60,8 @@ impl Evidence {
                     false => Evidence::Sign(if one == ',' { Comma } else { Point }),
                 }
             }
+            // A date or a version, for instance.
+            _ if Amount::from_cell(&number).is_none() && with_comma(&number).is_none() => Evidence::None,
             // Only the sign of thousands occurs more than once, and the decimal sign comes last.
             [first, .., last] if first == last => Evidence::Sign(if first == ',' { Point } else { Comma }),
             [.., last] => Evidence::Sign(if last == ',' { Comma } else { Point }),
@@ -106,6 +110,9 @@ mod tests {
             ("1 200", Evidence::None),
             ("2024-01-15", Evidence::None),
             ("many, many", Evidence::None),
+            ("15.01.2024", Evidence::None),
+            ("10.0.0.1", Evidence::None),
+            ("1,2,3", Evidence::None),
             ("", Evidence::None),
         ] {
             assert_eq!(Evidence::of(cell), shown, "{cell}");

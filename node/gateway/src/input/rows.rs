@@ -218,7 +218,10 @@ impl<R: BufRead> Rows<R> {
                 ));
             }
             self.check_unnamed()?;
-            self.check_decimals()?;
+            match self.decimals {
+                Decimals::Configured => self.check_configured_comma()?,
+                Decimals::Known(_) | Decimals::Unknown => self.check_decimals()?,
+            }
             let event = Event {
                 names: &self.names,
                 row: &self.row,
@@ -244,10 +247,12 @@ impl<R: BufRead> Rows<R> {
             self.names.get(*at).is_some_and(String::is_empty) && !trimmed(cell).is_empty()
         };
         for (at, cell) in self.row.iter().enumerate().filter(unnamed) {
-            // Row numbers begin at 0 or 1, and grow.
+            // Row numbers begin at 0 or 1, and grow. Those of a table that was filtered or sorted may be any numbers,
+            // which are skipped only if they cannot be the missing amounts.
+            let has_amounts = self.columns.iter().any(|column| column.is_amount);
             let number = trimmed(cell).parse::<u64>().ok().filter(|_| at == 0);
             let is_next = |number: &u64| self.row_number.map_or(*number < 2, |last| *number > last);
-            match number.filter(is_next) {
+            match number.filter(|number| has_amounts || is_next(number)) {
                 Some(number) => self.row_number = Some(number),
                 None => {
                     return Err(format!(
@@ -298,6 +303,28 @@ impl<R: BufRead> Rows<R> {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a table with decimal points if a decimal comma would silently give one of its amounts another value.
+    fn check_configured_comma(&mut self) -> Result<(), String> {
+        for (cell, _) in self.row.iter().zip(&self.columns).filter(|(_, column)| column.is_amount) {
+            match Evidence::of(cell) {
+                Evidence::Sign(sign @ DecimalSign::Point) if self.sign.is_none() => {
+                    self.sign = Some((sign, self.line(), cell.to_owned()));
+                }
+                Evidence::Ambiguous if self.ambiguous.is_none() => {
+                    self.ambiguous = Some((self.line(), cell.to_owned()));
+                }
+                _ => {}
+            }
+        }
+        match (&self.sign, &self.ambiguous) {
+            (Some((_, line, cell)), Some((other_line, other))) => Err(format!(
+                "line {line}: {cell} has a decimal point, but {other} in line {other_line} would be read with a decimal \
+                 comma (ingest.rules.decimal_comma is set); write all amounts with a decimal comma"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Whether the row is marked as a total, as exports append them. Ingesting it would count every amount
@@ -414,6 +441,13 @@ mod tests {
             assert!(found.contains(why), "{text}: {found}");
         }
         assert_eq!(events(",client\n0,a\n1,b\n5,c\n").unwrap().len(), 3);
+        let sorted = |text: &'static str| {
+            let rows = Rows::open(text.as_bytes(), |_| true).unwrap();
+            rows.with_amounts(|name| name == "amount", Decimals::Known(None)).decimal_sign()
+        };
+        assert_eq!(sorted(",client,amount\n7,a,1\n3,b,2\n"), Ok(None));
+        assert!(sorted(",client,date\n7,a,1\n3,b,2\n").is_err(), "they may be the amounts");
+        assert!(sorted(",client,amount\nx,a,1\n").is_err());
         // Any name is known, so that a title with separators looks like a header.
         let title = "Sales of January,,\nclient,type,amount\nAnn,buy,12.50\n";
         let mut rows = Rows::open(title.as_bytes(), |_| true).unwrap();
@@ -446,6 +480,10 @@ mod tests {
             mixed.contains("line 3: 12.50 has a decimal point, but 12,50 in line 2 has a decimal comma"),
             "{mixed}"
         );
+        let configured = |text| all(open(text, Decimals::Configured));
+        assert_eq!(configured("amount;note\n1.200;\n12,50;\n").unwrap().len(), 2);
+        let points = configured("amount;note\n1.200;\n12.50;\n").unwrap_err();
+        assert!(points.contains("line 3: 12.50 has a decimal point, but 1.200 in line 2"), "{points}");
         let once = |text| all(open(text, Decimals::Unknown));
         assert_eq!(
             once("amount;note\n12,50;\n1.200;\n").unwrap(),

@@ -1,12 +1,11 @@
 //! `POST /api/events` and `POST /register_event`.
 
-use super::super::normalise::{EventId, Rules, RulesVersion, format_time};
+use super::super::normalise::{Rules, RulesVersion, format_time};
 use super::super::otlp;
-use super::super::pipeline::outdated;
 use super::super::store::{Status, StoredEvent};
 use super::super::submit::{Options, Outcome, Submitted};
 use super::parameters::Parameters;
-use super::pipeline;
+use super::{hints, pipeline};
 use crate::app::AppState;
 use crate::http::access;
 use crate::http::cloudevents::{self, Mode};
@@ -24,7 +23,6 @@ use serde::Serialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::fmt;
 use strandline_client::Error;
 use utoipa::ToSchema;
@@ -118,7 +116,7 @@ pub(super) struct Answer {
     failed: usize,
     #[serde(skip_serializing_if = "is_zero")]
     pending: usize,
-    /// What to do if different events of the request count as one.
+    /// What to do if events of the request count as one, or without their amount.
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
     results: Vec<ResultDocument>,
@@ -221,7 +219,7 @@ async fn take_all(
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let options = Options { simulate_failure, wait: true, delivery: delivery(&request, rules) };
     let submitted = ingest.submit(&events, options).await?;
-    let hint = merged(&events, &submitted, rules.version());
+    let hint = hints::of(&events, &submitted, rules.version(), ingest.rules_of(RulesVersion::LATEST));
     let error = submitted.iter().find_map(|one| match &one.outcome {
         Outcome::Unwritten(error) => Some(error.clone()),
         _ => None,
@@ -253,29 +251,10 @@ fn text_of_events(request: &WriteRequest, rules: &Rules) -> Result<Bytes, Proble
 
 /// The id of the delivery, which a webhook repeats when it sends its event again.
 fn delivery(request: &WriteRequest, rules: &Rules) -> Option<String> {
-    let (name, value) =
-        rules.id_headers().iter().find_map(|name| Some((name, request.headers.get(name)?)))?;
+    let mut named = rules.id_headers().iter().filter_map(|name| Some((name, request.headers.get(name)?)));
+    let (name, value) = named.find(|(_, value)| !value.is_empty())?;
     // Senders choose their ids independently.
     Some(format!("{}:{}", name.to_lowercase(), String::from_utf8_lossy(value.as_bytes())))
-}
-
-/// A hint if events of one request have different text, and still count as one.
-fn merged(events: &[&RawValue], submitted: &[Submitted], version: RulesVersion) -> Option<String> {
-    let mut texts: BTreeMap<EventId, &str> = BTreeMap::new();
-    let mut count = 0;
-    for (event, one) in events.iter().zip(submitted) {
-        count += u32::from(*texts.entry(one.id).or_insert(event.get()) != event.get());
-    }
-    let advice = match version {
-        RulesVersion::V1 => outdated(version),
-        _ => "give each an id, in a field such as \"id\" or one that ingest.rules.id_fields names".to_owned(),
-    };
-    (count > 0).then(|| {
-        format!(
-            "{count} events have the same client, metric, amount and time as another one of this request, and count \
-             once with it although their text differs; if they are different events: {advice}"
-        )
-    })
 }
 
 /// The problem for a request of which at least one event could not be written.
@@ -432,12 +411,12 @@ fn parse<'a>(body: &'a [u8], most: usize, rules: &Rules) -> Result<Vec<Cow<'a, R
 
 /// Replaces exports of OpenTelemetry by the events in them, up to one more than allowed.
 fn without_exports(events: Vec<Cow<'_, RawValue>>, most: usize) -> Result<Vec<Cow<'_, RawValue>>, Problem> {
-    let mut all = Vec::with_capacity(events.len());
+    let (mut all, mut room) = (Vec::with_capacity(events.len()), otlp::MAX_SPLIT_BYTES);
     for event in events {
         if all.len() > most {
             break;
         }
-        match otlp::split(event.get(), most + 1 - all.len()).map_err(Problem::invalid)? {
+        match otlp::split(event.get(), most + 1 - all.len(), &mut room).map_err(Problem::invalid)? {
             Some(logs) => all.extend(logs.into_iter().map(Cow::Owned)),
             None => all.push(event),
         }
@@ -480,12 +459,14 @@ fn rows<'a>(text: &str, most: usize, rules: &Rules) -> Result<Vec<Cow<'a, RawVal
     let wrong = |why: String| Problem::invalid(format!("the body: {why}")).hint("nothing was ingested");
     let open = |decimals| {
         let found = Rows::open(text.as_bytes(), |name| rules.knows_field(name)).map_err(wrong)?;
-        let is_amount = |name: &str| rules.is_amount_with_point(name);
+        let is_amount = |name: &str| rules.is_amount(name);
         Ok::<_, Problem>(found.bounded(text.len()).with_amounts(is_amount, decimals))
     };
-    // Later rows may show how the amounts of the first ones are written.
-    let sign = open(Decimals::Known(None))?.decimal_sign().map_err(wrong)?;
-    let mut rows = open(Decimals::Known(sign))?;
+    let mut rows = open(match rules.has_decimal_comma() {
+        true => Decimals::Configured,
+        // Later rows may show how the amounts of the first ones are written.
+        false => Decimals::Known(open(Decimals::Known(None))?.decimal_sign().map_err(wrong)?),
+    })?;
     let mut events = Vec::new();
     while events.len() <= most
         && let Some(event) = rows.next_event().map_err(wrong)?

@@ -1,6 +1,7 @@
 //! The routes of the pipeline. `ops/docs/ingest.md` documents the formats with examples.
 
 mod events;
+mod hints;
 mod parameters;
 mod queries;
 mod status;

@@ -54,11 +54,6 @@ impl Normalised {
         self
     }
 
-    /// Identifies the event by the id of its delivery, which its sender repeats when it sends the event again.
-    pub fn delivered_as(self, id: String) -> Self {
-        Normalised { own_id: Some(id), is_undated: !self.has_time, ..self }
-    }
-
     /// SHA-256 of the canonical form.
     pub fn id(&self) -> EventId {
         EventId::of(self.event.canonical_with(self.own_id.as_deref(), !self.is_undated).as_bytes())

@@ -206,7 +206,25 @@ fn events_are_the_same_if_their_ids_or_their_text_say_so() {
             r#"{"id":{"$oid":"5f"},"client":"a","amount":1}"#,
             true,
         ),
+        // Several ids are not interchangeable.
+        (r#"{"id":5,"order_id":6,"amount":20,"ts":0}"#, r#"{"id":6,"order_id":5,"amount":20,"ts":0}"#, false),
+        // An id that names a thing does not make one event of all that happens to it.
+        (r#"{"id":"sensor","value":5,"n":1}"#, r#"{"id":"sensor","value":5,"n":2}"#, false),
+        (r#"{"order_id":7,"message":"created"}"#, r#"{"order_id":7,"message":"paid"}"#, false),
+        (
+            r#"{"order_id":7,"type":"status","date":"2024-01-15","now":"paid"}"#,
+            r#"{"order_id":7,"type":"status","date":"2024-01-15","now":"sent"}"#,
+            false,
+        ),
+        // A webhook that names itself may change in its next delivery.
+        (
+            r#"{"id":"evt_9","type":"charge","created":1700000000,"pending_webhooks":2}"#,
+            r#"{"id":"evt_9","type":"charge","created":1700000000,"pending_webhooks":1}"#,
+            true,
+        ),
         // Lines of a log.
+        (r#"{"date":0,"id":1,"name":"app","msg":"a"}"#, r#"{"date":0,"id":1,"name":"app","msg":"b"}"#, false),
+        (r#"{"date":0,"count":3,"log":"a"}"#, r#"{"date":0,"count":3,"log":"b"}"#, false),
         (r#"{"date":1767225600.5,"log":"first"}"#, r#"{"date":1767225600.5,"log":"second"}"#, false),
         (r#"{"date":1767225600.5,"log":"a  b"}"#, r#"{ "log":"a  b", "date":1767225600.5 }"#, true),
         (r#"{"date":1767225600.5,"log":"a  b"}"#, r#"{"date":1767225600.5,"log":"a b"}"#, false),
@@ -227,6 +245,21 @@ fn events_are_the_same_if_their_ids_or_their_text_say_so() {
 }
 
 #[test]
+fn the_id_of_a_delivery_joins_only_events_that_are_sent_again() {
+    let rules = Rules::compile(RulesConfig::default()).unwrap();
+    let id = |text: &str, delivery: &str, arrival| {
+        rules.identify_delivered(text, arrival, Some(delivery.to_owned())).unwrap().id()
+    };
+    let opened = r#"{"action":"opened"}"#;
+    assert_eq!(id(opened, "1", ARRIVAL), id(opened, "1", ARRIVAL + 1));
+    assert_ne!(id(opened, "1", ARRIVAL), id(opened, "2", ARRIVAL));
+    // Some senders have the same header in all their requests.
+    assert_ne!(id(opened, "1", ARRIVAL), id(r#"{"action":"closed"}"#, "1", ARRIVAL));
+    let order = |number: u32| format!(r#"{{"order_id":{number},"amount":20,"ts":0}}"#);
+    assert_ne!(id(&order(1), "1", ARRIVAL), id(&order(2), "1", ARRIVAL));
+}
+
+#[test]
 fn nested_fields_are_found_in_text_and_lists_or_the_event_is_rejected() {
     for (text, expected) in [
         (
@@ -238,6 +271,11 @@ fn nested_fields_are_found_in_text_and_lists_or_the_event_is_rejected() {
             "a sale 7 1970-01-01T00:00:00.000Z",
         ),
         (r#"{"source":"a","data":{"amount":7,"ts":0}}"#, "a unknown 7 1970-01-01T00:00:00.000Z"),
+        // Details do not replace what the event says itself.
+        (
+            r#"{"client":"a","type":"sale","amount":10,"ts":0,"data":{"name":"Cup","value":3,"source":"web","ts":9}}"#,
+            "a sale 10 1970-01-01T00:00:00.000Z",
+        ),
         (r#"{"source":"a","payload":[{"amount":7},{"amount":8}]}"#, "invalid_amount"),
         (r#"{"source":"a","payload":"{\"amount\":7"}"#, "invalid_amount"),
         // The amount is beside the list.

@@ -10,6 +10,8 @@ use std::borrow::Cow;
 
 /// Binary data of a CloudEvent.
 const BASE64_FIELD: &str = "data_base64";
+/// Names under which CloudEvents and webhooks have their details.
+pub(super) const DATA_FIELDS: [&str; 2] = ["data", BASE64_FIELD];
 
 /// The nested object of an event.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,9 +29,8 @@ pub(super) fn object<'a>(outer: &Fields<'a>, names: &[String]) -> Nested<'a> {
 }
 
 /// Like [`object`], but also finds an object that is written as text, or is the only one in a list.
-pub(super) fn find<'a>(outer: &Fields<'a>, names: &[String]) -> Nested<'a> {
-    let base64 = outer.text(BASE64_FIELD).map(|text| (BASE64_FIELD, text));
-    for (name, text) in texts(outer, names).chain(base64) {
+pub(super) fn find<'a>(outer: &Fields<'a>, names: &[impl AsRef<str>]) -> Nested<'a> {
+    for (name, text) in texts(outer, names) {
         match read(name, text) {
             Nested::None => {}
             Nested::Unread(why) => return Nested::Unread(format!("{name} {why}")),
@@ -40,12 +41,13 @@ pub(super) fn find<'a>(outer: &Fields<'a>, names: &[String]) -> Nested<'a> {
 }
 
 /// The fields with these names, exact matches first.
-fn texts<'f, 'a>(
+fn texts<'f, 'a, N: AsRef<str>>(
     outer: &'f Fields<'a>,
-    names: &'f [String],
-) -> impl Iterator<Item = (&'f str, &'a str)> + use<'f, 'a> {
-    let exact = names.iter().filter_map(move |name| outer.text(name).map(|text| (name.as_str(), text)));
-    exact.chain(names.iter().flat_map(move |name| outer.alike(name)))
+    names: &'f [N],
+) -> impl Iterator<Item = (&'f str, &'a str)> + use<'f, 'a, N> {
+    let names = names.iter().map(N::as_ref);
+    let exact = names.clone().filter_map(move |name| outer.text(name).map(|text| (name, text)));
+    exact.chain(names.flat_map(move |name| outer.alike(name)))
 }
 
 fn read<'a>(name: &str, text: &'a str) -> Nested<'a> {

@@ -29,18 +29,29 @@ pub(super) fn of_cloud_event(fields: &Fields<'_>) -> Option<String> {
     Some(text("source")? + SEPARATOR + &text("id")?)
 }
 
-/// All ids that the sender gave the event, whatever their order and the spelling of their names.
+/// All ids that the sender gave the event, whatever their order and the spelling of their names. Several ids keep
+/// their names: order 5 with payment 6 is not order 6 with payment 5.
 pub(super) fn of_fields(layers: [&Fields<'_>; 2], names: &IdNames) -> Result<Option<String>, Rejection> {
-    let mut ids = BTreeSet::new();
+    let mut ids: Vec<(String, String)> = Vec::new();
     for (field, text) in layers.into_iter().flat_map(Fields::iter) {
-        if names.0.contains(&letters(field).collect::<String>())
+        let kind: String = letters(field).collect();
+        if names.0.contains(&kind)
             && let Some(id) =
                 name::read_id(field, text).map_err(|what| Rejection::new(Reason::InvalidId, what))?
         {
-            ids.insert(id);
+            ids.push((kind, id));
         }
     }
-    Ok((!ids.is_empty()).then(|| ids.into_iter().collect::<Vec<_>>().join(SEPARATOR)))
+    // Stable, so that ids of the same name stay in the order of their layers.
+    ids.sort_by(|one, other| one.0.cmp(&other.0));
+    ids.dedup();
+    let has_several = ids.len() > 1;
+    Ok(joined(ids.into_iter().map(|(kind, id)| if has_several { format!("{kind}={id}") } else { id })))
+}
+
+/// One id that consists of these; `None` if there are none.
+pub(super) fn joined(ids: impl IntoIterator<Item = String>) -> Option<String> {
+    ids.into_iter().reduce(|all, id| all + SEPARATOR + &id)
 }
 
 /// Digest of all fields, whatever their order and the space between them.

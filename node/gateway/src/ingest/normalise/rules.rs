@@ -1,15 +1,16 @@
 //! The rule set: names and formats of the fields, and defaults for missing ones.
 //!
 //! Each kind of field has a list of names, and the first one that the event has is used. The nested object is
-//! searched before the event itself, because it is more specific than the envelope. If no name matches
-//! exactly, names match that differ only in letter case, spaces and punctuation. `null` and blank text count
-//! as missing. If the selected field has an invalid value, the event is rejected; the next name is not tried.
+//! searched before the event itself, because it is more specific than the envelope; `data` is searched after
+//! it, because it may describe anything. If no name matches exactly, names match that differ only in letter
+//! case, spaces and punctuation. `null` and blank text count as missing. If the selected field has an invalid
+//! value, the event is rejected; the next name is not tried.
 
 use super::amount::{Amount, digits_before_exponent, without_separators};
 use super::event::{Event, Normalised};
 use super::fields::{Fields, Value, is_alike};
 use super::name::{self, trimmed};
-use super::nested::{self, Nested};
+use super::nested::{self, DATA_FIELDS, Nested};
 use super::own_id::{self, IdNames};
 use super::rules_config::{RulesConfig, VersionedNames};
 use super::time;
@@ -153,10 +154,14 @@ impl Rules {
         lists.into_iter().flatten().any(|known| is_alike(known, name))
     }
 
-    /// Whether a table may write the field with this name with a decimal comma, although the rules expect a
-    /// decimal point.
-    pub fn is_amount_with_point(&self, name: &str) -> bool {
-        !self.config.decimal_comma && self.config.amount_fields.iter().any(|known| is_alike(known, name))
+    /// Whether a field with this name may be the amount.
+    pub fn is_amount(&self, name: &str) -> bool {
+        self.config.amount_fields.iter().any(|known| is_alike(known, name))
+    }
+
+    /// Whether amounts in text are read with a decimal comma.
+    pub fn has_decimal_comma(&self) -> bool {
+        self.config.decimal_comma
     }
 
     /// Maximum size of an event, in bytes.
@@ -177,6 +182,20 @@ impl Rules {
     /// # Errors
     /// Why the event was rejected, for its sender.
     pub fn identify(&self, text: &str, arrival_ms: i64) -> Result<Normalised, Rejection> {
+        self.identify_delivered(text, arrival_ms, None)
+    }
+
+    /// Like [`identify`](Self::identify). `delivery` is an id that the sender of a webhook repeats when it sends
+    /// the event again.
+    ///
+    /// # Errors
+    /// Why the event was rejected, for its sender.
+    pub fn identify_delivered(
+        &self,
+        text: &str,
+        arrival_ms: i64,
+        delivery: Option<String>,
+    ) -> Result<Normalised, Rejection> {
         if text.len() > self.config.max_event_bytes {
             return Err(Rejection::new(
                 Reason::TooLarge,
@@ -190,9 +209,11 @@ impl Rules {
         let outer = Fields::parse(text)?;
         let is_first = self.version == RulesVersion::V1;
         let payload = match is_first {
-            true => nested::object(&outer, &self.names.payload_fields),
-            false => nested::find(&outer, &self.names.payload_fields),
+            true => nested::object(&outer, &self.config.payload_fields),
+            false => nested::find(&outer, &self.config.payload_fields),
         };
+        let is_data = !is_first && payload == Nested::None;
+        let payload = if is_data { nested::find(&outer, &DATA_FIELDS) } else { payload };
         let (payload, unread) = match payload {
             Nested::None => (None, None),
             Nested::Object(text) => (Some(text), None),
@@ -200,8 +221,8 @@ impl Rules {
         };
         let inner = payload.as_deref().map(Fields::parse).transpose()?.unwrap_or_default();
         let cloud_event = if is_first { None } else { own_id::of_cloud_event(&outer) };
-        // The attributes of a CloudEvent say what it is, and its data may have any names.
-        let layers = if cloud_event.is_some() { [&outer, &inner] } else { [&inner, &outer] };
+        // The attributes of a CloudEvent say what it is, also where `data` is configured as its payload.
+        let layers = if is_data || cloud_event.is_some() { [&outer, &inner] } else { [&inner, &outer] };
         let event = Reader { rules: self, layers, unread };
         let client = event.client()?;
         // From here on, rejections have the name of the client, so that it can find them.
@@ -213,16 +234,19 @@ impl Rules {
         let amount = event.amount().map_err(of_client)?;
         let time_ms = event.time().map_err(of_client)?;
         let has_time = time_ms.is_some();
-        let own_id = match cloud_event {
-            Some(id) => Some(id),
-            None => event.own_id().map_err(of_client)?,
+        let (own_id, is_undated) = match cloud_event {
+            Some(id) => (Some(id), !has_time),
+            None => {
+                let named = event.own_id().map_err(of_client)?;
+                let is_undated = !has_time && (delivery.is_some() || !is_first && named.is_some());
+                let is_vague = !is_first
+                    && has_time
+                    && event.is_vague(amount.is_some(), named.is_some()).map_err(of_client)?;
+                // An id may name a sensor or an order. Without a time, only the text tells its events apart.
+                let text = (is_undated || is_vague).then(|| own_id::of_text(&outer));
+                (own_id::joined([named, delivery, text].into_iter().flatten()), is_undated)
+            }
         };
-        let is_undated = !is_first && !has_time && own_id.is_some();
-        // Nothing but their text distinguishes the lines of a log.
-        let own_id = own_id.or_else(|| {
-            let is_text = !is_first && has_time && amount.is_none();
-            is_text.then(|| own_id::of_text(&outer))
-        });
         let amount = match amount {
             Some(amount) => amount,
             None => event.default_amount().map_err(of_client)?,
@@ -340,16 +364,38 @@ impl<'r, 'a> Reader<'r, 'a> {
         default.ok_or_else(|| Rejection::new(Reason::MissingAmount, missing()))
     }
 
-    /// Whether this is a message of a log, whose fields such as `count` and `total` are no amounts: it has
-    /// neither a client nor a metric, nor a field that is called an amount.
+    fn has(&self, name: &str) -> bool {
+        self.layers.iter().any(|fields| fields.alike(name).next().is_some())
+    }
+
+    /// Whether the event has a message, and no field that is called an amount.
+    fn is_message(&self) -> bool {
+        ["message", "log", "msg"].into_iter().any(|name| self.has(name)) && !self.has("amount")
+    }
+
+    /// Whether this is a line of a log, whose fields such as `count` and `total` are no amounts: a message with
+    /// neither a client nor a metric.
     fn is_log_line(&self) -> Result<bool, Rejection> {
         let config = &self.rules.config;
-        let has = |name: &str| self.layers.iter().any(|fields| fields.alike(name).next().is_some());
         Ok(self.rules.version != RulesVersion::V1
-            && ["message", "log", "msg"].into_iter().any(has)
-            && !has("amount")
+            && self.is_message()
             && self.pick(&config.client_fields)?.is_none()
             && self.pick(&config.metric_fields)?.is_none())
+    }
+
+    /// Whether different events are likely to agree in all that the rules have found, so that the text has to
+    /// tell them apart.
+    fn is_vague(&self, has_amount: bool, has_id: bool) -> Result<bool, Rejection> {
+        if self.is_message() {
+            return Ok(true);
+        }
+        // The other fields of a webhook may change from one delivery to the next, such as a number of attempts.
+        let names_itself = || -> Result<bool, Rejection> {
+            Ok(has_id
+                && (self.has("id") || self.has("event_id"))
+                && self.pick(&self.rules.config.metric_fields)?.is_some())
+        };
+        Ok(!has_amount && !names_itself()?)
     }
 
     fn amount_in_words(&self, text: &str) -> Result<Amount, String> {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 pub struct RulesConfig {
     /// Names of a nested object that may contain the fields of the event.
-    pub payload_fields: Option<Vec<String>>,
+    pub payload_fields: Vec<String>,
     /// Names of the client field, in order of preference.
     pub client_fields: Vec<String>,
     /// Names of the metric field.
@@ -46,7 +46,7 @@ pub struct RulesConfig {
 impl Default for RulesConfig {
     fn default() -> Self {
         RulesConfig {
-            payload_fields: None,
+            payload_fields: names(&["payload"]),
             client_fields: names(&["source", "client_id", "clientId", "client", "origin"]),
             metric_fields: names(&["metric", "event_type", "type", "eventType", "name"]),
             amount_fields: names(&["amount", "value", "count", "quantity", "total", "price"]),
@@ -68,7 +68,6 @@ impl Default for RulesConfig {
 /// Lists of names whose default depends on the version of the rules.
 #[derive(Clone, Debug)]
 pub(super) struct VersionedNames {
-    pub(super) payload_fields: Vec<String>,
     pub(super) time_fields: Vec<String>,
     pub(super) id_fields: Vec<String>,
     pub(super) id_headers: Vec<String>,
@@ -83,7 +82,6 @@ impl VersionedNames {
             None => names(&[first, more].concat()),
         };
         VersionedNames {
-            payload_fields: chosen(&config.payload_fields, &["payload"], &["data"]),
             time_fields: chosen(
                 &config.time_fields,
                 &["timestamp", "time", "date", "created_at", "createdAt", "ts"],
@@ -129,8 +127,8 @@ mod tests {
         let shown = crate::ingest::IngestConfig::from_toml(toml).unwrap().rules;
         let all = |config: &RulesConfig| format!("{:?}", VersionedNames::new(config, RulesVersion::LATEST));
         assert_eq!(all(&shown), all(&RulesConfig::default()));
-        let (payload_fields, time_fields, id_fields, id_headers) = (None, None, None, None);
-        let rest = RulesConfig { payload_fields, time_fields, id_fields, id_headers, ..shown };
+        let (time_fields, id_fields, id_headers) = (None, None, None);
+        let rest = RulesConfig { time_fields, id_fields, id_headers, ..shown };
         assert_eq!(rest, RulesConfig::default());
     }
 }

@@ -211,8 +211,11 @@ fn words(text: &str) -> Result<Moment, String> {
     }
     let day = civil.split(' ').next().unwrap_or_default();
     let parts: Vec<&str> = day.split(['/', '.', '-']).collect();
-    if parts.len() == 3
-        && parts.iter().all(|part| (1..=4).contains(&part.len()) && part.parse::<u16>().is_ok())
+    let is_number = |part: &str, digits| part.len() <= digits && part.parse::<u16>().is_ok();
+    if let [first, second, year] = parts[..]
+        && is_number(first, 2)
+        && is_number(second, 2)
+        && is_number(year, 4)
     {
         return Err("may have the day or the month first; write it as 2024-01-15, or name the order in \
                     ingest.rules.time_formats, such as \"%d.%m.%Y\""

@@ -2,8 +2,9 @@
 //! header. Only a part of the file is in memory at a time.
 //!
 //! A file is read twice: the first time to find errors before anything is written, and the decimal sign of its
-//! amounts. Other input, such as a pipe, can be read only once.
+//! amounts. So is a pipe that ends soon. Other input can be read only once.
 
+use super::ahead::{self, Piped};
 use super::lines::{self, Block, Blocks};
 use super::merged::Merged;
 use crate::output::Output;
@@ -15,12 +16,17 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use strandline_gateway::ingest::normalise::Rules;
+use std::time::Duration;
+use strandline_gateway::ingest::normalise::{Rules, RulesVersion};
+use strandline_gateway::ingest::otlp;
 use strandline_gateway::input::{CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Rows};
 use tokio::sync::mpsc;
 
 /// How to name the encoding, for messages.
 const ADVICE: &str = "name its encoding, as in --encoding windows-1252";
+/// A pipe is checked like a file if it ends within this many bytes and this time.
+const PIPE_BYTES: usize = 32 << 20;
+const PIPE_TIME: Duration = Duration::from_secs(1);
 
 /// The columns that a table may have.
 #[derive(Clone)]
@@ -49,7 +55,7 @@ impl Columns {
     fn is_amount(&self, name: &str) -> bool {
         match self {
             Columns::Any => false,
-            Columns::Of(rules) => rules.is_amount_with_point(name),
+            Columns::Of(rules) => rules.is_amount(name),
         }
     }
 }
@@ -64,29 +70,45 @@ pub fn read_in_background(
     lines::in_background(move || {
         let send = |block: Bytes| blocks.blocking_send(Ok(block)).map_err(|_| ErrorKind::BrokenPipe.into());
         let read_it = || match file_of(&io::stdin())? {
-            Some(mut file) => {
-                let start = file.stream_position()?;
-                let mut merged = columns.rules().map(Merged::new);
-                let look = |block: Bytes| {
-                    if let Some(merged) = &mut merged {
-                        merged.add(&block);
-                    }
-                    Ok(())
-                };
-                let sign = read(text_of(&file, encoding), &columns, Decimals::Known(None), look)?;
-                if let Some(warning) = merged.and_then(|merged| merged.warning()) {
-                    out.remark(&warning);
-                }
-                file.seek(SeekFrom::Start(start))?;
-                read(text_of(&file, encoding), &columns, Decimals::Known(sign), send)
-            }
-            None => read(text_of(io::stdin(), encoding), &columns, Decimals::Unknown, send),
+            Some(file) => read_twice(file, encoding, &columns, out, send),
+            None => match ahead::read(io::stdin(), PIPE_BYTES, PIPE_TIME)? {
+                Piped::Whole(all) => read_twice(Cursor::new(all), encoding, &columns, out, send),
+                Piped::Open(pipe) => read(text_of(pipe, encoding), &columns, Decimals::Unknown, send),
+            },
         };
-        if let Err(error) = read_it() {
+        match read_it() {
+            Ok(Findings { damaged: Some((count, first)), .. }) => out.remark(&format!(
+                "warning: {count} lines are not JSON, the first is line {first}; they are kept as rejected events"
+            )),
+            Ok(_) => {}
             // Fails if the receiver is gone, which may be the error itself.
-            let _ = blocks.blocking_send(Err(error));
+            Err(error) => drop(blocks.blocking_send(Err(error))),
         }
     });
+}
+
+/// Checks the whole input, and then passes its events on.
+fn read_twice(
+    mut input: impl Read + Seek,
+    encoding: Option<&'static Encoding>,
+    columns: &Columns,
+    out: Output,
+    send: impl FnMut(Bytes) -> io::Result<()>,
+) -> io::Result<Findings> {
+    let start = input.stream_position()?;
+    let mut merged = columns.rules().map(Merged::new);
+    let look = |block: Bytes| {
+        if let Some(merged) = &mut merged {
+            merged.add(&block);
+        }
+        Ok(())
+    };
+    let Findings { sign, .. } = read(text_of(&mut input, encoding), columns, Decimals::Known(None), look)?;
+    if let Some(warning) = merged.and_then(|merged| merged.warning()) {
+        out.remark(&warning);
+    }
+    input.seek(SeekFrom::Start(start))?;
+    read(text_of(input, encoding), columns, Decimals::Known(sign), send)
 }
 
 /// The file that standard input reads, if it can be read again.
@@ -99,14 +121,25 @@ fn text_of(input: impl Read, encoding: Option<&'static Encoding>) -> impl BufRea
     BufReader::new(CheckedReader::new(DecodingReader::new(input).declared(encoding), ADVICE))
 }
 
-/// Passes the events on as lines of JSON. Returns the decimal sign of the amounts of a table, if a cell shows
-/// it.
+/// Facts about input that has been read.
+#[derive(Default)]
+struct Findings {
+    /// The decimal sign of the amounts of a table, if a cell shows it.
+    sign: Option<DecimalSign>,
+    /// Number of lines that were passed on although they are not JSON, and the first of them.
+    damaged: Option<(u64, u64)>,
+}
+
+/// Passes the events on as lines of JSON.
 fn read(
     mut input: impl BufRead,
     columns: &Columns,
     decimals: Decimals,
     mut send: impl FnMut(Bytes) -> io::Result<()>,
-) -> io::Result<Option<DecimalSign>> {
+) -> io::Result<Findings> {
+    let splits_exports = columns.rules().is_some_and(|rules| rules.version() != RulesVersion::V1);
+    let mut send = |block: Bytes| send(if splits_exports { without_exports(block)? } else { block });
+    let mut findings = Findings::default();
     match first_byte(&mut input)? {
         None => {}
         Some(b'[') => {
@@ -116,7 +149,7 @@ fn read(
                 .and_then(|()| array.end())
                 .map_err(|error| malformed(&error, 0))?;
         }
-        Some(b'{') => read_objects(input, matches!(columns, Columns::Of(_)), send)?,
+        Some(b'{') => findings.damaged = read_objects(input, matches!(columns, Columns::Of(_)), send)?,
         Some(_) => {
             let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
             let other_rules = |why: String| match why.contains("no known field name") {
@@ -131,30 +164,49 @@ fn read(
             while let Some(event) = rows.next_event().map_err(invalid)? {
                 send(one_line(&event))?;
             }
-            return Ok(rows.found_sign());
+            findings.sign = rows.found_sign();
         }
     }
-    Ok(None)
+    Ok(findings)
+}
+
+/// Replaces exports of OpenTelemetry among these lines by the events in them, as a gateway does.
+fn without_exports(block: Bytes) -> io::Result<Bytes> {
+    let mut lines = Vec::with_capacity(block.len());
+    for line in block.split_inclusive(|byte| *byte == b'\n') {
+        let text = std::str::from_utf8(line).unwrap_or_default().trim();
+        match otlp::split(text, usize::MAX, &mut { otlp::MAX_SPLIT_BYTES }) {
+            Ok(None) => lines.extend_from_slice(line),
+            Ok(Some(events)) => {
+                events.iter().for_each(|event| lines.extend_from_slice(&one_line(event.get())))
+            }
+            Err(why) => return Err(io::Error::new(ErrorKind::InvalidData, why)),
+        }
+    }
+    Ok(lines.into())
 }
 
 /// Passes JSON Lines on as they are, block by block. From the first line on that is not one whole value, the
 /// input is a sequence of values, wherever their lines end.
 ///
 /// With `keeps_damaged`, a line that is not JSON is passed on: the ingest pipeline rejects it and keeps it for
-/// audit, and the others count.
+/// audit, and the others count. That does not hold for the first line, without which nothing shows that these are
+/// JSON Lines. Returns the number of such lines, and the first.
 fn read_objects(
     input: impl Read,
     keeps_damaged: bool,
     mut send: impl FnMut(Bytes) -> io::Result<()>,
-) -> io::Result<()> {
+) -> io::Result<Option<(u64, u64)>> {
     let mut blocks = Blocks::new(input);
-    let mut lines_above = 0;
+    let (mut lines_above, mut damaged) = (0, None);
     while let Some(block) = blocks.next()? {
         let (mut at, mut rest) = (0, None);
         for line in block.split_inclusive(|byte| *byte == b'\n') {
             match content_of(line) {
                 Line::Whole => {}
-                Line::Damaged(_) if keeps_damaged => {}
+                Line::Damaged(_) if keeps_damaged && lines_above > 0 => {
+                    damaged.get_or_insert((0, lines_above + 1)).0 += 1;
+                }
                 Line::Damaged(error) => return Err(malformed(&error, lines_above)),
                 Line::Part => {
                     rest = Some(block.slice(at..));
@@ -170,12 +222,13 @@ fn read_objects(
         if let Some(rest) = rest {
             let rest = Cursor::new(rest).chain(blocks.into_rest());
             let mut events = serde_json::Deserializer::from_reader(rest).into_iter::<Box<RawValue>>();
-            return events.try_for_each(|event| {
+            events.try_for_each(|event| {
                 send(one_line(event.map_err(|error| malformed(&error, lines_above))?.get()))
-            });
+            })?;
+            break;
         }
     }
-    Ok(())
+    Ok(damaged)
 }
 
 /// Content of a line of JSON.
@@ -314,6 +367,22 @@ mod tests {
             [r#"{"client":"a"}"#, r#"{   "client": "b",   "amount": 2 }"#, r#"{"client":"c"}"#]
         );
         assert_eq!(events_of(text, &Columns::Any).unwrap(), found);
+    }
+
+    #[test]
+    fn an_export_of_logs_is_an_event_for_each_record() {
+        let export = r#"{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"a":1},{"a":2}]}]}]}"#;
+        let text = format!("{{}}\n{export}\n{{\n}}");
+        assert_eq!(events(&text).unwrap(), ["{}", r#"{"log":{"a":1}}"#, r#"{"log":{"a":2}}"#, "{ }"]);
+        assert_eq!(events_of(export, &Columns::Any).unwrap(), [export]);
+    }
+
+    #[test]
+    fn input_whose_first_line_is_damaged_is_not_taken_for_json_lines() {
+        for text in ["{\"a\":1},\n{\"a\":2}\n", "{ // by hand\n\"a\": 1\n}\n", "{'a': 1}\n"] {
+            let found = events(text).expect_err(text);
+            assert!(found.contains("invalid JSON in line 1"), "{text}: {found}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! at the first line whose delivery fails. The topic then has everything that was read before it, apart from
 //! lines that were in flight at that moment.
 
+mod ahead;
 mod events;
 mod lines;
 mod merged;
@@ -48,8 +49,8 @@ const REMARK_AFTER: Duration = Duration::from_millis(500);
 /// The line end (LF or CR LF) is not part of the record, nor is a byte order mark; every other byte is. Input
 /// that is marked as UTF-16 is converted to UTF-8. For the topic ingest.events, the input is a file of
 /// events: JSON, an array, JSON Lines, or CSV with a header. A file of events is checked before anything is
-/// written; a pipe cannot be. A topic that does not exist is created if the cluster allows it
-/// (auto.create.topics.enable).
+/// written, and so is a pipe that ends within a second and 32 MiB. A topic that does not exist is created if
+/// the cluster allows it (auto.create.topics.enable).
 ///
 /// Prints a summary at the end. Exits with 0 only if every line was acknowledged, with 5 if the outcome of
 /// some is unknown, and otherwise with the code of the first failure.
@@ -139,9 +140,12 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
             let columns = match is_pipeline {
                 true => {
                     // As the gateways find it.
-                    let key = topic.configs.get("dedup.key").map(|key| RulesVersion::find(key));
-                    let version = key.transpose().map_err(Failure::usage)?.flatten();
-                    let version = version.unwrap_or(RulesVersion::LATEST);
+                    let version = match topic.configs.get("dedup.key") {
+                        Some(key) => {
+                            RulesVersion::find(key).map_err(Failure::usage)?.unwrap_or(RulesVersion::V1)
+                        }
+                        None => RulesVersion::LATEST,
+                    };
                     let rules = Rules::of_version(RulesConfig::default(), version).map_err(Failure::usage)?;
                     Columns::Of(Arc::new(rules))
                 }
