@@ -318,7 +318,7 @@ async fn a_topic_that_is_deleted_during_a_backup_is_left_out() {
     let limits = BTreeMap::from([("consumer_byte_rate".to_owned(), 50_000)]);
     admin.set_quota(&Quota { user: Some(QuotaName::Default), client_id: None, limits }).await.unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let mut backup = single.cli.command(&["--json", "cluster", "backup", directory.path().to_str().unwrap()]);
+    let mut backup = single.cli.command(&["cluster", "backup", directory.path().to_str().unwrap()]);
     let backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let file = directory.path().join("topics/scratch/0.batches");
     wait_for("the copy to begin", Duration::from_secs(60), || {
