@@ -1,57 +1,34 @@
 //! Simulated sockets for the node ([`strandline_node::env`]) and the SDK. A socket of a finished life neither
 //! sends nor receives.
-//!
-//! A fault can hold the connections that a host has open, while new ones work. Data sent on the old ones,
-//! closed or not, arrives when they are released.
 
 use crate::life::Life;
-use crate::network::{Interface, Listener as NetworkListener, Reading, Stream, Writing as Sending};
+use crate::network::{Interface, Listener as NetworkListener, Stream};
 use crate::trace::Trace;
 use futures::future::BoxFuture;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
-use std::time::Duration;
 use strandline_node::env::Listener;
 use strandline_raft::io::BoxedIo;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::sync::mpsc;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Interval at which a held connection checks whether it was released.
-const CHECK: Duration = Duration::from_millis(10);
-
-/// Time between the last bytes of a held connection and its end.
-const END_DELAY: Duration = Duration::from_secs(1);
-
-/// Numbers the connections of a host in the order in which they were opened, and holds the older ones. Clones
-/// belong to the same host.
+/// The connections of a host, for faults. It has none before its first [`Net`]. Clones belong to the same host.
 #[derive(Clone, Debug, Default)]
-pub struct Connections(Arc<Numbers>);
-
-#[derive(Debug, Default)]
-struct Numbers {
-    next: AtomicU64,
-    held_below: AtomicU64,
-}
+pub struct Connections(Arc<OnceLock<Interface>>);
 
 impl Connections {
     /// Holds back everything that the host sends on connections that are open now.
     pub fn hold(&self) {
-        self.0.held_below.store(self.0.next.load(Ordering::Relaxed), Ordering::Relaxed);
+        if let Some(interface) = self.0.get() {
+            interface.hold_connections();
+        }
     }
 
     pub fn release(&self) {
-        self.0.held_below.store(0, Ordering::Relaxed);
-    }
-
-    fn open(&self) -> u64 {
-        self.0.next.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn is_held(&self, number: u64) -> bool {
-        number < self.0.held_below.load(Ordering::Relaxed)
+        if let Some(interface) = self.0.get() {
+            interface.release_connections();
+        }
     }
 }
 
@@ -62,7 +39,6 @@ pub struct Net {
     interface: Interface,
     life: Life,
     trace: Trace,
-    connections: Connections,
 }
 
 impl Net {
@@ -73,7 +49,8 @@ impl Net {
         trace: Trace,
         connections: Connections,
     ) -> Net {
-        Net { host, interface, life, trace, connections }
+        connections.0.get_or_init(|| interface.clone());
+        Net { host, interface, life, trace }
     }
 
     pub async fn connect(self, address: String) -> io::Result<SimIo> {
@@ -104,56 +81,15 @@ impl Net {
 
 /// One end of a connection.
 pub struct SimIo {
-    reading: Reading,
-    writing: Writing,
-    number: u64,
+    stream: Stream,
     peer: Arc<str>,
     net: Net,
 }
 
-enum Writing {
-    Direct(Sending),
-    /// The connection was held. A task sends the queued data, even after this end is closed.
-    Late(mpsc::UnboundedSender<Vec<u8>>),
-    Closed,
-}
-
 impl SimIo {
     fn new(stream: Stream, peer: Arc<str>, net: Net) -> SimIo {
-        let Stream { reading, writing } = stream;
-        let number = net.connections.open();
-        SimIo { reading, writing: Writing::Direct(writing), number, peer, net }
+        SimIo { stream, peer, net }
     }
-
-    fn hold(&mut self) {
-        self.writing = match std::mem::replace(&mut self.writing, Writing::Closed) {
-            Writing::Direct(writing) => {
-                let (late, waiting) = mpsc::unbounded_channel();
-                tokio::spawn(send_late(writing, waiting, self.net.clone(), self.number));
-                Writing::Late(late)
-            }
-            late_or_closed => late_or_closed,
-        };
-    }
-}
-
-async fn send_late(
-    mut writing: Sending,
-    mut waiting: mpsc::UnboundedReceiver<Vec<u8>>,
-    net: Net,
-    number: u64,
-) {
-    while let Some(bytes) = waiting.recv().await {
-        while net.connections.is_held(number) {
-            tokio::time::sleep(CHECK).await;
-        }
-        if net.life.is_over() || writing.write_all(&bytes).await.is_err() {
-            return;
-        }
-    }
-    // The end is delayed like a retransmission, so that the receiver acts on the data before it.
-    tokio::time::sleep(END_DELAY).await;
-    let _ = writing.shutdown().await;
 }
 
 impl AsyncRead for SimIo {
@@ -165,7 +101,7 @@ impl AsyncRead for SimIo {
         if self.net.life.is_over() {
             return Poll::Pending;
         }
-        Pin::new(&mut self.reading).poll_read(cx, buf)
+        Pin::new(&mut self.stream.reading).poll_read(cx, buf)
     }
 }
 
@@ -174,14 +110,7 @@ impl AsyncWrite for SimIo {
         if self.net.life.is_over() {
             return Poll::Pending;
         }
-        if self.net.connections.is_held(self.number) {
-            self.hold();
-        }
-        let written = match &mut self.writing {
-            Writing::Direct(writing) => Pin::new(writing).poll_write(cx, bytes),
-            Writing::Late(late) if late.send(bytes.to_vec()).is_ok() => Poll::Ready(Ok(bytes.len())),
-            Writing::Late(_) | Writing::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-        };
+        let written = Pin::new(&mut self.stream.writing).poll_write(cx, bytes);
         if self.net.trace.wants_detail()
             && let Poll::Ready(Ok(count)) = written
         {
@@ -194,23 +123,14 @@ impl AsyncWrite for SimIo {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.writing {
-            Writing::Direct(writing) => Pin::new(writing).poll_flush(cx),
-            Writing::Late(_) | Writing::Closed => Poll::Ready(Ok(())),
-        }
+        Pin::new(&mut self.stream.writing).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.net.life.is_over() {
             return Poll::Pending;
         }
-        match &mut self.writing {
-            Writing::Direct(writing) => Pin::new(writing).poll_shutdown(cx),
-            Writing::Late(_) | Writing::Closed => {
-                self.writing = Writing::Closed;
-                Poll::Ready(Ok(()))
-            }
-        }
+        Pin::new(&mut self.stream.writing).poll_shutdown(cx)
     }
 }
 

@@ -1,156 +1,141 @@
 //! The ends of a connection, as processes use them.
 
-use super::{Connection, Content, Network, WINDOW, wait};
-use bytes::{Buf, Bytes};
+use super::Interface;
+use super::kernels::{Owned, Route};
+use bytes::{Buf, BytesMut};
+use parking_lot::Mutex;
 use std::fmt;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use turmoil_net::shim::tokio::net::TcpStream;
 
-/// One end of a connection.
+/// One end of a connection. It is closed when both halves are dropped.
 #[derive(Debug)]
 pub struct Stream {
-    // Dropped in this order, because the last segment depends on whether data was left unread.
+    // Dropped in this order, so that dropping the whole stream closes it without a shutdown first.
     pub reading: Reading,
     pub writing: Writing,
 }
 
 impl Stream {
-    pub(super) fn new(network: &Network, connection: Arc<Connection>, end: usize) -> Stream {
-        let socket = Socket { network: network.clone(), connection, end };
-        Stream { reading: Reading(socket.clone()), writing: Writing(socket) }
+    /// `tcp`: a socket of the interface's host.
+    pub(super) fn new(interface: &Interface, tcp: TcpStream) -> Stream {
+        let links = &mut interface.network.0.lock().links;
+        let mut tcp = links.tcp.kernels.own(interface.host, tcp);
+        let (local, peer) = (tcp.enter().local_addr(), tcp.enter().peer_addr());
+        let route = Route::of(local.expect("it is bound").port(), peer.expect("it is connected"));
+        let socket = Arc::new(Mutex::new(Socket { tcp, saved: BytesMut::new(), saved_end: false }));
+        links.tcp.claim(route, &socket);
+        let descriptor = Arc::new(Descriptor { socket, route, interface: interface.clone() });
+        Stream { reading: Reading(descriptor.clone()), writing: Writing(descriptor) }
     }
 
-    pub(super) fn connection(&self) -> &Connection {
-        &self.reading.0.connection
+    pub(super) fn peer(&self) -> SocketAddr {
+        self.reading.0.route.to.address()
     }
 }
 
-#[derive(Clone)]
-struct Socket {
-    network: Network,
-    connection: Arc<Connection>,
-    end: usize,
+/// A connected socket of a kernel.
+pub(super) struct Socket {
+    tcp: Owned<TcpStream>,
+    /// Data that arrived before a reset and was not read.
+    saved: BytesMut,
+    /// The peer's FIN arrived before the reset too.
+    saved_end: bool,
 }
 
-impl fmt::Debug for Socket {
+impl Socket {
+    /// Takes everything out of the kernel that a reset would delete there.
+    pub(super) fn save_unread(&mut self) {
+        let mut chunk = [0; 4096];
+        while !self.saved_end
+            && let Ok(count) = self.tcp.enter().try_read(&mut chunk)
+        {
+            self.saved.extend_from_slice(&chunk[..count]);
+            self.saved_end = count == 0;
+        }
+    }
+
+    fn has_unread(&mut self) -> bool {
+        let peeked =
+            self.tcp.enter().poll_peek(&mut Context::from_waker(Waker::noop()), &mut ReadBuf::new(&mut [0]));
+        matches!(peeked, Poll::Ready(Ok(1)))
+    }
+}
+
+/// A process's hold on a socket, shared by both halves of a stream.
+struct Descriptor {
+    socket: Arc<Mutex<Socket>>,
+    route: Route,
+    interface: Interface,
+}
+
+impl Drop for Descriptor {
+    fn drop(&mut self) {
+        let links = &mut self.interface.network.0.lock().links;
+        if !links.tcp.kernels.exist() {
+            return;
+        }
+        // Closing with unread data is a reset, which would overtake the last write.
+        let has_unread = self.socket.lock().has_unread();
+        if has_unread {
+            links.flush();
+        }
+        links.tcp.close(self.route, &self.socket, links.now_us);
+    }
+}
+
+impl fmt::Debug for Descriptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses = self.connection.addresses;
-        write!(f, "Socket({} to {})", addresses[self.end], addresses[1 - self.end])
+        write!(f, "Socket({} to {})", self.route.from.address(), self.route.to.address())
     }
 }
 
 /// The receiving half of a [`Stream`].
 #[derive(Debug)]
-pub struct Reading(Socket);
+pub struct Reading(Arc<Descriptor>);
 
 impl AsyncRead for Reading {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if buf.remaining() == 0 {
-            return Poll::Ready(Ok(()));
+        let mut socket = self.0.socket.lock();
+        if socket.saved.is_empty() && !socket.saved_end && buf.remaining() > 0 {
+            return Pin::new(socket.tcp.enter()).poll_read(cx, buf);
         }
-        let Socket { connection, end, .. } = &self.0;
-        let mut ends = connection.ends.lock();
-        let this = &mut ends[*end];
-        if this.received.is_empty() {
-            if this.ended {
-                return Poll::Ready(Ok(()));
-            }
-            if this.reset {
-                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-            }
-            wait(&mut this.reader, cx);
-            return Poll::Pending;
-        }
-        let mut read = 0;
-        while buf.remaining() > 0
-            && let Some(bytes) = this.received.front_mut()
-        {
-            let count = bytes.len().min(buf.remaining());
-            buf.put_slice(&bytes[..count]);
-            bytes.advance(count);
-            if bytes.is_empty() {
-                this.received.pop_front();
-                read += 1;
-            }
-        }
-        let other = &mut ends[1 - end];
-        other.unread -= read;
-        let writer = other.writer.take_if(|_| read > 0);
-        drop(ends);
-        writer.into_iter().for_each(Waker::wake);
+        let count = socket.saved.len().min(buf.remaining());
+        buf.put_slice(&socket.saved[..count]);
+        socket.saved.advance(count);
         Poll::Ready(Ok(()))
     }
 }
 
-impl Drop for Reading {
-    fn drop(&mut self) {
-        let Socket { network, connection, end } = &self.0;
-        let mut inner = network.0.lock();
-        let mut ends = connection.ends.lock();
-        let this = &mut ends[*end];
-        this.reading_closed = true;
-        this.reader = None;
-        this.dropped_data = !this.received.is_empty();
-        if this.dropped_data && this.writing_closed && !this.reset {
-            inner.send(connection, &mut ends, *end, Content::Reset);
-        }
-    }
-}
-
-/// The sending half of a [`Stream`].
+/// The sending half of a [`Stream`]. Dropping it ends the data of its direction.
 #[derive(Debug)]
-pub struct Writing(Socket);
+pub struct Writing(Arc<Descriptor>);
 
 impl AsyncWrite for Writing {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if bytes.is_empty() {
-            return Poll::Ready(Ok(0));
-        }
-        let Socket { network, connection, end } = &self.0;
-        let mut inner = network.0.lock();
-        let mut ends = connection.ends.lock();
-        let this = &mut ends[*end];
-        if this.reset || this.writing_closed {
-            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
-        }
-        if this.unread == WINDOW {
-            wait(&mut this.writer, cx);
-            return Poll::Pending;
-        }
-        this.unread += 1;
-        inner.send(connection, &mut ends, *end, Content::Data(Bytes::copy_from_slice(bytes)));
-        Poll::Ready(Ok(bytes.len()))
+        Pin::new(self.0.socket.lock().tcp.enter()).poll_write(cx, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.close();
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl Writing {
-    fn close(&self) {
-        let Socket { network, connection, end } = &self.0;
-        let mut inner = network.0.lock();
-        let mut ends = connection.ends.lock();
-        let this = &mut ends[*end];
-        this.writer = None;
-        if !std::mem::replace(&mut this.writing_closed, true) && !this.reset {
-            let content = if this.dropped_data { Content::Reset } else { Content::End };
-            inner.send(connection, &mut ends, *end, content);
-        }
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(self.0.socket.lock().tcp.enter()).poll_shutdown(cx)
     }
 }
 
 impl Drop for Writing {
     fn drop(&mut self) {
-        self.close();
+        let is_still_read = Arc::strong_count(&self.0) > 1;
+        if is_still_read && self.0.interface.network.0.lock().links.tcp.kernels.exist() {
+            // It never waits, and fails only after a reset.
+            let _ = Pin::new(self).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+        }
     }
 }

@@ -1,5 +1,9 @@
 //! Connections between two hosts `a` and `b`.
 
+mod additions;
+mod faults;
+mod rig;
+
 use super::*;
 use crate::hosts::Hosts;
 use std::rc::Rc;
@@ -188,6 +192,8 @@ fn a_writer_learns_that_its_reader_is_gone() {
         let (a, log) = (a.clone(), told.clone());
         Box::pin(async move {
             let mut stream = a.connect("b:1").await.unwrap();
+            // Data that the reader finds at its close would turn the end into a reset.
+            tokio::time::sleep(MS).await;
             while let Ok(()) = stream.writing.write_all(b"x").await {
                 tokio::time::sleep(MS).await;
             }

@@ -160,8 +160,8 @@ pub fn not_yet() -> &'static [NotYet] {
         it(
             45,
             "slow-consumer",
-            "the simulated network accepts any number of bytes from a sender; node/src/front/kafka/frame.rs \
-             tests a bounded one",
+            "the simulation cannot tell the memory of one node from another's; node/src/front/kafka/frame.rs \
+             tests a connection that is not read",
         ),
         it(48, "version-skew", "no release exists yet that could run in a cluster with another one"),
     ];

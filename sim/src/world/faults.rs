@@ -23,8 +23,10 @@ impl World {
         self.trace.note(self.node(id).name(), format_args!("is dead"));
     }
 
-    /// Cuts the machine's power: the process dies, and only some of the unsynced data survives.
+    /// Cuts the machine's power: the process dies, and only some of the unsynced data survives. Its peers
+    /// are not told.
     pub fn power_loss(&mut self, id: u64, unsynced: UnsyncedData) {
+        self.node(id).machine().interface.forget_connections();
         self.kill(id, |disk| disk.power_loss_with(unsynced));
         self.trace.note(self.node(id).name(), format_args!("lost power"));
     }
@@ -132,8 +134,15 @@ impl World {
         node.map_or_else(|| self.client(host).connections(), |node| &node.machine().connections)
     }
 
-    /// Loses everything that `from` sends to `to`, until [`World::reconnect`]. Connections over the cut never
-    /// recover.
+    /// Lets retransmission make up for the messages that are lost from now on. Requests that were sent into a
+    /// cut then arrive after it, even if their sender has given up or died.
+    pub fn let_connections_recover(&mut self) {
+        self.network.let_connections_recover();
+        self.trace.note("run", format_args!("connections recover from losses"));
+    }
+
+    /// Loses everything that `from` sends to `to`, until [`World::reconnect`]. Connections that lose something
+    /// stay silent, unless [they recover](World::let_connections_recover).
     pub fn cut(&mut self, from: &str, to: &str) {
         self.network.cut(from, to);
         self.trace.note(from, format_args!("cannot reach {to}"));
@@ -168,8 +177,7 @@ impl World {
         self.trace.note(one, format_args!("and {other} hear each other again"));
     }
 
-    /// Sets the range of latencies between the two, and the share of messages that are lost, each with its
-    /// connection.
+    /// Sets the range of latencies between the two, and the share of segments that are lost.
     pub fn set_link(&mut self, one: &str, other: &str, shortest: Duration, longest: Duration, loss: f64) {
         self.network.set_link(one, other, shortest, longest, loss);
         self.trace.note(one, format_args!("and {other}: {shortest:?} to {longest:?}, {loss} lost"));

@@ -67,7 +67,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// One simulated world.
+/// One simulated world. It cannot go on after its thread has created another one.
 pub struct World {
     hosts: Hosts,
     network: Network,
@@ -114,7 +114,7 @@ impl World {
         let seed = Seed::new(seed);
         World {
             hosts: Hosts::new(seed.fork("hosts")),
-            network: Network::new(seed.fork("network"), LATENCY),
+            network: Network::with_step(seed.fork("network"), LATENCY, step),
             seed,
             recorder: Recorder::new(trace.clone()),
             trace,
