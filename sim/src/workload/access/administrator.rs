@@ -232,7 +232,7 @@ async fn change_guest(
             let password = password(&user, number);
             kafka.set_password(&Login { user, password }).await
         }
-        // Also removes the user's rules.
+        // Also removes the user's rules that allow something. Those that deny stay.
         AccessSetting::Password(None) => match sdk.admin().remove_user(&user, false).await {
             Ok(_) => Outcome::Acknowledged(()),
             Err(error) => outcome_of(&error),

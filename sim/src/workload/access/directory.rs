@@ -77,7 +77,8 @@ impl Directory {
         let settings = match rng.random_range(0..10) {
             _ if guest.password == 0 => vec![AccessSetting::Password(Some(1))],
             0 if !guest.rules.is_empty() => {
-                let removed = guest.rules.iter().map(|rule| AccessSetting::Rule(*rule, false));
+                let allowing = guest.rules.iter().filter(|rule| rule.allows);
+                let removed = allowing.map(|rule| AccessSetting::Rule(*rule, false));
                 std::iter::once(AccessSetting::Password(None)).chain(removed).collect()
             }
             1 => vec![AccessSetting::Password(Some(guest.password + 1))],
