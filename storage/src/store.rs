@@ -144,9 +144,10 @@ impl Store {
     /// Returns the log with this configuration, and creates it if there is none. Creating it writes no file;
     /// the first batch does. A directory of that name that no checkpoint knows is moved to `orphaned/` first.
     pub fn open_log(&self, tp: TopicPartition, config: &LogConfig) -> io::Result<Arc<PartitionLog>> {
-        if self.shared.logs.lock().quarantining.contains(&tp) {
-            // The old directory must be gone before a new one is created.
-            checkpoint::run(&self.shared, Kind::Running)?;
+        // The old directory must be gone before a new one is created.
+        if self.shared.is_quarantining(tp) && !checkpoint::run(&self.shared, Kind::Running)? {
+            let reason = "no space for the checkpoint that sets the previous log of this partition aside";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }
         if let Some(log) = self.get(tp) {
             log.set_config(config.clone());

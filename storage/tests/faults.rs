@@ -242,6 +242,21 @@ fn a_checkpoint_without_space_loses_nothing_and_is_tried_again() {
 }
 
 #[test]
+fn no_new_log_opens_in_a_directory_that_could_not_be_set_aside() {
+    let disk = SimDisk::new(1);
+    let node = Node::open(&disk);
+    append(&node, 0, 1, 2000).unwrap();
+    node.checkpoint();
+    disk.inject(SimFault::enospc(SimOp::Write).on("checkpoint").always());
+    assert!(node.store.quarantine_log(tp(0)));
+    let refused = node.store.open_log(tp(0), &Default::default()).map(drop).unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);
+    disk.clear_faults();
+    assert_eq!(node.log(0).log_end(), Offset(0));
+    assert!(disk.files().iter().any(|(path, len)| path.starts_with("/data/orphaned") && *len > 2000));
+}
+
+#[test]
 fn writing_goes_on_while_checkpoints_have_no_space_and_the_journal_grows() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);

@@ -379,6 +379,37 @@ fn an_unreadable_end_of_the_journal_is_not_taken_for_its_end() {
 }
 
 #[test]
+fn a_start_that_fails_before_its_checkpoint_does_not_forget_a_lost_log() {
+    let (disk, journal) = with_three_groups();
+    (1..3).for_each(|page| disk.spoil(&journal, page * PAGE, None).unwrap());
+    disk.inject(SimFault::enospc(SimOp::Write).on("checkpoint").always());
+    assert!(Node::try_open(&disk).is_err());
+    disk.clear_faults();
+    let node = Node::open(&disk);
+    assert_eq!(node.report.damaged.iter().map(|found| found.tp).collect::<Vec<_>>(), [tp(0), tp(1)]);
+    assert_eq!(files(&disk, "/orphaned/").len(), 1);
+}
+
+#[test]
+fn unreadable_blocks_that_begin_inside_the_table_of_a_group_are_not_taken_for_the_end() {
+    COMMIT_MODE.set(CommitMode::Journal);
+    let node = Node::open(&SimDisk::new(1));
+    let mut ids = 0..;
+    for appends in [1, 100, 1] {
+        for id in ids.by_ref().take(appends) {
+            node.log(0).append_as_leader(&batch(id, 1, 30), LeaderEpoch(1), NOW).unwrap();
+        }
+        node.host.run_named("journal").unwrap();
+    }
+    let disk = node.kill();
+    let [(journal, len)] = &files(&disk, ".journal")[..] else { panic!("so little is one file") };
+    // The header of the second group, in the second page, stays readable.
+    (2..len / PAGE).for_each(|page| disk.spoil(journal, page * PAGE, None).unwrap());
+    let node = Node::open(&disk);
+    assert_eq!(node.report.damaged.iter().map(|found| found.tp).collect::<Vec<_>>(), [tp(0)]);
+}
+
+#[test]
 fn one_unreadable_block_at_the_end_of_the_journal_is_a_torn_group() {
     let (disk, journal) = with_three_groups();
     disk.spoil(&journal, 2 * PAGE, None).unwrap();

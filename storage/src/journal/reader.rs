@@ -30,12 +30,21 @@ struct GroupRef {
     header: GroupHeader,
 }
 
+/// The parts of one file that the search for groups could not use.
+#[derive(Debug, Default)]
+struct Unread {
+    /// Blocks that the device did not return.
+    gaps: Vec<Range<u64>>,
+    /// End of each table that could not be decoded although its header could, by the position of the header.
+    table_ends: BTreeMap<u64, u64>,
+}
+
 /// The groups of the journal that replay needs.
 #[derive(Debug)]
 pub struct JournalScan {
     groups: BTreeMap<u64, GroupRef>,
-    /// Parts of files that the search for groups could not read, by the id of the file.
-    gaps: BTreeMap<u32, Vec<Range<u64>>>,
+    /// By the id of the file.
+    unread: BTreeMap<u32, Unread>,
     pub files: Vec<FoundFile>,
 }
 
@@ -58,8 +67,8 @@ pub fn scan(
     let mut scan = JournalScan::of_clean(files);
     for found in &mut scan.files {
         let file = reads.repeat(|| disk.open(&path(root, found.id), OpenMode::Read))?;
-        let gaps = scan.gaps.entry(found.id).or_default();
-        found.needed = scan_file(&file, reads, *found, directory, from_generation, &mut scan.groups, gaps)?;
+        let unread = scan.unread.entry(found.id).or_default();
+        found.needed = scan_file(&file, reads, *found, directory, from_generation, &mut scan.groups, unread)?;
         file.advise_dont_need(0, found.len);
     }
     Ok(scan)
@@ -72,7 +81,7 @@ fn scan_file(
     directory: Uuid,
     from_generation: u64,
     groups: &mut BTreeMap<u64, GroupRef>,
-    gaps: &mut Vec<Range<u64>>,
+    unread: &mut Unread,
 ) -> io::Result<Option<u64>> {
     let mut needed = None;
     let mut buffer = vec![0; SCAN_BYTES.min(len as usize)];
@@ -84,7 +93,7 @@ fn scan_file(
         if !within {
             let read = reads.read_around(&**file, &mut buffer, position)?;
             (buffered_at, buffered) = (position, read.filled);
-            gaps.extend(read.gaps);
+            unread.gaps.extend(read.gaps);
             if buffered < GROUP_HEADER_BYTES {
                 break;
             }
@@ -111,7 +120,11 @@ fn scan_file(
                 }
                 position += header.size();
             }
-            _ => {
+            broken => {
+                if let Some(header) = broken.filter(|header| header.generation >= from_generation) {
+                    let table_end = position + (GROUP_HEADER_BYTES + header.table_bytes()) as u64;
+                    unread.table_ends.insert(position, table_end);
+                }
                 if let Some((version, generation)) = format::other_version(head, directory)
                     && generation >= from_generation
                     && !is_damaged_version(&**file, reads, position, head, directory)?
@@ -190,12 +203,12 @@ fn read_table(
 impl JournalScan {
     /// The scan after a clean stop, when the journal holds nothing to replay.
     pub fn of_clean(files: Vec<FoundFile>) -> Self {
-        JournalScan { groups: BTreeMap::new(), gaps: BTreeMap::new(), files }
+        JournalScan { groups: BTreeMap::new(), unread: BTreeMap::new(), files }
     }
 
     /// Returns the files with unreadable blocks.
     pub fn unreadable_files(&self) -> Vec<u32> {
-        self.gaps.iter().filter(|(_, gaps)| !gaps.is_empty()).map(|(id, _)| *id).collect()
+        self.unread.iter().filter(|(_, unread)| !unread.gaps.is_empty()).map(|(id, _)| *id).collect()
     }
 
     /// Whether unreadable blocks may hide acknowledged groups behind the highest one found. The next group would
@@ -210,8 +223,10 @@ impl JournalScan {
                 None if file.needed.is_none() => (0, 0),
                 None => continue,
             };
-            let gaps = self.gaps.get(&file.id).map_or(&[][..], Vec::as_slice);
-            if gaps.iter().any(|gap| gap.contains(&next)) {
+            let Some(Unread { gaps, table_ends }) = self.unread.get(&file.id) else { continue };
+            // A group is not found if any block of its header or table is unreadable.
+            let head_end = table_ends.get(&next).copied().unwrap_or(next + 1);
+            if gaps.iter().any(|gap| gap.start < head_end && next < gap.end) {
                 unreadable += gaps.iter().map(|gap| gap.end.saturating_sub(gap.start.max(from))).sum::<u64>();
             }
         }

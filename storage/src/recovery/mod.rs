@@ -312,7 +312,7 @@ pub(crate) fn open(
     let shared = Shared::new(disk, root, config, parts);
 
     let (clean, timestamps_count_from_ms) = (manifest.clean, manifest.timestamps_count_from_ms);
-    let ReplayResult { mut report, unjournaled, reconsidered } =
+    let ReplayResult { mut report, unjournaled, reconsidered, lost } =
         replay::run(&shared, reads, manifest, &scan, groups, now_ms).map_err(failed(root))?;
     let appended = |log: &Arc<PartitionLog>| log.lock().segments.iter().map(|s| s.newest_append_ms).max();
     let count_from_ms = timestamps_count_from_ms.unwrap_or_else(|| {
@@ -332,6 +332,9 @@ pub(crate) fn open(
             let source =
                 io::Error::new(io::ErrorKind::StorageFull, "no space for a checkpoint; free some space");
             return Err(OpenError::Io { path: root.to_owned(), source });
+        }
+        for tp in lost {
+            shared.quarantine(&log_dir_name(tp)).map_err(failed(root))?;
         }
         reader::retire(&*shared.disk, root, &retired).map_err(failed(&root.join(JOURNAL)))?;
     } else {

@@ -83,6 +83,8 @@ pub(super) struct Replay<'a> {
     pub(super) buffered: usize,
     /// See [`ReplayResult::reconsidered`].
     reconsidered: bool,
+    /// See [`ReplayResult::lost`].
+    lost: Vec<TopicPartition>,
     pub(super) report: RecoveryReport,
 }
 
@@ -96,6 +98,9 @@ pub struct ReplayResult {
     pub unjournaled: bool,
     /// A mark of damage was taken back.
     pub reconsidered: bool,
+    /// Logs that only a lost group knew. Their directories are the only sign of the damage until a checkpoint has
+    /// recorded it, and move to `orphaned/` afterwards.
+    pub lost: Vec<TopicPartition>,
 }
 
 /// Restores the logs of `shared`.
@@ -129,6 +134,7 @@ pub fn run(
         referenced,
         buffered: 0,
         reconsidered: false,
+        lost: Vec::new(),
         report: RecoveryReport { clean: manifest.clean, ..Default::default() },
     };
     shared.raise_number(manifest.next_number);
@@ -137,7 +143,12 @@ pub fn run(
     // damaged.
     let first_group = end - u64::from(replay.report.torn_tail);
     shared.journal.continue_from(first_group, replay.highest_seq.saturating_add(1));
-    Ok(ReplayResult { report: replay.report, unjournaled, reconsidered: replay.reconsidered })
+    Ok(ReplayResult {
+        report: replay.report,
+        unjournaled,
+        reconsidered: replay.reconsidered,
+        lost: replay.lost,
+    })
 }
 
 /// Repeats an operation for a while if it cannot read something. Then what it cannot read counts as damaged.
@@ -232,7 +243,7 @@ impl Replay<'_> {
         let with_segments = self.dirs.iter().filter(|(_, files)| !files.segments.is_empty());
         let lost: Vec<_> = with_segments.map(|(tp, _)| *tp).filter(|tp| !removing.contains(tp)).collect();
         for tp in lost {
-            self.shared.quarantine(&log_dir_name(tp))?;
+            self.lost.push(tp);
             self.dirs.remove(&tp);
             self.create_incomplete(tp, 0)?;
         }
