@@ -292,6 +292,10 @@ fn removing_a_user_opens_no_topic_to_everybody() {
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(says.iter().all(|part| said.contains(part)), "{said}");
     assert!(!cluster.ok_as("bob", "x", &["topic", "list"]).contains("secret"));
+    // Only that rule is left of her, as of a user who logs in with a certificate.
+    let again = cluster.run_as("admin", ADMIN_PASSWORD, &["user", "remove", "alice"]);
+    let said = String::from_utf8_lossy(&[again.stdout, again.stderr].concat()).into_owned();
+    assert!(said.contains(says[1]), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

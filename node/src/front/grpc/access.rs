@@ -119,6 +119,7 @@ impl AccessFront {
             true => Vec::new(),
             false => image.acls.iter().filter(goes).cloned().collect(),
         };
+        let has_rules = !rules.is_empty();
         if self.context.config.allow_everyone_if_no_acl_found {
             // A resource that loses its last rule is open to everybody.
             let resource = |acl: &Acl| (acl.resource, acl.pattern, acl.name.clone());
@@ -126,7 +127,7 @@ impl AccessFront {
             rules.retain(|acl| protected.contains(&resource(acl)));
         }
         let user = image.users.get_key_value(name).filter(|(name, _)| !is_reserved(name));
-        if user.is_none() && rules.is_empty() {
+        if user.is_none() && !has_rules {
             return Err(rejected(format!("there is no user {name}; `strandline user list` shows all")));
         }
         if let Some((user, credentials)) = user {
