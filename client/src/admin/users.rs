@@ -62,7 +62,8 @@ impl StoredCredential {
 }
 
 impl Admin {
-    /// Returns all users with their credentials, ordered by name. The cluster notes it in its audit log.
+    /// Returns all users with their credentials, ordered by name. A node that requires logins or applies
+    /// access rules notes it in its audit log.
     ///
     /// # Errors
     /// `ACCESS_DENIED` unless this client may `alter` the cluster, which also allows it to set every password;
