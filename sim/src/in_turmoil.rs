@@ -1,12 +1,15 @@
 //! Strandline nodes as hosts of an application's own [`turmoil::Sim`]. The application keeps its hosts, its
 //! faults and its checks; `sim/examples/turmoil.rs` shows a whole test.
 
+mod closing;
+
 use crate::clock::EPOCH_MS;
 use crate::interpose::SimulatedTime;
 use crate::life::Life;
 use crate::seeds::Seed;
 use crate::workers::{DiskPace, SimWorkers};
 use crate::world::{GRPC_PORT, PEER_PORT};
+use closing::Closer;
 use futures::future::BoxFuture;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -60,6 +63,7 @@ pub fn add_to_turmoil(sim: &mut turmoil::Sim<'_>, nodes: usize, seed: u64) -> Tu
             let (config, library_time) = (config.clone(), library_time.clone());
             async move {
                 tokio::task::spawn_local(async move { library_time.follow().await });
+                tokio::task::spawn_local(env.closer.clone().run());
                 Ok(strandline_node::run(config, Arc::new(env), std::future::pending()).await?)
             }
         });
@@ -153,6 +157,7 @@ struct TurmoilEnv {
     any_address: IpAddr,
     disk: SimDisk,
     workers: Arc<SimWorkers>,
+    closer: Arc<Closer>,
     seed: Seed,
 }
 
@@ -161,7 +166,7 @@ impl TurmoilEnv {
         let on_fatal = Arc::new(move |what: &str, error: &io::Error| fail(id, what, error));
         let (life, pace) = (Life::default(), DiskPace::default());
         let workers = SimWorkers::new(seed.fork("workers").value(), life, disk.clone(), pace, on_fatal);
-        TurmoilEnv { id, any_address, disk, workers: Arc::new(workers), seed }
+        TurmoilEnv { id, any_address, disk, workers: Arc::new(workers), closer: Arc::default(), seed }
     }
 }
 
@@ -180,14 +185,18 @@ impl Env for TurmoilEnv {
     }
 
     fn connect(&self) -> Connect {
-        Arc::new(|address| Box::pin(async move { Ok(Box::new(connect(address).await?) as BoxedIo) }))
+        let closer = self.closer.clone();
+        Arc::new(move |address| {
+            let closer = closer.clone();
+            Box::pin(async move { Ok(closer.adopt(connect(address).await?)) })
+        })
     }
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let address: std::net::SocketAddr = addr.parse().map_err(io::Error::other)?;
             let listener = TcpListener::bind((self.any_address, address.port())).await?;
-            Ok(Box::new(TurmoilListener(listener)) as Box<dyn Listener>)
+            Ok(Box::new(TurmoilListener(listener, self.closer.clone())) as Box<dyn Listener>)
         })
     }
 
@@ -208,13 +217,13 @@ impl Env for TurmoilEnv {
     }
 }
 
-struct TurmoilListener(TcpListener);
+struct TurmoilListener(TcpListener, Arc<Closer>);
 
 impl Listener for TurmoilListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedIo, Arc<str>)>> {
         Box::pin(async move {
             let (stream, remote) = self.0.accept().await?;
-            Ok((Box::new(stream) as BoxedIo, Arc::from(remote.to_string())))
+            Ok((self.1.adopt(stream), Arc::from(remote.to_string())))
         })
     }
 
