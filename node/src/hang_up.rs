@@ -86,11 +86,10 @@ pub fn end_now() -> ! {
     unsafe { libc::_exit(crate::env::EXIT_DISK_FAILED) }
 }
 
+#[cfg(target_os = "linux")]
+#[allow(clippy::disallowed_methods, reason = "the test looks at a real descriptor")]
 #[cfg(test)]
 mod tests {
-    #![cfg(target_os = "linux")]
-    #![allow(clippy::disallowed_methods, reason = "the test looks at a real descriptor")]
-
     use super::*;
     use std::io::Read;
     use std::os::fd::AsRawFd;
