@@ -60,6 +60,8 @@ fn every_acknowledged_record_is_in_the_log_once() {
         assert_eq!(on_disk, report);
     }
     // Events of the ingest pipeline: all different, all processed.
+    // The first event creates the pipeline's topics, which may take longer than a run on a busy machine.
+    http::post(&dev.http(1), "/api/events", r#"{"metric":"first"}"#).expect(200);
     let mut taken = 0;
     for path in ["ingest", "register"] {
         let report = load(&dev, &["--path", path, "--url", &urls, "--rate", "100", "--warmup", "1s"]);
@@ -86,7 +88,9 @@ fn refusals_are_counted_and_a_limit_is_found_below_them() {
     let requests = &report["requests"];
     let (acknowledged, refused) =
         (requests["acknowledged"].as_u64().unwrap(), requests["refused"].as_u64().unwrap());
-    assert!(acknowledged >= 20 && refused > acknowledged, "{requests}");
+    // How many requests are sent depends on the machine; how many pass depends on the token bucket.
+    let allowed = 20.0 + 200.0 * (report["seconds"].as_f64().unwrap() + 0.1);
+    assert!(acknowledged >= 20 && acknowledged as f64 <= allowed && refused > 0, "{report}");
     assert_eq!(report["refused_service_ms"]["samples"], refused);
     assert_eq!(report["retry_after_seconds"]["1"], refused);
     // Refused requests have written nothing.

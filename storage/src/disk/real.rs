@@ -541,7 +541,8 @@ mod tests {
         file.set_len(1 << 20).expect("it grows");
         file.sync_data().expect("it syncs");
         assert!(file.is_allocated(0..100_000).expect("an answer"));
-        let is_ext4 = is_ext4(&File::open(dir.path()).expect("it opens"));
+        let is_ext4 =
+            is_ext4(&open_file(&dir.path().join("file"), &options(OpenMode::Read)).expect("it opens"));
         assert_eq!(file.is_allocated(50_000..1 << 20).expect("an answer"), !is_ext4);
     }
 
