@@ -152,7 +152,7 @@ impl Credentials {
     /// its caller's credentials on.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if it is neither.
+    /// [`ErrorKind::Invalid`] if it is neither.
     pub fn from_authorization(header: &str) -> Result<Self> {
         let (scheme, value) = header.trim().split_once(' ').unwrap_or((header, ""));
         let value = value.trim();

@@ -214,7 +214,7 @@ struct Login {
     client_id: Arc<str>,
     /// Kept for streams, which outlive changes of the user.
     proof: Option<Credentials>,
-    /// [`Access::changes`] when the client logged in.
+    /// [`crate::access::Access::changes`] when the client logged in.
     version: u64,
 }
 
