@@ -208,7 +208,7 @@ mod tests {
         let disk = SimDisk::new(1);
         let (store, host, _) = open_store(&disk);
         let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
-        for sequence in 0..40 {
+        for sequence in 0..100 {
             let batch = batch_of(1, 0, sequence, 1, &[7; 50_000]);
             log.append_as_leader(&batch.into(), LeaderEpoch(1), 0).unwrap();
             host.run_all().unwrap();
