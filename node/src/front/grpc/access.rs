@@ -217,6 +217,7 @@ impl AccessFront {
                 AclResource::Cluster => Resource::Cluster,
                 AclResource::TransactionalId => Resource::TransactionalId(name),
                 AclResource::User => Resource::User(name),
+                AclResource::Subject => Resource::Subject(name),
                 AclResource::Any => return false,
             };
             operation(question.operation()).is_some_and(|operation| match is_list {
@@ -408,6 +409,7 @@ fn resource(wire: AclResource) -> Option<ResourceType> {
         AclResource::Cluster => Some(ResourceType::Cluster),
         AclResource::TransactionalId => Some(ResourceType::TransactionalId),
         AclResource::User => Some(ResourceType::User),
+        AclResource::Subject => Some(ResourceType::Subject),
     }
 }
 
@@ -426,6 +428,7 @@ fn wire(acl: &Acl) -> AclRule {
         ResourceType::Cluster => AclResource::Cluster,
         ResourceType::TransactionalId => AclResource::TransactionalId,
         ResourceType::User => AclResource::User,
+        ResourceType::Subject => AclResource::Subject,
     };
     let pattern = match acl.pattern {
         PatternType::Literal => AclPattern::Literal,
