@@ -49,6 +49,11 @@ pub(crate) trait Answer {
     fn defers(&self) -> bool {
         false
     }
+
+    /// The schema registry's code for the error, or 0.
+    fn registry_code(&self) -> u32 {
+        0
+    }
 }
 
 macro_rules! answers {
@@ -173,7 +178,7 @@ impl Inner {
                 let answer = answer.into_inner();
                 match Error::from_wire(answer.error()) {
                     None => Ok(answer),
-                    Some(error) => Err(error),
+                    Some(error) => Err(error.with_registry_code(answer.registry_code())),
                 }
             }
             Ok(Err(status)) => Err(Error::from_status(&status, address)),
