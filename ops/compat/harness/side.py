@@ -129,9 +129,14 @@ class Side:
         return self.metadata(topic)["topics"][0]["topicId"]
 
     def coordinator(self, group: str) -> int:
+        """The port of the group's coordinator, once it has loaded its groups."""
+        def serves(port: int) -> bool:
+            answer = self.ask("DescribeGroups", 5, {"groups": [group], "includeAuthorizedOperations": False}, port=port)
+            return isinstance(answer, dict) and answer["groups"][0]["errorCode"] == 0
+
         def find() -> int | None:
             found = self.ask("FindCoordinator", 4, {"keyType": 0, "coordinatorKeys": [group]})["coordinators"][0]
-            return found["port"] if found["errorCode"] == 0 else None
+            return found["port"] if found["errorCode"] == 0 and serves(found["port"]) else None
         return self.until(f"the coordinator of {group}", find)
 
     def produce(self, topic: str, data: bytes, port: int, partition: int = 0, acks: int = -1) -> Json:

@@ -72,10 +72,12 @@ def quotas(side: Side) -> None:
     alter("two rates, and the rest removed", client, {"producer_byte_rate": 1e6, "consumer_byte_rate": 1e6,
                                                       "request_percentage": None, "controller_mutation_rate": None})
 
-    def describe(label: str, kind: str, name: str) -> None:
+    def described(kind: str, name: str) -> Json:
         component = {"entityType": kind, "matchType": 0, "match": name}
         answer = side.ask("DescribeClientQuotas", 1, {"components": [component], "strict": False})
         found = [sorted((value["key"], value["value"]) for value in entry["values"]) for entry in answer["entries"] or []]
-        side.note(label, [answer["errorCode"], found])
-    describe("described", "client-id", client["client-id"])
-    describe("an address without any", "ip", "127.0.0.2")
+        return [answer["errorCode"], found]
+    # A broker of Kafka learns of a change a moment after the answer.
+    side.until("the last change of quotas", lambda: "producer_byte_rate" in str(described("client-id", client["client-id"])))
+    side.note("described", described("client-id", client["client-id"]))
+    side.note("an address without any", described("ip", "127.0.0.2"))

@@ -63,7 +63,8 @@ def consumer_group(side: Side) -> None:
     note("offsets without a member", group.committed([0])["errorCode"])
 
     second = join(group, "two", "b")
-    revoked = beat(group, "one", epoch)
+    # Kafka computes a new assignment at most once a second.
+    revoked, _ = settle(group, "one", epoch, "a")
     note("the first member gives two up", short(revoked))
     kept = beat(group, "one", revoked["memberEpoch"], topicPartitions=owned(revoked))
     taken, _ = settle(group, "two", second["memberEpoch"], "b")
