@@ -42,6 +42,8 @@ pub struct App {
     pub(crate) live: Arc<Live>,
     pub(crate) host: Host,
     pub(crate) scraping: Mutex<()>,
+    /// Held while a list of schemas with their texts is built, which may be large.
+    pub(crate) listing_schemas: Mutex<()>,
     /// Limits the number of connections.
     pub(crate) connections: Arc<Semaphore>,
     default_topic: Arc<str>,
@@ -135,6 +137,7 @@ impl App {
             ingest,
             host,
             scraping: Mutex::new(()),
+            listing_schemas: Mutex::new(()),
             connections: Arc::new(Semaphore::new(config.max_connections)),
             default_topic: config.default_topic.as_str().into(),
             default_exists: AtomicBool::new(false),

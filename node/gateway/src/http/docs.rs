@@ -19,7 +19,9 @@ use utoipa::OpenApi;
         title = "Strandline HTTP API",
         description = "Write and read events of a Strandline cluster. A write is answered with 200 once it is on \
                        disk on every in-sync replica. Errors are problem documents (RFC 9457): `hint` tells what to \
-                       do, and with 429 and 5xx `may_have_happened` tells whether the request may have taken effect."
+                       do, and with 429 and 5xx `may_have_happened` tells whether the request may have taken effect. \
+                       The paths of the schema registry follow Confluent's API: their errors have `error_code` and \
+                       `message`."
     ),
     paths(
         produce::produce,
@@ -71,6 +73,7 @@ impl Documentation {
         self.json.get_or_init(|| {
             let mut api = Api::openapi();
             api.merge(crate::ingest::Api::openapi());
+            super::registry::document(&mut api);
             self.extensions.iter().for_each(|extension| api.merge(extension.openapi()));
             api.to_json().unwrap_or_default().into()
         })
@@ -276,10 +279,11 @@ mod tests {
                 assert!(operation["responses"].as_object().is_some_and(|r| !r.is_empty()), "{method} {path}");
             }
         }
-        assert!(operations >= 27, "{operations}");
+        assert!(operations >= 66, "{operations}");
         for said in [
             r#"<code>valueEncoding</code><td>one of "json", "text", "base64", optional"#,
             "<code>replicationFactor</code>",
+            "<code>compatibilityPolicy</code>",
             "<code>nextOffset</code><td>integer<td>",
         ] {
             assert!(page.contains(said), "the page does not contain {said}");

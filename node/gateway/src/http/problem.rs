@@ -106,6 +106,16 @@ impl Problem {
         StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
+    /// Detail and hint as one text.
+    pub(crate) fn message(&self) -> String {
+        self.0.hint.iter().fold(self.0.detail.clone(), |detail, hint| format!("{detail}; {hint}"))
+    }
+
+    /// The time after which to retry.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        self.0.retry_after_ms.map(Duration::from_millis)
+    }
+
     /// Whether the cluster refuses the gateway itself, for which its callers are not to blame.
     pub(crate) fn is_of_gateway(&self) -> bool {
         self.0.kind.ends_with(NOT_ALLOWED)
