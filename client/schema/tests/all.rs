@@ -1,1 +1,5 @@
 //! Tests of the schema formats.
+
+mod json_schema;
+mod avro;
+mod foundations;
