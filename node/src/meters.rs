@@ -206,6 +206,12 @@ const METHODS: &[&str] = &[
     "RemoveAcls",
     "CheckAccess",
     "CountTraffic",
+    "GetSchema",
+    "RegisterSchema",
+    "CheckSchema",
+    "ListRegistry",
+    "DeleteSchemas",
+    "Scope",
 ];
 
 impl Grpc {
