@@ -38,15 +38,13 @@ pub async fn write(caller: &Caller, bootstrap: &str, pause: Duration, stop: &Sig
             right.send(caller, Some(*id), &mut rng).await;
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..3))).await;
         }
-        if rng.random_bool(0.5) {
-            let of_another_subject = caller.recent.choose(&mut rng).filter(|entry| {
-                // Another context has ids of its own.
-                entry.subject.context == subject.context
-                    && entry.schema.is_some_and(|schema| schema.name == RecordName::Order)
-            });
-            let id = of_another_subject.map(|entry| entry.id).or(rng.random_bool(0.7).then_some(UNUSED_ID));
-            wrong.send(caller, id, &mut rng).await;
-        }
+        let of_another_subject = caller.recent.choose(&mut rng).filter(|entry| {
+            // Another context has ids of its own.
+            entry.subject.context == subject.context
+                && entry.schema.is_some_and(|schema| schema.name == RecordName::Order)
+        });
+        let id = of_another_subject.map(|entry| entry.id).or(rng.random_bool(0.7).then_some(UNUSED_ID));
+        wrong.send(caller, id, &mut rng).await;
         tokio::time::sleep(pause.mul_f64(rng.random_range(0.0..4.0))).await;
     }
     for Sender { producer, session, .. } in [right, wrong] {
