@@ -33,7 +33,7 @@ pub(super) async fn register(mut call: Call) -> Result<Value> {
     let content = documents::content(&mut call.body)?;
     let mut options = RegisterOptions::default();
     options.normalize = normalize(&call)?;
-    options.id = number(&mut call, "id", &[-1], code::NOT_PERMITTED)?;
+    options.id = number(&mut call, "id", &[-1], code::INVALID_SCHEMA)?;
     options.version = number(&mut call, "version", &[-1, 0], code::INVALID_VERSION)?;
     options.format = call.parameters.text("format").map(str::to_owned);
     let schema = call.registry.register_with(&subject, &content, &options).await?.schema;
