@@ -247,7 +247,7 @@ fn the_narrowest_mode_counts_unless_a_wider_one_overrides() {
     client.register("a", 2).unwrap();
     client.alter("", mode(Mode::ReadOnlyOverride, false)).unwrap();
     assert!(matches!(client.register("a", 3), Err(Refusal::NotPermitted(_))));
-    assert!(matches!(client.alter("a", mode(Mode::Forward, false)), Err(Refusal::NotPermitted(_))));
+    assert!(matches!(client.alter("", mode(Mode::Forward, false)), Err(Refusal::InvalidMode(_))));
 }
 
 #[test]
@@ -266,14 +266,14 @@ fn a_full_registry_takes_nothing_new_and_can_shrink() {
 
 #[test]
 fn a_name_is_read_back_as_it_is_written_or_refused() {
-    for name in ["a", "a:b", ":a", "a/b c", ":.c:a", ":.c:a:b", "ü"] {
+    for name in ["a", "*", "a:b", ":a", "a/b c", ":.c:a", ":.c:a:b", "ü"] {
         assert_eq!(
             (Subject::parse(name).to_string(), Subject::parse(name).check()),
             (name.to_owned(), Ok(()))
         );
     }
     let mut client = Client::new();
-    for name in ["", ":.c:", "a\n", "*", ":*:a", ":.::.c:a", "__GLOBAL", ":.__GLOBAL:a", &"a".repeat(1025)] {
+    for name in ["", ":.c:", "a\n", ":*:a", ":.::.c:a", "__GLOBAL", ":.__GLOBAL:a", &"a".repeat(1025)] {
         assert!(matches!(client.register(name, 1), Err(Refusal::InvalidSubject(_))), "{name}");
     }
 }

@@ -262,10 +262,8 @@ pub(super) fn alter_scope(
 
 fn check_new_mode(registry: &Registry, scope: &Subject, mode: Mode, force: bool) -> Result<(), Refusal> {
     let is_global = &*scope.context == GLOBAL_CONTEXT;
-    if mode == Mode::Forward && !(scope.is_context() && (is_global || scope.in_default_context())) {
-        return Err(Refusal::NotPermitted(
-            "the mode FORWARD can only be set for the whole registry".to_owned(),
-        ));
+    if mode == Mode::Forward && !is_global {
+        return Err(Refusal::InvalidMode(format!("FORWARD can only be set for :{GLOBAL_CONTEXT}:")));
     }
     if mode != Mode::Import || force || registry.mode(scope) == Mode::Import {
         return Ok(());

@@ -71,4 +71,6 @@ pub enum Refusal {
          raise the limit"
     )]
     Full { bytes: u64, max_bytes: u64 },
+    #[error("invalid mode: {0}")]
+    InvalidMode(String),
 }

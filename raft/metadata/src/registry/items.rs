@@ -83,7 +83,7 @@ pub enum Mode {
     ReadOnlyOverride,
     /// Clients give ids and versions, and compatibility is not checked.
     Import,
-    /// Like `Import`; only for the default context or for everything.
+    /// Like `Import`; only for everything.
     Forward,
 }
 

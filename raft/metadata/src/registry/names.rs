@@ -69,7 +69,7 @@ impl Subject {
             "the name of a subject has no control characters".to_owned()
         } else if !context.starts_with('.') || context.contains(':') {
             format!("'{context}' is not the name of a context, which begins with a dot and has no colon")
-        } else if matches!(&**name, "*" | "__GLOBAL" | "__EMPTY") {
+        } else if matches!(&**name, "__GLOBAL" | "__EMPTY") {
             format!("the name '{name}' is reserved")
         } else if name.starts_with(":.") || name.starts_with(":*:") {
             format!("the name '{name}' begins like that of a context")
