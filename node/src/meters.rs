@@ -332,6 +332,7 @@ mod tests {
             include_str!("../../client/wire/proto/strandline.proto"),
             include_str!("../../client/wire/proto/operations.proto"),
             include_str!("../../client/wire/proto/access.proto"),
+            include_str!("../../client/wire/proto/registry.proto"),
         ];
         let methods: Vec<&str> = services
             .iter()

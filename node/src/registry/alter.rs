@@ -100,7 +100,12 @@ impl Call<'_> {
         let mut attempts = self.attempts();
         loop {
             let image = self.current().await?;
-            self.may_alter_scope(&scope, &edit.describe())?;
+            match &edit {
+                ScopeEdit::Mode { name: mode, .. } if mode.eq_ignore_ascii_case(Mode::Import.name()) => {
+                    self.may_alter_cluster(&format!("'{scope}': {}", edit.describe()))?;
+                }
+                _ => self.may_alter_scope(&scope, &edit.describe())?,
+            }
             let before = ScopeView::of(&image.registry, scope.clone());
             let (change, max_bytes) = (edit.change(&before)?, self.context.config.registry_max_bytes);
             let command =

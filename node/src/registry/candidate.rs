@@ -149,7 +149,7 @@ impl<'a> Candidate<'a> {
             None => Contract::default(),
         };
         let (defaults, overrides) = self.settings.contracts()?;
-        Ok(defaults.overlaid(self.sent.clone().or(previous)).overlaid(overrides))
+        Ok(defaults.overlaid(self.sent.clone().or(previous)).overlaid(overrides).without_empty_parts())
     }
 
     /// Finds the version that has this schema, for a client that only asks. `numbers` has the latest first.

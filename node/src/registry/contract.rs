@@ -16,7 +16,8 @@ const MAX_RULE_NAME: usize = 64;
 
 type Members = BTreeMap<String, Value>;
 
-/// The metadata and the rule set of a schema. An empty one differs from none: it is not inherited.
+/// The metadata and the rule set of a schema. In a request, an empty one keeps that of the latest version from being
+/// inherited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contract {
     pub metadata: Option<Metadata>,
@@ -178,6 +179,10 @@ impl Contract {
         if let Some(metadata) = &mut self.metadata {
             metadata.properties.remove(VERSION_PROPERTY);
         }
+        self.without_empty_parts()
+    }
+
+    pub fn without_empty_parts(mut self) -> Self {
         self.metadata.take_if(|metadata| *metadata == Metadata::default());
         self.rule_set.take_if(|rule_set| *rule_set == RuleSet::default());
         self

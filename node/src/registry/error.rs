@@ -72,6 +72,7 @@ impl From<Refusal> for RegistryError {
             Refusal::MissingReference(..) | Refusal::InvalidSchema(_) => Code::InvalidSchema,
             Refusal::InvalidSubject(_) => Code::InvalidSubject,
             Refusal::InvalidVersion(_) => Code::InvalidVersion,
+            Refusal::InvalidMode(_) => Code::InvalidMode,
             Refusal::NotPermitted(_) => Code::NotPermitted,
             Refusal::ContextNotEmpty(_) => Code::ContextNotEmpty,
             Refusal::Full { .. } => Code::Store,

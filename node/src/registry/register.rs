@@ -111,6 +111,9 @@ impl Call<'_> {
         let references = self.references(registry, &subject, &content)?;
         let judge = move |job: &Job| {
             let candidate = Candidate::parse(job, &subject, &content, references)?;
+            if !job.image.registry.mode(&subject).imports() {
+                candidate.schema.check_new().map_err(invalid_schema)?;
+            }
             let new = (&candidate.schema, &candidate.merged()?);
             let problems =
                 compatibility::problems(job, &subject, &candidate.settings, new, numbers.into_iter())?;
@@ -163,6 +166,7 @@ fn plan(
         contract.set_version(registry.subjects().get(subject).map_or(1, |state| state.next_version()));
     }
     let plan = propose(candidate.as_registered(&contract)?)?;
+    candidate.schema.check_new().map_err(invalid_schema)?;
     let settings = &candidate.settings;
     let problems =
         compatibility::problems(job, subject, settings, (&candidate.schema, &contract), living.into_iter())?;

@@ -93,9 +93,6 @@ pub fn checked(scope: &Subject, name: &str, value: &str) -> Result<Arc<str>, Reg
             known @ ("STRICT" | "LENIENT") => Ok(known.into()),
             _ => Err(invalid("STRICT or LENIENT")),
         },
-        key::ALIAS if scope.is_context() => {
-            Err(Code::InvalidSubject.because("only a subject can have an alias"))
-        }
         key::ALIAS => {
             Subject::parse_in(&scope.context, value).check().map_err(Refusal::InvalidSubject)?;
             Ok(value.into())
