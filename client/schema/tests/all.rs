@@ -3,3 +3,5 @@
 mod json_schema;
 mod avro;
 mod foundations;
+mod avro_reader;
+mod protobuf;
