@@ -62,6 +62,6 @@ pub use types::{
 };
 
 /// Compiles the examples of the manual.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "schemas"))]
 #[doc = include_str!("../../ops/docs/sdk.md")]
 struct Manual;
