@@ -33,8 +33,6 @@ pub const INVALID_MODE: u32 = 42204;
 pub const NOT_PERMITTED: u32 = 42205;
 /// Another schema refers to the version.
 pub const STILL_REFERENCED: u32 = 42206;
-/// The schema has another id than the given one.
-pub const ID_MISMATCH: u32 = 42207;
 /// The name of the subject is invalid.
 pub const INVALID_SUBJECT: u32 = 42208;
 /// The schema is too large.

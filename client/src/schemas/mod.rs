@@ -5,6 +5,8 @@
 //! are written `:.context:subject`.
 
 pub mod code;
+#[cfg(feature = "schemas")]
+pub mod codec;
 mod query;
 mod scope;
 mod types;
@@ -315,3 +317,6 @@ fn version_or_zero(version: Option<Version>) -> Result<i32> {
 fn entries(rows: v1::ListRegistryResponse) -> Result<Vec<RegisteredSchema>> {
     rows.schemas.into_iter().map(|entry| RegisteredSchema::from_wire(Some(entry))).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -62,7 +62,7 @@ impl SchemaQuery {
         self
     }
 
-    /// Sets whether the schema of [`SchemaQuery::content`] is normalized. Default: as the settings say.
+    /// Sets whether the schema of [`SchemaQuery::content`] is normalized. Only `Some(true)` overrides the settings.
     pub fn normalize(mut self, normalize: Option<bool>) -> Self {
         self.request.normalize = normalize;
         self
@@ -206,7 +206,7 @@ impl SchemaFilter {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RegisterOptions {
-    /// Whether the schema is normalized first. `None`: as the settings say.
+    /// Whether the schema is normalized first. Only `Some(true)` overrides the settings.
     pub normalize: Option<bool>,
     /// The id that the schema must get, from 1 to 2³¹ − 1. Needs [`Mode::Import`](super::Mode::Import).
     pub id: Option<u32>,
