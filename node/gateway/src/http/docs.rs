@@ -1,7 +1,7 @@
 //! `/openapi.json` describes the HTTP API for programs. `/docs` is a page made from it, which loads nothing
 //! from other servers.
 
-use super::{consume, event, groups, health, live, metrics, problem, produce, topics};
+use super::{consume, document, event, groups, health, live, metrics, problem, produce, topics, typed};
 use crate::app::{AppState, GatewayExtension};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{Html, IntoResponse};
@@ -52,7 +52,13 @@ use utoipa::OpenApi;
         health::ready,
         metrics::metrics,
     ),
-    components(schemas(event::Event, event::RecordDocument, live::PartitionState, problem::Problem))
+    components(schemas(
+        event::Event,
+        document::RecordDocument,
+        typed::UsedSchema,
+        live::PartitionState,
+        problem::Problem
+    ))
 )]
 struct Api;
 

@@ -6,6 +6,7 @@ pub(crate) mod cloudevents;
 mod consume;
 mod dashboard;
 mod docs;
+mod document;
 mod event;
 pub mod extract;
 mod groups;
@@ -21,6 +22,7 @@ mod quota;
 pub(crate) mod readiness;
 pub(crate) mod registry;
 mod topics;
+mod typed;
 mod values;
 
 use crate::app::AppState;

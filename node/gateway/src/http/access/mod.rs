@@ -10,11 +10,13 @@
 //! Answers are remembered for [`REMEMBER`]. In a cluster without logins and access rules (`demands`) nothing is asked
 //! about a caller.
 
+mod codecs;
 mod demands;
 mod login;
 mod origin;
 mod rules;
 
+pub(crate) use codecs::codec;
 pub(crate) use login::routes;
 
 use super::admission::Peer;
@@ -76,6 +78,7 @@ pub(crate) struct Access {
     demands: demands::Known,
     answers: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
     sessions: login::Sessions,
+    codecs: codecs::Codecs,
     /// The last refusal of the gateway's own login, and when it was logged.
     reported: Mutex<Option<(String, Instant)>>,
 }
