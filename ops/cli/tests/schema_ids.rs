@@ -1,4 +1,4 @@
-//! Topics that check schema ids, with callers that share a gateway.
+//! Topics that check schema ids: callers that share a gateway, and backups.
 #![allow(clippy::disallowed_methods, reason = "tests drive real processes")]
 
 use crate::common::{Dev, http};
@@ -8,8 +8,27 @@ use serde_json::{Value, json};
 const ROUNDS: usize = 25;
 
 #[test]
-fn a_wrong_id_fails_only_the_request_that_has_it() {
+fn only_new_records_with_a_wrong_id_are_refused() {
     let dev = Dev::start(1);
+    a_wrong_id_fails_only_the_request_that_has_it(&dev);
+    records_from_before_the_check_are_restored(&dev);
+}
+
+fn records_from_before_the_check_are_restored(dev: &Dev) {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup").display().to_string();
+    dev.ok(&["topic", "create", "old", "--partitions", "1"]);
+    dev.cli().produce_ok(&["old"], "no id\n");
+    dev.ok(&["topic", "alter", "old", "--config", "confluent.value.schema.validation=true"]);
+    dev.ok(&["cluster", "backup", &backup, "--topic", "old"]);
+    dev.ok(&["topic", "delete", "old"]);
+    dev.ok(&["cluster", "restore", &backup]);
+    let (_, said) = dev.fails(&["produce", "old"], "no id either\n");
+    assert!(said.contains("has a value without a schema id"), "{said}");
+    assert_eq!(dev.cli().read("old"), "no id\n");
+}
+
+fn a_wrong_id_fails_only_the_request_that_has_it(dev: &Dev) {
     let address = dev.http(1);
     let registered =
         http::post(&address, "/subjects/t-value/versions", r#"{"schema":"\"null\""}"#).expect(200);
