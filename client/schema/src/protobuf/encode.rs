@@ -176,7 +176,9 @@ fn any(
         }
         Some(value) if members.len() == 2 => message(&packed, value, depth + 1)?,
         _ => {
-            return Err(format!("an Any of {} has the members '@type' and 'value'", packed.full_name()).into());
+            return Err(
+                format!("an Any of {} has the members '@type' and 'value'", packed.full_name()).into()
+            );
         }
     };
     let mut out = Vec::new();

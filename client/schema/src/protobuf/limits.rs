@@ -8,7 +8,7 @@ use prost_reflect::prost_types::{
 /// Deepest nesting of braces in a text, and of values in an option. protoc allows one more level of messages.
 pub(super) const MAX_NESTING: usize = 30;
 /// Longest full name, in bytes.
-const MAX_NAME_BYTES: usize = 512;
+pub(super) const MAX_NAME_BYTES: usize = 512;
 /// Most fields of one message, and values of one enum.
 const MAX_MEMBERS: usize = 20_000;
 /// Most reserved and extension ranges of one message or enum.

@@ -10,6 +10,7 @@ mod decode;
 mod encode;
 mod limits;
 mod link;
+mod lists;
 mod options;
 mod path;
 mod print;

@@ -7,7 +7,8 @@ use prost_reflect::prost_types::{
 };
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, Value};
 
-use super::limits::{MAX_NESTING, string_length};
+use super::limits::{MAX_NAME_BYTES, MAX_NESTING, string_length};
+use super::lists;
 use super::tree::{child, tag};
 
 /// Most values in all options of a descriptor. Two bytes there can become a long name in the text.
@@ -154,10 +155,12 @@ fn convert_lists(lists: Vec<(Vec<i32>, Vec<UninterpretedOption>)>) -> Result<Set
     lists.map(|(path, list)| Ok((path, list.iter().map(convert).collect::<Result<_, String>>()?))).collect()
 }
 
-fn convert(option: &UninterpretedOption) -> Result<Setting, String> {
+pub(super) fn convert(option: &UninterpretedOption) -> Result<Setting, String> {
     let name = name_of(option);
-    if option.name.len() > MAX_NAME_PARTS {
-        return Err(format!("the name of option {name:.80} has more than {MAX_NAME_PARTS} parts"));
+    if option.name.len() > MAX_NAME_PARTS || name.len() > MAX_NAME_BYTES {
+        return Err(format!(
+            "the name of option {name:.80} has more than {MAX_NAME_PARTS} parts or {MAX_NAME_BYTES} bytes"
+        ));
     }
     let value = if let Some(text) = &option.aggregate_value {
         Aggregate { rest: text }.message("", 1).map_err(|cause| format!("option {name:.200}: {cause}"))?
@@ -172,7 +175,7 @@ fn convert(option: &UninterpretedOption) -> Result<Setting, String> {
     } else {
         Literal::Word(option.identifier_value().to_owned())
     };
-    Ok(Setting { name, value })
+    Ok(Setting { name, value: lists::unwrap(value) })
 }
 
 /// The rest of an option's value in braces, as protox hands it over: tokens with a space between them.

@@ -190,7 +190,14 @@ impl Printer {
 
     fn setting(&mut self, setting: &Setting) {
         self.write(&format!("{} = ", setting.name));
-        self.literal(&setting.value);
+        match &setting.value {
+            Literal::List(items) if items.len() == 1 => {
+                self.write("[");
+                self.literal(&items[0]);
+                self.write("]");
+            }
+            value => self.literal(value),
+        }
     }
 
     fn literal(&mut self, literal: &Literal) {
@@ -217,7 +224,7 @@ impl Printer {
     }
 }
 
-fn quoted(bytes: &[u8]) -> String {
+pub(super) fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from('"');
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {

@@ -6,9 +6,9 @@ use prost::Message;
 use prost_reflect::DescriptorPool;
 use prost_reflect::prost_types::FileDescriptorProto;
 
-use super::limits;
 use super::options::{self, Settings};
 use super::tree::{self, Origin};
+use super::{limits, lists};
 
 /// A file within the limits, with its names as they were written.
 pub(super) struct Source {
@@ -27,6 +27,7 @@ impl Source {
 
     pub fn from_text(text: &str) -> Result<Source, String> {
         let text = limits::without_comments(text.strip_prefix('\u{feff}').unwrap_or(text))?;
+        let text = lists::wrap(&text);
         // Only the debug form of the error has the position, as "name:line:column: cause".
         let file = protox::file::File::from_source("", &text).map_err(|error| {
             let described = format!("{error:?}");
@@ -40,6 +41,7 @@ impl Source {
         let mut proto = FileDescriptorProto::from(file);
         limits::check(&proto)?;
         let settings = options::written(&mut proto)?;
+        lists::expand(&mut proto)?;
         Ok(Source { proto, settings, origin: Origin::Text })
     }
 

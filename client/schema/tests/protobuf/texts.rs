@@ -255,6 +255,22 @@ fn custom_options_stay_as_written_and_are_merged_when_normalized() {
 }
 
 #[test]
+fn a_list_as_the_value_of_an_option_stands_for_one_option_for_each_item() {
+    let field = |options: &str| {
+        parse(&proto3(&format!("import 'confluent/meta.proto'; message M {{ string a = 1 [{options}]; }}")))
+    };
+    let listed = field(
+        "(confluent.field_meta).tags = ['=[', 'B'], (confluent.field_meta).rules = [{ name: 'r' }], (other) = [1, X]",
+    );
+    let written = "(confluent.field_meta).tags = [\n      \"=[\",\n      \"B\"\n    ],";
+    assert!(listed.canonical_text().contains(written), "{}", listed.canonical_text());
+    assert_eq!(parse(listed.canonical_text()).canonical_text(), listed.canonical_text());
+    let plain =
+        field("(confluent.field_meta) = { tags: ['=[', 'B'] rules { name: 'r' } }, (other) = 1, (other) = X");
+    assert_eq!(listed.normalized_text(), plain.normalized_text());
+}
+
+#[test]
 fn an_undefined_option_and_its_missing_import_are_kept_and_do_not_hide_tags() {
     let schema = parse(&proto3(
         r#"import "validate/validate.proto";
