@@ -5,6 +5,7 @@ use super::error::{Code, RegistryError, excerpt, invalid_schema};
 use super::settings::InForce;
 use super::stored::{self, MAX_REFERENCES, MAX_SCHEMA_BYTES};
 use super::{Call, Job};
+use aws_lc_rs::digest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::registry::{Digest, Refusal, Registry, SchemaReference, StoredSchema, Subject};
@@ -229,9 +230,9 @@ impl<'a> Candidate<'a> {
             kind: stored::kind(self.schema.kind()),
             text: stored::compress(text),
             references: self.references.clone(),
+            digest: with_contract(identity.digest(), [&metadata, &rule_set]),
             metadata,
             rule_set,
-            digest: identity.digest(),
             text_digest: self.text_digest(text, &self.references),
             resolved_digest: resolved.map(|text| self.text_digest(&text, &[])),
             guid: identity.guid(),
@@ -249,6 +250,19 @@ impl<'a> Candidate<'a> {
         let references = &identity_references(references);
         Identity { kind: self.schema.kind(), text, references, metadata: None, rule_set: None }.digest()
     }
+}
+
+/// Adds the texts of metadata and rules to a digest. [`Identity`] leaves out members that it does not know, but they
+/// are stored and returned, so schemas that differ in them must not share an id. Stored digests depend on this.
+fn with_contract(identity: Digest, contract: [&Option<Arc<str>>; 2]) -> Digest {
+    let mut sum = digest::Context::new(&digest::SHA256);
+    sum.update(&identity);
+    for text in contract {
+        // JSON has no byte 0.
+        sum.update(text.as_deref().unwrap_or_default().as_bytes());
+        sum.update(&[0]);
+    }
+    sum.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 fn identity_references(references: &[SchemaReference]) -> Vec<identity::Reference<'_>> {

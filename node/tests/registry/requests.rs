@@ -137,6 +137,15 @@ fn metadata_is_inherited_merged_and_searched_and_forms_groups() {
             (Ok(2), Err(40403))
         );
 
+        for (subject, value) in [("u", 1), ("v", 2)] {
+            let content = SchemaContent { metadata: format!(r#"{{"unknown":{value}}}"#), ..record("a") };
+            client.register(subject, content.clone()).await.unwrap();
+            assert_eq!(
+                client.get(subject, By::Version(1)).await.unwrap().content.unwrap().metadata,
+                content.metadata
+            );
+        }
+
         let contracts = RegistrySettings {
             default_metadata: Some(r#"{"properties":{"major":"0","owner":"nobody"}}"#.into()),
             override_metadata: Some(r#"{"properties":{"site":"here"}}"#.into()),
@@ -264,7 +273,7 @@ fn deleted_versions_leave_the_lists_and_their_ids_stay_until_they_are_removed() 
 #[test]
 fn invalid_requests_are_refused_with_their_codes() {
     on_a_node(async |client| {
-        let documented = |doc: &str| text(&format!(r#"{{"type":"string","doc":"{doc}"}}"#));
+        let documented = |doc: &str| text(&format!(r#"{{"type":"string","note":"{doc}"}}"#));
         for (code, subject, content) in [
             (42201, "s", text("")),
             (42201, "s", text("{")),
