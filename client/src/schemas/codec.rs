@@ -60,6 +60,8 @@ pub struct ResolvedSchema {
     pub id: u32,
     /// Its id in all contexts and registries.
     pub guid: Uuid,
+    /// Whether `id` is one of the default context, where readers look unless they are told otherwise.
+    pub in_default_context: bool,
     /// The parsed schema.
     pub schema: Schema,
 }
@@ -251,8 +253,9 @@ impl Codec {
     fn remember(&self, key: Key, found: &FoundSchema) -> Result<ResolvedSchema, CodecError> {
         let imports: Vec<Import> = imports_of(found).collect();
         let (id, guid, content) = (found.schema.id, found.schema.guid, &found.schema.content);
+        let in_default_context = !found.schema.subject.starts_with(":.");
         let resolved = match parse(content, &imports) {
-            Ok(schema) => Ok(ResolvedSchema { id, guid, schema }),
+            Ok(schema) => Ok(ResolvedSchema { id, guid, in_default_context, schema }),
             Err(cause) => Err(CodecError::Schema(format!("cannot use schema {id}: {cause}"))),
         };
         let text_bytes = content.text.len() + imports.iter().map(|import| import.text.len()).sum::<usize>();

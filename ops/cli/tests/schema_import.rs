@@ -141,6 +141,30 @@ fn an_import_keeps_everything_can_be_repeated_and_overwrites_nothing() {
     assert_eq!(target.register(":.old:new", fixed(8)), 10);
 }
 
+#[test]
+fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records() {
+    let (source, target) = (Registry::start(), Registry::start());
+    source.register("orders", fixed(1));
+    source.call("DELETE", "/subjects/orders", Value::Null);
+    source.register("orders", fixed(2));
+    source.register("orders-2", fixed(3));
+    source.register(":.other:orders", json!({"schema": r#""int""#}));
+    source.call("PUT", "/config/orders", json!({"alias": ":.other:orders", "compatibility": "FULL"}));
+    let (cli, url) = (&target.node.cli, source.url());
+    assert_eq!(counts(&import(cli, &["--from", &url])), [4, 1, 2, 0]);
+    assert_eq!(counts(&import(cli, &["--from", &url])), [0, 0, 0, 4]);
+    assert_eq!(target.export("export"), source.export("export"));
+
+    cli.ok(&["topic", "create", "t", "--partitions", "1"]);
+    for subject in ["orders", ":.other:orders"] {
+        let produce = ["produce", "t", "--value-schema", "1", "--value-subject", subject];
+        cli.refuses(&produce, "", 2, &["another context"]);
+        let event = json!({"value": 0, "valueSchema": {"subject": subject}}).to_string();
+        let refusal = http::post(&target.address, "/v1/topics/t/records", &event).expect(400);
+        assert!(refusal["detail"].to_string().contains("another context"), "{refusal}");
+    }
+}
+
 /// Ends its process when a test fails.
 struct Running(Child);
 

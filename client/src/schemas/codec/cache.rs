@@ -66,7 +66,7 @@ mod tests {
 
     fn known(id: u32) -> Answer {
         let schema = Schema::parse(SchemaType::Avro, r#""long""#, &[]).unwrap();
-        Ok(ResolvedSchema { id, guid: Uuid::nil(), schema })
+        Ok(ResolvedSchema { id, guid: Uuid::nil(), in_default_context: true, schema })
     }
 
     fn unknown() -> Answer {

@@ -163,6 +163,13 @@ impl Encoder<'_> {
             let detail = format!("{}: the schema {guid} has the id {}, not {id}", place(), schema.id);
             return Err(Problem::invalid(detail).hint("nothing was written; leave out one of the two"));
         }
+        if let Lookup::Subject(subject, _) = lookup
+            && !schema.in_default_context
+        {
+            let why = "is an alias into another context, whose ids mean other schemas to readers";
+            return Err(Problem::invalid(format!("{}: subject {subject:?} {why}", place()))
+                .hint("nothing was written; name the schema by its \"guid\""));
+        }
         self.schemas.insert(lookup.clone(), schema.clone());
         Ok(schema)
     }

@@ -62,6 +62,11 @@ impl Encoder {
                 )),
                 error => Failure::new(Exit::Failure, error),
             })?;
+            if !schema.in_default_context {
+                let why = "is in another context, whose ids mean other schemas to readers";
+                return Err(Failure::usage(format_args!("the schema of {subject} {why}"))
+                    .hint("register it under a subject of the default context"));
+            }
             *encoder = Some(PartEncoder { part, schema, message: message.clone() });
         }
         let [key, value] = encoders;

@@ -39,7 +39,11 @@ impl Remote {
         let this = &*self;
         let read = stream::iter(subjects).map(|subject| async move {
             let own = this.scope(&subject, "").await?;
-            Ok::<_, Failure>((this.versions(&subject).await?, subject, own))
+            let versions = match own.settings.contains_key("alias") {
+                true => this.versions_behind_alias(&subject).await?,
+                false => this.versions(&subject).await?,
+            };
+            Ok::<_, Failure>((versions, subject, own))
         });
         let read: Vec<_> = read.buffered(CONCURRENCY).try_collect().await?;
         let mut snapshot = Snapshot::default();
@@ -117,6 +121,22 @@ impl Remote {
             }
         }
         Ok(versions)
+    }
+
+    /// Returns the own versions of a subject with an alias. Its paths answer for the other subject, but records still
+    /// carry its ids.
+    async fn versions_behind_alias(&self, subject: &str) -> Result<Vec<Entry>, Failure> {
+        let path = format!("/schemas?subjectPrefix={}", escaped(subject));
+        let all: Vec<Entry> = self.http.required(&format!("{path}&deleted=true")).await?;
+        let living: Vec<Entry> = self.http.required(&path).await?;
+        let is_own = |entry: &Entry| plain(&entry.subject) == subject;
+        let living: BTreeSet<u32> = living.into_iter().filter(is_own).map(|entry| entry.version).collect();
+        let marked = |entry: Entry| Entry {
+            subject: subject.to_owned(),
+            deleted: !living.contains(&entry.version),
+            ..entry
+        };
+        Ok(all.into_iter().filter(is_own).map(marked).collect())
     }
 
     async fn scope(&self, name: &str, query: &str) -> Result<OwnScope, Failure> {
