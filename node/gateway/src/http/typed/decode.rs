@@ -26,6 +26,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(2);
 const MAX_UNKNOWN: usize = 64;
 /// Characters of the reason why a part was not decoded. It may quote the record or the schema.
 const MAX_REASON: usize = 400;
+/// The cluster does not tell these two apart.
+const UNKNOWN: &str = "does not exist, or you may not read it";
 
 /// The schema with which a key or value was decoded.
 #[derive(Debug, Serialize, ToSchema)]
@@ -129,7 +131,11 @@ impl Decoder {
         let decoded = match asking(self.codec.decode(part, bytes, headers)).await? {
             Ok(decoded) => decoded,
             Err(error) => {
-                let why = shortened(error.to_string());
+                let why = match (&error, name) {
+                    (CodecError::UnknownSchema(_), Name::Id(id)) => format!("schema {id} {UNKNOWN}"),
+                    (CodecError::UnknownSchema(_), Name::Guid(guid)) => format!("schema {guid} {UNKNOWN}"),
+                    _ => shortened(error.to_string()),
+                };
                 if !matches!(error, CodecError::Data(_)) {
                     self.unknown.insert(name, why.clone());
                 }
