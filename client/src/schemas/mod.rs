@@ -54,7 +54,7 @@ registry_answers!(
 impl Client {
     /// Returns the interface to the schema registry.
     pub fn schemas(&self) -> Schemas {
-        Schemas { client: self.clone(), caller: None }
+        Schemas { client: self.clone(), caller: None, first: None }
     }
 }
 
@@ -76,6 +76,7 @@ impl Client {
 pub struct Schemas {
     client: Client,
     caller: Option<Arc<v1::RegistryCaller>>,
+    first: Option<Arc<str>>,
 }
 
 /// Does not show the caller's credentials.
@@ -93,6 +94,13 @@ impl Schemas {
     #[must_use]
     pub fn on_behalf_of(mut self, caller: &CallerCheck<'_>) -> Self {
         self.caller = Some(Arc::new(caller.for_registry()));
+        self
+    }
+
+    /// Asks the node at this gRPC address first, for example one on the same machine. Default: any node.
+    #[must_use]
+    pub fn preferring(mut self, address: Arc<str>) -> Self {
+        self.first = Some(address);
         self
     }
 
@@ -305,7 +313,7 @@ impl Schemas {
         call: impl Fn(RegistryClient<Channel>) -> CallFuture<T>,
     ) -> Result<T> {
         let call = |channel| call(RegistryClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES));
-        let answer = self.client.inner.call_service(what, effect, call).await;
+        let answer = self.client.inner.call_service_at(self.first.as_deref(), what, effect, call).await;
         answer.map_err(|error| error.lacking("schema registry"))
     }
 }

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
-const NEW_CLIENT: &str = "confluent-accept-unknown-properties: true";
 
 /// A cluster of one node, and its HTTP address.
 fn start(flags: &[&str]) -> (Single, String) {
@@ -25,7 +24,7 @@ fn start(flags: &[&str]) -> (Single, String) {
 }
 
 fn register(address: &str, subject: &str, body: &Value) -> Answer {
-    http::request(address, "POST", &format!("/subjects/{subject}/versions"), &[NEW_CLIENT], &body.to_string())
+    http::request(address, "POST", &format!("/subjects/{subject}/versions"), &[], &body.to_string())
 }
 
 /// A request body whose schema differs for each `size`.
@@ -103,7 +102,7 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
     for kind in [v1, "application/json; charset=utf-8", "application/octet-stream"] {
         let (header, body) = (format!("content-type: {kind}"), format!("\u{feff}{}", fixed(1)));
         let answer = http::request(&address, "POST", "/subjects/s/versions", &[&header], &body);
-        assert_eq!(answer.expect(200), json!({"id": 1}), "{kind}");
+        assert_eq!(answer.expect(200)["id"], 1, "{kind}");
     }
     let cluster = &http::get(&address, "/v1/metadata/id").expect(200)["scope"]["clusters"];
     assert_eq!(cluster["kafka-cluster"], node.cli.json(&["cluster", "status"])["cluster_id"]);
@@ -119,7 +118,7 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
     let ids = http::get(&address, &format!("/schemas/guids/{guid}/ids")).expect(200);
     assert_eq!(ids, json!([{"context": ".", "id": 2}, {"context": ".c", "id": 1}]));
     assert_eq!(http::get(&address, &format!("/schemas/guids/{guid}")).expect(200)["schema"], first["schema"]);
-    let descriptor = get(&format!("/schemas/guids/{guid}?format=serialized"), NEW_CLIENT).expect(200);
+    let descriptor = http::get(&address, &format!("/schemas/guids/{guid}?format=serialized")).expect(200);
     assert_eq!(descriptor["guid"], guid);
     assert_ne!(descriptor["schema"], first["schema"]);
     let again = json!({"schemaType": "PROTOBUF", "schema": descriptor["schema"]});
@@ -149,7 +148,7 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
 
 #[test]
 fn every_node_registers_and_knows_each_id_at_once_and_a_minority_only_reads() {
-    let dev = Dev::start_with(3, &["--no-restart"]);
+    let dev = Dev::start_with_env(3, &["--no-restart"], &[("STRANDLINE_HTTP_REQUEST_TIMEOUT_MS", "5s")]);
     let addresses = [1, 2, 3].map(|node| dev.http(node));
     let register_at = |node: usize| {
         let id_of = |number: usize| {
@@ -161,7 +160,7 @@ fn every_node_registers_and_knows_each_id_at_once_and_a_minority_only_reads() {
                 !id.is_null()
             });
             let read = http::get(&addresses[(node + 1) % 3], &format!("/schemas/ids/{id}"));
-            assert!(read.status == 500 || read.json() == body, "{read:?}");
+            assert!(read.status == 500 || read.json()["schema"] == body["schema"], "{read:?}");
             id.as_u64().expect("an id")
         };
         (0..10).map(id_of).collect::<Vec<_>>()
@@ -173,9 +172,12 @@ fn every_node_registers_and_knows_each_id_at_once_and_a_minority_only_reads() {
     assert_eq!(ids, (1..=30).collect());
 
     let known = http::get(&addresses[0], "/schemas/ids/1").expect(200);
-    for node in [2, 3] {
-        signal(dev.pid(node).expect("a running node"), libc::SIGKILL);
-    }
+    // The other nodes hang, so a read that went to one of them would time out.
+    let others = [2, 3].map(|node| dev.pid(node).expect("a running node"));
+    others.into_iter().for_each(|pid| signal(pid, libc::SIGSTOP));
+    let reads: Vec<Answer> = (0..10).map(|_| http::get(&addresses[0], "/schemas/ids/1")).collect();
+    others.into_iter().for_each(|pid| signal(pid, libc::SIGKILL));
+    reads.iter().for_each(|read| assert_eq!(read.expect(200), known));
     let code = register(&addresses[0], "late", &fixed(99)).expect(500)["error_code"].take();
     assert!(code == 50001 || code == 50002, "{code}");
     assert_eq!(http::get(&addresses[0], "/schemas/ids/1").expect(200), known);

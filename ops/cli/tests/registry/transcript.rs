@@ -16,6 +16,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+/// The client of a transcript, unless it says otherwise. It gets the shortest answers.
+pub const OLD_JAVA: &str = "user-agent: Java/1.8.0";
+
 /// The header that logs in a user whose password is `x`.
 pub fn login(user: &str) -> String {
     format!("authorization: Basic {}", STANDARD.encode(format!("{user}:x")))
@@ -44,7 +47,10 @@ pub fn run(address: &str, name: &str) {
                 let rest = texts.iter().fold(rest.to_owned(), |rest, (name, text)| rest.replace(name, text));
                 let (request, expected) = rest.split_once(" => ").expect("REQUEST => ANSWER");
                 let (path, body) = request.split_once(' ').unwrap_or((request, ""));
-                let headers: Vec<&str> = header.iter().chain(&user).map(String::as_str).collect();
+                let mut headers: Vec<&str> = header.iter().chain(&user).map(String::as_str).collect();
+                if !headers.iter().any(|header| header.starts_with("user-agent:")) {
+                    headers.push(OLD_JAVA);
+                }
                 let answer = http::request(address, method, path, &headers, body);
                 requests += 1;
                 if !is_expected(&answer, expected) {

@@ -417,15 +417,19 @@ pub(crate) fn principal() -> Arc<str> {
 
 /// The schema registry, with the rights of the caller instead of the gateway's.
 pub(crate) fn schemas(app: &App) -> Schemas {
+    let (mut schemas, admin) = (app.client.schemas(), app.client.admin());
+    // The own node answers without the network, also while other nodes hang.
+    if let (Some(_), [own]) = (&app.host.node, &*admin.bootstrap_addresses()) {
+        schemas = schemas.preferring(own.clone());
+    }
     let for_caller = |caller: &Caller| {
-        let admin = app.client.admin();
         let check = admin
             .check_caller(&caller.authorization, &caller.host)
             .for_request(&caller.request)
             .demanding(caller.demands.login, caller.demands.rights);
-        app.client.schemas().on_behalf_of(&check)
+        schemas.clone().on_behalf_of(&check)
     };
-    CALLER.try_with(for_caller).unwrap_or_else(|_| app.client.schemas())
+    CALLER.try_with(for_caller).unwrap_or(schemas)
 }
 
 /// Checks that the caller may do with this topic what the route does.

@@ -17,12 +17,12 @@ pub(super) enum Audience {
 
 impl Audience {
     pub fn of(headers: &HeaderMap) -> Audience {
-        let is_tolerant = match headers.get("confluent-accept-unknown-properties") {
-            Some(value) => value.as_bytes().eq_ignore_ascii_case(b"true"),
-            // Python's client sends that header only with a body, but needs the guid in other answers too.
-            None => headers.contains_key("confluent-client-version"),
-        };
-        if is_tolerant { Audience::Tolerant } else { Audience::Strict }
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        // Clients in other languages need the guid without sending the header.
+        let is_java =
+            ["Java", "Apache-HttpClient"].into_iter().any(|name| text("user-agent").starts_with(name));
+        let is_new = text("confluent-accept-unknown-properties").eq_ignore_ascii_case("true");
+        if is_java && !is_new { Audience::Strict } else { Audience::Tolerant }
     }
 }
 

@@ -35,6 +35,7 @@ use parameters::Parameters;
 use routes::{Operation, ROUTES};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use std::time::Duration;
 use strandline_client::schemas::{Schemas, code};
 
 /// The prefix with which every path also exists.
@@ -151,7 +152,8 @@ async fn admit_and_run(app: &AppState, operation: Operation, mut request: Reques
         (write.json()?, write.permit)
     };
     let call = Call { registry: access::schemas(app), parameters, body, audience };
-    let limit = app.config.request_timeout;
+    // The SDK has the same limit for each of its calls, and its error names the cause.
+    let limit = app.config.request_timeout + Duration::from_secs(1);
     tokio::time::timeout(limit, run(app, operation, call)).await.unwrap_or_else(|_| {
         let message = format!("the cluster did not answer within {limit:?}; a change may still take effect");
         Err(RegistryError::new(code::TIMED_OUT, message))

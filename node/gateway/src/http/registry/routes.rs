@@ -61,10 +61,10 @@ const fn route(
     Route { method, path, operation, summary, query, answer }
 }
 
-const VERSION: &str = "`subject`, `version`, `id` and `schema`; `schemaType`, `references`, `metadata` and `ruleSet` \
-                       where the schema has them";
+const VERSION: &str = "`subject`, `version`, `id`, `guid`, `schemaType` and `schema`; `references`, `metadata` and \
+                       `ruleSet` where the schema has them";
 const SCHEMA: &str =
-    "`schema`; `schemaType`, `references`, `metadata` and `ruleSet` where the schema has them";
+    "`guid`, `schemaType` and `schema`; `references`, `metadata` and `ruleSet` where it has them";
 const TEXT: &str = "The text of the schema";
 const VERDICT: &str = "`is_compatible`, and with `verbose` the reasons in `messages`";
 const SETTINGS: &str = "The settings; the level is in `compatibilityLevel`";
@@ -77,7 +77,7 @@ pub(super) const ROUTES: &[Route] = {
     use Operation::*;
     &[
         route(("POST", "/subjects/{subject}/versions"), Register,
-              "Register a schema", "normalize format", "`id`"),
+              "Register a schema", "normalize format", VERSION),
         route(("POST", "/subjects/{subject}"), Find,
               "Find the version that has a schema", "normalize deleted format", VERSION),
         route(("GET", "/subjects"), Subjects,
