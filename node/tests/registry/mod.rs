@@ -89,7 +89,14 @@ impl Client {
     }
 
     async fn register_with(&self, request: RegisterSchemaRequest) -> Result<RegisterSchemaResponse, u32> {
-        call!(self, register_schema, request)
+        let until = Instant::now() + Duration::from_secs(60);
+        loop {
+            match call!(self, register_schema, request.clone()) {
+                // A busy machine may not parse a large schema in time.
+                Err(50002) if Instant::now() < until => {}
+                other => return other,
+            }
+        }
     }
 
     /// Returns the version.
