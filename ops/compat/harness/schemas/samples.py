@@ -37,7 +37,7 @@ def avro(version: str) -> str:
         {"name": "label", "type": "string"},
         {"name": "tags", "type": {"type": "array", "items": "string"}},
         {"name": "sizes", "type": {"type": "map", "values": "int"}},
-        {"name": "to", "type": "post.Address"},
+        {"name": "to", "type": "Address"},
     ]
     if version != FIRST:
         fields.append({"name": "note", "type": "string", "default": ""})

@@ -11,6 +11,7 @@ use schema_registry_converter::blocking::schema_registry::{self as sr, SrSetting
 use schema_registry_converter::schema_registry_common::{
     SchemaType, SubjectNameStrategy, SuppliedReference, SuppliedSchema,
 };
+use serde::ser::{Error, Serialize, Serializer};
 use serde_json::{Value, json};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -54,7 +55,7 @@ fn write(request: &Value, settings: SrSettings) -> Result<Value> {
     if request["header"] == true {
         let (payload, header) = match kind {
             SchemaType::Avro => {
-                AvroEncoder::new(settings).encode_struct_with_header_id(value, subject, false)
+                AvroEncoder::new(settings).encode_struct_with_header_id(WithInts(value), subject, false)
             }
             SchemaType::Json => JsonEncoder::new(settings).encode_with_header_id(value, subject, false),
             _ => ProtoEncoder::new(settings).encode_json_with_header_id(value, PARCEL, subject, false),
@@ -62,11 +63,28 @@ fn write(request: &Value, settings: SrSettings) -> Result<Value> {
         return Ok(json!({"payload": STANDARD.encode(payload), "header": STANDARD.encode(header.value)}));
     }
     let payload = match kind {
-        SchemaType::Avro => AvroEncoder::new(settings).encode_struct(value, subject),
+        SchemaType::Avro => AvroEncoder::new(settings).encode_struct(WithInts(value), subject),
         SchemaType::Json => JsonEncoder::new(settings).encode(value, subject),
         _ => ProtoEncoder::new(settings).encode_json(value, PARCEL, subject),
     }?;
     Ok(json!({"payload": STANDARD.encode(payload)}))
+}
+
+/// A value whose numbers are `i32`, as Avro's `int` demands.
+struct WithInts<'a>(&'a Value);
+
+impl Serialize for WithInts<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::Number(number) => {
+                serializer.serialize_i32(number.to_string().parse().map_err(S::Error::custom)?)
+            }
+            Value::Object(members) => {
+                serializer.collect_map(members.iter().map(|(name, value)| (name, WithInts(value))))
+            }
+            other => other.serialize(serializer),
+        }
+    }
 }
 
 fn read(request: &Value, settings: SrSettings) -> Result<Value> {
