@@ -23,6 +23,9 @@ pub(super) struct Graph {
     pub nesting: usize,
     /// The level of nesting of each reference, deepest first.
     pub reference_levels: Vec<usize>,
+    /// For each resource, the names of its dynamic anchors, as numbers. A resource is a document, or a subschema with
+    /// an id.
+    pub anchors: Vec<BTreeSet<usize>>,
 }
 
 impl Graph {
@@ -46,6 +49,12 @@ pub(super) struct Node {
     pub is_connect_bytes: bool,
     /// Every subschema that a validator may apply from here, also by keywords that `shape` leaves out.
     pub edges: Vec<(Step, NodeId)>,
+    /// The subschema in one of whose keywords this one is written.
+    pub parent: Option<NodeId>,
+    /// An index into [`Graph::anchors`], if the node is a subschema.
+    pub resource: Option<usize>,
+    /// The work of compiling its keywords, without the subschemas in them.
+    pub weight: usize,
 }
 
 /// The part of a value to which a subschema applies.

@@ -9,8 +9,8 @@ use sha2::{Digest, Sha256};
 
 use super::documents::{Documents, describe};
 use super::graph::{
-    ArrayShape, Combined, Criterion, Fingerprint, Graph, Node, NodeId, NumberShape, ObjectShape, Range, Rest,
-    Shape, Step, StringShape,
+    ArrayShape, Combined, Criterion, Fingerprint, Graph, Node, NodeId, NumberShape, ObjectShape, ROOT, Range,
+    Rest, Shape, Step, StringShape,
 };
 use super::{patterns, shorten};
 
@@ -67,18 +67,21 @@ pub(super) fn load(documents: &Documents) -> Result<Graph, String> {
         patterns: BTreeMap::new(),
         dynamic_targets: BTreeMap::new(),
         edges: Vec::new(),
-        nesting: 0,
-        reference_levels: Vec::new(),
+        current: ROOT,
+        parents: BTreeMap::new(),
+        referrers: Vec::new(),
+        read: Vec::new(),
     };
-    loader.intern(
-        &documents.root,
-        Scope { base: Arc::new(documents.base.clone()), draft: documents.draft, level: 1 },
-    );
+    loader.intern(&documents.root, Scope { base: Arc::new(documents.base.clone()), draft: documents.draft });
     loader.drain()?;
     if !loader.dynamic_targets.is_empty() {
         loader.link_dynamic_anchors(documents)?;
     }
-    let Loader { mut nodes, patterns, nesting, mut reference_levels, .. } = loader;
+    let anchors = loader.note_origins();
+    let Loader { mut nodes, patterns, parents, referrers, .. } = loader;
+    let levels = levels(nodes.len(), &parents);
+    let nesting = levels.iter().copied().max().unwrap_or(0);
+    let mut reference_levels: Vec<usize> = referrers.iter().map(|id| levels[*id]).collect();
     reference_levels.sort_by(|a, b| b.cmp(a));
     shorten_references(&mut nodes)?;
     let mut patterns: Vec<_> = patterns.into_iter().collect();
@@ -87,7 +90,7 @@ pub(super) fn load(documents: &Documents) -> Result<Graph, String> {
     if let Some(pattern) = patterns::first_invalid(&patterns) {
         return Err(format!("the pattern '{}' is not a regular expression", shorten(pattern)));
     }
-    Ok(Graph { nodes, patterns, nesting, reference_levels })
+    Ok(Graph { nodes, patterns, nesting, reference_levels, anchors })
 }
 
 /// The address and the draft that are in force in a subschema.
@@ -95,8 +98,6 @@ pub(super) fn load(documents: &Documents) -> Result<Graph, String> {
 struct Scope {
     base: Arc<Uri<String>>,
     draft: Draft,
-    /// The number of subschemas from the root, or from the target of a reference, to this one.
-    level: usize,
 }
 
 impl Scope {
@@ -117,15 +118,20 @@ struct Loader<'a> {
     dynamic_targets: BTreeMap<&'a str, NodeId>,
     /// The edges of the subschema that is being read.
     edges: Vec<(Step, NodeId)>,
-    /// The highest level so far.
-    nesting: usize,
-    reference_levels: Vec<usize>,
+    /// The subschema that is being read.
+    current: NodeId,
+    /// For a subschema that is written in a keyword of another, that other one.
+    parents: BTreeMap<NodeId, NodeId>,
+    /// For each reference, the subschema that has it.
+    referrers: Vec<NodeId>,
+    /// The subschemas so far, each with the address of its resource.
+    read: Vec<(NodeId, &'a Value, Arc<Uri<String>>)>,
 }
 
 impl<'a> Loader<'a> {
     fn drain(&mut self) -> Result<(), String> {
         while let Some((id, value, scope)) = self.queue.pop() {
-            self.nesting = self.nesting.max(scope.level);
+            self.current = id;
             let shape = match value {
                 Value::Bool(true) => Shape::Anything,
                 Value::Bool(false) => Shape::Nothing,
@@ -139,7 +145,9 @@ impl<'a> Loader<'a> {
                 has_default: value.get("default").is_some(),
                 is_connect_bytes: value.get("connect.type").is_some_and(|kind| kind == "bytes"),
                 edges: std::mem::take(&mut self.edges),
+                ..Node::default()
             };
+            self.read.push((id, value, scope.base));
             if self.nodes.len() > NODES_MAX {
                 return Err(format!("the schema and its references have more than {NODES_MAX} subschemas"));
             }
@@ -148,6 +156,39 @@ impl<'a> Loader<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Sets the parent, resource and weight of each subschema, and returns [`Graph::anchors`].
+    fn note_origins(&mut self) -> Vec<BTreeSet<usize>> {
+        let (mut resources, mut names, mut anchors) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for (id, value, base) in &self.read {
+            let resource = *resources.entry(base.as_str()).or_insert_with(|| {
+                anchors.push(BTreeSet::new());
+                anchors.len() - 1
+            });
+            for name in anchor_names(value) {
+                let next = names.len();
+                anchors[resource].insert(*names.entry(name).or_insert(next));
+            }
+            let weight = 1 + (base.as_str().len() + self.own_bytes(value)) / 256;
+            let node = &mut self.nodes[*id];
+            (node.parent, node.resource, node.weight) =
+                (self.parents.get(id).copied(), Some(resource), weight);
+        }
+        anchors
+    }
+
+    /// Estimates the memory of a copy of `value` without the subschemas in it.
+    fn own_bytes(&self, value: &Value) -> usize {
+        let inner = |part: &Value| {
+            if self.ids.contains_key(&std::ptr::from_ref(part)) { 0 } else { self.own_bytes(part) }
+        };
+        32 + match value {
+            Value::String(text) => text.len(),
+            Value::Array(items) => items.iter().map(inner).sum(),
+            Value::Object(members) => members.iter().map(|(name, member)| name.len() + inner(member)).sum(),
+            _ => 0,
+        }
     }
 
     fn add(&mut self, shape: Shape) -> NodeId {
@@ -175,12 +216,13 @@ impl<'a> Loader<'a> {
             }
             None => Arc::clone(&outer.base),
         };
-        Ok(Scope { base, draft, level: outer.level + 1 })
+        Ok(Scope { base, draft })
     }
 
     fn child(&mut self, value: &'a Value, step: Step, outer: &Scope) -> Result<NodeId, String> {
         let scope = self.enter(value, outer)?;
         let id = self.intern(value, scope);
+        self.parents.insert(id, self.current);
         self.edges.push((step, id));
         Ok(id)
     }
@@ -206,9 +248,9 @@ impl<'a> Loader<'a> {
         let resolver = self.registry.resolver(Uri::clone(&scope.base));
         let (value, resolver, draft) =
             resolver.lookup(address).map_err(|error| describe(&error))?.into_inner();
-        let id = self.intern(value, Scope { base: resolver.base_uri(), draft, level: 1 });
+        let id = self.intern(value, Scope { base: resolver.base_uri(), draft });
         self.edges.push((Step::Same, id));
-        self.reference_levels.push(scope.level);
+        self.referrers.push(self.current);
         Ok(Shape::Reference(id))
     }
 
@@ -423,13 +465,12 @@ impl<'a> Loader<'a> {
     fn link_dynamic_anchors(&mut self, documents: &'a Documents) -> Result<(), String> {
         let mut pending = Vec::new();
         for (address, document) in documents.addressed() {
-            let outer = Scope { base: Arc::new(address), draft: documents.draft, level: 1 };
+            let outer = Scope { base: Arc::new(address), draft: documents.draft };
             let is_root = std::ptr::eq(document, &documents.root);
             pending.push((document, if is_root { outer } else { self.enter(document, &outer)? }));
         }
         while let Some((value, scope)) = pending.pop() {
-            let recursive = value.get("$recursiveAnchor").map(|_| "");
-            for name in value.get("$dynamicAnchor").and_then(Value::as_str).into_iter().chain(recursive) {
+            for name in anchor_names(value) {
                 let (targets, anchor) = (self.dynamic_target(name), self.intern(value, scope.clone()));
                 self.nodes[targets].edges.push((Step::Same, anchor));
             }
@@ -439,6 +480,26 @@ impl<'a> Loader<'a> {
         }
         self.drain()
     }
+}
+
+/// Returns the names of a subschema's dynamic anchors. The empty name stands for `$recursiveAnchor`.
+fn anchor_names(value: &Value) -> impl Iterator<Item = &str> {
+    let recursive = value.get("$recursiveAnchor").map(|_| "");
+    value.get("$dynamicAnchor").and_then(Value::as_str).into_iter().chain(recursive)
+}
+
+/// Returns each node's level of nesting, from 1. It is known only when all are read, because a reference may reach an
+/// inner subschema before the ones around it.
+fn levels(count: usize, parents: &BTreeMap<NodeId, NodeId>) -> Vec<usize> {
+    let mut levels = vec![0; count];
+    for start in 0..count {
+        let outward = std::iter::successors(Some(start), |id| parents.get(id).copied());
+        let unknown: Vec<NodeId> = outward.take_while(|id| levels[*id] == 0).collect();
+        for id in unknown.into_iter().rev() {
+            levels[id] = 1 + parents.get(&id).map_or(0, |parent| levels[*parent]);
+        }
+    }
+    levels
 }
 
 /// Points every reference at the end of its chain.

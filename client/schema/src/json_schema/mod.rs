@@ -10,6 +10,7 @@ mod load;
 mod numbers;
 mod patterns;
 mod records;
+mod scopes;
 
 use std::sync::OnceLock;
 

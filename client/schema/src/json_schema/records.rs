@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::documents::Documents;
 use super::graph::{Graph, NodeId, ROOT, Shape, Step};
 use super::patterns::{self, Pattern};
-use super::{numbers, shorten};
+use super::{numbers, scopes, shorten};
 use crate::json::{Json, MAX_DEPTH};
 
 /// The most subschemas that may be applied one inside the other. The validator recurses for each.
@@ -46,6 +46,9 @@ impl RecordValidator {
             return Err("its subschemas are nested too deeply; move the inner ones to $defs".to_owned());
         }
         let max_depth = max_record_depth(graph)?;
+        if !scopes::is_cheap_to_compile(graph) {
+            return Err("its references and subschemas with an id reach each other in too many ways; move them to the $defs of one schema, without ids".to_owned());
+        }
         let registry = documents.registry()?;
         let built = jsonschema::options()
             .offline()

@@ -53,6 +53,42 @@ fn deep_schemas_are_compiled_or_refused() {
 }
 
 #[test]
+fn references_to_inner_subschemas_do_not_hide_their_nesting() {
+    let deep = chain(9, |next| nest(120, r#"{"additionalProperties":"#, next, "}"), "{}");
+    let shortcuts: String = (0..9)
+        .flat_map(|index| (1..=20).map(move |part| (index, "/additionalProperties".repeat(6 * part))))
+        .map(|(index, path)| format!(r##",{{"$ref":"#/$defs/d{index}{path}"}}"##))
+        .collect();
+    let start = r##""$ref":"#/$defs/d0""##;
+    let schema = parse(&deep.replacen(start, &format!(r#""allOf":[{{{start}}}{shortcuts}]"#), 1));
+    assert_contains(&mismatch(&schema, "1"), "nested too deeply");
+}
+
+#[test]
+fn resources_that_reach_each_other_in_too_many_ways_are_not_compiled() {
+    // Each of `count` resources refers to those that `targets` names.
+    let linked = |count: usize, targets: fn(usize) -> std::ops::Range<usize>| {
+        let resource = |index: usize| {
+            let members: Vec<_> = targets(index)
+                .filter(|to| *to < count)
+                .map(|to| format!(r#""p{to}":{{"$ref":"urn:r{to}"}}"#))
+                .collect();
+            let members = members.join(",");
+            format!(r#""r{index}":{{"$id":"urn:r{index}","type":"object","properties":{{{members}}}}}"#)
+        };
+        let resources: Vec<_> = (0..count).map(resource).collect();
+        parse(&format!(r#"{{{MODERN},"$ref":"urn:r0","$defs":{{{}}}}}"#, resources.join(",")))
+    };
+    let shapes: [fn(usize) -> std::ops::Range<usize>; 2] = [|index| index + 1..index + 3, |_| 0..40];
+    for targets in shapes {
+        assert_contains(&mismatch(&linked(5, targets), r#"{"p1":{"p2":1}}"#), "at /p1/p2: ");
+        assert_contains(&mismatch(&linked(40, targets), "{}"), "in too many ways");
+    }
+    let meta = parse(&format!(r#"{{{MODERN},"$ref":"https://json-schema.org/draft/2020-12/schema"}}"#));
+    assert_eq!(mismatch(&meta, r#"{"items":{"type":"null"}}"#), "");
+}
+
+#[test]
 fn a_recursive_schema_limits_the_depth_of_records() {
     let schema = parse(&format!(
         r##"{{{MODERN},"anyOf":[{{"type":"null"}},{{"allOf":[{{"type":"array","items":{{"$ref":"#"}}}}]}}]}}"##
