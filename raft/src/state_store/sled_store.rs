@@ -173,12 +173,16 @@ impl StateStore for SledStore {
 
     fn flush(&mut self) -> io::Result<()> {
         let db = self.open()?.clone();
-        let file = self.path.join("db");
+        let (file, blobs) = (self.path.join("db"), self.path.join("blobs"));
+        // Reason: sled is the one exception to the rule that only storage::disk accesses files.
+        #[allow(clippy::disallowed_methods)]
+        let sync = |path: PathBuf| std::fs::File::open(path).and_then(|file| file.sync_all());
         guard("flush", move || {
+            // sled keeps each large value in a file that it never syncs. At a start it notices an incomplete one,
+            // but skips a missing one and applies the later changes. So the names must be durable first.
+            sync(blobs)?;
             db.flush()?;
-            // Reason: sled is the one exception to the rule that only storage::disk accesses files.
-            #[allow(clippy::disallowed_methods)]
-            std::fs::File::open(file)?.sync_all()?;
+            sync(file)?;
             Ok(())
         })
     }
