@@ -1,10 +1,8 @@
 //! Administration of users and access rules.
 
 mod callers;
-mod subjects;
 
 pub use callers::{AccessAnswer, AccessQuestion, CallerCheck};
-pub use subjects::{SubjectRule, SubjectRuleFilter};
 
 use crate::admin::Admin;
 use crate::call::{Answer, CallFuture, Effect, answers};
@@ -112,7 +110,7 @@ named! {
 }
 
 named! {
-    /// The kind of thing that a rule protects. Subjects of the schema registry have a [`SubjectRule`] instead.
+    /// The kind of thing that a rule protects.
     AclResource of AclResource {
         /// A topic.
         Topic = "topic",

@@ -20,7 +20,6 @@ mod mock;
 mod old_names_tests;
 mod producer;
 mod read;
-pub mod schemas;
 mod scram;
 mod settings;
 mod stream;
@@ -40,7 +39,7 @@ pub use admin::topics::{CreatedTopic, ListedOffset, NewTopic, TopicConfig};
 pub use admin::users::{StoredCredential, StoredUser};
 pub use admin_access::{
     AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, CallerCheck, NameMatching,
-    SubjectRule, SubjectRuleFilter, User, WhoAmI,
+    User, WhoAmI,
 };
 pub use async_trait::async_trait;
 pub use client::{Client, ClientBuilder};
@@ -62,6 +61,6 @@ pub use types::{
 };
 
 /// Compiles the examples of the manual.
-#[cfg(all(doctest, feature = "schemas"))]
+#[cfg(doctest)]
 #[doc = include_str!("../../ops/docs/sdk.md")]
 struct Manual;

@@ -12,7 +12,6 @@
 
 mod cluster;
 mod groups;
-mod registry;
 mod requests;
 mod storage;
 mod table;
@@ -50,7 +49,6 @@ impl Source for NodeMetrics {
         requests::gather(&context.meters, page);
         cluster::gather(&context, &broker, &partitions, self.limit, page);
         groups::gather(&context, &partitions, self.limit, page);
-        registry::gather(&context, page);
         storage::gather(&context, page);
     }
 }

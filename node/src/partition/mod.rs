@@ -26,7 +26,6 @@ mod produce;
 mod read;
 mod replicate;
 mod restore;
-mod schema_ids;
 mod settings;
 mod wait;
 
@@ -34,7 +33,6 @@ pub use following::NextFetch;
 pub use metrics::{LeaderMetrics, PartitionMetrics};
 pub use produce::{Acks, Completion, ProduceCall, ProduceResult, Produced};
 pub use read::{Fetched, ReadRequest};
-pub use schema_ids::CatchUp;
 pub use wait::FetchWaiter;
 
 use crate::context::Context;
@@ -44,7 +42,6 @@ use crate::replica::Fetchers;
 use following::Following;
 use leading::Leading;
 use parking_lot::Mutex;
-use schema_ids::AcceptedIds;
 use settings::log_config;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -72,9 +69,6 @@ pub struct Partition {
     state: Mutex<State>,
     /// Whether the topic has a `dedup.key`.
     deduplicates: AtomicBool,
-    /// Whether the topic checks the schema ids of keys or values.
-    checks_schema_ids: AtomicBool,
-    accepted_ids: Mutex<AcceptedIds>,
     meters: Arc<TopicMeters>,
     this: Weak<Partition>,
 }
@@ -177,8 +171,6 @@ impl Partition {
             context,
             log,
             deduplicates,
-            checks_schema_ids: AtomicBool::new(schema_ids::checks_any(topic)),
-            accepted_ids: Mutex::default(),
             meters,
             this: this.clone(),
         });
@@ -345,7 +337,6 @@ impl Partition {
             self.deduplicates.store(settings.dedup.is_some(), Ordering::Relaxed);
             state.settings = settings;
         }
-        self.checks_schema_ids.store(schema_ids::checks_any(topic), Ordering::Relaxed);
     }
 
     /// Adds the core's effects to `deferred`, with the produce requests and readers that can now be answered.

@@ -9,6 +9,5 @@ mod groups;
 mod node_configs;
 mod partitions;
 mod properties;
-mod registry;
 mod replication;
 mod topics;

@@ -59,7 +59,6 @@ impl Metadata {
                 differing(&other.partitions, &image.partitions),
                 differing(&other.groups, &image.groups),
                 differing(&other.offsets, &image.offsets),
-                differing(&other.registry.subjects, &image.registry.subjects),
             ]
             .concat()
         });

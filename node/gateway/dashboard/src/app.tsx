@@ -5,7 +5,6 @@ import { ClusterPage } from "./pages/cluster";
 import { GroupsPage } from "./pages/groups";
 import { IngestPage } from "./pages/ingest";
 import { Overview } from "./pages/overview";
-import { SchemasPage } from "./pages/schemas";
 import { TopicsPage } from "./pages/topics";
 import { useLive, type Live } from "./live";
 import { link, useRoute } from "./route";
@@ -16,7 +15,6 @@ const PAGES: [string, string][] = [
   ["cluster", "Cluster"],
   ["topics", "Topics"],
   ["groups", "Groups"],
-  ["schemas", "Schemas"],
   ["ingest", "Ingest"],
 ];
 
@@ -125,7 +123,6 @@ export function App() {
           {page === "cluster" && !isEmpty && <ClusterPage live={live} />}
           {page === "topics" && <TopicsPage name={route.parts[1]} parameters={route.parameters} />}
           {page === "groups" && <GroupsPage name={route.parts[1]} />}
-          {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}
           {page === "ingest" && <IngestPage />}
         </Boundary>
         {!PAGES.some(([path]) => path === page) && <p className="muted">This page does not exist.</p>}

@@ -123,7 +123,6 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::NotReplica(_)
         | Rejection::AlreadyAssigned
         | Rejection::StaleGroupVersion(_)
-        | Rejection::Registry(_)
         | Rejection::Invalid(_) => ErrorCode::Rejected,
     }
 }

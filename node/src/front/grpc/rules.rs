@@ -164,18 +164,6 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("CountTraffic", Cluster(ClusterAction)),
         ],
     ),
-    (
-        // The rights depend on aliases, topics and references, so `crate::registry` checks them.
-        "strandline.v1.Registry",
-        &[
-            ("GetSchema", Login),
-            ("RegisterSchema", Login),
-            ("CheckSchema", Login),
-            ("ListRegistry", Login),
-            ("DeleteSchemas", Login),
-            ("Scope", Login),
-        ],
-    ),
 ];
 
 /// Returns what the method at `path` needs, such as `/strandline.v1.Strandline/Fetch`.
@@ -195,11 +183,10 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    const PROTOCOLS: [&str; 4] = [
+    const PROTOCOLS: [&str; 3] = [
         include_str!("../../../../client/wire/proto/strandline.proto"),
         include_str!("../../../../client/wire/proto/operations.proto"),
         include_str!("../../../../client/wire/proto/access.proto"),
-        include_str!("../../../../client/wire/proto/registry.proto"),
     ];
 
     /// Paths of all methods in a protocol file.
