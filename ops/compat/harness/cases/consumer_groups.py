@@ -63,7 +63,7 @@ def consumer_group(side: Side) -> None:
     note("offsets without a member", group.committed([0])["errorCode"])
 
     second = join(group, "two", "b")
-    # Kafka computes a new assignment at most once a second.
+    # Kafka may send the new assignment only with a later heartbeat.
     revoked, _ = settle(group, "one", epoch, "a")
     note("the first member gives two up", short(revoked))
     kept = beat(group, "one", revoked["memberEpoch"], topicPartitions=owned(revoked))
