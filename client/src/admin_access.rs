@@ -1,8 +1,10 @@
 //! Administration of users and access rules.
 
 mod callers;
+mod subjects;
 
 pub use callers::{AccessAnswer, AccessQuestion, CallerCheck};
+pub use subjects::{SubjectRule, SubjectRuleFilter};
 
 use crate::admin::Admin;
 use crate::call::{Answer, CallFuture, Effect, answers};
@@ -110,7 +112,7 @@ named! {
 }
 
 named! {
-    /// The kind of thing that a rule protects.
+    /// The kind of thing that a rule protects. Subjects of the schema registry have a [`SubjectRule`] instead.
     AclResource of AclResource {
         /// A topic.
         Topic = "topic",

@@ -20,8 +20,9 @@ const COORDINATORS_MAX: usize = 4096;
 pub(crate) enum Via<'a> {
     /// Any broker that answers.
     Any,
-    /// Any broker that has the service of the call. It looks topics up in the newest metadata.
-    Service,
+    /// Any broker that has the service of the call. It looks topics up in the newest metadata. The one with the given
+    /// address is asked first.
+    Service(Option<&'a str>),
     /// The leader of a partition.
     Leader(&'a str, i32),
     /// The coordinator of a group.
@@ -48,6 +49,11 @@ pub(crate) trait Answer {
     /// Whether the broker leaves the call to another one. The answer of the last broker counts all the same.
     fn defers(&self) -> bool {
         false
+    }
+
+    /// The schema registry's code for the error, or 0.
+    fn registry_code(&self) -> u32 {
+        0
     }
 }
 
@@ -173,7 +179,7 @@ impl Inner {
                 let answer = answer.into_inner();
                 match Error::from_wire(answer.error()) {
                     None => Ok(answer),
-                    Some(error) => Err(error),
+                    Some(error) => Err(error.with_registry_code(answer.registry_code())),
                 }
             }
             Ok(Err(status)) => Err(Error::from_status(&status, address)),
@@ -207,9 +213,20 @@ impl Inner {
         effect: Effect,
         call: impl Fn(Channel) -> CallFuture<T>,
     ) -> Result<T> {
+        self.call_service_at(None, what, effect, call).await
+    }
+
+    /// Like [`call_service`](Self::call_service). The broker at `first` is asked before the others.
+    pub(crate) async fn call_service_at<T: Answer>(
+        &self,
+        first: Option<&str>,
+        what: String,
+        effect: Effect,
+        call: impl Fn(Channel) -> CallFuture<T>,
+    ) -> Result<T> {
         let deadline = Instant::now() + self.options.operation_timeout;
         let call = |connection: Connection, _| call(connection.channel);
-        let done = self.call_with(deadline, Via::Service, effect, call).await;
+        let done = self.call_with(deadline, Via::Service(first), effect, call).await;
         done.map_err(|error| error.reject_unsupported().context(what))
     }
 
@@ -275,7 +292,7 @@ impl Inner {
             // Brokers check changes against the newest metadata, so the topic certainly does not exist.
             let uses_newest = match via {
                 Via::Any => effect != Effect::ReadOnly,
-                Via::Service => true,
+                Via::Service(_) => true,
                 Via::Leader(..) | Via::Coordinator(_) => false,
             };
             let absent = uses_newest && error.code() == Some(ErrorCode::UnknownTopicOrPartition);
@@ -283,7 +300,7 @@ impl Inner {
                 return Err(give_up(error));
             }
             match via {
-                Via::Any | Via::Service => {
+                Via::Any | Via::Service(_) => {
                     if let Some(endpoint) = error.leader().and_then(|l| l.endpoint.as_deref()) {
                         candidates.push(endpoint.into());
                     }
@@ -312,10 +329,14 @@ impl Inner {
         candidates: &mut Vec<Arc<str>>,
     ) -> Result<(Arc<str>, i32, Option<TopicId>)> {
         match via {
-            Via::Any | Via::Service => {
+            Via::Any | Via::Service(_) => {
                 if candidates.is_empty() {
                     *candidates = self.candidates();
                     candidates.reverse();
+                    if let Via::Service(Some(first)) = via {
+                        candidates.retain(|address| **address != *first);
+                        candidates.push(first.into());
+                    }
                 }
                 let address = candidates.pop().expect("the bootstrap list is never empty");
                 Ok((address, -1, None))

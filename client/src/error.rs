@@ -34,6 +34,8 @@ struct Inner {
     last_broker_error: Option<ErrorCode>,
     /// The broker does not have the called operation.
     unsupported: bool,
+    /// 0 for none.
+    registry_code: u32,
     source: Option<Source>,
 }
 
@@ -120,6 +122,7 @@ impl Error {
             leader: None,
             last_broker_error: None,
             unsupported: false,
+            registry_code: 0,
             source: None,
         }))
     }
@@ -256,6 +259,18 @@ impl Error {
         })
     }
 
+    pub(crate) fn with_registry_code(self, code: u32) -> Error {
+        self.modify(|inner| inner.registry_code = code)
+    }
+
+    /// Names the feature that is missing, if no broker has the called operation.
+    pub(crate) fn lacking(self, feature: &str) -> Error {
+        match self.0.unsupported {
+            true => self.context(format_args!("the cluster has no {feature}")),
+            false => self,
+        }
+    }
+
     fn modify(self, change: impl FnOnce(&mut Inner)) -> Error {
         let mut inner = Arc::unwrap_or_clone(self.0);
         change(&mut inner);
@@ -284,6 +299,11 @@ impl Error {
             ErrorKind::Broker(code) => Some(code),
             _ => None,
         }
+    }
+
+    /// Returns the schema registry's number for this error, which is one of [`schemas::code`](crate::schemas::code).
+    pub fn registry_code(&self) -> Option<u32> {
+        Some(self.0.registry_code).filter(|code| *code != 0)
     }
 
     /// Whether the cluster refused this because of its access rules. The message has the command that allows it.

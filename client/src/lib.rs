@@ -20,6 +20,7 @@ mod mock;
 mod old_names_tests;
 mod producer;
 mod read;
+pub mod schemas;
 mod scram;
 mod settings;
 mod stream;
@@ -39,7 +40,7 @@ pub use admin::topics::{CreatedTopic, ListedOffset, NewTopic, TopicConfig};
 pub use admin::users::{StoredCredential, StoredUser};
 pub use admin_access::{
     AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, CallerCheck, NameMatching,
-    User, WhoAmI,
+    SubjectRule, SubjectRuleFilter, User, WhoAmI,
 };
 pub use async_trait::async_trait;
 pub use client::{Client, ClientBuilder};
@@ -61,6 +62,6 @@ pub use types::{
 };
 
 /// Compiles the examples of the manual.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "schemas"))]
 #[doc = include_str!("../../ops/docs/sdk.md")]
 struct Manual;

@@ -1,8 +1,13 @@
 //! Compiles the .proto files with protox, so that protoc is not needed.
 fn main() {
     println!("cargo:rerun-if-changed=proto");
-    let files =
-        ["proto/strandline.proto", "proto/operations.proto", "proto/access.proto", "proto/peer.proto"];
+    let files = [
+        "proto/strandline.proto",
+        "proto/operations.proto",
+        "proto/access.proto",
+        "proto/registry.proto",
+        "proto/peer.proto",
+    ];
     let files = protox::compile(files, ["proto"]).expect("proto files compile");
     tonic_prost_build::configure()
         .bytes(".")

@@ -1,9 +1,10 @@
 //! Tasks that run as long as the node: applying metadata, time-outs, and maintenance of the logs.
 
-use crate::broker::{Broker, Orphans};
+use crate::broker::Broker;
 use crate::context::Context;
 use crate::group::Groups;
 use crate::lifecycle::holds_registration;
+use crate::orphans::Orphans;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::MetadataVersion;

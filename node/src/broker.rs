@@ -7,7 +7,7 @@
 use crate::context::Context;
 use crate::error::ServeError;
 use crate::meters::{Requests, records_in};
-pub use crate::orphans::Orphans;
+use crate::orphans::Orphans;
 use crate::partition::Partition;
 use crate::replica::Fetchers;
 use parking_lot::{Mutex, RwLock};

@@ -13,6 +13,7 @@ use crate::net::tls::NodeTls;
 use crate::peers::Peers;
 use crate::problems::Problems;
 use crate::quota::Quotas;
+use crate::registry::Registry;
 use crate::replica::CopyLimits;
 use parking_lot::Mutex;
 use rand::SeedableRng;
@@ -50,6 +51,8 @@ pub struct Context {
     pub copying: CopyLimits,
     /// Logins and rights of clients.
     pub access: Access,
+    /// Threads, cache and counters of the schema registry, whose state is in the image.
+    pub registry: Registry,
     /// Rates that clients may not exceed.
     pub quotas: Quotas,
     /// Counters for the metrics page. No decision depends on them.
@@ -115,6 +118,7 @@ impl Context {
             raft,
             peers,
             tls,
+            registry: Registry::default(),
             quotas: Quotas::default(),
             meters: Meters::default(),
             problems: Problems::default(),

@@ -38,6 +38,7 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
         ResourceType::TransactionalId => {
             (format!("transactional id {name}"), format!("--transactional-id {which}"))
         }
+        ResourceType::Subject => (format!("subject {name}"), format!("--subject {which}")),
         ResourceType::User => (format!("user {name}"), format!("--user-principal {which}")),
     };
     // Consumers and producers ask where a group or topic is before anything else, and need more than that.

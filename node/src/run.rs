@@ -19,7 +19,7 @@ use crate::descriptors;
 use crate::disk_health;
 use crate::env::Env;
 use crate::error::RunError;
-use crate::front::grpc::{AccessFront, FrontLayer, GrpcFront, OperationsFront};
+use crate::front::grpc::{AccessFront, FrontLayer, GrpcFront, OperationsFront, RegistryFront};
 use crate::front::kafka::KafkaFront;
 use crate::group::Groups;
 use crate::inspect::Inspect;
@@ -46,6 +46,7 @@ use strandline_storage::{RecoveryReport, Store, StoreConfig, TIME_UNKNOWN};
 use strandline_wire::peer::peer_server::PeerServer;
 use strandline_wire::v1::access_server::AccessServer;
 use strandline_wire::v1::operations_server::OperationsServer;
+use strandline_wire::v1::registry_server::RegistryServer;
 use strandline_wire::v1::strandline_server::StrandlineServer;
 use tokio_util::sync::CancellationToken;
 
@@ -375,7 +376,8 @@ fn serve_grpc(
         .layer(FrontLayer::new(context.clone()))
         .add_service(service)
         .add_service(OperationsServer::new(operations))
-        .add_service(AccessServer::new(AccessFront { context: context.clone() }));
+        .add_service(AccessServer::new(AccessFront { context: context.clone() }))
+        .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
     let stopping = context.stopping.clone();
     let acceptor = net::Acceptor::new("gRPC", listener, net::Limits::new(context.config.max_connections))
         .with_tls(context.tls.listener(TlsListener::Grpc));

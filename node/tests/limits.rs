@@ -169,3 +169,42 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
     });
     nodes[0].stop();
 }
+
+#[test]
+fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
+    let mut nodes = cluster(3, 15);
+    nodes.iter_mut().for_each(|node| node.start());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let topic_id = runtime.block_on(async {
+        let configs = [("min.insync.replicas".to_owned(), "3".to_owned())].into();
+        let (name, partitions, replication_factor) = ("t".to_owned(), 1, 3);
+        let request =
+            CreateTopicRequest { name, partitions, replication_factor, configs, ..Default::default() };
+        client(&nodes[0], 3).await.create_topic(request).await.unwrap().into_inner().topic_id
+    });
+    nodes[2].stop();
+    // Produces at both nodes until the leader refuses with `wanted`.
+    let refused_with = async |wanted: ErrorCode| {
+        let until = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        for node in nodes[..2].iter().cycle() {
+            let (topic_id, batches) = (topic_id.clone(), batch(&["x"]));
+            let partitions = vec![ProducePartition { topic_id, partition: 0, leader_epoch: -1, batches }];
+            let request = ProduceRequest { partitions, timeout_ms: 1000, ..Default::default() };
+            let answers = client(node, 2).await.produce(tokio_stream::once(request)).await;
+            let answer = answers.unwrap().into_inner().message().await.unwrap().unwrap();
+            let code = answer.partitions[0].error.as_ref().map(|error| error.code());
+            if code == Some(wanted) {
+                return;
+            }
+            assert!(std::time::Instant::now() < until, "{code:?} instead of {wanted:?}");
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    runtime.block_on(refused_with(ErrorCode::NotEnoughReplicas));
+    for node in &nodes[..2] {
+        node.disk.set_capacity(Some(node.disk.used_bytes() + node.config.disk_reserved_bytes / 2));
+    }
+    runtime.block_on(refused_with(ErrorCode::StorageFull));
+    nodes[0].stop();
+    nodes[1].stop();
+}

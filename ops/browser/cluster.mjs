@@ -63,6 +63,24 @@ export async function call(method, url, body) {
   return text === "" ? null : JSON.parse(text);
 }
 
+/// Registers a schema, given as text or as JSON, and returns its id.
+export async function register(http, subject, schema, more = {}) {
+  const body = { schema: typeof schema === "string" ? schema : JSON.stringify(schema), ...more };
+  return (await call("POST", `${http}/subjects/${encodeURIComponent(subject)}/versions`, body)).id;
+}
+
+/// Creates the topic `orders` unless it exists, and two versions of its schema, which refer to another. Returns
+/// their ids.
+export async function orderSchemas(http) {
+  if (!(await fetch(`${http}/v1/topics/orders`)).ok) await call("POST", `${http}/v1/topics`, { name: "orders", partitions: 1 });
+  const record = (name, types, ...more) => ({ type: "record", name, namespace: "shop", fields: [...Object.entries(types).map(([name, type]) => ({ name, type })), ...more] });
+  const order = (quantity, ...more) => record("Order", { id: "long", customer: "string", quantity, total: "Money" }, ...more);
+  await register(http, "money", record("Money", { cents: "long", currency: "string" }));
+  const references = [{ name: "shop.Money", subject: "money", version: 1 }];
+  const first = await register(http, "orders-value", order("int"), { references });
+  return [first, await register(http, "orders-value", order("long", { name: "note", type: ["null", "string"], default: null }), { references })];
+}
+
 /// Writes batches of records and reads them in two groups of different speed, until it is stopped.
 export function traffic(cluster, topic, partitions) {
   let going = true;

@@ -53,4 +53,7 @@ test("a user who may not describe the cluster learns what is missing", async () 
   await logIn(limited);
   await page.getByText("may not describe the cluster").first().waitFor();
   await page.screenshot({ path: join(shots, "not-allowed.png") });
+  await page.getByRole("link", { name: "Schemas" }).click();
+  await page.getByText("No schemas yet").waitFor();
+  await page.locator(".stat", { hasText: "Compatibility" }).getByText("you may not read it").waitFor();
 });

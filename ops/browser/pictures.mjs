@@ -4,7 +4,7 @@
 
 import { join, resolve } from "node:path";
 import { chromium } from "playwright-core";
-import { call, start, traffic } from "./cluster.mjs";
+import { call, orderSchemas, start, traffic } from "./cluster.mjs";
 
 const [binary, images] = process.argv.slice(2).map((path) => resolve(path));
 const TOPIC = "orders";
@@ -43,6 +43,11 @@ try {
   await seconds(0.5);
   await page.locator(".record-more").scrollIntoViewIfNeeded();
   await shot("records-light");
+
+  await orderSchemas(cluster.http(1));
+  await go("schemas/orders-value");
+  await page.getByRole("link", { name: "money" }).waitFor();
+  await shot("schemas-light");
 
   await go("cluster");
   process.kill(cluster.pid(3), "SIGKILL");

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the SDK's examples (client/examples) against a running cluster and checks what they print. The argument is the
 # directory of the built examples, by default target/release/examples; STRANDLINE_BOOTSTRAP names a broker, by default
-# 127.0.0.1:7070. Build them with `cargo build --release -p strandline-client --examples`.
+# 127.0.0.1:7070. Build them with `cargo build --release -p strandline-client --all-features --examples`.
 set -euo pipefail
 
 directory=${1:-target/release/examples}
@@ -42,5 +42,8 @@ check administration \
 check replay_by_time \
     'offset 4: reading of 5 minutes ago' \
     '6 records replayed'
+check typed_records \
+    'the order takes 10 bytes' \
+    'order 7: 1 x tea'
 echo
 echo "all examples did what they should"

@@ -18,7 +18,7 @@
 //!   leader of the old cluster, its snapshot replaces every old log, and every registration has a higher
 //!   broker epoch.
 //! * Leader epochs and partition epochs of all partitions rise by [`EPOCH_GAP`], producer ids by
-//!   [`PRODUCER_ID_GAP`].
+//!   [`PRODUCER_ID_GAP`], schema ids by [`SCHEMA_ID_GAP`].
 //!
 //! A node with a newer copy than the recovered one refuses the recovered metadata
 //! ([`JoinBarrier::check_recovered`](crate::join_barrier::JoinBarrier)): it could have records that the other
@@ -45,7 +45,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use strandline_metadata::{Broker, Command, Delta, Image, machine, snapshot};
+use strandline_metadata::registry::{ContextState, DEFAULT_CONTEXT, MAX_NUMBER};
+use strandline_metadata::{Broker, Command, Delta, Image, MetadataVersion, machine, snapshot};
 use strandline_record::{LeaderEpoch, PartitionEpoch};
 use strandline_storage::disk::Disk;
 use strandline_storage::worker::ThreadHost;
@@ -56,6 +57,8 @@ const GAP: u64 = 1_000_000_000;
 /// Leader and partition epochs that the lost copies of the metadata may have been ahead by.
 const EPOCH_GAP: i32 = 10_000;
 const PRODUCER_ID_GAP: i64 = 1 << 32;
+/// Schema ids that the lost copies may have given in one context. Records with them may have survived.
+const SCHEMA_ID_GAP: u32 = 10_000;
 /// Most recoveries that the metadata lists. A node that has missed more of them must be replaced.
 const RECOVERIES_KEPT: usize = 1000;
 
@@ -238,11 +241,24 @@ pub fn finish(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(dir.parent().unwrap_or(Path::new(".")))
 }
 
+fn skip_schema_ids(image: &mut Image) {
+    if image.metadata_version < MetadataVersion::V5 {
+        return;
+    }
+    let contexts = image.registry.contexts().clone();
+    for name in contexts.keys().cloned().chain([DEFAULT_CONTEXT.into()]) {
+        let state = contexts.get(&name).map(|state| (**state).clone()).unwrap_or_default();
+        let max_id = (state.max_id + SCHEMA_ID_GAP).min(MAX_NUMBER);
+        image.registry.put_context(name, Arc::new(ContextState { max_id, ..state }));
+    }
+}
+
 /// The image with which the recovered cluster begins.
 fn take_over(mut image: Image, from: Position, index: u64) -> Image {
     image.index = index;
     image.recoveries.push((from.term, from.index));
     image.recoveries.drain(..image.recoveries.len().saturating_sub(RECOVERIES_KEPT));
+    skip_schema_ids(&mut image);
     let brokers: Vec<Arc<Broker>> = image.brokers.values().cloned().collect();
     for broker in brokers.into_iter().filter(|broker| !broker.fenced) {
         image.brokers.insert_mut(broker.id, Arc::new(Broker { fenced: true, ..Broker::clone(&broker) }));

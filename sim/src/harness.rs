@@ -25,7 +25,7 @@ use crate::workload::admin::{AdminCommand, AdminCommands, operate};
 use crate::workload::http::HttpUser;
 use crate::workload::kafka::KafkaUser;
 use crate::workload::read::read_everything;
-use crate::workload::{Signal, access, group, http, kafka, offsets, produce, read};
+use crate::workload::{Signal, access, group, http, kafka, offsets, produce, read, registry};
 use crate::world::{ClientWorld, Failure, World};
 use admission::AdmissionProgress;
 use futures::future::LocalBoxFuture;
@@ -139,8 +139,8 @@ impl Harness<'_> {
             self.owners.follow(&event);
             self.admission.follow(&event);
             match (&front, &mut self.serving, &mut self.front_serving) {
-                // Visitors write records without the right to do so.
-                _ if is(&[access::NAME]) => {}
+                // These write records without the right to do so, or with wrong schema ids.
+                _ if is(&[access::NAME, registry::NAME]) => {}
                 (None, Some(serving), _) => serving.follow(&event),
                 (Some(client), _, Some((serving, progress))) => {
                     if !client.starts_with(kafka::INVALID_PRODUCER) {
@@ -182,7 +182,8 @@ impl Harness<'_> {
     /// Name of the client that this event belongs to. `None` in runs in which all clients use the SDK and are
     /// treated alike.
     fn client_of(&self, event: &Event) -> Option<Arc<str>> {
-        if self.plan.kafka.is_none() && self.plan.http.is_none() && self.plan.access.is_none() {
+        let RunPlan { kafka, http, access, registry, .. } = &self.plan;
+        if kafka.is_none() && http.is_none() && access.is_none() && registry.is_none() {
             return None;
         }
         self.world.recorder().client_of(event.kind.session()?)
@@ -253,7 +254,7 @@ impl Harness<'_> {
         if self.plan.access.is_some() {
             self.world.log_in_as(access::ordinary_client());
         }
-        for topic in self.plan.topics.clone() {
+        for topic in self.plan.all_topics() {
             self.commands.submit(AdminCommand::CreateTopic {
                 name: topic.name.clone(),
                 partitions: topic.settings.partitions,
@@ -265,7 +266,7 @@ impl Harness<'_> {
                 .record("run", EventKind::Topic { topic: Arc::from(topic.name), settings: topic.settings });
         }
         let wanted: Vec<(String, TopicSettings)> =
-            self.plan.topics.iter().map(|topic| (topic.name.clone(), topic.settings)).collect();
+            self.plan.all_topics().into_iter().map(|topic| (topic.name, topic.settings)).collect();
         self.until(FORMING, "the topics were not created", |harness| all_made(harness.world.views(), &wanted))
     }
 
@@ -319,6 +320,10 @@ impl Harness<'_> {
         for (name, client) in self.plan.access_clients(addresses) {
             self.world.add_client(&name, client.software(stop.clone()));
         }
+        let of_registry = self.plan.registry.map(|plan| plan.clients(&bootstrap, self.plan.pace, stop));
+        for (name, software) in of_registry.into_iter().flatten() {
+            self.world.add_client(&name, software);
+        }
         let (plan, stop) = (self.plan.watcher(&bootstrap), stop.clone());
         let software = move |world: ClientWorld| {
             Box::pin(offsets::watch(world, plan.clone(), stop.clone())) as LocalBoxFuture<'static, ()>
@@ -363,8 +368,9 @@ impl Harness<'_> {
 
     /// Checks that the cluster has restored the replicas of every partition by itself.
     fn has_intended_replicas(&self) -> Result<(), String> {
+        let topics = self.plan.all_topics();
         let made_with: BTreeMap<&str, usize> =
-            self.plan.topics.iter().map(|topic| (&*topic.name, topic.settings.replication)).collect();
+            topics.iter().map(|topic| (&*topic.name, topic.settings.replication)).collect();
         i19_liveness::restored(&self.agreed(), |tp, count| {
             made_with.get(&*tp.topic).is_none_or(|made_with| count == *made_with)
                 || self.commands.has_asked_for(tp, count)
@@ -396,6 +402,7 @@ impl Harness<'_> {
         self.serving = Some(Serving::default());
         self.front_serving = Some(Default::default());
         self.admission = AdmissionProgress::default();
+        let before = self.work;
         self.until(self.recovers_within, "some clients are not served again", |harness| {
             let serving = harness.serving.as_ref().expect("it was begun above");
             let (front, progress) = harness.front_serving.as_ref().expect("it was begun above");
@@ -404,6 +411,9 @@ impl Harness<'_> {
             progress.reached(&roles)?;
             if harness.plan.access.is_some() {
                 harness.admission.reached()?;
+            }
+            if harness.plan.registry.is_some() {
+                registry::served(&before, &harness.work)?;
             }
             let image = harness.agreed();
             [serving, front].iter().try_for_each(|of| harness.owners.known(of.readers(), &image))
@@ -438,7 +448,8 @@ impl Harness<'_> {
 
     pub fn read_back(&mut self) -> Result<(), Failure> {
         let done = Arc::new(AtomicBool::new(false));
-        let (bootstrap, topics, told) = (self.world.bootstrap(), self.plan.topic_sizes(), done.clone());
+        let topics = self.plan.all_topics().into_iter().map(|topic| (topic.name, topic.settings.partitions));
+        let (bootstrap, topics, told) = (self.world.bootstrap(), topics.collect::<Vec<_>>(), done.clone());
         let software = move |world: ClientWorld| {
             Box::pin(read_everything(world, bootstrap.clone(), topics.clone(), told.clone()))
                 as LocalBoxFuture<'static, ()>

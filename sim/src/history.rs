@@ -5,6 +5,8 @@
 //! will. *Unknown*: the client cannot tell (a timeout, a lost response, its own death), and the oracle
 //! assumes neither. An attempt that a crashed client left open counts as unknown.
 
+pub mod registry;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -252,6 +254,17 @@ pub enum EventKind {
         request: u64,
         answer: Admission,
     },
+    /// A request to the schema registry starts, or a write to the topic that checks schema ids.
+    RegistryRequest {
+        session: Session,
+        call: u64,
+        request: registry::Request,
+    },
+    RegistryAnswer {
+        session: Session,
+        call: u64,
+        outcome: Outcome<registry::Reply>,
+    },
     /// The session has ended; no further event comes from it.
     Gone {
         session: Session,
@@ -284,6 +297,8 @@ impl EventKind {
             | EventKind::AccessListed { session, .. }
             | EventKind::AccessRequest { session, .. }
             | EventKind::AccessAnswer { session, .. }
+            | EventKind::RegistryRequest { session, .. }
+            | EventKind::RegistryAnswer { session, .. }
             | EventKind::Gone { session } => Some(*session),
         }
     }

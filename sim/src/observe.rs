@@ -1,6 +1,10 @@
 //! The state of nodes as seen between two steps: the white-box half of what the oracle gets. Plain values, so
 //! that the broker's types stay in this module.
 
+mod registry;
+
+pub use registry::{RegistryView, SchemaView, VersionView};
+
 use crate::history::Tp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -159,6 +163,7 @@ pub struct ImageView {
     /// Brokers that get no new replicas, because an operator keeps them away.
     pub closed: BTreeSet<u64>,
     pub access: Arc<AccessView>,
+    pub registry: Arc<RegistryView>,
 }
 
 /// A topic's id, and the settings that change what its log may look like.
@@ -429,5 +434,9 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         intended: intended.collect(),
         closed: closed.collect(),
         access: access_of(image, before),
+        registry: registry::view_of(
+            &image.registry,
+            before.map(|(seen, view)| (&seen.registry, &view.registry)),
+        ),
     }
 }

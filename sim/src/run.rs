@@ -8,6 +8,7 @@
 use crate::faults::FaultCounters;
 use crate::faults::plan::{self, Scope};
 use crate::harness::Harness;
+use crate::history::registry::Reply;
 use crate::history::{Admission, Event, EventKind, Outcome};
 use crate::invariants::i19_liveness::identical;
 use crate::pace::Pace;
@@ -108,6 +109,11 @@ pub struct WorkCounters {
     pub access_changes: u64,
     pub access_served: u64,
     pub access_refused: u64,
+    /// Acknowledged registrations, reads and deletions of schemas, and records refused for their schema id.
+    pub schemas_registered: u64,
+    pub schemas_read: u64,
+    pub schemas_deleted: u64,
+    pub schema_ids_refused: u64,
 }
 
 impl WorkCounters {
@@ -142,6 +148,13 @@ impl WorkCounters {
                 Admission::LoginRefused(_) | Admission::Denied(_) => self.access_refused += 1,
                 Admission::Unknown(_) => {}
             },
+            EventKind::RegistryAnswer { outcome: Outcome::Acknowledged(reply), .. } => match reply {
+                Reply::Registered(_) => self.schemas_registered += 1,
+                Reply::Found(_) | Reply::NotFound(_) => self.schemas_read += 1,
+                Reply::Deleted(_) => self.schemas_deleted += 1,
+                Reply::InvalidRecord(_) => self.schema_ids_refused += 1,
+                Reply::Done => {}
+            },
             _ => {}
         }
     }
@@ -163,6 +176,10 @@ impl WorkCounters {
         self.access_changes += other.access_changes;
         self.access_served += other.access_served;
         self.access_refused += other.access_refused;
+        self.schemas_registered += other.schemas_registered;
+        self.schemas_read += other.schemas_read;
+        self.schemas_deleted += other.schemas_deleted;
+        self.schema_ids_refused += other.schema_ids_refused;
     }
 }
 
@@ -177,7 +194,7 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
     let mut plan = draw_run_plan(seed.fork("cast"), options.limits);
     if let Some(scenario) = scenario {
         // Scenario scripts rely on their own clients.
-        (plan.kafka, plan.http, plan.access) = (None, None, None);
+        (plan.kafka, plan.http, plan.access, plan.registry) = (None, None, None, None);
         (scenario.setup)(&mut plan);
     }
     if scenario.is_some() || options.dense {

@@ -11,6 +11,7 @@ use crate::workload::kafka::KafkaUser;
 use crate::workload::kafka::client_mix::{self as kafka, KafkaClientMix};
 use crate::workload::offsets::WatcherPlan;
 use crate::workload::produce::{ATTEMPT, ProducerPlan, TopicKind};
+use crate::workload::registry::{self, RegistryPlan};
 use crate::world::{KAFKA_PORT, PEER_PORT};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -35,6 +36,8 @@ pub struct RunPlan {
     pub http: Option<HttpClientMix>,
     /// Logins and access rules. `None`: clients need no login.
     pub access: Option<AccessPlan>,
+    /// Clients of the schema registry, with a topic of their own that is not in `topics`.
+    pub registry: Option<RegistryPlan>,
     pub pace: Pace,
     /// Changes that a scenario makes to the drawn plans.
     pub overrides: Overrides,
@@ -150,6 +153,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         kafka,
         http,
         access: access::draw(seed.fork("access"), limits.clients),
+        registry: registry::draw(seed.fork("registry"), limits.clients),
         pace: Pace::draw(seed.fork("pace")),
         overrides: Overrides::default(),
         seed,
@@ -216,6 +220,17 @@ impl RunPlan {
     /// Makes all clients log in, and adds an administrator and visitors.
     pub fn demand_logins(&mut self) {
         self.access = Some(AccessPlan::new(self.seed.fork("access")));
+    }
+
+    /// Adds the clients of the schema registry.
+    pub fn use_registry(&mut self) {
+        self.registry = Some(RegistryPlan::new(self.seed.fork("registry")));
+    }
+
+    /// The topics that all clients share, and that of the registry's clients.
+    pub fn all_topics(&self) -> Vec<TopicPlan> {
+        let of_registry = self.registry.map(|_| RegistryPlan::topic(self.topics[0].settings));
+        self.topics.iter().cloned().chain(of_registry).collect()
     }
 
     /// Configurations of all nodes. The first three form the cluster, the others join it.

@@ -29,6 +29,11 @@ pub trait Worker: Send + 'static {
     fn period(&self) -> Option<Duration> {
         None
     }
+
+    /// Size of the stack that `run` needs, in bytes.
+    fn stack_bytes(&self) -> usize {
+        256 * 1024
+    }
 }
 
 /// Wakes one worker. Cheap, safe to call under locks; several wake-ups may result in one run.
@@ -100,7 +105,7 @@ impl WorkerHost for ThreadHost {
         let (stopping, on_fatal, seen) = (self.stopping.clone(), self.on_fatal.clone(), pending.clone());
         let thread = std::thread::Builder::new()
             .name(worker.name().to_owned())
-            .stack_size(256 * 1024)
+            .stack_size(worker.stack_bytes())
             .spawn(move || {
                 loop {
                     let stop = stopping.load(Ordering::SeqCst);

@@ -70,6 +70,13 @@ impl CallerCheck<'_> {
         self
     }
 
+    /// Returns the caller as requests to the schema registry name it.
+    pub(crate) fn for_registry(&self) -> v1::RegistryCaller {
+        let v1::CheckAccessRequest { authorization, host, request, login_required, rules_apply, .. } =
+            self.request.clone();
+        v1::RegistryCaller { authorization, host, request, login_required, rules_apply }
+    }
+
     /// Asks one node after another, until one decides.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ export default defineConfig({
   // Forwards API requests of `npm run dev` to a running cluster: STRANDLINE=http://localhost:8081 npm run dev
   server: {
     proxy: Object.fromEntries(
-      ["/v1", "/api", "/get_status", "/consume", "/produce"].map((path) => [
+      ["/v1", "/api", "/get_status", "/consume", "/produce", "/subjects", "/schemas", "/contexts", "/config", "/mode"].map((path) => [
         path,
         process.env["STRANDLINE"] ?? "http://localhost:8080",
       ]),

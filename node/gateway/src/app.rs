@@ -9,6 +9,7 @@ use crate::http::problem::Problem;
 use crate::http::readiness::Readiness;
 use crate::ingest::Ingest;
 use crate::live::{Live, Meters};
+use crate::private_producers::PrivateProducers;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use futures::future::BoxFuture;
@@ -32,6 +33,7 @@ pub struct App {
     /// Producer for the records of all requests, which it gathers into batches. Waits for every in-sync
     /// replica.
     pub producer: Producer,
+    pub(crate) private_producers: PrivateProducers,
     /// Admission control.
     pub admission: Admission,
     pub(crate) access: Access,
@@ -42,6 +44,8 @@ pub struct App {
     pub(crate) live: Arc<Live>,
     pub(crate) host: Host,
     pub(crate) scraping: Mutex<()>,
+    /// Held while a list of schemas with their texts is built, which may be large.
+    pub(crate) listing_schemas: Mutex<()>,
     /// Limits the number of connections.
     pub(crate) connections: Arc<Semaphore>,
     default_topic: Arc<str>,
@@ -113,15 +117,12 @@ impl App {
         // Large enough for all admitted bytes with the overhead per record: writes are refused by admission
         // control instead of waiting for buffer space.
         let buffer = config.max_inflight_bytes.saturating_mul(2).clamp(32 << 20, 1 << 30);
-        let producer = client
-            .producer()
-            .linger(LINGER)
-            .buffer_bytes(buffer)
-            .delivery_timeout(config.request_timeout)
-            .build()
-            .map_err(|error| ServeError::Config(error.to_string()))?;
+        let builder =
+            client.producer().linger(LINGER).buffer_bytes(buffer).delivery_timeout(config.request_timeout);
+        let producer = builder.clone().build().map_err(|error| ServeError::Config(error.to_string()))?;
         let meters = Arc::new(Meters::default());
         Ok(Arc::new(App {
+            private_producers: PrivateProducers::new(builder, config.request_timeout),
             admission: Admission::new(&config),
             access: Access::new(config.access),
             idempotency: Arc::new(IdempotencyCache::new(
@@ -135,6 +136,7 @@ impl App {
             ingest,
             host,
             scraping: Mutex::new(()),
+            listing_schemas: Mutex::new(()),
             connections: Arc::new(Semaphore::new(config.max_connections)),
             default_topic: config.default_topic.as_str().into(),
             default_exists: AtomicBool::new(false),

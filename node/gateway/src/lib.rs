@@ -23,6 +23,7 @@ pub mod input;
 mod keep_alive;
 mod live;
 pub mod metrics;
+mod private_producers;
 mod server;
 mod throttled_connection;
 

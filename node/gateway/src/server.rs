@@ -14,7 +14,7 @@ use crate::metrics::AnsweredRequest;
 use crate::throttled_connection::{ReadControl, ThrottledConnection};
 use axum::Router;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use axum::routing::future::RouteFuture;
 use axum::serve::Listener;
 use futures::future::{BoxFuture, Either, join_all};
@@ -240,11 +240,13 @@ impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for Per
         }
         // hyper parses headers that arrive in a single read even if they exceed its buffer limit, so their
         // size is checked here as well.
-        if head_bytes(&request) > MAX_HEADER_BYTES {
-            return Either::Left(std::future::ready(Ok(head_too_long().into_response())));
-        }
-        if is_of_another_site(&request) {
-            return Either::Left(std::future::ready(Ok(another_site().into_response())));
+        let problem = match head_bytes(&request) > MAX_HEADER_BYTES {
+            true => Some(head_too_long()),
+            false => is_of_another_site(&request).then(another_site),
+        };
+        if let Some(problem) = problem {
+            let response = http::registry::refusal(problem, request.uri().path(), request.headers());
+            return Either::Left(std::future::ready(Ok(response)));
         }
         request.extensions_mut().insert(self.peer);
         Either::Right(self.router.clone().call(request))

@@ -89,6 +89,8 @@ pub enum Resource<'a> {
     Cluster,
     TransactionalId(&'a str),
     User(&'a str),
+    /// A subject of the schema registry, by its qualified name.
+    Subject(&'a str),
 }
 
 /// Kafka's name for the cluster as a resource.
@@ -102,6 +104,7 @@ impl<'a> Resource<'a> {
             Resource::Cluster => ResourceType::Cluster,
             Resource::TransactionalId(_) => ResourceType::TransactionalId,
             Resource::User(_) => ResourceType::User,
+            Resource::Subject(_) => ResourceType::Subject,
         }
     }
 
@@ -110,6 +113,7 @@ impl<'a> Resource<'a> {
             Resource::Topic(name)
             | Resource::Group(name)
             | Resource::TransactionalId(name)
+            | Resource::Subject(name)
             | Resource::User(name) => name,
             Resource::Cluster => CLUSTER_NAME,
         }

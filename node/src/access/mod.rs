@@ -120,6 +120,20 @@ impl Access {
         self.rules().allowed(client(who), resource.kind(), resource.name())
     }
 
+    /// Everything that a client may do with a subject that belongs to `topic` ([`Rules::allowed_on_subject`]).
+    pub fn operations_on_subject(
+        &self,
+        who: &Identity,
+        subject: &str,
+        topic: &str,
+        writers_register: bool,
+    ) -> Operations {
+        if self.may_do_everything(who) {
+            return Operations::ALL;
+        }
+        self.rules().allowed_on_subject(client(who), subject, topic, writers_register)
+    }
+
     /// Whether a client may write to at least one topic, existing or not. Then it may use an idempotent
     /// producer (KIP-679).
     pub fn allows_any_topic(&self, who: &Identity, operation: AclOperation) -> bool {

@@ -4,7 +4,7 @@
 //! No key is a dotted prefix of another, because TOML could not hold both; a test checks it.
 
 use super::address::{FormCluster, HostPort};
-use super::security::{AuditLog, ClientAuthentication, Principals};
+use super::security::{AuditLog, ClientAuthentication, Principals, TopicRights};
 use super::tls::{NodeNames, TlsClientAuth, TlsListener};
 use super::value::{ConfigValue, FlushMode, LogFormat, TimestampType, Unit};
 use std::num::NonZeroU32;
@@ -393,6 +393,15 @@ node_config! {
         /// is used up, requests of more than 64 KiB wait, those of the SDK for at most 5 s. A request that arrives
         /// slowly meanwhile (after 3 s less than 1 MiB/s) is refused.
         queued_max_request_bytes: u64 = 256 * MIB, "queued.max.request.bytes", "256MiB" [MIB];
+    }
+    "Schema registry" {
+        /// Memory for all schemas and subjects, with compressed texts. Every node holds them. Beyond this, the node
+        /// that takes a request refuses new versions and settings.
+        registry_max_bytes: u64 = 256 * MIB, "registry.max.bytes", "256MiB" [MIB, 1024 * MIB];
+        /// Rights on the subjects `TOPIC-key` and `TOPIC-value` that follow from a topic. `read`: the topic's readers
+        /// and writers may read its schemas. `write`: its writers may also register them. `none`: only rules for
+        /// subjects count.
+        registry_topic_rights: TopicRights = TopicRights::Write, "registry.topic.rights", "read";
     }
     "Replication and failover" {
         /// Silence after which the controller declares a broker dead. A process that ends is noticed sooner,

@@ -25,6 +25,17 @@ pub enum AuditLog {
     All,
 }
 
+/// The rights on its subjects that follow from rights on a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum TopicRights {
+    None,
+    /// Readers and writers of the topic may read its schemas.
+    Read,
+    /// Its writers may also register them.
+    #[default]
+    Write,
+}
+
 /// Principals, such as `User:admin`.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Principals(pub Vec<Arc<str>>);
@@ -32,6 +43,7 @@ pub struct Principals(pub Vec<Arc<str>>);
 words! {
     ClientAuthentication, "none or required" { "none" => None, "required" => Required };
     AuditLog, "none, denied or all" { "none" => None, "denied" => Denied, "all" => All };
+    TopicRights, "write, read or none" { "write" => Write, "read" => Read, "none" => None };
 }
 
 impl ConfigValue for Principals {

@@ -12,6 +12,7 @@
 
 mod cluster;
 mod groups;
+mod registry;
 mod requests;
 mod storage;
 mod table;
@@ -49,6 +50,7 @@ impl Source for NodeMetrics {
         requests::gather(&context.meters, page);
         cluster::gather(&context, &broker, &partitions, self.limit, page);
         groups::gather(&context, &partitions, self.limit, page);
+        registry::gather(&context, page);
         storage::gather(&context, page);
     }
 }

@@ -134,6 +134,19 @@ table! {
         "Index of the last entry in the newest snapshot; 0 without one");
     RAFT_LOG_BYTES = gauge("strandline_raft_log_bytes", &[], "Size of the metadata log");
 
+    // Schema registry.
+    REGISTRY_SCHEMAS = gauge("strandline_registry_schemas", &[],
+        "Schemas in all contexts, according to the metadata of this node");
+    REGISTRY_SUBJECTS = gauge("strandline_registry_subjects", &[],
+        "Subjects with a version, a setting or a mode, according to the metadata of this node");
+    REGISTRY_BYTES = gauge("strandline_registry_bytes", &[], "Approximate memory used for schemas and subjects");
+    REGISTRY_BYTES_MAX = gauge("strandline_registry_max_bytes", &[],
+        "Memory at which this node refuses new versions (registry.max.bytes)");
+    REGISTRY_REGISTRATIONS = counter("strandline_registry_registrations_total", &["outcome"],
+        "Registrations of new versions at this node, by outcome: created or incompatible");
+    REGISTRY_INDEX_READS = counter("strandline_registry_index_reads_total", &[],
+        "Times that this node asked a majority whether it has the latest schemas");
+
     // Storage.
     FREE_BYTES = gauge("strandline_storage_free_bytes", &[], "Free space on the file system of the data directory");
     DISK_HEALTH = gauge("strandline_disk_health", &["health"],

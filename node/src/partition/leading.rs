@@ -2,6 +2,7 @@
 //! acknowledgement, and the followers' streams.
 
 use super::feed::Feed;
+use super::schema_ids::Postponed;
 use super::{Acks, Completion, Partition, Produced, RoleState, ServeError, State};
 use std::collections::{BTreeMap, VecDeque};
 use strandline_core::partition::Leader;
@@ -13,6 +14,7 @@ pub struct Leading {
     pub waiting_all: VecDeque<Waiting>,
     pub waiting_leader: VecDeque<Waiting>,
     pub feeds: BTreeMap<BrokerId, Feed>,
+    pub(super) postponed: Postponed,
 }
 
 /// An appended batch that is not acknowledged yet.
@@ -31,6 +33,7 @@ impl Leading {
             waiting_all: VecDeque::new(),
             waiting_leader: VecDeque::new(),
             feeds: BTreeMap::new(),
+            postponed: Postponed::default(),
         }
     }
 

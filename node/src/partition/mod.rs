@@ -26,6 +26,7 @@ mod produce;
 mod read;
 mod replicate;
 mod restore;
+mod schema_ids;
 mod settings;
 mod wait;
 
@@ -33,6 +34,7 @@ pub use following::NextFetch;
 pub use metrics::{LeaderMetrics, PartitionMetrics};
 pub use produce::{Acks, Completion, ProduceCall, ProduceResult, Produced};
 pub use read::{Fetched, ReadRequest};
+pub use schema_ids::CatchUp;
 pub use wait::FetchWaiter;
 
 use crate::context::Context;
@@ -42,6 +44,7 @@ use crate::replica::Fetchers;
 use following::Following;
 use leading::Leading;
 use parking_lot::Mutex;
+use schema_ids::AcceptedIds;
 use settings::log_config;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -69,6 +72,9 @@ pub struct Partition {
     state: Mutex<State>,
     /// Whether the topic has a `dedup.key`.
     deduplicates: AtomicBool,
+    /// Whether the topic checks the schema ids of keys or values.
+    checks_schema_ids: AtomicBool,
+    accepted_ids: Mutex<AcceptedIds>,
     meters: Arc<TopicMeters>,
     this: Weak<Partition>,
 }
@@ -171,6 +177,8 @@ impl Partition {
             context,
             log,
             deduplicates,
+            checks_schema_ids: AtomicBool::new(schema_ids::checks_any(topic)),
+            accepted_ids: Mutex::default(),
             meters,
             this: this.clone(),
         });
@@ -337,6 +345,7 @@ impl Partition {
             self.deduplicates.store(settings.dedup.is_some(), Ordering::Relaxed);
             state.settings = settings;
         }
+        self.checks_schema_ids.store(schema_ids::checks_any(topic), Ordering::Relaxed);
     }
 
     /// Adds the core's effects to `deferred`, with the produce requests and readers that can now be answered.

@@ -4,13 +4,14 @@
 //! however many partitions it names.
 
 use super::leading::Waiting;
-use super::{DeferredActions, Partition, RoleState};
+use super::{CatchUp, DeferredActions, Partition, RoleState};
 use crate::error::ServeError;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use strandline_core::partition::ProduceRefusal;
-use strandline_record::{BatchHeader, LeaderEpoch, Offset};
+use strandline_record::{BatchHeader, LeaderEpoch, Offset, SchemaIdJudge};
 use strandline_storage::{AppendError, AppendOutcome, CheckedBatches, DuplicateRecord};
 
 pub use strandline_record::Acks;
@@ -33,21 +34,29 @@ pub type ProduceResult = Result<Produced, ServeError>;
 
 impl Partition {
     /// Appends one batch and reports the result through `completion`, now or when the batch is durable.
-    pub fn produce(
+    /// It waits only for a schema id that this node does not know. Until it returns, the caller must not begin a
+    /// later batch of the same connection.
+    pub async fn produce(
         &self,
         batch: Bytes,
         acks: Acks,
         leader_epoch: Option<LeaderEpoch>,
         deadline_ms: u64,
+        catch_up: &mut CatchUp,
         completion: Completion,
     ) {
-        let mut deferred = DeferredActions::default();
         let size = batch.len();
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let checked = self.check_batch(&batch);
+        let judged = match self.checks_schema_ids.load(Ordering::Relaxed) {
+            true => self.check_with_schema_ids(&batch, leader_epoch, catch_up).await,
+            false => Ok(self.check_batch(&batch, None)),
+        };
+        let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
-            match self.append(&mut state, checked, size, acks, leader_epoch, &mut deferred) {
+            let judged = state.keep_order(&batch, judged.is_err()).and(judged);
+            let append = |checked| self.append(&mut state, checked, size, acks, leader_epoch, &mut deferred);
+            match judged.and_then(append) {
                 Err(error) => deferred.done.push((completion, Err(error))),
                 Ok((produced, end)) => match &mut state.role {
                     RoleState::Leader(leading) if !leading.core.is_acknowledged(acks, end) => {
@@ -60,14 +69,18 @@ impl Partition {
         self.carry_out(deferred);
     }
 
-    fn check_batch(&self, batch: &Bytes) -> Result<CheckedBatches, AppendError> {
+    pub(super) fn check_batch(
+        &self,
+        batch: &Bytes,
+        judge: Option<&mut dyn SchemaIdJudge>,
+    ) -> Result<CheckedBatches, AppendError> {
         // Two batches could need two answers: the first a duplicate, the second missing.
         if BatchHeader::parse(batch).is_ok_and(|header| header.size_in_bytes() < batch.len()) {
             return Err(AppendError::Invalid(
                 "a produce request may carry only one batch per partition".to_owned(),
             ));
         }
-        self.log.check_batches(batch)
+        self.log.check_batches_with(batch, judge)
     }
 
     /// Appends a batch of `size` bytes. Returns the answer and the log end offset that must be durable before
@@ -82,7 +95,11 @@ impl Partition {
         deferred: &mut DeferredActions,
     ) -> Result<(Produced, Offset), ServeError> {
         let leading = self.leading(state, leader_epoch)?;
-        leading.core.check_produce(acks).map_err(refused)?;
+        leading.core.check_produce(acks).map_err(|refusal| match refused(refusal) {
+            // Disks fill together, and followers with a full one leave the ISR: the disk is the cause to name.
+            ServeError::NotEnoughReplicas { .. } if self.context.store.is_full() => ServeError::StorageFull,
+            error => error,
+        })?;
         let epoch = leading.core.epoch();
         let log_start = leading.core.log_start();
         let now_ms = self.context.wall_clock_ms();

@@ -2,8 +2,8 @@
 
 use crate::client_settings::LoginArgs;
 use crate::commands::{
-    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, produce, serve,
-    topic, user,
+    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, produce, schema,
+    serve, topic, user,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -82,6 +82,8 @@ pub enum Command {
     Consume(consume::ConsumeArgs),
     #[command(subcommand)]
     Group(group::GroupCommand),
+    #[command(subcommand)]
+    Schema(schema::SchemaCommand),
     #[command(subcommand)]
     Dlq(dlq::DlqCommand),
     #[command(subcommand)]
@@ -200,6 +202,18 @@ mod tests {
             "strandline consume t --group g --from earliest --max-messages 5 --exit-at-end --format %v",
             "strandline consume t --from 17 --partition 0",
             "strandline consume t --from 2026-01-31T12:00:00Z",
+            "strandline consume t --decode --json",
+            "strandline produce t --value-schema latest --key-schema 2 --key-separator |",
+            "strandline schema register t-value t.proto --reference m.proto=m@2 --property major=2",
+            "strandline schema describe t-value --version 2 --text",
+            "strandline schema describe --id 7",
+            "strandline schema check t-value t.avsc --version latest",
+            "strandline schema check t.avsc",
+            "strandline schema check t.avsc --against a.avsc --against - --compatibility full-transitive",
+            "strandline schema delete t-value --version 2 --permanent --yes",
+            "strandline schema config --subject t-value --compatibility FULL --unset normalize",
+            "strandline schema mode READWRITE",
+            "strandline acl add --user ci --subject orders-* --allow write",
             "strandline group list",
             "strandline group describe g --json",
             "strandline group reset g --topic t --to earliest",
@@ -267,6 +281,13 @@ mod tests {
             "strandline consume t --from soon",
             "strandline consume t --format %q",
             "strandline group reset g --topic t",
+            "strandline produce t --key-schema latest",
+            "strandline produce t --value-schema 0",
+            "strandline schema check t.avsc --version 1",
+            "strandline schema check t.avsc --reference m=m",
+            "strandline schema check t-value t.avsc --against a.avsc",
+            "strandline schema delete t-value --version 0",
+            "strandline schema config --subject t-value --context c",
             "strandline demo --rate 9999",
             "strandline demo --minutes 1 --seconds 1",
             "strandline serve --datadir x",

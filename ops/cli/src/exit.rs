@@ -5,6 +5,7 @@ use serde_json::json;
 use std::fmt::Display;
 use std::io::Write;
 use std::process::ExitCode;
+use strandline_client::schemas::code;
 use strandline_client::{Error, ErrorCode, ErrorKind};
 use strandline_node::RunError;
 
@@ -25,7 +26,7 @@ pub enum Exit {
     /// The node was removed from its cluster (`strandline serve`); starting it again does not help.
     Removed = 7,
     /// `strandline cluster doctor` has found something that needs attention soon, a backup lacks partitions that could
-    /// not be read, or a node cannot be stopped without harm.
+    /// not be read, a node cannot be stopped without harm, or a checked schema is not compatible.
     Warning = 8,
     /// `strandline cluster doctor` has found something that needs attention now.
     Critical = 9,
@@ -40,13 +41,13 @@ Exit codes:
     1  failure
     2  the command line or a configuration value is wrong; nothing was done (a node: also if its data directory is a
        copy that another process has replaced)
-    3  the topic, group, node or offset does not exist
+    3  the topic, group, node, offset or schema does not exist
     4  no node answered in time, or the cluster has no leader; nothing was done, try again
     5  outcome unknown: the operation may or may not have taken effect
     6  refused by the cluster (exists already, too few replicas, not empty, …); nothing was done
     7  the node was removed from its cluster; starting it again does not help
     8  `strandline cluster doctor` has warnings, `cluster backup` could not read some partitions, or `cluster can-stop`
-       says no
+       or `schema check` says no
     9  `strandline cluster doctor` has critical findings
    70  the node stopped because a disk operation failed; it recovers at its next start
   130  interrupted";
@@ -174,6 +175,12 @@ impl From<Error> for Failure {
             Exit::NotFound if error.code() == Some(ErrorCode::NodeNotFound) => {
                 failure.hint("`strandline cluster status` shows the nodes that exist")
             }
+            Exit::NotFound if error.registry_code() == Some(code::SUBJECT_NOT_FOUND) => {
+                failure.hint("`strandline schema list --deleted` shows the subjects that exist")
+            }
+            _ if error.registry_code() == Some(code::STILL_REFERENCED) => {
+                failure.hint("`strandline schema describe SUBJECT --version N` lists the schemas that refer to it")
+            }
             _ if *error.kind() == ErrorKind::Authentication => failure.hint(
                 "`strandline --help` lists the options for login and encryption; `strandline user whoami` tests them",
             ),
@@ -227,6 +234,9 @@ fn exit_of(error: &Error) -> Exit {
     if error.may_have_happened() {
         return Exit::OutcomeUnknown;
     }
+    if let Some(exit) = error.registry_code().and_then(exit_of_registry_code) {
+        return exit;
+    }
     match error.kind() {
         ErrorKind::Broker(code) => exit_of_code(*code),
         ErrorKind::Indeterminate => Exit::Unreachable,
@@ -241,6 +251,24 @@ fn exit_of(error: &Error) -> Exit {
         ErrorKind::Invalid => Exit::Usage,
         ErrorKind::OffsetOutOfRange { .. } | ErrorKind::NoOffset(_) => Exit::NotFound,
         _ => Exit::Failure,
+    }
+}
+
+/// Exit code for those errors of the schema registry that are more than a refusal.
+fn exit_of_registry_code(number: u32) -> Option<Exit> {
+    match number {
+        code::SUBJECT_NOT_FOUND
+        | code::VERSION_NOT_FOUND
+        | code::SCHEMA_NOT_FOUND
+        | code::SUBJECT_DELETED
+        | code::VERSION_DELETED => Some(Exit::NotFound),
+        code::INVALID_SCHEMA
+        | code::INVALID_VERSION
+        | code::INVALID_COMPATIBILITY
+        | code::INVALID_MODE
+        | code::INVALID_SUBJECT
+        | code::INVALID_RULE_SET => Some(Exit::Usage),
+        _ => None,
     }
 }
 

@@ -7,6 +7,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use strandline_client::{Client, ClientBuilder, Credentials, ErrorCode, ErrorKind, Record};
 
+mod decoding;
 mod doors;
 mod gateways;
 mod quotas;

@@ -1,10 +1,11 @@
 //! Opens data directories of earlier releases. `released/` has those of every release that introduced a format,
 //! killed in the middle of its work, and the answers that clients of that release got.
 
-use crate::common::Dev;
-use crate::common::http::get;
+use crate::common::http::{get, request};
+use crate::common::{Dev, wait_for};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 /// Reads the same data as `released/make`, in the same format.
 fn answers(dev: &Dev) -> String {
@@ -33,6 +34,17 @@ fn answers(dev: &Dev) -> String {
     text
 }
 
+/// Raises the metadata version, before which the schema registry refuses and after which it works.
+fn upgrade_for_the_registry(dev: &Dev) {
+    let json = ["content-type: application/json"];
+    let register = || request(&dev.http(2), "POST", "/subjects/s/versions", &json, r#"{"schema":"\"int\""}"#);
+    let refusal = register().expect(422);
+    assert!(refusal["message"].as_str().is_some_and(|text| text.contains("cluster upgrade")), "{refusal}");
+    // The upgrade is refused while a node does not answer in time.
+    wait_for("the upgrade", Duration::from_secs(60), || dev.run(&["cluster", "upgrade"]).status.success());
+    assert_eq!(register().expect(200)["id"], 1);
+}
+
 #[test]
 fn data_of_earlier_releases_opens_completely() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
@@ -48,12 +60,13 @@ fn data_of_earlier_releases_opens_completely() {
         let unpacked =
             Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path().join("data")).status();
         assert!(unpacked.expect("tar runs").success());
-        let dev = Dev::start_on(dir, 3);
+        let dev = Dev::start_on(dir, 3, &["--", "--upgrade-automatic", "false"]);
+        upgrade_for_the_registry(&dev);
         dev.wait_in_sync();
         assert_eq!(answers(&dev), expected, "{release}");
         let found = get(&dev.http(1), "/api/aggregations").expect(200);
-        let expected: serde_json::Value = serde_json::from_str(totals).expect("JSON");
-        assert_eq!(found["aggregations"], expected["aggregations"], "{release}");
+        let totals: serde_json::Value = serde_json::from_str(totals).expect("JSON");
+        assert_eq!(found["aggregations"], totals["aggregations"], "{release}");
     }
     assert!(releases >= 1);
 }

@@ -19,11 +19,11 @@ class Cluster:
     dev: subprocess.Popen[str]
 
     def __init__(self, binary: str | Path, directory: str | Path, port: int = 19092, flags: Sequence[str] = (),
-                 secure: bool = False) -> None:
-        """`secure`: with TLS, logins and access rules (`dev --secure`)."""
+                 secure: bool = False, spacing: int = 100) -> None:
+        """`secure`: with TLS, logins and access rules (`dev --secure`). `spacing`: between the first ports of two listeners."""
         self.secure = secure
         self.binary, self.directory, self.flags = str(binary), Path(directory), list(flags)
-        self.kafka_port, self.grpc_port, self.peer_port, self.http_port = port, port + 100, port + 200, port + 300
+        self.kafka_port, self.grpc_port, self.peer_port, self.http_port = (port + n * spacing for n in range(4))
         self.bootstrap = ",".join(f"127.0.0.1:{port + n}" for n in range(3))
         # The process that was killed last, by node.
         self.killed: dict[int, int] = {}

@@ -11,7 +11,7 @@ PAGE, CELLS = FOLDER / "RESULTS.md", FOLDER / "results.json"
 
 HEAD = """# Kafka clients against three nodes
 
-Written by `ops/compat/run` and `ops/compat/failover`; do not edit. Every cell is one step of one unmodified client against
+Written by `ops/compat/run`, `failover` and `registry`; do not edit. Every cell is one step of one unmodified client against
 `strandline dev` with three nodes. `README.md` and `harness/steps.py` describe the steps and their expected results.
 
 """
@@ -64,7 +64,20 @@ def page(results: dict[str, Any]) -> str:
         text += "".join(f"* {name}, {title}: {note}\n" for name, title, note in failed)
     if results.get("failover"):
         text += "\n" + failover(results["failover"])
+    if results.get("registry"):
+        text += "\n" + registry(results["registry"])
     return text
+
+
+def registry(found: dict[str, Any]) -> str:
+    """`found` has the day, the cells by step and client, and the notes of the steps that involve no single client."""
+    names = list(found["cells"]["version"])
+    text = "## Schema registry\n\n"
+    text += f"`ops/compat/registry`, last run {found['when']}. A step covers Avro, Protobuf and JSON Schema.\n\n"
+    text += "| step | " + " | ".join(names) + " |\n" + "|---" * (len(names) + 1) + "|\n"
+    for step, cells in found["cells"].items():
+        text += f"| {step} | " + " | ".join(cells.get(name, "") for name in names) + " |\n"
+    return text + "\n" + "".join(f"- {step}: {note}\n" for step, note in found["shared"].items())
 
 
 def failover(found: list[dict[str, Any]]) -> str:

@@ -96,6 +96,8 @@ pub enum ResourceType {
     Cluster,
     TransactionalId,
     User,
+    /// A subject of the schema registry, by its qualified name. From metadata version 5 on.
+    Subject,
 }
 
 /// How a rule's resource name is compared.

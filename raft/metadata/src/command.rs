@@ -36,10 +36,11 @@
 //! * **A [`Response`] or [`Rejection`]**: add it at the end. Old nodes forward old commands and cannot decode
 //!   new responses, so use these too only from a version on.
 
-use crate::access::{Acl, CredentialChange};
+use crate::access::{Acl, CredentialChange, ResourceType};
 use crate::consumer_group::ConsumerGroupChange;
 use crate::image::{BrokerEndpoints, BrokerProcess, CommittedOffset, Group, Partition, TopicConfigs};
 use crate::quotas::QuotaEntity;
+use crate::registry::{NewVersion, ScopeChange, Subject, Versions};
 use crate::version::MetadataVersion;
 use encoding::{AddedField, added_field, decode_all};
 use serde::{Deserialize, Serialize};
@@ -281,6 +282,29 @@ pub enum Command {
         set: TopicConfigs,
         unset: BTreeSet<Arc<str>>,
     },
+    /// Adds a version to a subject. The proposer has judged its compatibility by the image with the index `seen`, so
+    /// it is `Outdated` if the subject, a referenced subject or the settings in force have changed since.
+    RegisterSchema {
+        subject: Subject,
+        new: NewVersion,
+        seen: u64,
+        /// The proposer's `registry.max.bytes`.
+        max_bytes: u64,
+    },
+    /// Marks versions of a subject as deleted, or removes marked ones (`permanent`). `seen` as in `RegisterSchema`.
+    DeleteSchemas {
+        subject: Subject,
+        versions: Versions,
+        permanent: bool,
+        seen: u64,
+    },
+    /// Changes settings or mode of a subject or context. `seen` and `max_bytes` as in `RegisterSchema`.
+    AlterRegistryScope {
+        scope: Subject,
+        change: ScopeChange,
+        seen: u64,
+        max_bytes: u64,
+    },
 }
 
 /// Position of a proposal relative to others. A proposal can stay in the queue or the log of an isolated
@@ -326,6 +350,8 @@ pub enum Response {
     Generation(Generation),
     Batch(Vec<Response>),
     Rejected(Rejection),
+    SchemaRegistered { id: u32, version: u32 },
+    SchemasDeleted(Vec<u32>),
 }
 
 impl Command {
@@ -363,6 +389,11 @@ impl Command {
             Command::SetMetadataVersion { .. } => MetadataVersion::V1,
             Command::RecoverPartition { .. } => MetadataVersion::V2,
             Command::ExpireOffsets { .. } | Command::Ordered { .. } => MetadataVersion::V2,
+            Command::AlterAcls { add, remove }
+                if add.iter().chain(remove).any(|acl| acl.resource == ResourceType::Subject) =>
+            {
+                MetadataVersion::V5
+            }
             Command::SetReplication { .. }
             | Command::SetCordoned { .. }
             | Command::AlterCredentials { .. }
@@ -370,6 +401,9 @@ impl Command {
             | Command::OrderReassignment { .. }
             | Command::SetStandby { .. } => MetadataVersion::V3,
             Command::InheritConfigs { .. } | Command::AlterNodeConfigs { .. } => MetadataVersion::V4,
+            Command::RegisterSchema { .. }
+            | Command::DeleteSchemas { .. }
+            | Command::AlterRegistryScope { .. } => MetadataVersion::V5,
         }
     }
 

@@ -5,6 +5,8 @@
 //! together with keys that matter, and a refusal would reject the whole request. [`has_effect`] distinguishes
 //! the two.
 
+mod schema_ids;
+
 use crate::image::TopicConfigs;
 use crate::rejection::Rejection;
 use crate::version::MetadataVersion;
@@ -12,6 +14,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+pub use schema_ids::{
+    KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SCHEMA_VALIDATION,
+    VALUE_SUBJECT_NAME_STRATEGY, checks_schema_ids,
+};
 pub use strandline_record::{DedupKey, FlushMode, TimestampType};
 
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -95,6 +101,26 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         documentation: "Batches are stored as the producer compressed them. Values other than producer are \
             stored without effect.",
     },
+    schema_ids::validation(
+        KEY_SCHEMA_VALIDATION,
+        "Whether records are refused unless their key is null or has the id of a schema that is registered \
+            under the subject of confluent.key.subject.name.strategy. Only the id is checked, not the data.",
+    ),
+    schema_ids::strategy(
+        KEY_SUBJECT_NAME_STRATEGY,
+        "The subject of the keys' schemas. TopicNameStrategy: TOPIC-key. RecordNameStrategy: the full name \
+            of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
+    ),
+    schema_ids::validation(
+        VALUE_SCHEMA_VALIDATION,
+        "Whether records are refused unless their value is null or has the id of a schema that is registered \
+            under the subject of confluent.value.subject.name.strategy. Only the id is checked, not the data.",
+    ),
+    schema_ids::strategy(
+        VALUE_SUBJECT_NAME_STRATEGY,
+        "The subject of the values' schemas. TopicNameStrategy: TOPIC-value. RecordNameStrategy: the full \
+            name of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
+    ),
     ConfigKey {
         name: DEDUP_KEY,
         since: MetadataVersion::V1,

@@ -11,6 +11,7 @@ use crate::consumer_group::ConsumerGroup;
 use crate::node_configs::NodeConfigs;
 use crate::offset_clock::OffsetClock;
 use crate::quotas::{QuotaEntity, QuotaValues};
+use crate::registry::{Registry, RegistryDelta};
 use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
@@ -117,6 +118,9 @@ pub struct Image {
     pub access_changed_at: u64,
     #[serde(skip)]
     pub access_changes: AccessChanges,
+    /// The schema registry, from metadata version 5 on.
+    #[serde(skip)]
+    pub registry: Registry,
 }
 
 /// How many replicas a topic is to have, whatever it has at the moment.
@@ -297,6 +301,7 @@ pub struct Delta {
     pub acls: bool,
     /// Some configuration of a running node changed.
     pub node_configs: bool,
+    pub registry: RegistryDelta,
 }
 
 impl Delta {
@@ -322,6 +327,7 @@ impl Delta {
         self.users.extend(other.users);
         self.acls |= other.acls;
         self.node_configs |= other.node_configs;
+        self.registry.merge(other.registry);
     }
 }
 

@@ -114,6 +114,7 @@ impl Image {
         if let Some((_, tp)) = self.offsets.keys().find(|(_, tp)| self.partitions.get(tp).is_none()) {
             return Err(format!("a committed offset of {tp}, which does not exist"));
         }
+        self.registry.check(self.index)?;
         self.check_consumer_groups()
     }
 

@@ -8,6 +8,7 @@
 //! * `consumer_group`: the agreed state of groups of the new consumer protocol;
 //! * `group_bytes`: how much memory consumer groups take;
 //! * `node_configs`: configuration of nodes that changes while they run;
+//! * `registry`: schemas, subjects and contexts of the schema registry;
 //! * `snapshot`: the encoding of a whole image;
 //! * `version`: the metadata version that all nodes of a cluster support.
 
@@ -22,6 +23,7 @@ pub mod machine;
 pub mod node_configs;
 pub mod offset_clock;
 pub mod quotas;
+pub mod registry;
 pub mod rejection;
 pub mod snapshot;
 pub mod subscription;

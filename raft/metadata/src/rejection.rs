@@ -1,6 +1,7 @@
 //! Reasons for which `apply` rejects a command.
 
 use crate::consumer_group::GroupEpoch;
+use crate::registry::Refusal;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, Generation, LeaderEpoch, PartitionEpoch};
@@ -82,4 +83,6 @@ pub enum Rejection {
     Outdated { seen: u64, changed: u64 },
     #[error("{0}; delete unused groups, or lower offsets.retention.minutes")]
     TooManyGroups(String),
+    #[error("{0}")]
+    Registry(Refusal),
 }

@@ -72,8 +72,8 @@ pub fn parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
     ]
 }
 
-/// Parts that grow with the number of partitions, groups, topics, users or rules. The state store stores these
-/// fields with the items that they belong to.
+/// Parts that grow with the number of partitions, groups, topics, users, rules or schemas. The state store stores
+/// these fields with the items that they belong to.
 fn large_parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
     let origins: Vec<CommitOrigin> = image.offsets.values().map(|offset| offset.origin).collect();
     let origins = origins.iter().any(|origin| *origin != CommitOrigin::default()).then_some(origins);
@@ -89,6 +89,7 @@ fn large_parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
         (106, part(&image.awaited_replicas)),
         (107, part(&image.given_up)),
         (108, part(&image.inherited_configs)),
+        (109, part(&image.registry)),
     ]
 }
 
@@ -121,6 +122,7 @@ pub fn set_part(image: &mut Image, number: u32, value: &[u8]) -> Result<(), Snap
         106 => image.awaited_replicas = decode_all(value)?,
         107 => image.given_up = decode_all(value)?,
         108 => image.inherited_configs = decode_all(value)?,
+        109 => image.registry = decode_all(value)?,
         // In the order of the offsets.
         100 => {
             let origins: Option<Vec<CommitOrigin>> = decode_all(value)?;

@@ -14,8 +14,9 @@ impl MetadataVersion {
     pub const V2: Self = Self(2);
     pub const V3: Self = Self(3);
     pub const V4: Self = Self(4);
+    pub const V5: Self = Self(5);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V4;
+    pub const LATEST: Self = Self::V5;
 }
 
 impl Default for MetadataVersion {

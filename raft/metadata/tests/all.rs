@@ -9,5 +9,6 @@ mod groups;
 mod node_configs;
 mod partitions;
 mod properties;
+mod registry;
 mod replication;
 mod topics;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::types::{Entry, Proposal, scope};
 use openraft::storage::RaftLogStorageExt;
-use strandline_metadata::{BrokerEndpoints, MetadataVersion, Response};
+use strandline_metadata::{BrokerEndpoints, Response};
 use strandline_record::{BrokerEpoch, BrokerId, PartitionId, TopicId, TopicPartition};
 use strandline_storage::disk::SimDisk;
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
@@ -169,4 +169,17 @@ fn an_interrupted_recovery_leaves_the_old_state_or_the_new_one_and_can_be_repeat
             assert_eq!(read_copy(&disk).unwrap().voters.len(), 1);
         }
     }
+}
+
+#[test]
+fn a_recovered_cluster_skips_the_schema_ids_that_lost_copies_may_have_given() {
+    let mut image = Image { metadata_version: MetadataVersion::V4, ..Image::default() };
+    assert!(take_over(image.clone(), Position::default(), GAP).registry.contexts().is_empty());
+    image.metadata_version = MetadataVersion::V5;
+    image
+        .registry
+        .put_context(".old".into(), Arc::new(ContextState { max_id: 7, ..ContextState::default() }));
+    let recovered = take_over(image, Position::default(), GAP);
+    let max_ids: Vec<u32> = recovered.registry.contexts().values().map(|context| context.max_id).collect();
+    assert_eq!(max_ids, [SCHEMA_ID_GAP, SCHEMA_ID_GAP + 7]);
 }

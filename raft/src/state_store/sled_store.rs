@@ -20,6 +20,9 @@
 //!   u │ user                         UserCredentials
 //!   a                                all access rules
 //!   c                                AccessChanges
+//!   s │ postcard of SchemaKey        StoredSchema
+//!   j │ postcard of Subject          SubjectState
+//!   y │ context                      ContextState
 //!   x │ number u32 BE                a part of the snapshot (`strandline_metadata::snapshot`)
 //! ```
 //! There is one tree, so that one batch changes the state and `m` together. sled's own `flush` does not flush
@@ -35,6 +38,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use strandline_metadata::registry::{SchemaKey, Subject};
 use strandline_metadata::snapshot;
 use strandline_metadata::{
     Broker, CommitOrigin, CommittedOffset, ConsumerGroup, Delta, Group, Image, Partition, Topic,
@@ -169,12 +173,16 @@ impl StateStore for SledStore {
 
     fn flush(&mut self) -> io::Result<()> {
         let db = self.open()?.clone();
-        let file = self.path.join("db");
+        let (file, blobs) = (self.path.join("db"), self.path.join("blobs"));
+        // Reason: sled is the one exception to the rule that only storage::disk accesses files.
+        #[allow(clippy::disallowed_methods)]
+        let sync = |path: PathBuf| std::fs::File::open(path).and_then(|file| file.sync_all());
         guard("flush", move || {
+            // sled keeps each large value in a file that it never syncs. At a start it notices an incomplete one,
+            // but skips a missing one and applies the later changes. So the names must be durable first.
+            sync(blobs)?;
             db.flush()?;
-            // Reason: sled is the one exception to the rule that only storage::disk accesses files.
-            #[allow(clippy::disallowed_methods)]
-            std::fs::File::open(file)?.sync_all()?;
+            sync(file)?;
             Ok(())
         })
     }
@@ -257,6 +265,16 @@ fn write_changes(batch: &mut sled::Batch, image: &Image, delta: &Delta) {
     if delta.quotas {
         put(batch, QUOTAS.to_vec(), Some(encode(&image.quotas)));
     }
+    let registry = &image.registry;
+    for key in &delta.registry.schemas {
+        put(batch, schema_key(key), registry.schemas().get(key).map(encode));
+    }
+    for subject in &delta.registry.subjects {
+        put(batch, subject_key(subject), registry.subjects().get(subject).map(encode));
+    }
+    for context in &delta.registry.contexts {
+        put(batch, context_key(context), registry.contexts().get(context).map(encode));
+    }
     for (group, tp) in &delta.offset_keys {
         put(batch, offset_key(group, *tp), image.committed_offset(group, *tp).map(encode_offset));
     }
@@ -280,6 +298,9 @@ fn write_all(db: &sled::Db, image: &Image) -> io::Result<()> {
         .chain(image.inherited_configs.iter().map(|(id, keys)| (inherited_key(*id), encode(keys))))
         .chain(image.given_up.iter().map(|(tp, count)| (given_up_key(*tp), encode(count))))
         .chain(image.users.iter().map(|(user, u)| (user_key(user), encode(&**u))))
+        .chain(image.registry.schemas().iter().map(|(key, schema)| (schema_key(key), encode(schema))))
+        .chain(image.registry.subjects().iter().map(|(name, state)| (subject_key(name), encode(state))))
+        .chain(image.registry.contexts().iter().map(|(name, state)| (context_key(name), encode(state))))
         .chain([
             (QUOTAS.to_vec(), encode(&image.quotas)),
             (ACLS.to_vec(), encode(&image.acls)),
@@ -315,6 +336,9 @@ fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Result<()> {
         b'i' => image.inherited_configs.insert_mut(decode_topic(key)?, decode(value)?),
         b'l' => image.given_up.insert_mut(decode_tp(key)?, decode(value)?),
         b'e' => image.empty_since.insert_mut(text(key)?.into(), decode(value)?),
+        b's' => image.registry.put_schema(decode(key)?, Some(decode(value)?)),
+        b'j' => image.registry.put_subject(decode(key)?, Some(decode(value)?)),
+        b'y' => image.registry.put_context(text(key)?.into(), decode(value)?),
         b'x' => {
             let number = key.try_into().map_err(|_| invalid("the key of a part"))?;
             snapshot::set_part(image, u32::from_be_bytes(number), value).map_err(invalid)?;
@@ -383,6 +407,18 @@ fn inherited_key(id: TopicId) -> Vec<u8> {
 
 fn user_key(user: &str) -> Vec<u8> {
     [b"u".as_slice(), user.as_bytes()].concat()
+}
+
+fn schema_key(key: &SchemaKey) -> Vec<u8> {
+    [b"s".as_slice(), &encode(key)].concat()
+}
+
+fn subject_key(subject: &Subject) -> Vec<u8> {
+    [b"j".as_slice(), &encode(subject)].concat()
+}
+
+fn context_key(context: &str) -> Vec<u8> {
+    [b"y".as_slice(), context.as_bytes()].concat()
 }
 
 fn partition_key(tp: TopicPartition) -> Vec<u8> {

@@ -7,6 +7,7 @@ use crate::types::LogId;
 use proptest::prelude::*;
 use std::path::Path;
 use std::sync::Arc;
+use strandline_metadata::registry::{NewVersion, SchemaKind, ScopeChange, StoredSchema, Subject, Versions};
 use strandline_metadata::{
     BrokerEndpoints, Command, CommittedOffset, ConsumerGroupChange, Delta, Group, GroupEpoch, Image,
     MetadataVersion, ProposalOrder, Response, command::tp, machine,
@@ -84,6 +85,38 @@ fn step() -> impl Strategy<Value = Command> {
     ]
 }
 
+/// A change of the schema registry that is never outdated.
+fn registry_step() -> impl Strategy<Value = Command> {
+    let (seen, max_bytes) = (u64::MAX, u64::MAX);
+    (0..4, prop::sample::select(vec!["a", ":.c:a"]), 0_u8..4).prop_map(move |(kind, subject, mark)| {
+        let subject = Subject::parse(subject);
+        let schema = Arc::new(StoredSchema {
+            kind: SchemaKind::Avro,
+            // Larger than one of sled's segments.
+            text: vec![mark; usize::from(mark) * 30_000].into(),
+            references: Vec::new(),
+            metadata: None,
+            rule_set: None,
+            digest: [mark; 32],
+            text_digest: [mark; 32],
+            resolved_digest: None,
+            guid: Uuid::from_u128(mark.into()),
+            record_name: None,
+        });
+        match kind {
+            0 => {
+                let new = NewVersion { schema, id: None, version: None, now_ms: 1 };
+                Command::RegisterSchema { subject, new, seen, max_bytes }
+            }
+            1 | 2 => Command::DeleteSchemas { subject, versions: Versions::All, permanent: kind == 2, seen },
+            _ => {
+                let change = ScopeChange::Settings([("alias".into(), mark.to_string().into())].into());
+                Command::AlterRegistryScope { scope: subject, change, seen, max_bytes }
+            }
+        }
+    })
+}
+
 fn formed() -> (Image, Delta) {
     let (mut image, mut delta) = (Image::default(), Delta::default());
     let form = Command::FormCluster { cluster_id: CLUSTER, now_ms: 3, metadata_version: MetadataVersion::V2 };
@@ -133,7 +166,7 @@ proptest! {
 
     #[test]
     fn both_stores_return_the_last_state_written(
-        runs in prop::collection::vec(prop::collection::vec(step(), 1..12), 1..10),
+        runs in prop::collection::vec(prop::collection::vec(prop_oneof![2 => step(), 1 => registry_step()], 1..18), 1..10),
         full_at in 0_usize..10,
     ) {
         check_store(|store| store.unwrap_or_else(|| Box::new(MemoryStateStore::default())), &runs, full_at);

@@ -59,6 +59,7 @@ impl Metadata {
                 differing(&other.partitions, &image.partitions),
                 differing(&other.groups, &image.groups),
                 differing(&other.offsets, &image.offsets),
+                differing(&other.registry.subjects, &image.registry.subjects),
             ]
             .concat()
         });

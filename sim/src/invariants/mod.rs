@@ -27,6 +27,8 @@ mod i18_resources;
 pub mod i19_liveness;
 pub mod i20_determinism;
 mod i21_access;
+mod i22_schemas;
+mod i23_schema_ids;
 pub mod ledger;
 mod member_epochs;
 mod partition_ledger;
@@ -109,6 +111,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(i17_integrity::Integrity::new(shared())),
         Box::new(i18_resources::Resources::new(shared())),
         Box::new(i21_access::Access::default()),
+        Box::new(i22_schemas::Schemas::default()),
+        Box::new(i23_schema_ids::SchemaIds::default()),
     ]
 }
 

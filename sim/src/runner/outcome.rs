@@ -112,7 +112,7 @@ impl Outcome {
 }
 
 /// Names of the work counters in the order of reports.
-pub const WORK: [&str; 16] = [
+pub const WORK: [&str; 20] = [
     "sent",
     "acknowledged",
     "failed",
@@ -129,6 +129,10 @@ pub const WORK: [&str; 16] = [
     "access changes",
     "access served",
     "access refused",
+    "schemas registered",
+    "schemas read",
+    "schemas deleted",
+    "schema ids refused",
 ];
 
 /// Destructured completely, so that a new counter cannot be forgotten here.
@@ -150,6 +154,10 @@ fn work_by_name(work: &WorkCounters) -> [(&'static str, u64); WORK.len()] {
         access_changes,
         access_served,
         access_refused,
+        schemas_registered,
+        schemas_read,
+        schemas_deleted,
+        schema_ids_refused,
     } = *work;
     let counts = [
         sent,
@@ -168,6 +176,10 @@ fn work_by_name(work: &WorkCounters) -> [(&'static str, u64); WORK.len()] {
         access_changes,
         access_served,
         access_refused,
+        schemas_registered,
+        schemas_read,
+        schemas_deleted,
+        schema_ids_refused,
     ];
     std::array::from_fn(|n| (WORK[n], counts[n]))
 }

@@ -8,7 +8,7 @@ use strandline_sim::history::{Attempt, EventKind, Outcome, Tp};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Attempt(Attempt),
-    /// A commit, a deletion of records, or a request or change of access control, by its call number.
+    /// A commit, a deletion of records, or a request of access control or the registry, by its call number.
     Call(u64),
     Partition(Tp),
     Group(Arc<str>),
@@ -96,7 +96,9 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
         EventKind::AccessChange { change: call, .. }
         | EventKind::AccessChanged { change: call, .. }
         | EventKind::AccessRequest { request: call, .. }
-        | EventKind::AccessAnswer { request: call, .. } => vec![Subject::Call(*call)],
+        | EventKind::AccessAnswer { request: call, .. }
+        | EventKind::RegistryRequest { call, .. }
+        | EventKind::RegistryAnswer { call, .. } => vec![Subject::Call(*call)],
         EventKind::AccessListed { .. } => Vec::new(),
     }
 }
@@ -180,6 +182,10 @@ fn did(kind: &EventKind) -> String {
             format!("begins request {request} as {user} with password {password}: {right:?}")
         }
         EventKind::AccessAnswer { request, answer, .. } => format!("has request {request}: {answer:?}"),
+        EventKind::RegistryRequest { call, request, .. } => format!("begins request {call}: {request:?}"),
+        EventKind::RegistryAnswer { call, outcome, .. } => {
+            format!("has request {call} {}", became(outcome, |reply| format!(": {reply:?}")))
+        }
         EventKind::Gone { .. } => "is gone".to_owned(),
     }
 }

@@ -5,7 +5,7 @@ use super::common::{
     first_partition, get_trio, ms, nodes_except, not_provoked, seconds, short_replica_lag, small_cluster,
     transfer_raft_leadership,
 };
-use super::raft::{SNAPSHOT_WITHIN, start_storm, stormy};
+use super::raft::{SNAPSHOT_WITHIN, frequent_snapshots, start_storm, stormy};
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
 use crate::invariants::{Violation, i19_liveness};
@@ -43,7 +43,14 @@ pub const ORPHAN_DELETE: Scenario = Scenario {
     hazard: 20,
     about: "a replica moves away from a node that is down, and bits flip in the node's snapshot of the \
         metadata: the node must not delete its partitions as orphans",
-    setup: |plan| stormy(plan, 4),
+    setup: |plan| {
+        stormy(plan, 4);
+        plan.overrides.node = |config| {
+            frequent_snapshots(config);
+            // Otherwise the node gets the replica back, in place of the one that the script stops.
+            config.replica_replace_after = seconds(900);
+        };
+    },
     script: orphan_delete,
 };
 

@@ -13,6 +13,7 @@ mod logs;
 mod metadata;
 mod network;
 mod raft;
+mod registry;
 mod replicas;
 mod retention;
 mod rot;
@@ -119,6 +120,7 @@ static SCENARIOS: &[Scenario] = &[
     invalid_batches::LYING_CLIENT,
     disk::PARTITION_EXPLOSION,
     access::STALE_RIGHTS,
+    registry::STALE_SCHEMAS,
 ];
 
 /// All scenarios, ordered by hazard.
@@ -174,7 +176,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/hazards.md`.
-    const HAZARDS: u8 = 49;
+    const HAZARDS: u8 = 50;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

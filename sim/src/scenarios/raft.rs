@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::NewTopic;
+use strandline_node::config::NodeConfig;
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 
 /// Waits until all three nodes run, and returns the leader of Raft.
@@ -207,10 +208,13 @@ async fn storm(world: ClientWorld, bootstrap: String, topic: String, stop: Signa
 /// Plans a cluster that takes snapshots often.
 pub fn stormy(plan: &mut RunPlan, nodes: usize) {
     small_cluster(plan, nodes, 1);
-    plan.overrides.node = |config| {
-        no_auto_rebalance(config);
-        config.raft_snapshot_entries = 200;
-    };
+    plan.overrides.node = frequent_snapshots;
+}
+
+/// The configuration of a node in a [`stormy`] cluster.
+pub fn frequent_snapshots(config: &mut NodeConfig) {
+    no_auto_rebalance(config);
+    config.raft_snapshot_entries = 200;
 }
 
 /// Starts a client that changes metadata until the returned signal is set.

@@ -9,6 +9,7 @@ pub mod kafka;
 pub mod offsets;
 pub mod produce;
 pub mod read;
+pub mod registry;
 
 use crate::history::{Outcome, Tp};
 use std::sync::Arc;

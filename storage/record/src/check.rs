@@ -4,12 +4,18 @@
 //! The checksum only proves that the bytes are those that the client sent. A batch whose header promises
 //! other records than it holds would be acknowledged and then be unreadable for every consumer.
 //!
-//! Keys and values are skipped, not read. Compressed records are decompressed at once up to
-//! [`WHOLE_BYTES_MAX`], and as a stream beyond it, so that memory stays bounded whatever the batch claims.
+//! Keys and values are skipped, except for their schema ids where a topic checks those. Compressed records are
+//! decompressed at once up to [`WHOLE_BYTES_MAX`], and as a stream beyond it, so that memory stays bounded
+//! whatever the batch claims.
 
 use crate::input::{InMemory, RecordInput, Stream};
-use crate::{BatchError, BatchHeader, Compression, HEADER_BYTES, NO_TIMESTAMP, TimestampType};
+use crate::schema_ids::{PartSchema, SchemaIdCheck, guid_of_header, id_of_payload};
+use crate::{
+    BatchError, BatchHeader, Compression, HEADER_BYTES, NO_TIMESTAMP, RecordPart, SchemaIdJudge,
+    TimestampType,
+};
 use bytes::Bytes;
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::fmt;
 
@@ -35,11 +41,12 @@ pub struct RecordFacts {
 }
 
 /// A record that makes its batch unacceptable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvalidRecord {
     /// Position in the batch, from 0.
     pub index: usize,
-    pub reason: &'static str,
+    /// Continues "record 3 …".
+    pub reason: Cow<'static, str>,
 }
 
 /// The reason why a producer's records are refused.
@@ -86,6 +93,29 @@ thread_local! {
 /// producer, and checks that there are exactly as many as the header says, with consecutive offsets and
 /// lengths that fit.
 pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, RecordsError> {
+    check_batch::<false>(batch, rules, |_, _| {})
+}
+
+/// Like [`check_records`], and in the same pass lets `judge` decide about the schema ids. Also returns the records
+/// with a missing or refused id: in order, at most [`INVALID_RECORDS_MAX`]. They are no error here, because the
+/// batch may be a retry of one that was accepted.
+pub fn check_records_and_schema_ids(
+    batch: &Bytes,
+    rules: RecordRules,
+    judge: &mut dyn SchemaIdJudge,
+) -> Result<(RecordFacts, Vec<InvalidRecord>), RecordsError> {
+    let mut ids = SchemaIdCheck::new(judge);
+    let facts = check_batch::<true>(batch, rules, |index, schemas| ids.record(index, schemas))?;
+    Ok((facts, ids.refused))
+}
+
+/// With `IDS`, `see` gets each record's index and schema ids. It is a constant, so that other topics do not pay
+/// for them.
+fn check_batch<const IDS: bool>(
+    batch: &Bytes,
+    rules: RecordRules,
+    see: impl FnMut(usize, &[PartSchema; 2]),
+) -> Result<RecordFacts, RecordsError> {
     let header = BatchHeader::parse(batch).map_err(RecordsError::Unreadable)?;
     let size = header.size_in_bytes();
     if batch.len() < size {
@@ -99,17 +129,17 @@ pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, R
         if payload.len() > limit {
             return Err(RecordsError::Unreadable(BatchError::DecompressedTooLarge { limit }));
         }
-        return check(&mut InMemory { rest: payload }, &header, rules);
+        return check::<IDS>(&mut InMemory { rest: payload }, &header, rules, see);
     }
     DECOMPRESSED.with_borrow_mut(|records| {
         records.clear();
         match codec.decompress_into(payload, records, limit.min(WHOLE_BYTES_MAX)) {
-            Ok(()) => check(&mut InMemory { rest: records }, &header, rules),
+            Ok(()) => check::<IDS>(&mut InMemory { rest: records }, &header, rules, see),
             Err(BatchError::DecompressedTooLarge { .. }) if limit > WHOLE_BYTES_MAX => {
                 let (reader, limit) =
                     codec.decompress_stream(payload, limit).map_err(RecordsError::Unreadable)?;
                 let mut stream = Stream { reader, codec, limit, taken: 0, error: None };
-                let checked = check(&mut stream, &header, rules);
+                let checked = check::<IDS>(&mut stream, &header, rules, see);
                 stream.error.map_or(checked, |error| Err(RecordsError::Unreadable(error)))
             }
             Err(error) => Err(RecordsError::Unreadable(error)),
@@ -117,32 +147,35 @@ pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, R
     })
 }
 
-fn check(
+fn check<const IDS: bool>(
     records: &mut impl RecordInput,
     header: &BatchHeader,
     rules: RecordRules,
+    mut see: impl FnMut(usize, &[PartSchema; 2]),
 ) -> Result<RecordFacts, RecordsError> {
     let mut invalid = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
     let mut malformed = None;
     for index in 0..header.count() {
-        match check_record(records, index) {
+        let mut schemas = [PartSchema::default(); 2];
+        match check_record::<IDS>(records, index, &mut schemas) {
             Ok(record) => {
+                see(index as usize, &schemas);
                 max_timestamp =
                     max_timestamp.max(header.base_timestamp().wrapping_add(record.timestamp_delta));
                 if rules.keys_required && !record.has_key && invalid.len() < INVALID_RECORDS_MAX {
-                    let reason = "has no key, which a topic with cleanup.policy=compact needs";
+                    let reason = "has no key, which a topic with cleanup.policy=compact needs".into();
                     invalid.push(InvalidRecord { index: index as usize, reason });
                 }
             }
             Err(reason) => {
-                malformed = Some(InvalidRecord { index: index as usize, reason });
+                malformed = Some(InvalidRecord { index: index as usize, reason: reason.into() });
                 break;
             }
         }
     }
     if malformed.is_none() && !records.is_at_end() {
-        let reason = "exceeds the record count in the header";
+        let reason = "exceeds the record count in the header".into();
         malformed = Some(InvalidRecord { index: header.count() as usize, reason });
     }
     if let Some(malformed) = malformed {
@@ -163,8 +196,14 @@ struct CheckedRecord {
     has_key: bool,
 }
 
-/// Reads one record. The final comparison also catches fields that extend beyond the record's end.
-fn check_record(records: &mut impl RecordInput, index: i32) -> Result<CheckedRecord, &'static str> {
+/// Reads one record, and with `IDS` fills `schemas` by [`RecordPart`]. The final comparison also catches fields
+/// that extend beyond the record's end.
+#[inline]
+fn check_record<const IDS: bool>(
+    records: &mut impl RecordInput,
+    index: i32,
+    schemas: &mut [PartSchema; 2],
+) -> Result<CheckedRecord, &'static str> {
     let length = records.number().ok_or("is missing or its length is cut")?;
     let length = usize::try_from(length).ok().filter(|length| *length <= i32::MAX as usize);
     let end = records.taken() + length.ok_or("has an impossible length")?;
@@ -173,8 +212,9 @@ fn check_record(records: &mut impl RecordInput, index: i32) -> Result<CheckedRec
     if records.number().ok_or("has no whole offset")? != i64::from(index) {
         return Err("has an offset that is not the next one");
     }
-    let has_key = records.skip_bytes().ok_or("has a key that exceeds the record")?;
-    records.skip_bytes().ok_or("has a value that exceeds the record")?;
+    let [key, value] = schemas;
+    let has_key = skip_part::<IDS>(records, key).ok_or("has a key that exceeds the record")?;
+    skip_part::<IDS>(records, value).ok_or("has a value that exceeds the record")?;
     let headers = records.number().ok_or("has no whole count of headers")?;
     if headers != 0 {
         let left = end.saturating_sub(records.taken()) as u64;
@@ -182,16 +222,31 @@ fn check_record(records: &mut impl RecordInput, index: i32) -> Result<CheckedRec
             return Err("has an impossible count of headers");
         }
         for _ in 0..headers {
-            if !records.skip_bytes().ok_or("has a header name that exceeds the record")? {
-                return Err("has a header without a name");
-            }
-            records.skip_bytes().ok_or("has a header value that exceeds the record")?;
+            let name = records.look_at_bytes(|name| if IDS { RecordPart::of_header(name) } else { None });
+            let name = name.ok_or("has a header name that exceeds the record")?;
+            let value = match name.ok_or("has a header without a name")? {
+                Some(part) => {
+                    records.look_at_bytes(guid_of_header).map(|guid| schemas[part as usize].header = guid)
+                }
+                None => records.skip_bytes().map(drop),
+            };
+            value.ok_or("has a header value that exceeds the record")?;
         }
     }
     if records.taken() != end {
         return Err("does not have its declared length");
     }
     Ok(CheckedRecord { timestamp_delta, has_key })
+}
+
+/// Skips a key or value, and with `IDS` notes its schema id. `false`: it is null.
+#[inline]
+fn skip_part<const IDS: bool>(records: &mut impl RecordInput, schema: &mut PartSchema) -> Option<bool> {
+    if !IDS {
+        return records.skip_bytes();
+    }
+    schema.payload = records.look_at_bytes(id_of_payload)?;
+    Some(schema.payload.is_some())
 }
 
 #[cfg(test)]

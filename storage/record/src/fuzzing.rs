@@ -3,12 +3,25 @@
 use crate::batch::at;
 use crate::records::correct_header;
 use crate::{
-    BatchBuilder, BatchIter, BatchLimits, DecodeLimits, DecodedBatch, HEADER_BYTES, RecordRules,
-    check_records, crc32c, decode_batch, decode_verified_batch, validate_batch,
+    BatchBuilder, BatchIter, BatchLimits, DecodeLimits, DecodedBatch, HEADER_BYTES, RecordPart, RecordRules,
+    SchemaId, SchemaIdJudge, check_records, check_records_and_schema_ids, crc32c, decode_batch,
+    decode_verified_batch, validate_batch,
 };
 use bytes::Bytes;
 
 const LIMITS: DecodeLimits = DecodeLimits { max_decompressed_bytes: 1 << 20 };
+
+struct AnySchema;
+
+impl SchemaIdJudge for AnySchema {
+    fn checks(&self, _: RecordPart) -> bool {
+        true
+    }
+
+    fn judge(&mut self, _: RecordPart, _: SchemaId) -> Result<(), String> {
+        Ok(())
+    }
+}
 
 /// Decodes arbitrary bytes, as they are and with a corrected header, so that the decoders behind the header's
 /// checks are reached. Panics only if the codec contradicts itself.
@@ -39,6 +52,8 @@ pub fn batch_decoder(data: &[u8]) {
         let checked = check_records(&corrected, rules);
         let read = decoded.clone().and_then(|batch| batch.records());
         assert_eq!(checked.is_ok(), read.is_ok(), "the leader's check says {checked:?}, a consumer {read:?}");
+        let with_ids = check_records_and_schema_ids(&corrected, rules, &mut AnySchema);
+        assert_eq!(with_ids.map(|(facts, _)| facts), checked, "reading schema ids changes nothing else");
     }
     if let Ok(batch) = decoded {
         check(&batch, valid);

@@ -5,6 +5,9 @@ use std::io::BufRead;
 
 /// Length of the longest variable-length integer.
 const VARINT_BYTES_MAX: usize = 10;
+/// Bytes of a field that [`RecordInput::look_at_bytes`] shows at least: more than a schema guid or the name of its
+/// header has.
+const PREFIX_BYTES: usize = 32;
 
 /// Source of decompressed records, read in order. Methods return `None` where the bytes end too early.
 pub trait RecordInput {
@@ -13,6 +16,10 @@ pub trait RecordInput {
     fn number(&mut self) -> Option<i64>;
     fn skip(&mut self, bytes: usize) -> Option<()>;
     fn is_at_end(&mut self) -> bool;
+
+    /// Skips a length-prefixed field, and shows `look` all of it or at least its first [`PREFIX_BYTES`].
+    /// `Some(None)`: the field is absent.
+    fn look_at_bytes<T>(&mut self, look: impl FnOnce(&[u8]) -> T) -> Option<Option<T>>;
 
     /// Skips a length-prefixed field. `false`: the field is absent.
     #[inline]
@@ -55,6 +62,17 @@ impl RecordInput for InMemory<'_> {
 
     fn is_at_end(&mut self) -> bool {
         self.rest.is_empty()
+    }
+
+    #[inline]
+    fn look_at_bytes<T>(&mut self, look: impl FnOnce(&[u8]) -> T) -> Option<Option<T>> {
+        let length = match self.number()? {
+            -1 => return Some(None),
+            length => usize::try_from(length).ok()?,
+        };
+        let (field, rest) = self.rest.split_at_checked(length)?;
+        self.rest = rest;
+        Some(Some(look(field)))
     }
 }
 
@@ -124,5 +142,27 @@ impl<R: BufRead> RecordInput for Stream<R> {
 
     fn is_at_end(&mut self) -> bool {
         self.window().is_empty()
+    }
+
+    fn look_at_bytes<T>(&mut self, look: impl FnOnce(&[u8]) -> T) -> Option<Option<T>> {
+        let length = match self.number()? {
+            -1 => return Some(None),
+            length => usize::try_from(length).ok()?,
+        };
+        let mut prefix = [0; PREFIX_BYTES];
+        let prefix = &mut prefix[..length.min(PREFIX_BYTES)];
+        let mut filled = 0;
+        while filled < prefix.len() {
+            let window = self.window();
+            let there = window.len().min(prefix.len() - filled);
+            if there == 0 {
+                return None;
+            }
+            prefix[filled..filled + there].copy_from_slice(&window[..there]);
+            self.take(there);
+            filled += there;
+        }
+        self.skip(length - filled)?;
+        Some(Some(look(prefix)))
     }
 }

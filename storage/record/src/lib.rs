@@ -16,6 +16,7 @@ mod input;
 mod partitioner;
 mod records;
 mod scan;
+mod schema_ids;
 mod settings;
 mod varint;
 
@@ -28,4 +29,5 @@ pub use ids::*;
 pub use partitioner::*;
 pub use records::*;
 pub use scan::{RecordScan, ScannedRecord};
+pub use schema_ids::{RecordPart, SchemaId, SchemaIdJudge};
 pub use settings::*;

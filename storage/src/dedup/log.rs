@@ -15,7 +15,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use strandline_record::{
-    BatchBuilder, BatchHeader, DecodeLimits, Offset, batch_without_records, decode_verified_batch,
+    BatchBuilder, BatchHeader, DecodeLimits, InvalidRecord, Offset, batch_without_records,
+    decode_verified_batch,
 };
 
 /// Most bytes that an append reads to complete the index, so that a small log accepts its first record at
@@ -267,13 +268,15 @@ impl PartitionLog {
     }
 
     /// Appends a batch as the leader of a topic with `dedup.key`. `bytes` already has its offsets and epoch;
-    /// `keys` come from [`keys_to_append`](Self::keys_to_append).
+    /// `keys` come from [`keys_to_append`](Self::keys_to_append). If any records are `refused`, the batch is
+    /// accepted only as a retry.
     pub(crate) fn append_new_records(
         self: &Arc<Self>,
         inner: &mut Inner,
         header: BatchHeader,
         bytes: Bytes,
         keys: &[(i32, Hash)],
+        refused: Vec<InvalidRecord>,
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
         let base = inner.end;
@@ -313,6 +316,12 @@ impl PartitionLog {
             checked?;
         }
         let dedup = inner.dedup.current.as_mut().expect("it was just there");
+        if !refused.is_empty() {
+            let known = keys.iter().filter(|(_, hash)| dedup.index.find(*hash).is_some()).count();
+            if known as i64 != i64::from(header.count()) {
+                return Err(AppendError::InvalidRecords(refused));
+            }
+        }
         dedup.index.warm(keys.iter().map(|(_, hash)| *hash));
         dedup.index.begin(keys.len());
         let mut repeats = Vec::new();

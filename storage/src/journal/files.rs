@@ -3,7 +3,8 @@
 //! When a file is written for the first time, every sync also costs a journal commit of the file system; a
 //! file that was filled with zeros before avoids that. The first file of a new store is used unprepared, so
 //! that the start need not wait. Once there is traffic, the next files are prepared in the background and the
-//! writer switches to them.
+//! writer switches to them. A file is filled and synced in pieces: a device with a write cache would otherwise
+//! hold up acknowledgements while it flushes a whole file.
 //!
 //! Prepared files are written past the page cache: only recovery ever reads them, and direct writes cost half
 //! as much (a tenth, if the file's pages have already left the cache).
@@ -13,13 +14,15 @@ use crate::disk::{BlockBuffer, DirEntry, Disk, DiskFile, OpenMode};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Directory of the journal, inside the store's.
 pub const JOURNAL: &str = "journal";
 
-const CHUNK: usize = 1 << 20;
+/// Bytes of zeros that are written and synced at a time. A sync of the journal may have to wait for them.
+const PIECE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
 struct FileSets {
@@ -34,6 +37,8 @@ struct FileSets {
     next_id: u32,
     next_generation: u64,
     preparing: bool,
+    /// Bytes at the start of raw files that are filled already.
+    filled: BTreeMap<u32, u64>,
 }
 
 impl FileSets {
@@ -132,7 +137,11 @@ impl JournalFiles {
             let mut files = self.files.lock();
             match files.ready.pop() {
                 Some(id) => (id, true),
-                None => (files.raw.pop().unwrap_or_else(|| files.new_id()), false),
+                None => {
+                    let id = files.raw.pop().unwrap_or_else(|| files.new_id());
+                    files.filled.remove(&id);
+                    (id, false)
+                }
             }
         };
         let (path, mode) = (self.dir.join(file_name(id)), OpenMode::ReadWriteCreate);
@@ -172,44 +181,83 @@ impl JournalFiles {
         }
     }
 
-    /// Fills one more file with zeros, unless one is ready or the limit is reached. A file that could not be
-    /// filled completely is used unprepared.
-    pub fn prepare_one(&self, disk: &dyn Disk) -> io::Result<()> {
-        let id = {
+    /// Fills the next piece of a free file with zeros, unless one is ready or the limit is reached. A file that is
+    /// needed before it is full is used unprepared. Returns whether more pieces follow.
+    pub fn prepare_piece(&self, disk: &dyn Disk) -> io::Result<bool> {
+        let (id, start) = {
             let mut files = self.files.lock();
             if files.preparing || !files.ready.is_empty() {
-                return Ok(());
+                return Ok(false);
             }
             let id = match files.raw.pop() {
                 Some(id) => id,
                 None if files.used.len() < self.max => files.new_id(),
-                None => return Ok(()),
+                None => return Ok(false),
             };
             files.preparing = true;
-            id
+            (id, files.filled.remove(&id).unwrap_or(0))
         };
-        let prepared = self.fill(disk, id);
+        let end = self.file_bytes.min(start + PIECE_BYTES);
+        let written = self.fill(disk, id, start..end);
         let mut files = self.files.lock();
         files.preparing = false;
-        match prepared {
-            Ok(()) => files.ready.push(id),
-            Err(_) => files.raw.push(id),
+        if written.is_ok() && end == self.file_bytes {
+            files.ready.push(id);
+        } else {
+            files.filled.insert(id, if written.is_ok() { end } else { start });
+            files.raw.push(id);
         }
-        prepared
+        written.map(|()| end < self.file_bytes)
     }
 
-    fn fill(&self, disk: &dyn Disk, id: u32) -> io::Result<()> {
+    fn fill(&self, disk: &dyn Disk, id: u32, piece: Range<u64>) -> io::Result<()> {
         let file = disk.open_direct(&self.dir.join(file_name(id)), OpenMode::ReadWriteCreate)?;
         self.sync_name(disk, id)?;
         let mut buffer = BlockBuffer::default();
-        let zeros = buffer.bytes(CHUNK.min(self.file_bytes as usize));
+        let zeros = buffer.bytes((piece.end - piece.start) as usize);
         zeros.fill(0);
-        let mut at = 0;
-        while at < self.file_bytes {
-            let len = (self.file_bytes - at).min(zeros.len() as u64);
-            file.write_all_at(&[IoSlice::new(&zeros[..len as usize])], at)?;
-            at += len;
-        }
+        file.write_all_at(&[IoSlice::new(zeros)], piece.start)?;
         file.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+
+    fn files_of_three_pieces() -> (SimDisk, JournalFiles) {
+        let disk = SimDisk::new(1);
+        disk.create_dir_all(&Path::new("/data").join(JOURNAL)).unwrap();
+        (disk, JournalFiles::new(Path::new("/data"), 3 * PIECE_BYTES, 4, 1, &[]))
+    }
+
+    fn lengths(disk: &SimDisk) -> Vec<u64> {
+        list(disk, Path::new("/data")).unwrap().iter().map(|file| file.len / PIECE_BYTES).collect()
+    }
+
+    #[test]
+    fn a_file_is_prepared_one_piece_at_a_time() {
+        let (disk, files) = files_of_three_pieces();
+        for pieces in [1, 2, 3, 3] {
+            assert_eq!(files.prepare_piece(&disk).unwrap(), pieces < 3);
+            assert_eq!((lengths(&disk), files.has_ready()), (vec![pieces], pieces == 3));
+        }
+        assert!(files.begin(&disk).unwrap().prepared);
+    }
+
+    #[test]
+    fn a_file_that_is_used_before_it_is_full_is_filled_again_from_its_start() {
+        let (disk, files) = files_of_three_pieces();
+        files.prepare_piece(&disk).unwrap();
+        files.prepare_piece(&disk).unwrap();
+        let begun = files.begin(&disk).unwrap();
+        assert_eq!((begun.prepared, lengths(&disk)), (false, vec![2]));
+
+        files.recycle_before(begun.generation + 1);
+        for pieces in 1..=3 {
+            files.prepare_piece(&disk).unwrap();
+            assert_eq!(files.has_ready(), pieces == 3);
+        }
     }
 }

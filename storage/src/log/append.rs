@@ -10,9 +10,9 @@ use crate::journal::Op;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{
-    BatchError, BatchHeader, BatchIter, BatchLimits, LeaderEpoch, Offset, RecordRules, RecordsError,
-    TimestampType, check_records, filler_batch, stamp_log_append_time, validate_batch, write_base_offset,
-    write_leader_epoch, write_max_timestamp,
+    BatchError, BatchHeader, BatchIter, BatchLimits, InvalidRecord, LeaderEpoch, Offset, RecordRules,
+    RecordsError, SchemaIdJudge, TimestampType, check_records, check_records_and_schema_ids, filler_batch,
+    stamp_log_append_time, validate_batch, write_base_offset, write_leader_epoch, write_max_timestamp,
 };
 
 /// Largest batch accepted from a leader: the largest that the format allows.
@@ -31,6 +31,9 @@ pub struct CheckedBatches {
     headers: Vec<BatchHeader>,
     /// Largest timestamp of each batch's records. It replaces a different one in the header, as in Kafka.
     max_timestamps: Vec<i64>,
+    /// Records with a wrong schema id. Their batch is never appended, but if it is a retry, it gets the answer of
+    /// its first copy: the rules may have changed since that was accepted.
+    refused: Vec<InvalidRecord>,
 }
 
 /// Result of an append.
@@ -98,6 +101,16 @@ impl PartitionLog {
     /// Checks one or more producer batches, including their records, without appending them. Holds no lock
     /// while reading them, so that a large batch delays no other append.
     pub fn check_batches(&self, batches: &Bytes) -> Result<CheckedBatches, AppendError> {
+        self.check_batches_with(batches, None)
+    }
+
+    /// Like [`PartitionLog::check_batches`], and lets `judge` decide about the schema ids of the records. Its
+    /// refusals are reported by [`PartitionLog::append_checked`], which can tell a retry from a new batch.
+    pub fn check_batches_with(
+        &self,
+        batches: &Bytes,
+        mut judge: Option<&mut dyn SchemaIdJudge>,
+    ) -> Result<CheckedBatches, AppendError> {
         let (max_message_bytes, compacted) = {
             let inner = self.lock();
             inner.usable()?;
@@ -110,17 +123,26 @@ impl PartitionLog {
             keys_required: compacted,
         };
         let mut max_timestamps = Vec::with_capacity(headers.len());
-        let mut at = 0;
+        let (mut at, mut refused) = (0, Vec::new());
         for header in &headers {
             let batch = batches.slice(at..at + header.size_in_bytes());
             at += header.size_in_bytes();
-            let facts = check_records(&batch, rules).map_err(|error| match error {
+            let checked = match &mut judge {
+                Some(judge) if refused.is_empty() => {
+                    check_records_and_schema_ids(&batch, rules, &mut **judge).map(|(facts, records)| {
+                        refused = records;
+                        facts
+                    })
+                }
+                _ => check_records(&batch, rules),
+            };
+            let facts = checked.map_err(|error| match error {
                 RecordsError::Unreadable(error) => AppendError::Invalid(error.to_string()),
                 RecordsError::Invalid(records) => AppendError::InvalidRecords(records),
             })?;
             max_timestamps.push(facts.max_timestamp);
         }
-        Ok(CheckedBatches { bytes: batches.clone(), headers, max_timestamps })
+        Ok(CheckedBatches { bytes: batches.clone(), headers, max_timestamps, refused })
     }
 
     /// Combines [`PartitionLog::check_batches`] and [`PartitionLog::append_checked`].
@@ -148,7 +170,7 @@ impl PartitionLog {
         epoch: LeaderEpoch,
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
-        let CheckedBatches { bytes: batches, mut headers, max_timestamps } = checked;
+        let CheckedBatches { bytes: batches, mut headers, max_timestamps, refused } = checked;
         let (timestamp_type, dedup) = {
             let inner = self.lock();
             inner.usable()?;
@@ -198,7 +220,7 @@ impl PartitionLog {
             return Err(AppendError::KeysNotRead);
         }
         if dedup.is_some() {
-            let appended = self.append_new_records(&mut inner, headers[0], bytes, &keys, now_ms)?;
+            let appended = self.append_new_records(&mut inner, headers[0], bytes, &keys, refused, now_ms)?;
             drop(inner);
             if appended.written {
                 self.after_append();
@@ -209,6 +231,9 @@ impl PartitionLog {
         if headers.iter().any(|header| header.producer().is_some()) {
             let checked = inner.load(&self.shared, self.tp).map(|loaded| loaded.producers.check(&headers));
             checked.map_err(|fault| self.append_error(&mut inner, fault))??;
+        }
+        if !refused.is_empty() {
+            return Err(AppendError::InvalidRecords(refused));
         }
         self.write_batches(&mut inner, &bytes, &headers, now_ms, &[], true)?;
         drop(inner);

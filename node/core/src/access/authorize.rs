@@ -173,7 +173,40 @@ impl Rules {
     /// The operations that a client may carry out on a resource.
     pub fn allowed(&self, client: Client<'_>, kind: ResourceType, name: &str) -> Operations {
         let default = if self.open { Operations::ALL } else { Operations::NONE };
-        let Some(patterns) = self.by_type.get(&kind) else { return default };
+        self.verdict(client, kind, name).map_or(default, |(allowed, denied)| Operations(allowed & !denied))
+    }
+
+    /// The operations that a client may carry out on a subject of the schema registry. Rights on `topic`, to which the
+    /// subject belongs, count as well: `Describe` for those who read or write it, and `Write` for those who write it if
+    /// `writers_register`. A rule that denies something on the subject wins.
+    ///
+    /// Where everything without a rule is open, the subjects of a topic with rules are not.
+    pub fn allowed_on_subject(
+        &self,
+        client: Client<'_>,
+        subject: &str,
+        topic: &str,
+        writers_register: bool,
+    ) -> Operations {
+        let of_subject = self.verdict(client, ResourceType::Subject, subject);
+        let Some((allowed, denied)) = self.verdict(client, ResourceType::Topic, topic) else {
+            return self.allowed(client, ResourceType::Subject, subject);
+        };
+        let on_topic = Operations(allowed & !denied);
+        let writes = on_topic.contains(AclOperation::Write);
+        let (mut allowed, denied) = of_subject.unwrap_or_default();
+        if writes || on_topic.contains(AclOperation::Read) {
+            allowed |= Operations::of(AclOperation::Describe).0;
+        }
+        if writes && writers_register {
+            allowed |= Operations::of(AclOperation::Write).0;
+        }
+        Operations(allowed & !denied)
+    }
+
+    /// The bits of the operations that rules allow and deny to a client. `None` if no rule names the resource.
+    fn verdict(&self, client: Client<'_>, kind: ResourceType, name: &str) -> Option<(u16, u16)> {
+        let patterns = self.by_type.get(&kind)?;
         let literal = [name, ANY].into_iter().filter_map(|name| patterns.literal.get(name));
         let (mut named, mut denied, mut allowed) = (false, 0, 0);
         for by_principal in literal.chain(patterns.prefixes_of(name)) {
@@ -183,7 +216,7 @@ impl Rules {
                 allowed |= entry.allowed.0;
             }
         }
-        if named { Operations(allowed & !denied) } else { default }
+        named.then_some((allowed, denied))
     }
 
     /// Whether a client may carry out an operation on at least one resource of a type, existing or not.

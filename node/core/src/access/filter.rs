@@ -6,6 +6,8 @@ use strandline_metadata::{Acl, AclOperation, AclPermission, PatternType, Resourc
 /// Conditions on access rules. `None` matches everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AclFilter<'a> {
+    /// `None` leaves out rules for subjects: Kafka's tools and older SDKs cannot show them, so they must not remove
+    /// them.
     pub resource: Option<ResourceType>,
     pub name: Option<&'a str>,
     pub pattern: PatternFilter,
@@ -44,7 +46,9 @@ impl AclFilter<'_> {
             (PatternFilter::Any | PatternFilter::Applies, name) => same(name, &acl.name),
         };
         on_resource
-            && self.resource.is_none_or(|resource| resource == acl.resource)
+            && self
+                .resource
+                .map_or(acl.resource != ResourceType::Subject, |resource| resource == acl.resource)
             && same(self.principal, &acl.principal)
             && same(self.host, &acl.host)
             && self.operation.is_none_or(|operation| operation == acl.operation)
@@ -84,6 +88,13 @@ mod tests {
         assert_eq!(selected(PatternFilter::Any, "orders."), [false, false, true]);
         assert_eq!(selected(PatternFilter::Exact(PatternType::Literal), "orders."), [false, false, false]);
         assert_eq!(selected(PatternFilter::Exact(PatternType::Prefixed), "orders."), [false, false, true]);
+    }
+
+    #[test]
+    fn rules_for_subjects_are_selected_only_by_their_type() {
+        let rule = Acl { resource: ResourceType::Subject, ..acl("orders", PatternType::Literal) };
+        assert!(!AclFilter::default().matches(&rule));
+        assert!(AclFilter { resource: Some(ResourceType::Subject), ..AclFilter::default() }.matches(&rule));
     }
 
     #[test]

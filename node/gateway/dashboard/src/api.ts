@@ -55,8 +55,9 @@ export async function request<T>(path: string, init: RequestInit = {}): Promise<
     throw new Problem(response.status, `the response of ${path} is not valid JSON`);
   }
   if (!response.ok) {
-    const problem = (document ?? {}) as { detail?: string; title?: string; hint?: string };
-    throw new Problem(response.status, problem.detail ?? problem.title ?? response.statusText, problem.hint, document);
+    // The errors of the schema registry have only a `message`.
+    const problem = (document ?? {}) as { detail?: string; title?: string; message?: string; hint?: string };
+    throw new Problem(response.status, problem.detail ?? problem.title ?? problem.message ?? response.statusText, problem.hint, document);
   }
   return document as T;
 }
@@ -76,6 +77,12 @@ export interface Loaded<T> {
 /// Loads `path` (nothing if it is null), and reloads it every `everyMs` while the page is visible. Old data
 /// remains until new data arrives.
 export function useLoad<T>(path: string | null, everyMs?: number, dependency: unknown = null): Loaded<T> {
+  return useLoaded(path, (signal) => request<T>(path ?? "", { signal }), everyMs, dependency);
+}
+
+/// Like `useLoad`, for data that takes several requests. `path` is any text that changes when `get` would load
+/// something else.
+export function useLoaded<T>(path: string | null, get: (signal: AbortSignal) => Promise<T>, everyMs?: number, dependency: unknown = null): Loaded<T> {
   const [state, setState] = useState<{ path: string | null; data?: T; problem?: Problem }>({ path });
   const [reloads, setReloads] = useState(0);
   const running = useRef<AbortController | null>(null);
@@ -88,8 +95,8 @@ export function useLoad<T>(path: string | null, everyMs?: number, dependency: un
       running.current = abort;
       try {
         if (!document.hidden) {
-          const data = await request<T>(path, { signal: abort.signal });
-          setState({ path, data });
+          const data = await get(abort.signal);
+          if (!abort.signal.aborted) setState({ path, data });
         }
       } catch (error) {
         if (abort.signal.aborted) return;
@@ -103,6 +110,7 @@ export function useLoad<T>(path: string | null, everyMs?: number, dependency: un
       clearTimeout(timer);
       running.current?.abort();
     };
+    // eslint-disable-next-line react-hooks/exhaustive-deps -- `get` is always new; `path` stands for it
   }, [path, everyMs, reloads, dependency]);
   const reload = useCallback(() => setReloads((count) => count + 1), []);
   const isCurrent = state.path === path;

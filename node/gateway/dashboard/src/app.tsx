@@ -5,6 +5,7 @@ import { ClusterPage } from "./pages/cluster";
 import { GroupsPage } from "./pages/groups";
 import { IngestPage } from "./pages/ingest";
 import { Overview } from "./pages/overview";
+import { SchemasPage } from "./pages/schemas";
 import { TopicsPage } from "./pages/topics";
 import { useLive, type Live } from "./live";
 import { link, useRoute } from "./route";
@@ -15,6 +16,7 @@ const PAGES: [string, string][] = [
   ["cluster", "Cluster"],
   ["topics", "Topics"],
   ["groups", "Groups"],
+  ["schemas", "Schemas"],
   ["ingest", "Ingest"],
 ];
 
@@ -123,6 +125,7 @@ export function App() {
           {page === "cluster" && !isEmpty && <ClusterPage live={live} />}
           {page === "topics" && <TopicsPage name={route.parts[1]} parameters={route.parameters} />}
           {page === "groups" && <GroupsPage name={route.parts[1]} />}
+          {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}
           {page === "ingest" && <IngestPage />}
         </Boundary>
         {!PAGES.some(([path]) => path === page) && <p className="muted">This page does not exist.</p>}

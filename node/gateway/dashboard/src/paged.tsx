@@ -18,38 +18,55 @@ export interface Column<T> {
   extra?: boolean;
 }
 
-export function PagedTable<T>(props: {
+/// The rows from `first` to before `last` are rendered.
+export interface Viewport {
+  first: number;
+  last: number;
+  /// Number of rows that fit.
+  shown: number;
+  scrolled: (top: number) => void;
+}
+
+export function useViewport(total: number | null, shown: number): Viewport {
+  const [top, scrolled] = useState(0);
+  const first = Math.max(0, Math.floor(top / ROW_HEIGHT) - OVERSCAN);
+  const last = Math.min(total ?? 0, Math.floor(top / ROW_HEIGHT) + shown + OVERSCAN);
+  return { first, last, shown, scrolled };
+}
+
+interface Layout<T> {
   label: string;
-  /// The path of one page, and a function that extracts the rows from its response.
-  path: (page: number, size: number) => string;
-  rows: (answer: never) => T[];
   columns: Column<T>[];
   rowKey: (row: T) => string;
   open?: (row: T) => void;
-  empty: ReactNode;
-  everyMs: number;
-  /// Changes when the rows may have changed.
-  version?: unknown;
-  maxRows?: number;
-}) {
-  const { path, everyMs, columns } = props;
-  const scroller = useRef<HTMLDivElement>(null);
-  const [top, setTop] = useState(0);
+}
+
+/// A table whose rows come from the gateway, a page at a time.
+export function PagedTable<T>(
+  props: Layout<T> & {
+    /// The path of one page, and a function that extracts the rows from its response.
+    path: (page: number, size: number) => string;
+    rows: (answer: never) => T[];
+    empty: ReactNode;
+    everyMs: number;
+    /// Changes when the rows may have changed.
+    version?: unknown;
+    maxRows?: number;
+  },
+) {
+  const { path, everyMs } = props;
   const [pages, setPages] = useState<{ of: string; total: number | null; rows: Map<number, T[]> }>(() => ({
     of: path(0, PAGE_SIZE),
     total: null,
     rows: new Map(),
   }));
   const [problem, setProblem] = useState<Problem | undefined>();
-  const [focus, setFocus] = useState(0);
   const key = path(0, PAGE_SIZE);
   const isCurrent = pages.of === key;
   const total = isCurrent ? pages.total : null;
-  const shown = props.maxRows ?? 12;
-  const first = Math.max(0, Math.floor(top / ROW_HEIGHT) - OVERSCAN);
-  const last = Math.min(total ?? 0, Math.floor(top / ROW_HEIGHT) + shown + OVERSCAN);
-  const firstPage = Math.floor(first / PAGE_SIZE);
-  const lastPage = Math.max(firstPage, Math.floor(Math.max(0, last - 1) / PAGE_SIZE));
+  const viewport = useViewport(total, props.maxRows ?? 12);
+  const firstPage = Math.floor(viewport.first / PAGE_SIZE);
+  const lastPage = Math.max(firstPage, Math.floor(Math.max(0, viewport.last - 1) / PAGE_SIZE));
   const extractRows = props.rows;
 
   useEffect(() => {
@@ -80,6 +97,21 @@ export function PagedTable<T>(props: {
     // eslint-disable-next-line react-hooks/exhaustive-deps -- `path` and `extractRows` are always new; `key` stands for them
   }, [key, firstPage, lastPage, everyMs, props.version]);
 
+  const at = (index: number): T | undefined => (isCurrent ? pages.rows.get(Math.floor(index / PAGE_SIZE))?.[index % PAGE_SIZE] : undefined);
+  if (total === 0 && problem === undefined) return <>{props.empty}</>;
+  return (
+    <>
+      {problem !== undefined && <ProblemMessage problem={problem} retrying />}
+      <ScrollingTable {...props} {...viewport} total={total} at={at} loading={total === null && problem === undefined} />
+    </>
+  );
+}
+
+/// Renders the rows of a viewport. `at` returns nothing for a row that is not loaded yet.
+export function ScrollingTable<T>(props: Layout<T> & Viewport & { total: number | null; at: (index: number) => T | undefined; loading?: boolean }) {
+  const { columns, total, at, first, last, shown } = props;
+  const scroller = useRef<HTMLDivElement>(null);
+  const [focus, setFocus] = useState(0);
   const move = (event: KeyboardEvent) => {
     const steps: Record<string, number> = { ArrowDown: 1, ArrowUp: -1, PageDown: shown, PageUp: -shown };
     const row = at(focus);
@@ -94,7 +126,6 @@ export function PagedTable<T>(props: {
     if (next * ROW_HEIGHT < box.scrollTop) box.scrollTop = next * ROW_HEIGHT;
     if ((next + 1) * ROW_HEIGHT > box.scrollTop + box.clientHeight) box.scrollTop = (next + 1) * ROW_HEIGHT - box.clientHeight;
   };
-  const at = (index: number): T | undefined => (isCurrent ? pages.rows.get(Math.floor(index / PAGE_SIZE))?.[index % PAGE_SIZE] : undefined);
   const tracks = (some: Column<T>[]) => some.map((column) => column.width).join(" ");
   const grid = { "--columns": tracks(columns), "--narrow": tracks(columns.filter((column) => column.extra !== true)) } as CSSProperties;
   const cells = (content: (column: Column<T>) => ReactNode, role: string) =>
@@ -104,47 +135,43 @@ export function PagedTable<T>(props: {
       </span>
     ));
 
-  if (total === 0 && problem === undefined) return <>{props.empty}</>;
   return (
-    <>
-      {problem !== undefined && <ProblemMessage problem={problem} retrying />}
-      <div className="paged" style={grid} role="table" aria-label={props.label} aria-rowcount={total ?? -1}>
-        <div className="paged-head" role="row">
-          {cells((column) => column.title, "columnheader")}
-        </div>
-        <div
-          className="paged-body"
-          role="rowgroup"
-          ref={scroller}
-          tabIndex={0}
-          aria-label={`${props.label}: arrow keys move${props.open === undefined ? "" : ", Enter opens"}`}
-          style={{ maxHeight: shown * ROW_HEIGHT }}
-          onScroll={(event) => setTop(event.currentTarget.scrollTop)}
-          onKeyDown={move}
-        >
-          <div style={{ height: (total ?? 0) * ROW_HEIGHT, position: "relative" }}>
-            {Array.from({ length: Math.max(0, last - first) }, (_, i) => first + i).map((index) => {
-              const row = at(index);
-              return (
-                <div
-                  key={row === undefined ? `blank-${index}` : props.rowKey(row)}
-                  role="row"
-                  aria-rowindex={index + 1}
-                  className={`paged-row ${index === focus ? "focused" : ""} ${props.open === undefined ? "" : "opens"}`}
-                  style={{ top: index * ROW_HEIGHT }}
-                  onClick={() => {
-                    setFocus(index);
-                    if (row !== undefined) props.open?.(row);
-                  }}
-                >
-                  {row === undefined ? <span className="muted">…</span> : cells((column) => column.cell(row), "cell")}
-                </div>
-              );
-            })}
-          </div>
-          {total === null && problem === undefined && <Empty title="Loading" />}
-        </div>
+    <div className="paged" style={grid} role="table" aria-label={props.label} aria-rowcount={total ?? -1}>
+      <div className="paged-head" role="row">
+        {cells((column) => column.title, "columnheader")}
       </div>
-    </>
+      <div
+        className="paged-body"
+        role="rowgroup"
+        ref={scroller}
+        tabIndex={0}
+        aria-label={`${props.label}: arrow keys move${props.open === undefined ? "" : ", Enter opens"}`}
+        style={{ maxHeight: shown * ROW_HEIGHT }}
+        onScroll={(event) => props.scrolled(event.currentTarget.scrollTop)}
+        onKeyDown={move}
+      >
+        <div style={{ height: (total ?? 0) * ROW_HEIGHT, position: "relative" }}>
+          {Array.from({ length: Math.max(0, last - first) }, (_, i) => first + i).map((index) => {
+            const row = at(index);
+            return (
+              <div
+                key={row === undefined ? `blank-${index}` : props.rowKey(row)}
+                role="row"
+                aria-rowindex={index + 1}
+                className={`paged-row ${index === focus ? "focused" : ""} ${props.open === undefined ? "" : "opens"}`}
+                style={{ top: index * ROW_HEIGHT }}
+                onClick={() => {
+                  setFocus(index);
+                  if (row !== undefined) props.open?.(row);
+                }}
+              >
+                {row === undefined ? <span className="muted">…</span> : cells((column) => column.cell(row), "cell")}
+              </div>
+            );
+          })}
+        </div>
+        {props.loading === true && <Empty title="Loading" />}
+      </div>
+    </div>
   );
 }

@@ -129,14 +129,29 @@ export interface PartitionRow {
   slowest: string | null;
 }
 
+/// The schema with which a key or value was decoded.
+export interface UsedSchema {
+  id: number;
+  /// Present if a header of the record names the schema.
+  guid?: string;
+  /// A Protobuf message other than the first of its file.
+  message?: string;
+}
+
 export interface StoredRecord {
   offset: number;
   timestamp: number;
-  key: string | null;
+  /// A string or null, unless it was decoded.
+  key: unknown;
   value: unknown;
   headers: Record<string, string>;
   keyEncoding?: string;
   valueEncoding?: string;
+  keySchema?: UsedSchema;
+  valueSchema?: UsedSchema;
+  /// The reason why a key or value that names a schema was not decoded.
+  keyError?: string;
+  valueError?: string;
 }
 
 export interface RecordPage {

@@ -2,9 +2,10 @@
 //! The gateway keeps no state between requests; the answer contains the next offset.
 
 use super::admission::Permit;
-use super::event::RecordDocument;
+use super::document::RecordDocument;
 use super::extract::{PathParams, QueryParams, ReadRequest};
 use super::problem::Problem;
+use super::typed::{DecodedRecord, Decoder};
 use crate::app::{App, AppState};
 use axum::body::Body;
 use axum::extract::State;
@@ -56,6 +57,9 @@ pub(crate) struct ConsumeParams {
     /// Milliseconds to wait for an event if there is none yet; 0 by default.
     #[param(maximum = 30000)]
     wait_ms: Option<u64>,
+    /// Returns keys and values that name a schema of the registry as JSON.
+    #[serde(default)]
+    decode: bool,
 }
 
 /// Response body of `GET /consume`.
@@ -83,14 +87,17 @@ struct TopicEvents<'a> {
 /// Serializes records as a JSON array of events.
 pub(crate) struct Records<'a> {
     pub(crate) records: &'a [ConsumerRecord],
+    /// One for each record with `decode=true`, and none without it.
+    pub(crate) decoded: &'a [DecodedRecord],
     pub(crate) place: bool,
 }
 
 impl Serialize for Records<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut sequence = serializer.serialize_seq(Some(self.records.len()))?;
-        for record in self.records {
-            sequence.serialize_element(&RecordDocument { record, place: self.place })?;
+        for (index, record) in self.records.iter().enumerate() {
+            let decoded = self.decoded.get(index);
+            sequence.serialize_element(&RecordDocument { record, decoded, place: self.place })?;
         }
         sequence.end()
     }
@@ -115,8 +122,8 @@ pub(crate) async fn consume(
     ReadRequest(permit): ReadRequest,
 ) -> Result<Response, Problem> {
     let topic = params.topic.take().map_or_else(|| app.default_topic().clone(), Arc::from);
-    let page = read(&app, topic, &params).await?;
-    let events = Records { records: &page.records, place: false };
+    let (page, decoded) = read(&app, topic, &params).await?;
+    let events = Records { records: &page.records, decoded: &decoded, place: false };
     Ok(guarded_json(&Events { events, next_offset: page.next_offset }, permit))
 }
 
@@ -140,11 +147,11 @@ pub(crate) async fn consume_from(
     if params.topic.is_some() {
         return Err(Problem::invalid("the topic is given twice: remove it from the query"));
     }
-    let page = read(&app, topic.as_str().into(), &params).await?;
+    let (page, decoded) = read(&app, topic.as_str().into(), &params).await?;
     let answer = TopicEvents {
         topic: &topic,
         partition: params.partition,
-        events: Records { records: &page.records, place: false },
+        events: Records { records: &page.records, decoded: &decoded, place: false },
         next_offset: page.next_offset,
         high_watermark: page.high_watermark,
         log_start_offset: page.log_start_offset,
@@ -152,7 +159,11 @@ pub(crate) async fn consume_from(
     Ok(guarded_json(&answer, permit))
 }
 
-async fn read(app: &App, topic: Arc<str>, params: &ConsumeParams) -> Result<Page, Problem> {
+async fn read(
+    app: &App,
+    topic: Arc<str>,
+    params: &ConsumeParams,
+) -> Result<(Page, Vec<DecodedRecord>), Problem> {
     let from = match (params.offset, params.timestamp) {
         (None, None) => OffsetSpec::Earliest,
         (Some(offset), None) if offset >= 0 => OffsetSpec::Offset(offset),
@@ -172,9 +183,25 @@ async fn read(app: &App, topic: Arc<str>, params: &ConsumeParams) -> Result<Page
         return Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "unknown-partition", detail));
     }
     let partition = TopicPartition { topic, partition: params.partition };
-    let page = app.client.read(&partition, from, options).await?;
+    let mut page = app.client.read(&partition, from, options).await?;
+    let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
     app.meters.read(page.records.len());
-    Ok(page)
+    Ok((page, decoded))
+}
+
+/// Decodes the records of a page. Those that do not fit into the answer are left for the next one.
+async fn decode(app: &App, page: &mut Page) -> Result<Vec<DecodedRecord>, Problem> {
+    let mut decoder = Decoder::new(app);
+    let mut decoded = Vec::with_capacity(page.records.len());
+    for record in &page.records {
+        if decoder.is_full() {
+            page.next_offset = record.offset;
+            break;
+        }
+        decoded.push(decoder.record(record).await?);
+    }
+    page.records.truncate(decoded.len());
+    Ok(decoded)
 }
 
 /// Checks `wait_ms` and converts it to a duration.

@@ -1,7 +1,7 @@
 //! `/openapi.json` describes the HTTP API for programs. `/docs` is a page made from it, which loads nothing
 //! from other servers.
 
-use super::{consume, event, groups, health, live, metrics, problem, produce, topics};
+use super::{consume, document, event, groups, health, live, metrics, problem, produce, topics, typed};
 use crate::app::{AppState, GatewayExtension};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{Html, IntoResponse};
@@ -19,7 +19,9 @@ use utoipa::OpenApi;
         title = "Strandline HTTP API",
         description = "Write and read events of a Strandline cluster. A write is answered with 200 once it is on \
                        disk on every in-sync replica. Errors are problem documents (RFC 9457): `hint` tells what to \
-                       do, and with 429 and 5xx `may_have_happened` tells whether the request may have taken effect."
+                       do, and with 429 and 5xx `may_have_happened` tells whether the request may have taken effect. \
+                       The paths of the schema registry follow Confluent's API: their errors have `error_code` and \
+                       `message`."
     ),
     paths(
         produce::produce,
@@ -50,7 +52,13 @@ use utoipa::OpenApi;
         health::ready,
         metrics::metrics,
     ),
-    components(schemas(event::Event, event::RecordDocument, live::PartitionState, problem::Problem))
+    components(schemas(
+        event::Event,
+        document::RecordDocument,
+        typed::UsedSchema,
+        live::PartitionState,
+        problem::Problem
+    ))
 )]
 struct Api;
 
@@ -71,6 +79,7 @@ impl Documentation {
         self.json.get_or_init(|| {
             let mut api = Api::openapi();
             api.merge(crate::ingest::Api::openapi());
+            super::registry::document(&mut api);
             self.extensions.iter().for_each(|extension| api.merge(extension.openapi()));
             api.to_json().unwrap_or_default().into()
         })
@@ -276,10 +285,11 @@ mod tests {
                 assert!(operation["responses"].as_object().is_some_and(|r| !r.is_empty()), "{method} {path}");
             }
         }
-        assert!(operations >= 27, "{operations}");
+        assert!(operations >= 66, "{operations}");
         for said in [
             r#"<code>valueEncoding</code><td>one of "json", "text", "base64", optional"#,
             "<code>replicationFactor</code>",
+            "<code>compatibilityPolicy</code>",
             "<code>nextOffset</code><td>integer<td>",
         ] {
             assert!(page.contains(said), "the page does not contain {said}");

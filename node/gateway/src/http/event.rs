@@ -1,4 +1,4 @@
-//! Conversion between events in JSON and records. Pure.
+//! Conversion of events in JSON to records. Pure.
 //!
 //! ```text
 //! {"topic":"orders","partition":3,"key":"c-7","value":{…},"headers":{"source":"web"},"timestamp":1767225600000}
@@ -9,29 +9,25 @@
 //! `valueEncoding` changes this: `text` stores the characters of a string, `base64` the bytes that it
 //! encodes.
 //!
-//! On reading, a value that is JSON which every reader accepts is returned as JSON, other UTF-8 with
-//! `"valueEncoding":"text"`, and anything else with `"valueEncoding":"base64"`. An event that was read can
-//! therefore be sent again unchanged and produces the same record. Keys are strings (numbers and booleans are
-//! stored as their text), or base64 with `"keyEncoding":"base64"`.
+//! Keys are strings (numbers and booleans are stored as their text), or base64 with `"keyEncoding":"base64"`.
+//! With `keySchema` or `valueSchema`, the part is any JSON, which [`super::typed`] encodes.
 
-use super::nesting::is_readable;
+use super::typed::{self, SchemaChoice, Unencoded};
 use crate::input::Rows;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, IgnoredAny, SeqAccess, Visitor};
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use strandline_client::{ConsumerRecord, Header, Record};
+use strandline_client::schemas::codec::Part;
+use strandline_client::{Header, Record};
 use utoipa::ToSchema;
-use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, SchemaType, Type};
-use utoipa::openapi::{RefOr, Schema};
 
 /// Maximum number of events in one request.
 pub(crate) const MAX_EVENTS: usize = 10_000;
@@ -59,17 +55,26 @@ pub(crate) struct Event<'a> {
     #[serde(default)]
     #[schema(minimum = 0)]
     pub(crate) partition: Option<i32>,
+    /// A string; with `keySchema`, any JSON.
     #[serde(borrow, default, deserialize_with = "present")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<serde_json::Value>)]
     key: Option<&'a RawValue>,
     #[serde(default)]
     key_encoding: Encoding,
+    /// Encodes the key with a schema of the registry.
+    #[serde(default)]
+    #[schema(value_type = Option<SchemaChoice>)]
+    key_schema: Option<Box<SchemaChoice>>,
     /// Any JSON.
     #[serde(borrow, deserialize_with = "present")]
     #[schema(value_type = serde_json::Value, required = true)]
     value: Option<&'a RawValue>,
     #[serde(default)]
     value_encoding: Encoding,
+    /// Encodes the value with a schema of the registry, such as `{"id":7}` or `{"version":"latest"}`.
+    #[serde(default)]
+    #[schema(value_type = Option<SchemaChoice>)]
+    value_schema: Option<Box<SchemaChoice>>,
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, String>)]
     headers: Headers,
@@ -82,6 +87,14 @@ pub(crate) struct Event<'a> {
     #[serde(default, rename = "offset")]
     #[schema(ignore)]
     _offset: IgnoredAny,
+    /// Likewise.
+    #[serde(default, rename = "keyError")]
+    #[schema(ignore)]
+    _key_error: IgnoredAny,
+    /// Likewise.
+    #[serde(default, rename = "valueError")]
+    #[schema(ignore)]
+    _value_error: IgnoredAny,
 }
 
 /// Members of an event, by which the columns of a table are known.
@@ -236,6 +249,36 @@ impl<'de> Visitor<'de> for Bounded {
 }
 
 impl Event<'_> {
+    /// Takes a part out of the event if it has a schema. [`Event::record`] then leaves that part empty.
+    ///
+    /// # Errors
+    /// The error in the event.
+    pub(crate) fn take_typed(
+        &mut self,
+        part: Part,
+        topic: &str,
+        body: &Bytes,
+    ) -> Result<Option<Unencoded>, String> {
+        let (choice, json, encoding) = match part {
+            Part::Key => (self.key_schema.take(), &mut self.key, self.key_encoding),
+            Part::Value => (self.value_schema.take(), &mut self.value, self.value_encoding),
+        };
+        let Some(choice) = choice else { return Ok(None) };
+        let name = typed::member(part);
+        if encoding != Encoding::Json {
+            return Err(format!("with \"{name}Schema\" the {name} is JSON; leave out \"{name}Encoding\""));
+        }
+        // Readers would follow the header.
+        if typed::naming_header(&self.headers.0, part).is_some() {
+            let header = typed::header_name(part);
+            return Err(format!(
+                "both \"{name}Schema\" and the header {header} name a schema; leave out one"
+            ));
+        }
+        let json = json.replace(RawValue::NULL).ok_or_else(|| format!("\"{name}\" is missing"))?;
+        Unencoded::new(part, body.slice_ref(json.get().as_bytes()), *choice, topic).map(Some)
+    }
+
     /// Converts the event to a record for `topic`. `body` is the buffer that the event was parsed from; the
     /// value shares its memory.
     ///
@@ -338,121 +381,6 @@ impl<'de> Deserialize<'de> for Headers {
             }
         }
         Ok(Headers(headers))
-    }
-}
-
-/// A record as it is returned to clients.
-#[derive(Debug)]
-pub(crate) struct RecordDocument<'a> {
-    pub(crate) record: &'a ConsumerRecord,
-    /// Includes topic and partition, for answers with records of several partitions.
-    pub(crate) place: bool,
-}
-
-impl utoipa::PartialSchema for RecordDocument<'_> {
-    fn schema() -> RefOr<Schema> {
-        let of = |kind| ObjectBuilder::new().schema_type(kind);
-        let int64 = || of(Type::Integer).format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)));
-        let text_or_null = SchemaType::from_iter([Type::String, Type::Null]);
-        let encoding = || of(Type::String).enum_values(Some(["text", "base64"]));
-        of(Type::Object)
-            .description(Some("A record"))
-            .property("topic", of(Type::String))
-            .property("partition", of(Type::Integer))
-            .property("offset", int64())
-            .required("offset")
-            .property("timestamp", int64())
-            .required("timestamp")
-            .property("key", ObjectBuilder::new().schema_type(text_or_null))
-            .required("key")
-            .property("keyEncoding", encoding())
-            .property("value", ObjectBuilder::new().schema_type(SchemaType::AnyValue))
-            .required("value")
-            .property("valueEncoding", encoding())
-            .property("headers", of(Type::Object))
-            .required("headers")
-            .into()
-    }
-}
-
-impl ToSchema for RecordDocument<'_> {}
-
-impl Serialize for RecordDocument<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let record = self.record;
-        let mut map = serializer.serialize_map(None)?;
-        if self.place {
-            map.serialize_entry("topic", &record.topic)?;
-            map.serialize_entry("partition", &record.partition)?;
-        }
-        map.serialize_entry("offset", &record.offset)?;
-        map.serialize_entry("timestamp", &record.timestamp_ms)?;
-        match record.key.as_deref().map(|key| (key, std::str::from_utf8(key))) {
-            None => map.serialize_entry("key", &())?,
-            Some((_, Ok(text))) => map.serialize_entry("key", text)?,
-            Some((bytes, Err(_))) => {
-                map.serialize_entry("key", &BASE64.encode(bytes))?;
-                map.serialize_entry("keyEncoding", &Encoding::Base64)?;
-            }
-        }
-        match record.value.as_deref() {
-            None => map.serialize_entry("value", &())?,
-            Some(bytes) => match serde_json::from_slice::<&RawValue>(bytes) {
-                // A value of the four bytes `null` is returned as text, because JSON `null` means that there
-                // is no value.
-                Ok(json) if json.get() != "null" && json.get().len() == bytes.len() && is_readable(bytes) => {
-                    map.serialize_entry("value", json)?;
-                }
-                _ => match std::str::from_utf8(bytes) {
-                    Ok(text) => {
-                        map.serialize_entry("value", text)?;
-                        map.serialize_entry("valueEncoding", &Encoding::Text)?;
-                    }
-                    Err(_) => {
-                        map.serialize_entry("value", &BASE64.encode(bytes))?;
-                        map.serialize_entry("valueEncoding", &Encoding::Base64)?;
-                    }
-                },
-            },
-        }
-        map.serialize_entry("headers", &HeadersDocument(&record.headers))?;
-        map.end()
-    }
-}
-
-struct HeadersDocument<'a>(&'a [Header]);
-
-impl Serialize for HeadersDocument<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut by_name: BTreeMap<Cow<'_, str>, Vec<HeaderDocument<'_>>> = BTreeMap::new();
-        for header in self.0 {
-            let name = String::from_utf8_lossy(&header.key);
-            by_name.entry(name).or_default().push(HeaderDocument(header.value.as_deref()));
-        }
-        let mut map = serializer.serialize_map(Some(by_name.len()))?;
-        for (name, values) in &by_name {
-            match values.as_slice() {
-                [one] => map.serialize_entry(name, one)?,
-                many => map.serialize_entry(name, many)?,
-            }
-        }
-        map.end()
-    }
-}
-
-struct HeaderDocument<'a>(Option<&'a [u8]>);
-
-impl Serialize for HeaderDocument<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
-            None => serializer.serialize_unit(),
-            Some((_, Ok(text))) => serializer.serialize_str(text),
-            Some((bytes, Err(_))) => {
-                let mut map = serializer.serialize_map(Some(1))?;
-                map.serialize_entry("base64", &BASE64.encode(bytes))?;
-                map.end()
-            }
-        }
     }
 }
 

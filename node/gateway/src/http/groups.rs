@@ -5,6 +5,7 @@ use super::access;
 use super::consume::{Records, at_most, guarded_json, wait};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::problem::Problem;
+use super::typed::{DecodedRecord, Decoder};
 use crate::app::{AppState, check_topic_name};
 use axum::Json;
 use axum::extract::State;
@@ -13,7 +14,9 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_client::{AclResource, AutoOffsetReset, OffsetAndMetadata, TopicPartition};
+use strandline_client::{
+    AclResource, AutoOffsetReset, Consumer, ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicPartition,
+};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
@@ -152,11 +155,14 @@ pub(crate) struct PollParams {
     /// Milliseconds to wait for an event if there is none yet; 0 by default.
     #[param(maximum = 30000)]
     wait_ms: Option<u64>,
+    /// Returns keys and values that name a schema of the registry as JSON.
+    #[serde(default)]
+    decode: bool,
 }
 
 #[derive(Serialize, ToSchema)]
 struct PollResponse<'a> {
-    #[schema(value_type = Vec<super::event::RecordDocument>)]
+    #[schema(value_type = Vec<super::document::RecordDocument>)]
     events: Records<'a>,
 }
 
@@ -381,36 +387,63 @@ pub(crate) async fn poll(
     let wait = wait(params.wait_ms)?;
     let instance = app.instances.get(&group, &id)?;
     access::topics(instance.topics()).await?;
-    let records = instance
-        .with(async |consumer| {
-            let deadline = Instant::now() + wait;
-            let (mut records, mut bytes) = (Vec::new(), 0);
-            while records.len() < max && bytes < POLL_BYTES {
-                // Once there is a record, only those that have already been fetched are added.
-                let left = match records.is_empty() {
-                    true => deadline.saturating_duration_since(Instant::now()),
-                    false => Duration::ZERO,
-                };
-                match consumer.poll(1, left).await {
-                    Ok(more) if more.is_empty() => break,
-                    Ok(more) => {
-                        let size = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
-                        bytes += more.iter().map(|r| size(&r.key) + size(&r.value) + 64).sum::<usize>();
-                        records.extend(more);
-                    }
-                    // Return the records that precede the error. If the error persists, the next poll reports
-                    // it.
-                    Err(error) if !records.is_empty() => {
-                        tracing::debug!(%error, "a poll returned early after an error");
-                        break;
-                    }
-                    Err(error) => return Err(Problem::from(error)),
-                }
+    let decoder = params.decode.then(|| Decoder::new(&app));
+    let (records, decoded) =
+        instance.with(async |consumer| gather(consumer, max, wait, decoder).await).await?;
+    let events = Records { records: &records, decoded: &decoded, place: true };
+    Ok(guarded_json(&PollResponse { events }, permit))
+}
+
+/// Takes the records of one answer from a consumer, and decodes them if there is a decoder.
+async fn gather(
+    consumer: &mut Consumer,
+    max: usize,
+    wait: Duration,
+    mut decoder: Option<Decoder>,
+) -> Result<(Vec<ConsumerRecord>, Vec<DecodedRecord>), Problem> {
+    let deadline = Instant::now() + wait;
+    let (mut records, mut decoded, mut bytes) = (Vec::new(), Vec::new(), 0);
+    while records.len() < max && bytes < POLL_BYTES && !decoder.as_ref().is_some_and(Decoder::is_full) {
+        // Once there is a record, only those that have already been fetched are added.
+        let left = match records.is_empty() {
+            true => deadline.saturating_duration_since(Instant::now()),
+            false => Duration::ZERO,
+        };
+        match next(consumer, left, decoder.as_mut()).await {
+            Ok(None) => break,
+            Ok(Some((record, parts))) => {
+                let size = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
+                bytes += size(&record.key) + size(&record.value) + 64;
+                records.push(record);
+                decoded.extend(parts);
             }
-            Ok(records)
-        })
-        .await?;
-    Ok(guarded_json(&PollResponse { events: Records { records: &records, place: true } }, permit))
+            // Return the records that precede the error. If the error persists, the next poll reports it.
+            Err(problem) if !records.is_empty() => {
+                tracing::debug!(?problem, "a poll returned early after an error");
+                break;
+            }
+            Err(problem) => return Err(problem),
+        }
+    }
+    Ok((records, decoded))
+}
+
+/// Takes one record. If its schema cannot be looked up, the consumer goes back to it.
+async fn next(
+    consumer: &mut Consumer,
+    wait: Duration,
+    decoder: Option<&mut Decoder>,
+) -> Result<Option<(ConsumerRecord, Option<DecodedRecord>)>, Problem> {
+    let Some(record) = consumer.poll(1, wait).await?.pop() else { return Ok(None) };
+    let Some(decoder) = decoder else { return Ok(Some((record, None))) };
+    match decoder.record(&record).await {
+        Ok(decoded) => Ok(Some((record, Some(decoded)))),
+        Err(problem) => {
+            // This fails only for a partition that was revoked, whose next owner starts at the committed offset.
+            let _ = consumer.seek(&record.topic_partition(), OffsetSpec::Offset(record.offset));
+            Err(problem)
+        }
+    }
 }
 
 /// Commit the offsets of the events that were read, or the given offsets

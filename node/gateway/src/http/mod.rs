@@ -6,6 +6,7 @@ pub(crate) mod cloudevents;
 mod consume;
 mod dashboard;
 mod docs;
+mod document;
 mod event;
 pub mod extract;
 mod groups;
@@ -19,12 +20,15 @@ pub mod problem;
 mod produce;
 mod quota;
 pub(crate) mod readiness;
+pub(crate) mod registry;
 mod topics;
+mod typed;
 mod values;
 
 use crate::app::AppState;
 use axum::Router;
-use axum::http::{Method, StatusCode, Uri};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::response::Response;
 use axum::routing::{get, post};
 use problem::Problem;
 
@@ -54,10 +58,11 @@ pub fn routes(app: AppState) -> Router {
         .route("/healthz", get(health::alive))
         .route("/readyz", get(health::ready))
         .route("/metrics", get(metrics::metrics))
-        .route("/", get(dashboard::page))
+        .route("/", get(registry::root))
         .route("/assets/{file}", get(dashboard::asset))
         .merge(docs::routes(app.host.extensions.clone()))
         .merge(crate::ingest::routes())
+        .merge(registry::routes())
         .merge(extensions.fold(Router::new(), Router::merge))
         .merge(access::routes())
         .fallback(no_such_path)
@@ -68,9 +73,10 @@ pub fn routes(app: AppState) -> Router {
         .with_state(app)
 }
 
-async fn no_such_path(uri: Uri) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "no-such-path", format!("there is no path {}", uri.path()))
-        .hint("GET /docs lists every path")
+async fn no_such_path(uri: Uri, headers: HeaderMap) -> Response {
+    let problem =
+        Problem::new(StatusCode::NOT_FOUND, "no-such-path", format!("there is no path {}", uri.path()));
+    registry::refusal(problem.hint("GET /docs lists every path"), uri.path(), &headers)
 }
 
 async fn no_such_method(method: Method, uri: Uri) -> Problem {

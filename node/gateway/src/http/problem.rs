@@ -106,6 +106,16 @@ impl Problem {
         StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
+    /// Detail and hint as one text.
+    pub(crate) fn message(&self) -> String {
+        self.0.hint.iter().fold(self.0.detail.clone(), |detail, hint| format!("{detail}; {hint}"))
+    }
+
+    /// The time after which to retry.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        self.0.retry_after_ms.map(Duration::from_millis)
+    }
+
     /// Whether the cluster refuses the gateway itself, for which its callers are not to blame.
     pub(crate) fn is_of_gateway(&self) -> bool {
         self.0.kind.ends_with(NOT_ALLOWED)
@@ -280,6 +290,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("unknown-topic", "404: the topic does not exist; create it with POST /v1/topics"),
     ("unknown-partition", "404: the topic has no such partition; GET /v1/topics/{topic} lists them"),
     ("unknown-group", "404: the group does not exist"),
+    ("unknown-schema", "404: the schema of an event does not exist, or the user may not read it"),
     ("unknown-consumer", "404: the consumer was deleted or idle for too long, or belongs to another gateway"),
     ("body-too-slow", "408: the request body did not arrive in time; nothing was done"),
     ("cross-site", "403: a browser sent the write for a page of another site; nothing was done"),
@@ -328,7 +339,9 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("not-ready", "503: the gateway cannot reach a majority of the cluster"),
     ("gateway-not-allowed", "503: the cluster refuses the gateway's own login, or the gateway lacks a right"),
     ("no-ingestion", "503: this gateway has no event store (ingest.store)"),
+    ("schema-unavailable", "503: a schema that events must match cannot be read; nothing was written"),
     ("store-unavailable", "503: the event store is unavailable; accepted events are safe in the log"),
+    ("schemas-unavailable", "503: the cluster cannot look up a schema now; nothing was written or skipped"),
     ("timed-out", "503: the request timed out; nothing was written"),
     ("stopping", "503: this gateway is shutting down; use another one"),
     ("storage-full", "507: the disk of a node is full"),

@@ -2,7 +2,7 @@
 //! records are on disk on every in-sync replica.
 //!
 //! ```text
-//! body ─▶ events (JSON, NDJSON, CSV, CloudEvents), or bare values ─▶ topics, partitions exist? ─▶ shared producer ─▶ 200, or a problem
+//! body ─▶ events (JSON, NDJSON, CSV, CloudEvents), or bare values ─▶ topics, partitions exist? ─▶ encoded ─▶ shared producer ─▶ 200, or a problem
 //! ```
 //!
 //! If any event of a request is invalid, the whole request is refused before anything is written. Later
@@ -15,8 +15,10 @@ use super::event::{self, Event, EventBody};
 use super::extract::{PathParams, QueryParams, WriteRequest, text_of};
 use super::idempotency::{CachedResponse, Key, Outcome, digest_of, key_of, once};
 use super::problem::Problem;
+use super::typed::{self, Unencoded};
 use super::values::{self, Values};
 use crate::app::{App, AppState, check_topic_name};
+use crate::private_producers::checks_schema_ids;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -25,7 +27,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_client::{Delivery, Error, ErrorCode, Record, TopicDescription};
+use strandline_client::schemas::codec::Part;
+use strandline_client::{Delivery, Error, ErrorCode, Producer, Record, TopicDescription};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
@@ -174,27 +177,45 @@ async fn answer(app: AppState, target: Target, request: WriteRequest) -> Respons
 }
 
 async fn carry_out(app: &App, target: &Target, request: &WriteRequest) -> Outcome {
-    let Parsed { records, single, partitions } = parse(target, &request.headers, &request.body)?;
+    let Parsed { records, single, partitions, unencoded } = parse(target, &request.headers, &request.body)?;
     let topic = &target.topic;
     // Consecutive records nearly always have the same topic, which is then looked up once.
-    let mut looked = None;
+    let (mut looked, mut is_checked) = (None, false);
     for record in &records {
         if looked != Some(record.topic()) {
             let found = app.topic(record.topic()).await?;
             if let Some(partition) = partitions.get(record.topic()) {
                 check_partition(app, &found, *partition).await?;
             }
+            is_checked |= checks_schema_ids(&found);
             looked = Some(record.topic());
         }
     }
+    let records = typed::encode(app, records, unencoded, single).await?;
     if single {
         let record =
             records.into_iter().next().ok_or_else(|| Problem::invalid("the body contains no event"))?;
-        let written = app.producer.send_and_wait(record).await.map_err(|error| failed(app, topic, error))?;
+        let written = write_one(app, record).await?.map_err(|error| failed(app, topic, error))?;
         app.meters.wrote(1);
         return Ok(CachedResponse::new(StatusCode::OK, &ProduceResult::from(written)));
     }
-    write_all(app, topic, records).await
+    match is_checked {
+        true => {
+            let write = |producer| async move { write_all(app, &producer, topic, records).await };
+            app.private_producers.lend(write).await?
+        }
+        false => write_all(app, &app.producer, topic, records).await,
+    }
+}
+
+/// Writes one record. If its batch is refused as invalid, perhaps for another caller's record, it is sent alone.
+async fn write_one(app: &App, record: Record) -> Result<Result<Delivery, Error>, Problem> {
+    match app.producer.send_and_wait(record.clone()).await {
+        Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
+            app.private_producers.lend(|producer| async move { producer.send_and_wait(record).await }).await
+        }
+        written => Ok(written),
+    }
 }
 
 /// Refuses a partition that the topic does not have.
@@ -218,11 +239,13 @@ struct Parsed {
     single: bool,
     /// The highest partition that events name, by topic.
     partitions: BTreeMap<Arc<str>, i32>,
+    /// Keys and values with a schema, which their records still lack, with the index of the record.
+    unencoded: Vec<(usize, Unencoded)>,
 }
 
 fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, Problem> {
     let topic = &target.topic;
-    let mut partitions = BTreeMap::new();
+    let (mut partitions, mut unencoded) = (BTreeMap::new(), Vec::new());
     let wrong = |why: String| {
         Problem::invalid(why).hint(
             "nothing was written; GET /docs describes the format of events, and ?body=value stores any other JSON \
@@ -232,19 +255,19 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
     if target.content == Content::Value {
         let Values { values, is_single } = values::split(headers, &text_of(headers, body)?).map_err(wrong)?;
         let records = values.into_iter().map(|value| Record::to(topic.clone()).value(value));
-        return Ok(Parsed { records: records.collect(), single: is_single, partitions });
+        return Ok(Parsed { records: records.collect(), single: is_single, partitions, unencoded });
     }
     let mode = cloudevents::mode(headers)
         .map_err(|why| Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", why))?;
     if mode == Some(cloudevents::Mode::Binary) {
         // The body is opaque data, so it is not decoded as text.
         let records = cloudevents::records(cloudevents::Mode::Binary, headers, body, topic).map_err(wrong)?;
-        return Ok(Parsed { records, single: true, partitions });
+        return Ok(Parsed { records, single: true, partitions, unencoded });
     }
     let body = &text_of(headers, body)?;
     if let Some(mode) = mode {
         let records = cloudevents::records(mode, headers, body, topic).map_err(wrong)?;
-        return Ok(Parsed { records, single: mode != cloudevents::Mode::Batch, partitions });
+        return Ok(Parsed { records, single: mode != cloudevents::Mode::Batch, partitions, unencoded });
     }
     let kind = essence(headers);
     let mut lines = matches!(&*kind, "application/x-ndjson" | "application/ndjson" | "application/jsonl");
@@ -254,7 +277,7 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
         if is_table || !is_json { Some(event::of_table(body, is_table).map_err(wrong)?) } else { None };
     lines |= table.is_some();
     let body = table.as_ref().unwrap_or(body);
-    let mut one = |event: Event<'_>| {
+    let mut one = |index: usize, mut event: Event<'_>| {
         let topic = match &event.topic {
             Some(named) if target.is_fixed && **named != **topic => {
                 return Err(format!("the event names topic {named}, but the request is for topic {topic}"));
@@ -269,25 +292,28 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
             let highest = partitions.entry(topic.clone()).or_insert(partition);
             *highest = partition.max(*highest);
         }
+        for part in [Part::Key, Part::Value] {
+            unencoded.extend(event.take_typed(part, &topic, body)?.map(|part| (index, part)));
+        }
         event.record(&topic, body)
     };
     let (records, single) = match event::parse(body, lines).map_err(wrong)? {
-        EventBody::One(event) => (vec![one(event).map_err(wrong)?], true),
+        EventBody::One(event) => (vec![one(0, event).map_err(wrong)?], true),
         EventBody::Batch(events) => {
             let numbered = events.into_iter().enumerate();
             let records =
-                numbered.map(|(i, event)| one(event).map_err(|why| wrong(format!("event {i}: {why}"))));
+                numbered.map(|(i, event)| one(i, event).map_err(|why| wrong(format!("event {i}: {why}"))));
             (records.collect::<Result<_, _>>()?, false)
         }
     };
-    Ok(Parsed { records, single, partitions })
+    Ok(Parsed { records, single, partitions, unencoded })
 }
 
 /// Sends all records, then waits for all of them. Succeeds only if every record was written.
-async fn write_all(app: &App, topic: &Arc<str>, records: Vec<Record>) -> Outcome {
+async fn write_all(app: &App, producer: &Producer, topic: &Arc<str>, records: Vec<Record>) -> Outcome {
     let mut sent = Vec::with_capacity(records.len());
     for record in records {
-        sent.push(app.producer.send(record).await);
+        sent.push(producer.send(record).await);
     }
     let mut results = Vec::with_capacity(sent.len());
     for sent in sent {

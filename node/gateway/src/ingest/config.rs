@@ -1,6 +1,7 @@
 //! The `[ingest]` table of a gateway's configuration.
 
 use super::normalise::{Rules, RulesConfig, RulesVersion};
+use super::schemas::SchemaRule;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -63,6 +64,8 @@ pub struct IngestConfig {
     pub store: Option<StoreLocation>,
     /// Rules for normalising events.
     pub rules: RulesConfig,
+    /// Schemas of the registry that events must match.
+    pub schemas: Vec<SchemaRule>,
     /// Number of partitions of the ingest topics when they are created.
     pub partitions: i32,
     /// Number of attempts to write an event to the store before it counts as failed.
@@ -90,6 +93,7 @@ impl Default for IngestConfig {
         IngestConfig {
             store: None,
             rules: RulesConfig::default(),
+            schemas: Vec::new(),
             partitions: 6,
             attempts: 5,
             retry_backoff_ms: 50,
@@ -153,6 +157,7 @@ impl IngestConfig {
         if self.group.is_empty() {
             return Err("ingest.group must not be empty".into());
         }
+        self.schemas.iter().try_for_each(SchemaRule::check)?;
         let compile =
             |version| Rules::of_version(self.rules.clone(), version).map_err(|error| error.to_string());
         Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
@@ -200,6 +205,8 @@ mod tests {
         for (text, says) in [
             ("[ingest]\nattempts = 0", "ingest.attempts = 0 must be from 1 to 100"),
             ("[ingest]\nretry_backoff_max_ms = 10", "ingest.retry_backoff_max_ms = 10 must be from 50"),
+            ("[[ingest.schemas]]\nsubject = \"s\"\nversion = 0", "ingest.schemas.version = 0 must be from 1"),
+            ("[[ingest.schemas]]\nsubject = \"s\"\nmetric = \"\"", "ingest.schemas.metric must not be empty"),
             ("[ingest.rules]\nclient_fields = []", "ingest.rules.client_fields must contain"),
         ] {
             let error = IngestConfig::from_toml(text).unwrap().compile().unwrap_err();

@@ -16,6 +16,7 @@ use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
 use super::progress::{NextOffsets, Progress};
 use super::reader::Reader;
 use super::record::{DeadLetter, EVENTS, REJECTED};
+use super::schemas::SchemaChecks;
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
 use super::topics::{NoTopics, TOPICS, TopicManager, Topics};
 use crate::metrics::Latency;
@@ -65,6 +66,7 @@ pub struct Ingest {
     pub(super) config: IngestConfig,
     /// The rules in every version.
     rules: [Rules; RulesVersion::ALL.len()],
+    pub(super) schema_checks: SchemaChecks,
     pub(super) client: Client,
     pub(super) topics: TopicManager,
     pub(super) progress: Progress,
@@ -123,6 +125,7 @@ impl Ingest {
         let rules = config.compile()?;
         Ok(Arc::new(Ingest {
             topics: TopicManager::new(client.clone(), config.partitions),
+            schema_checks: SchemaChecks::new(&config.schemas, &client),
             config,
             rules,
             client,

@@ -14,6 +14,7 @@
 use super::normalise::{EventId, Normalised, Rejection};
 use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
+use super::schemas::{Found, Unchecked, rejected_text};
 use super::store::{EventLookup, Source, Status, StoredEvent};
 use super::topics::NoTopics;
 use serde_json::value::RawValue;
@@ -43,6 +44,17 @@ pub(super) enum Outcome {
     Unwritten(Error),
 }
 
+/// Why no event of a request was written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotSubmitted {
+    #[error(transparent)]
+    Topics(#[from] NoTopics),
+    #[error(transparent)]
+    Cluster(#[from] Error),
+    #[error(transparent)]
+    Unchecked(#[from] Unchecked),
+}
+
 /// A normalised event and the result of writing it.
 struct Sent<T> {
     id: EventId,
@@ -65,12 +77,12 @@ impl Ingest {
     /// Writes events.
     ///
     /// # Errors
-    /// If the topics are not available. Nothing was written.
+    /// If the topics or the schemas are not available. Nothing was written.
     pub(super) async fn submit(
         &self,
         events: &[&RawValue],
         options: Options,
-    ) -> Result<Vec<Submitted>, NoTopics> {
+    ) -> Result<Vec<Submitted>, NotSubmitted> {
         let arrived = Instant::now();
         if matches!(self.stage(), Stage::Starting | Stage::Idle) {
             self.topics.ensure().await?;
@@ -79,7 +91,7 @@ impl Ingest {
         let now_ms = self.client.now_ms();
         // Distinguishes events without a time that arrive in the same millisecond.
         let request = LazyCell::new(|| self.client.fork_seed());
-        let found: Vec<(EventId, Result<Normalised, Rejection>)> = events
+        let mut found: Vec<Found> = events
             .iter()
             .enumerate()
             .map(|(at, original)| {
@@ -93,12 +105,15 @@ impl Ingest {
                 }
             })
             .collect();
+        self.check_schemas(events, &mut found).await?;
         let record = |at: usize| match &found[at] {
             (_, Ok(found)) => {
                 let record = record::accepted(found, events[at], rules.version());
                 if options.simulate_failure { record::with_simulated_failure(record) } else { record }
             }
-            (id, Err(rejection)) => record::rejected(events[at].get(), *id, rejection, rules.version()),
+            (id, Err(rejection)) => {
+                record::rejected(&rejected_text(events[at].get(), rejection), *id, rejection, rules.version())
+            }
         };
         let mut written = self.write((0..events.len()).map(record)).await?;
         let gone = |at: &usize| written[*at].as_ref().is_err_and(is_gone);

@@ -186,27 +186,13 @@ impl AccessFront {
             return Ok(CheckAccessResponse { undecided: Some(true), ..Default::default() });
         }
         let version = self.context.image().access_changed_at;
-        let host = request.host.as_str();
         let undecided = Some(false);
-        let refuse = |refused| Ok(CheckAccessResponse { refused, version, undecided, ..Default::default() });
-        let identity = match request.authorization.as_str() {
-            "" => Identity::anonymous(host).at(Door::Http),
-            header => {
-                let Some(credentials) = front::credentials(header) else {
-                    return refuse("the authorization header is neither `Basic …` nor `Bearer …`".to_owned());
-                };
-                match access.log_in_at(credentials, host, Door::Http).await {
-                    Ok(identity) => identity,
-                    Err(error) if error.may_retry() => {
-                        return Err(ServeError::ClusterNotReady(error.to_string()));
-                    }
-                    Err(error) => return refuse(error.to_string()),
-                }
+        let identity = match gateway_caller(&self.context, &request.authorization, &request.host).await? {
+            Ok(identity) => identity,
+            Err(refused) => {
+                return Ok(CheckAccessResponse { refused, version, undecided, ..Default::default() });
             }
         };
-        if identity.is_anonymous() && access.login_required() {
-            return refuse("clients of this cluster must log in".to_owned());
-        }
         // No listener audits what it leaves out of a list.
         let is_list = request.is_list;
         let allowed = request.questions.iter().map(|question| {
@@ -217,6 +203,7 @@ impl AccessFront {
                 AclResource::Cluster => Resource::Cluster,
                 AclResource::TransactionalId => Resource::TransactionalId(name),
                 AclResource::User => Resource::User(name),
+                AclResource::Subject => Resource::Subject(name),
                 AclResource::Any => return false,
             };
             operation(question.operation()).is_some_and(|operation| match is_list {
@@ -237,6 +224,33 @@ impl AccessFront {
             undecided,
         })
     }
+}
+
+/// Logs in the caller of a gateway. The inner error says why its login is refused.
+pub(super) async fn gateway_caller(
+    context: &Context,
+    authorization: &str,
+    host: &str,
+) -> Result<Result<Identity, String>, ServeError> {
+    let identity = match authorization {
+        "" => Identity::anonymous(host).at(Door::Http),
+        header => {
+            let Some(credentials) = front::credentials(header) else {
+                return Ok(Err("the authorization header is neither `Basic …` nor `Bearer …`".to_owned()));
+            };
+            match context.access.log_in_at(credentials, host, Door::Http).await {
+                Ok(identity) => identity,
+                Err(error) if error.may_retry() => {
+                    return Err(ServeError::ClusterNotReady(error.to_string()));
+                }
+                Err(error) => return Ok(Err(error.to_string())),
+            }
+        }
+    };
+    if identity.is_anonymous() && context.access.login_required() {
+        return Ok(Err("clients of this cluster must log in".to_owned()));
+    }
+    Ok(Ok(identity))
 }
 
 fn rejected(why: String) -> ServeError {
@@ -328,6 +342,17 @@ impl Access for AccessFront {
         let rules: Result<Vec<Acl>, ServeError> = request.into_inner().rules.iter().map(parse).collect();
         let rules = rules.and_then(|rules| self.check_new(&rules).map(|()| rules));
         let added = match (rules, self.writable().await) {
+            (Ok(add), Ok(image))
+                if image.metadata_version < MetadataVersion::V5
+                    && add.iter().any(|acl| acl.resource == ResourceType::Subject) =>
+            {
+                Err(rejected(format!(
+                    "rules for subjects need metadata version {}, and this cluster uses {}: run `strandline cluster \
+                     upgrade` when all nodes run this release",
+                    MetadataVersion::V5,
+                    image.metadata_version
+                )))
+            }
             (Ok(add), Ok(_)) => self.propose(caller, Command::AlterAcls { add, remove: Vec::new() }).await,
             (Err(error), _) | (_, Err(error)) => Err(error),
         };
@@ -408,6 +433,7 @@ fn resource(wire: AclResource) -> Option<ResourceType> {
         AclResource::Cluster => Some(ResourceType::Cluster),
         AclResource::TransactionalId => Some(ResourceType::TransactionalId),
         AclResource::User => Some(ResourceType::User),
+        AclResource::Subject => Some(ResourceType::Subject),
     }
 }
 
@@ -426,6 +452,7 @@ fn wire(acl: &Acl) -> AclRule {
         ResourceType::Cluster => AclResource::Cluster,
         ResourceType::TransactionalId => AclResource::TransactionalId,
         ResourceType::User => AclResource::User,
+        ResourceType::Subject => AclResource::Subject,
     };
     let pattern = match acl.pattern {
         PatternType::Literal => AclPattern::Literal,

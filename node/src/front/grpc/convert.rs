@@ -123,6 +123,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::NotReplica(_)
         | Rejection::AlreadyAssigned
         | Rejection::StaleGroupVersion(_)
+        | Rejection::Registry(_)
         | Rejection::Invalid(_) => ErrorCode::Rejected,
     }
 }

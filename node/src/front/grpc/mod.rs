@@ -11,6 +11,7 @@ mod groups;
 mod metadata;
 mod operations;
 mod produce;
+mod registry;
 mod restore;
 mod rules;
 mod stream_rights;
@@ -18,6 +19,7 @@ mod stream_rights;
 pub use access::AccessFront;
 pub use front::FrontLayer;
 pub use operations::OperationsFront;
+pub use registry::RegistryFront;
 
 use crate::access::Resource;
 use crate::broker::Broker;

@@ -10,7 +10,7 @@ use crate::broker::Broker;
 use crate::error::ServeError;
 use crate::meters::Sent;
 use crate::net;
-use crate::partition::{Acks, ProduceCall, ProduceResult};
+use crate::partition::{Acks, CatchUp, ProduceCall, ProduceResult};
 use crate::quota::Traffic;
 use crate::spans;
 use bytes::Bytes;
@@ -166,7 +166,7 @@ async fn read(
             let _ = tx.try_send(Ok((response, slot)));
             drop(budget);
         };
-        start(broker, &mut rights, request, span, answer);
+        start(broker, &mut rights, request, span, answer).await;
     }
     Ok(())
 }
@@ -186,7 +186,7 @@ fn timeout_of(timeout_ms: u32) -> Duration {
     }
 }
 
-fn start(
+async fn start(
     broker: &Arc<Broker>,
     rights: &mut StreamRights,
     request: v1::ProduceRequest,
@@ -251,6 +251,7 @@ fn start(
         answer(v1::ProduceResponse { request_id, partitions, throttle_ms: 0 });
     });
     let call = ProduceCall::new(count, done);
+    let mut catch_up = CatchUp::default();
     for (slot, wanted) in request.partitions.into_iter().enumerate() {
         let completion = call.completion(slot);
         let found = rights
@@ -258,13 +259,10 @@ fn start(
             .and_then(|()| convert::topic_partition(&wanted.topic_id, wanted.partition))
             .and_then(|tp: TopicPartition| broker.partition_or_error(tp));
         match found {
-            Ok(partition) => partition.produce(
-                wanted.batches,
-                acks,
-                convert::epoch_of(wanted.leader_epoch),
-                deadline_ms,
-                completion,
-            ),
+            Ok(partition) => {
+                let epoch = convert::epoch_of(wanted.leader_epoch);
+                partition.produce(wanted.batches, acks, epoch, deadline_ms, &mut catch_up, completion).await;
+            }
             Err(error) => completion.complete(Err(error)),
         }
     }

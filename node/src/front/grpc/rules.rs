@@ -164,6 +164,18 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("CountTraffic", Cluster(ClusterAction)),
         ],
     ),
+    (
+        // The rights depend on aliases, topics and references, so `crate::registry` checks them.
+        "strandline.v1.Registry",
+        &[
+            ("GetSchema", Login),
+            ("RegisterSchema", Login),
+            ("CheckSchema", Login),
+            ("ListRegistry", Login),
+            ("DeleteSchemas", Login),
+            ("Scope", Login),
+        ],
+    ),
 ];
 
 /// Returns what the method at `path` needs, such as `/strandline.v1.Strandline/Fetch`.
@@ -183,10 +195,11 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    const PROTOCOLS: [&str; 3] = [
+    const PROTOCOLS: [&str; 4] = [
         include_str!("../../../../client/wire/proto/strandline.proto"),
         include_str!("../../../../client/wire/proto/operations.proto"),
         include_str!("../../../../client/wire/proto/access.proto"),
+        include_str!("../../../../client/wire/proto/registry.proto"),
     ];
 
     /// Paths of all methods in a protocol file.

@@ -59,7 +59,7 @@ pub fn denied(resource: ResourceType) -> ResponseError {
         ResourceType::Topic => TopicAuthorizationFailed,
         ResourceType::Group => GroupAuthorizationFailed,
         ResourceType::TransactionalId => TransactionalIdAuthorizationFailed,
-        ResourceType::Cluster | ResourceType::User => ClusterAuthorizationFailed,
+        ResourceType::Cluster | ResourceType::User | ResourceType::Subject => ClusterAuthorizationFailed,
     }
 }
 
@@ -118,6 +118,7 @@ fn of_rejection(rejection: &Rejection) -> ResponseError {
         | Rejection::BrokerHoldsReplicas { .. }
         | Rejection::AlreadyAssigned
         | Rejection::StaleGroupVersion(_)
+        | Rejection::Registry(_)
         | Rejection::Invalid(_) => InvalidRequest,
     }
 }

@@ -1,14 +1,18 @@
 //! `strandline acl`.
 
+mod rule_set;
+
 use super::connect;
 use super::user::nothing_found;
 use crate::cli::Global;
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::table::table;
-use serde_json::{Value, json};
+use rule_set::{Filters, Rules};
 use std::net::IpAddr;
-use strandline_client::{AclFilter, AclOperation, AclResource, AclRule, Admin, NameMatching};
+use strandline_client::{
+    AclFilter, AclOperation, AclResource, AclRule, Admin, NameMatching, SubjectRule, SubjectRuleFilter,
+};
 
 /// Kafka's name for the cluster as a resource of rules.
 const CLUSTER_NAME: &str = "kafka-cluster";
@@ -16,13 +20,13 @@ const CLUSTER_NAME: &str = "kafka-cluster";
 /// Manage access rules: which user may do what
 ///
 /// Without a rule a user may do nothing; rules that deny win over rules that allow. The rules hold for Kafka
-/// clients, the SDK, this program and HTTP alike, and are those that kafka-acls.sh shows. They apply if the
-/// nodes run with authorizer.enable=true. Users in super.users may do everything.
+/// clients, the SDK, this program and HTTP alike, and are those that kafka-acls.sh shows, except for the rules
+/// for subjects. They apply if the nodes run with authorizer.enable=true. Users in super.users may do everything.
 ///
 /// Here --user names the user of the rule. To log in, use --login, --client-config or STRANDLINE_USER.
 #[derive(Debug, clap::Subcommand)]
 pub enum AclCommand {
-    /// List rules: all, those of a user, or those that apply to a topic or group
+    /// List rules: all, those of a user, or those that apply to a topic, group or subject
     #[command(after_help = "\
 Examples:
     strandline acl list
@@ -41,6 +45,7 @@ Examples:
     strandline acl add --user alice --topic 'orders.*' --allow read,write
     strandline acl add --user billing --consumer --topic orders --group billing
     strandline acl add --user shop --producer --topic orders
+    strandline acl add --user ci --subject 'orders-*' --allow write
     strandline acl add --user bob --cluster --allow describe
     strandline acl add --user '*' --topic secret --deny all
     strandline acl add --user alice --topic orders --allow read --host 10.0.0.7
@@ -104,6 +109,9 @@ pub struct Things {
     /// Consumer group or pattern; may be repeated
     #[arg(long = "group", value_name = "PATTERN")]
     pub groups: Vec<String>,
+    /// Subject of the schema registry, or pattern; may be repeated
+    #[arg(long = "subject", value_name = "PATTERN")]
+    pub subjects: Vec<String>,
     /// Transactional id or pattern; may be repeated
     #[arg(long = "transactional-id", value_name = "PATTERN")]
     pub transactional_ids: Vec<String>,
@@ -116,6 +124,11 @@ pub struct Things {
 }
 
 impl Things {
+    fn is_empty(&self) -> bool {
+        self.each().is_empty() && self.subjects.is_empty()
+    }
+
+    /// Returns the things other than subjects.
     fn each(&self) -> Vec<(AclResource, &str)> {
         let named = [
             (AclResource::Topic, &self.topics),
@@ -142,10 +155,10 @@ pub struct Rights {
     /// Operations to deny
     #[arg(long, value_name = "OPERATION,…", value_delimiter = ',')]
     pub deny: Vec<AclOperation>,
-    /// Allow what a consumer needs: read on the topics and groups
+    /// Allow what a consumer needs: read on the topics and groups, describe on the subjects
     #[arg(long)]
     pub consumer: bool,
-    /// Allow what a producer needs: write and create on the topics
+    /// Allow what a producer needs: write and create on the topics, write on the subjects
     #[arg(long)]
     pub producer: bool,
 }
@@ -159,22 +172,25 @@ impl Rights {
         self.consumer || self.producer || !self.allow.is_empty() || !self.deny.is_empty()
     }
 
-    /// Operations on one kind of thing, and whether they are allowed.
-    fn on(&self, kind: AclResource) -> Vec<(AclOperation, bool)> {
+    /// Operations on one kind of thing, and whether they are allowed. `None` stands for subjects.
+    fn on(&self, kind: Option<AclResource>) -> Vec<(AclOperation, bool)> {
         use AclOperation::{Create, Describe, Read, Write};
         let mut rights: Vec<_> = self.allow.iter().map(|operation| (*operation, true)).collect();
         rights.extend(self.deny.iter().map(|operation| (*operation, false)));
         // The same rules as kafka-acls.sh makes.
         match kind {
-            AclResource::Topic if self.consumer => rights.extend([(Read, true), (Describe, true)]),
-            AclResource::Group if self.consumer => rights.push((Read, true)),
+            Some(AclResource::Topic) if self.consumer => rights.extend([(Read, true), (Describe, true)]),
+            Some(AclResource::Group) if self.consumer => rights.push((Read, true)),
+            None if self.consumer => rights.push((Describe, true)),
             _ => {}
         }
         match kind {
-            AclResource::Topic if self.producer => {
+            Some(AclResource::Topic) if self.producer => {
                 rights.extend([(Write, true), (Describe, true), (Create, true)])
             }
-            AclResource::TransactionalId if self.producer => rights.extend([(Write, true), (Describe, true)]),
+            Some(AclResource::TransactionalId) | None if self.producer => {
+                rights.extend([(Write, true), (Describe, true)])
+            }
             _ => {}
         }
         rights.sort();
@@ -198,33 +214,38 @@ fn check_host(host: Option<&str>) -> Result<(), Failure> {
 }
 
 /// Returns all rules that the options describe.
-fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Vec<AclRule>, Failure> {
+fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Rules, Failure> {
     let user = who.user.as_deref().ok_or_else(|| {
         Failure::usage("the rule has no user")
             .hint("name it with --user NAME; --user '*' stands for everybody")
     })?;
-    let things = what.each();
-    if things.is_empty() {
-        let hint = "name it with --topic, --group, --transactional-id, --user-principal or --cluster";
+    if what.is_empty() {
+        let hint =
+            "name it with --topic, --group, --subject, --transactional-id, --user-principal or --cluster";
         return Err(Failure::usage("the rule protects nothing").hint(hint));
     }
     if !rights.are_given() {
         let hint = "add --allow read,write, --deny all, --consumer or --producer";
         return Err(Failure::usage("the rule neither allows nor denies anything").hint(hint));
     }
-    if rights.consumer && what.groups.is_empty() && what.topics.is_empty() {
+    if rights.consumer && what.groups.is_empty() && what.topics.is_empty() && what.subjects.is_empty() {
         return Err(Failure::usage("--consumer needs --topic, and --group for consumers in a group"));
     }
-    let mut rules = Vec::new();
-    for (kind, name) in things {
-        for (operation, allow) in rights.on(kind) {
+    let principal = who.principal().expect("checked above");
+    let host = who.host.as_deref().unwrap_or("*");
+    let mut rules = Rules::default();
+    for (kind, name) in what.each() {
+        for (operation, allow) in rights.on(Some(kind)) {
             let mut rule = AclRule::allow(user, operation, kind, name);
-            rule.principal = who.principal().expect("checked above");
-            rule.allow = allow;
-            if let Some(host) = &who.host {
-                rule.host.clone_from(host);
-            }
-            rules.push(rule);
+            (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
+            rules.general.push(rule);
+        }
+    }
+    for name in &what.subjects {
+        for (operation, allow) in rights.on(None) {
+            let mut rule = SubjectRule::allow(user, operation, name);
+            (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
+            rules.subjects.push(rule);
         }
     }
     match rules.is_empty() {
@@ -234,26 +255,32 @@ fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Vec<AclRule>, Fail
 }
 
 /// Returns filters for the rules to list (`applying`: also those whose pattern includes a name) or to remove.
-fn filters(who: &Who, what: &Things, applying: bool) -> Vec<AclFilter> {
+fn filters(who: &Who, what: &Things, applying: bool) -> Filters {
     let base = AclFilter { principal: who.principal(), host: who.host.clone(), ..AclFilter::default() };
-    let things = what.each();
-    if things.is_empty() {
-        return vec![base];
+    let mut for_subjects = SubjectRuleFilter::default();
+    (for_subjects.principal, for_subjects.host) = (who.principal(), who.host.clone());
+    if what.is_empty() {
+        return Filters { general: vec![base], subjects: vec![for_subjects] };
     }
-    let filter = |(kind, name): (AclResource, &str)| {
-        let written = AclRule::allow("-", AclOperation::All, kind, name);
-        AclFilter {
-            resource: Some(kind),
-            matching: match written.prefixed {
-                true => NameMatching::Prefixed,
-                false if applying => NameMatching::Applying,
-                false => NameMatching::Literal,
-            },
-            name: Some(written.name),
-            ..base.clone()
-        }
+    let select = |pattern: &str| {
+        let written = SubjectRule::allow("-", AclOperation::All, pattern);
+        let matching = match written.prefixed {
+            true => NameMatching::Prefixed,
+            false if applying => NameMatching::Applying,
+            false => NameMatching::Literal,
+        };
+        (Some(written.name), matching)
     };
-    things.into_iter().map(filter).collect()
+    let general = what.each().into_iter().map(|(kind, pattern)| {
+        let (name, matching) = select(pattern);
+        AclFilter { resource: Some(kind), matching, name, ..base.clone() }
+    });
+    let subjects = what.subjects.iter().map(|pattern| {
+        let mut filter = for_subjects.clone();
+        (filter.name, filter.matching) = select(pattern);
+        filter
+    });
+    Filters { general: general.collect(), subjects: subjects.collect() }
 }
 
 pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<(), Failure> {
@@ -265,32 +292,28 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
     match command {
         AclCommand::List { who, what } => {
             let admin = connect(&global).await?.admin();
-            let mut found = Vec::new();
-            for filter in filters(&who, &what, true) {
-                found.extend(admin.list_acls(&filter).await?);
-            }
-            show(found, out)
+            show(filters(&who, &what, true).list(&admin).await?, out)
         }
         AclCommand::Add { who, what, rights } => {
             check_host(who.host.as_deref())?;
             let rules = rules(&who, &what, &rights)?;
             let admin = connect(&global).await?.admin();
-            admin.add_acls(&rules).await?;
+            rules.add(&admin).await?;
             show(rules, out)?;
             remark(&admin, &who, out).await;
             Ok(())
         }
         AclCommand::Remove { who, what, rights, dry_run } => {
             let filters = match rights.are_given() {
-                true => rules(&who, &what, &rights)?.iter().map(AclFilter::from).collect(),
-                false if who.user.is_none() && who.host.is_none() && what.each().is_empty() => {
+                true => rules(&who, &what, &rights)?.filters(),
+                false if who.user.is_none() && who.host.is_none() && what.is_empty() => {
                     return Err(Failure::usage("this would remove all access rules; nothing was done").hint(
-                        "name a user, topic, group or --cluster; --dry-run shows what would be removed",
+                        "name a user, topic, group, subject or --cluster; --dry-run shows what would be removed",
                     ));
                 }
                 false => filters(&who, &what, false),
             };
-            let removed = connect(&global).await?.admin().remove_acls(&filters, dry_run).await?;
+            let removed = filters.remove(&connect(&global).await?.admin(), dry_run).await?;
             if removed.is_empty() {
                 return Err(nothing_found("no access rule matches; nothing was removed".to_owned())
                     .hint("`strandline acl list` shows the rules as they were written"));
@@ -324,38 +347,27 @@ async fn remark(admin: &Admin, who: &Who, out: Output) {
     }
 }
 
-fn show(mut rules: Vec<AclRule>, out: Output) -> Result<(), Failure> {
-    rules.sort_by(|a, b| (&a.principal, a).cmp(&(&b.principal, b)));
+fn show(mut rules: Rules, out: Output) -> Result<(), Failure> {
+    rules.general.sort();
+    rules.subjects.sort();
+    let mut rules = rules.rows();
     rules.dedup();
-    let documents: Vec<Value> = rules
-        .iter()
-        .map(|rule| {
-            json!({
-                "principal": rule.principal, "host": rule.host, "permission": permission(rule),
-                "operation": rule.operation.to_string(), "resource": rule.resource.to_string(),
-                "name": rule.name, "prefixed": rule.prefixed,
-            })
-        })
-        .collect();
-    out.show(&documents, || {
+    rules.sort_by(|a, b| a.principal.cmp(&b.principal));
+    // The members of a `Value` are sorted, which scripts may have come to rely on.
+    out.show(&serde_json::json!(rules), || {
         let rows = rules.iter().map(|rule| {
             let user = rule.principal.strip_prefix("User:").unwrap_or(&rule.principal);
-            let name = if rule.resource == AclResource::Cluster { "-".to_owned() } else { rule.pattern() };
             [
                 user.to_owned(),
-                permission(rule).to_owned(),
-                rule.operation.to_string(),
-                rule.resource.to_string(),
-                name,
+                rule.permission.to_owned(),
+                rule.operation.clone(),
+                rule.resource.clone(),
+                rule.pattern(),
                 rule.host.clone(),
             ]
         });
         table(["user", "rule", "operation", "on", "name", "from"], rows)
     })
-}
-
-fn permission(rule: &AclRule) -> &'static str {
-    if rule.allow { "allow" } else { "deny" }
 }
 
 #[cfg(test)]
@@ -368,17 +380,12 @@ mod tests {
         let crate::cli::Command::Acl(AclCommand::Add { who, what, rights }) = cli.command else {
             panic!("{line}")
         };
-        let text = |rule: AclRule| {
-            format!(
-                "{} {} {} {} {}",
-                rule.principal,
-                permission(&rule),
-                rule.operation,
-                rule.resource,
-                rule.pattern()
-            )
+        let text = |rule: rule_set::Row| {
+            let rule_set::Row { principal, permission, operation, resource, name, .. } = &rule;
+            let star = if rule.prefixed { "*" } else { "" };
+            format!("{principal} {permission} {operation} {resource} {name}{star}")
         };
-        Ok(rules(&who, &what, &rights)?.into_iter().map(text).collect())
+        Ok(rules(&who, &what, &rights)?.rows().into_iter().map(text).collect())
     }
 
     #[test]
@@ -394,6 +401,10 @@ mod tests {
         assert_eq!(
             described("strandline acl add --user User:* --cluster --deny alter").unwrap(),
             ["User:* deny alter cluster kafka-cluster"]
+        );
+        assert_eq!(
+            described("strandline acl add --user ci --subject orders-* --producer").unwrap(),
+            ["User:ci allow write subject orders-*", "User:ci allow describe subject orders-*"]
         );
     }
 

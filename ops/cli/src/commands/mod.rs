@@ -15,6 +15,7 @@ pub mod gateway;
 pub mod group;
 pub mod produce;
 mod reference;
+pub mod schema;
 pub mod serve;
 pub mod topic;
 pub mod user;
@@ -53,6 +54,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Produce(args) => run_on_threads(DATA_THREADS, produce::run(args, &global, out)),
         Command::Consume(args) => run_on_threads(DATA_THREADS, consume::run(args, &global, out)),
         Command::Group(command) => run_on_one_thread(group::run(command, &global, out)),
+        Command::Schema(command) => run_on_one_thread(schema::run(command, &global, out)),
         Command::Dlq(command) => run_on_one_thread(dlq::run(command, &global, out)),
         Command::Cluster(command) => run_on_threads(1, cluster::run(command, &global, out)),
         Command::User(command) => run_on_one_thread(user::run(command, &global, out)),

@@ -52,8 +52,8 @@ impl Dev {
     }
 
     /// Starts on a directory that already contains `data`.
-    pub fn start_on(dir: tempfile::TempDir, nodes: u16) -> Dev {
-        Dev::start_in(dir, free_ports(nodes * 4), nodes, &[], &[])
+    pub fn start_on(dir: tempfile::TempDir, nodes: u16, flags: &[&str]) -> Dev {
+        Dev::start_in(dir, free_ports(nodes * 4), nodes, flags, &[])
     }
 
     /// Stops with Ctrl-C, then starts on the same directory with this number of nodes and other ports.

@@ -5,6 +5,7 @@ use crate::access::{AclOperation, AclPermission, PatternType, ResourceType, Scra
 use crate::consumer_group::{ConsumerMember, GroupEpoch, Partitions};
 use crate::image::{BrokerEndpoints, DamageReport, GroupMember};
 use crate::quotas::QuotaName;
+use crate::registry::{Mode, Refusal, SchemaKind, SchemaReference, StoredSchema};
 use crate::snapshot;
 use strandline_record::Offset;
 
@@ -365,6 +366,62 @@ fn commands_of_version_4_keep_their_bytes() {
     let agreed = bytes("2401010101610131010162");
     assert_eq!((command.encode(), command.required_version()), (agreed.clone(), MetadataVersion::V4));
     assert_eq!(Command::decode(&agreed), Ok(command));
+}
+
+fn registration() -> Command {
+    let schema = StoredSchema {
+        kind: SchemaKind::Json,
+        text: [9].into(),
+        references: vec![SchemaReference { name: "n".into(), subject: "r".into(), version: 3 }],
+        metadata: Some("m".into()),
+        rule_set: None,
+        digest: [1; 32],
+        text_digest: [2; 32],
+        resolved_digest: None,
+        guid: Uuid::from_u128(0x70),
+        record_name: Some("o".into()),
+    };
+    let new = NewVersion { schema: Arc::new(schema), id: Some(4), version: None, now_ms: 1 };
+    Command::RegisterSchema { subject: Subject::parse("s"), new, seen: 5, max_bytes: 6 }
+}
+
+#[test]
+fn commands_of_version_5_keep_their_bytes() {
+    let subject = || Subject::parse("s");
+    let alter = |change| Command::AlterRegistryScope { scope: subject(), change, seen: 5, max_bytes: 6 };
+    let rule = Acl {
+        resource: ResourceType::Subject,
+        pattern: PatternType::Literal,
+        name: "s".into(),
+        principal: "User:a".into(),
+        host: "*".into(),
+        operation: AclOperation::Write,
+        permission: AclPermission::Allow,
+    };
+    let digests = "01".repeat(32) + &"02".repeat(32);
+    let registered = format!(
+        "25012e017302010901016e01720301016d00{digests}00100000000000000000000000000000007001016f010400020506"
+    );
+    let deletion =
+        Command::DeleteSchemas { subject: subject(), versions: Versions::One(2), permanent: true, seen: 5 };
+    for (command, agreed) in [
+        (registration(), &*registered),
+        (deletion, "26012e017301020105"),
+        (alter(ScopeChange::Settings([("a".into(), "1".into())].into())), "27012e01730001016101310506"),
+        (alter(ScopeChange::Mode { mode: Some(Mode::Import), force: true }), "27012e0173010103010506"),
+        (alter(ScopeChange::DeleteContext), "27012e0173020506"),
+        (Command::AlterAcls { add: vec![], remove: vec![rule] }, "2000010500017306557365723a61012a0201"),
+    ] {
+        let agreed = bytes(agreed);
+        assert_eq!((command.encode(), command.required_version()), (agreed.clone(), MetadataVersion::V5));
+        assert_eq!(Command::decode(&agreed), Ok(command));
+    }
+    let responses = [
+        Response::SchemaRegistered { id: 1, version: 2 },
+        Response::SchemasDeleted(vec![3]),
+        Response::Rejected(Rejection::Registry(Refusal::Full { bytes: 4, max_bytes: 5 })),
+    ];
+    assert_eq!(postcard::to_stdvec(&responses).unwrap(), bytes("08010209010307210d0405"));
 }
 
 #[test]

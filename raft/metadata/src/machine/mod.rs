@@ -14,6 +14,7 @@
 //!   replication  SetReplication  OrderReassignment  SetCordoned  SetStandby
 //!   access      AlterCredentials  AlterAcls
 //!   node_configs  AlterNodeConfigs
+//!   registry    RegisterSchema  DeleteSchemas  AlterRegistryScope
 //!   order, access_order  Ordered
 //!   here        FormCluster  AllocateProducerIds  SetMetadataVersion
 //! ```
@@ -39,6 +40,7 @@ mod offsets;
 mod order;
 mod partitions;
 mod quotas;
+mod registry;
 mod replication;
 mod store;
 mod topics;
@@ -176,6 +178,15 @@ fn decide(
         }
         Command::AlterCredentials { changes } => access::alter_credentials(image, changes, order, delta),
         Command::AlterAcls { add, remove } => access::alter_acls(image, add, remove, order, delta),
+        Command::RegisterSchema { subject, new, seen, max_bytes } => {
+            registry::register(image, subject, new, *seen, *max_bytes, delta)
+        }
+        Command::DeleteSchemas { subject, versions, permanent, seen } => {
+            registry::delete(image, subject, *versions, *permanent, *seen, delta)
+        }
+        Command::AlterRegistryScope { scope, change, seen, max_bytes } => {
+            registry::alter_scope(image, scope, change, *seen, *max_bytes, delta)
+        }
         Command::Batch(_) | Command::Ordered { .. } => {
             Err(Rejection::Invalid("commands are nested too deeply".to_owned()))
         }

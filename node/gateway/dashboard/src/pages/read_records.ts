@@ -1,6 +1,6 @@
 // Reads one page of records of a partition.
 
-import { query, request } from "../api";
+import { Problem, query, request } from "../api";
 import type { RecordPage, StoredRecord } from "../types";
 
 /// Maximum number of records in a response.
@@ -10,15 +10,38 @@ const MOST = 10_000;
 export type Place = { by: "newest" } | { by: "before"; offset: number } | { by: "offset"; offset: number } | { by: "time"; ms: number };
 
 /// A page of records. The previous page ends before the offset `from`.
-export type ReadPage = RecordPage & { from: number };
+export type ReadPage = RecordPage & {
+  from: number;
+  /// The reason why the records were read without decoding them.
+  undecoded: Problem | undefined;
+};
+
+/// The key as it is shown and searched for.
+export function keyText(record: StoredRecord): string | null {
+  if (record.key === null && record.keySchema === undefined) return null;
+  return typeof record.key === "string" ? record.key : JSON.stringify(record.key);
+}
 
 export async function readRecords(topic: string, partition: number, place: Place, max: number, signal: AbortSignal): Promise<ReadPage> {
   const path = `/v1/topics/${encodeURIComponent(topic)}/records`;
+  let undecoded: Problem | undefined;
+  // The records may be readable while their schemas are not.
+  const get = async (parameters: Record<string, number>): Promise<RecordPage> => {
+    if (undecoded === undefined) {
+      try {
+        return await request<RecordPage>(path + query({ ...parameters, decode: "true" }), { signal });
+      } catch (error) {
+        if (!(error instanceof Problem) || (error.document as { type?: string } | null | undefined)?.type !== "/docs#schemas-unavailable") throw error;
+        undecoded = error;
+      }
+    }
+    return request<RecordPage>(path + query(parameters), { signal });
+  };
   const read = async (from: { offset?: number; timestamp?: number }, max: number): Promise<ReadPage> => {
-    const page = await request<RecordPage>(path + query({ partition, max, ...from }), { signal });
+    const page = await get({ partition, max, ...from });
     // `request` keeps the text of long numbers, with which nothing can be calculated.
     const events = page.events.map((record) => ({ ...record, timestamp: Number(JSON.stringify(record.timestamp)) }));
-    return { ...page, events, from: events[0]?.offset ?? page.nextOffset };
+    return { ...page, events, undecoded, from: events[0]?.offset ?? page.nextOffset };
   };
   if (place.by === "time") return read({ timestamp: place.ms }, max);
   if (place.by === "offset") return read({ offset: place.offset }, max);

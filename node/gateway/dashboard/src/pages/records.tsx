@@ -1,18 +1,22 @@
 // The records of a partition: the newest, from an offset or time, or those with a given key.
 
 import { useCallback, useEffect, useRef, useState } from "react";
-import { Problem } from "../api";
+import { Problem, query } from "../api";
 import { count, dateTime } from "../format";
 import { findKey, type Found } from "./find_key";
-import { readRecords, type Place, type ReadPage } from "./read_records";
+import { keyText, readRecords, type Place, type ReadPage } from "./read_records";
 import { go, link } from "../route";
-import type { StoredRecord } from "../types";
+import type { StoredRecord, UsedSchema } from "../types";
 import { Badge, Empty, Field, Panel, ProblemMessage } from "../ui";
 
 const SHOWN = 50;
 
+function isTombstone(record: StoredRecord): boolean {
+  return record.value === null && record.valueSchema === undefined;
+}
+
 function preview(record: StoredRecord): string {
-  if (record.value === null) return "no value (tombstone)";
+  if (isTombstone(record)) return "no value (tombstone)";
   return typeof record.value === "string" ? record.value : JSON.stringify(record.value);
 }
 
@@ -26,7 +30,22 @@ function pretty(record: StoredRecord): string {
   }
 }
 
-function Row({ record, partition }: { record: StoredRecord; partition?: number }) {
+/// Names the schema of a decoded key or value, or says why it was not decoded.
+function Decoding(props: { part: "Key" | "Value"; topic: string; schema: UsedSchema | undefined; error: string | undefined }) {
+  const { part, schema, error } = props;
+  if (error !== undefined) return <p className="undecoded"><strong>{part} not decoded:</strong> {error}</p>;
+  if (schema === undefined) return null;
+  const target = link("schemas") + query({ id: schema.id, guid: schema.guid, prefer: `${props.topic}-${part.toLowerCase()}` });
+  return (
+    <p className="muted">
+      {part} decoded with <a href={target}>schema {schema.id}</a>
+      {schema.message !== undefined && <>, message <code>{schema.message}</code></>}
+      {schema.guid !== undefined && ", which a header names"}
+    </p>
+  );
+}
+
+function Row({ topic, record, partition }: { topic: string; record: StoredRecord; partition?: number }) {
   const [open, setOpen] = useState(false);
   const headers = Object.entries(record.headers);
   return (
@@ -34,13 +53,19 @@ function Row({ record, partition }: { record: StoredRecord; partition?: number }
       <button type="button" className="record" aria-expanded={open} onClick={() => setOpen(!open)}>
         <span className="num offset">{partition === undefined ? record.offset : `${partition}:${record.offset}`}</span>
         <time className="extra">{dateTime(record.timestamp)}</time>
-        <span className="key">{record.key ?? <i>no key</i>}</span>
-        <span className="value">{preview(record).slice(0, 300)}</span>
+        <span className="key">{keyText(record) ?? <i>no key</i>}</span>
+        <span className="value">
+          {record.valueError !== undefined && <Badge tone="warn" title={record.valueError}>not decoded</Badge>}
+          {preview(record).slice(0, 300)}
+        </span>
       </button>
       {open && (
         <div className="record-more">
           <p className="muted">{dateTime(record.timestamp)}{record.valueEncoding !== undefined && ` · stored as ${record.valueEncoding}`}</p>
-          <pre tabIndex={0}>{record.value === null ? "no value" : pretty(record)}</pre>
+          <Decoding part="Key" topic={topic} schema={record.keySchema} error={record.keyError} />
+          {record.keySchema !== undefined && <pre className="decoded-key" tabIndex={0}>{JSON.stringify(record.key)}</pre>}
+          <Decoding part="Value" topic={topic} schema={record.valueSchema} error={record.valueError} />
+          <pre tabIndex={0}>{isTombstone(record) ? "no value" : pretty(record)}</pre>
           {headers.length > 0 && (
             <dl>
               {headers.map(([name, value]) => (
@@ -153,6 +178,7 @@ export function Records(props: { topic: string; partitions: number | undefined; 
         )}
       </form>
       {problem !== undefined && <ProblemMessage problem={problem} />}
+      {page?.undecoded !== undefined && <p className="undecoded" role="status"><strong>Shown as stored:</strong> {page.undecoded.message}</p>}
       {found !== null && (
         <p className="muted note">
           {busy ? "Searching" : "Searched"} the newest {count(found.searched)} records of {count(found.partitions)} partitions{found.complete ? " (all of them)" : ""}. <Badge tone="plain">{found.records.length} found</Badge>
@@ -163,8 +189,8 @@ export function Records(props: { topic: string; partitions: number | undefined; 
       )}
       {found !== null && !busy && found.records.length === 0 && <Empty title="No record with this key was found" />}
       <ol className="records" aria-label="Records" ref={list}>
-        {page !== null && records.map((record) => <Row key={record.offset} record={record} />)}
-        {found?.records.map(({ partition, record }) => <Row key={`${partition}-${record.offset}`} record={record} partition={partition} />)}
+        {page !== null && records.map((record) => <Row key={record.offset} topic={topic} record={record} />)}
+        {found?.records.map(({ partition, record }) => <Row key={`${partition}-${record.offset}`} topic={topic} record={record} partition={partition} />)}
       </ol>
     </Panel>
   );

@@ -6,6 +6,7 @@ import { compact, count, rate } from "../format";
 import { PagedTable } from "../paged";
 import { Partitions } from "./partitions";
 import { Records } from "./records";
+import { SubjectsOfTopic } from "./schema_links";
 import { go, link } from "../route";
 import type { TopicSummary } from "../types";
 import { Badge, Empty, Panel } from "../ui";
@@ -71,6 +72,7 @@ function Topic({ name, parameters }: { name: string; parameters: URLSearchParams
     <>
       <p className="crumbs">
         <a href={link("topics")}>Topics</a> / <strong>{name}</strong>
+        <SubjectsOfTopic topic={name} />
       </p>
       {problem !== undefined && problem.status === 404 ? (
         <Panel>

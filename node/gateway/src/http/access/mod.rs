@@ -10,22 +10,25 @@
 //! Answers are remembered for [`REMEMBER`]. In a cluster without logins and access rules (`demands`) nothing is asked
 //! about a caller.
 
+mod codecs;
 mod demands;
 mod login;
 mod origin;
 mod rules;
 
+pub(crate) use codecs::codec;
 pub(crate) use login::routes;
 
 use super::admission::Peer;
 use super::problem::{self, Problem};
+use super::registry;
 use crate::app::{App, AppState};
 use axum::RequestExt;
 use axum::extract::{MatchedPath, RawPathParams, Request, State};
 use axum::http::header::{AUTHORIZATION, USER_AGENT, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use demands::Demands;
 use parking_lot::Mutex;
 use rules::Rule;
@@ -34,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_client::schemas::Schemas;
 use strandline_client::{AccessAnswer, AccessQuestion, AclOperation, AclResource, Client};
 use tokio::time::Instant;
 
@@ -74,6 +78,7 @@ pub(crate) struct Access {
     demands: demands::Known,
     answers: Mutex<BTreeMap<Fingerprint, (Instant, Verdict)>>,
     sessions: login::Sessions,
+    codecs: codecs::Codecs,
     /// The last refusal of the gateway's own login, and when it was logged.
     reported: Mutex<Option<(String, Instant)>>,
 }
@@ -140,12 +145,12 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         Some(demands) => demands,
         // The page itself has no data, and shows that the cluster does not answer.
         None if rule == Rule::Page => return next.run(request).await,
-        None => return unknown_demands().into_response(),
+        None => return refused(unknown_demands(), request.uri().path(), request.headers()),
     };
     if app.access.sessions.find(request.headers()).is_some()
         && let Err(problem) = origin::check(request.method(), request.headers())
     {
-        return problem.into_response();
+        return refused(problem, request.uri().path(), request.headers());
     }
     let host = request.extensions().get::<Peer>().map(|peer| peer.0.ip().to_string()).unwrap_or_default();
     let name = format!("{} {}", request.method(), route.as_deref().unwrap_or_default());
@@ -166,12 +171,14 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
             Err(rejection) => Err(Problem::invalid(rejection.body_text())),
         },
     };
+    let (path, headers) = (request.uri().path(), request.headers());
+    let wants_page = rule == Rule::Page && !registry::is_addressed(path, headers);
     match answer {
         Ok(principal) => caller.principal = principal,
-        Err(problem) if problem.status() == StatusCode::UNAUTHORIZED && rule == Rule::Page => {
+        Err(problem) if problem.status() == StatusCode::UNAUTHORIZED && wants_page => {
             return login::page(StatusCode::UNAUTHORIZED, None);
         }
-        Err(problem) => return refused(problem, request.headers()),
+        Err(problem) => return refused(problem, path, headers),
     }
     CALLER.scope(caller, next.run(request)).await
 }
@@ -194,12 +201,12 @@ fn authorization(app: &App, headers: &HeaderMap) -> Arc<str> {
 
 /// Asks programs for credentials. Browsers are not asked: they would open their own dialogue instead of the
 /// dashboard's login, and keep the password after a logout.
-fn refused(problem: Problem, headers: &HeaderMap) -> Response {
+fn refused(problem: Problem, path: &str, headers: &HeaderMap) -> Response {
     let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     // PowerShell pretends to be a browser, but sends its credentials only when asked.
     let is_browser = agent.starts_with("Mozilla/") && !agent.contains("PowerShell/");
     let asks = problem.status() == StatusCode::UNAUTHORIZED && !is_browser;
-    let mut response = problem.into_response();
+    let mut response = registry::refusal(problem, path, headers);
     if asks {
         response.headers_mut().insert(
             WWW_AUTHENTICATE,
@@ -406,6 +413,23 @@ pub(crate) fn until_refused(
 /// The caller's principal; empty where callers are not checked.
 pub(crate) fn principal() -> Arc<str> {
     CALLER.try_with(|caller| caller.principal.clone()).unwrap_or_default()
+}
+
+/// The schema registry, with the rights of the caller instead of the gateway's.
+pub(crate) fn schemas(app: &App) -> Schemas {
+    let (mut schemas, admin) = (app.client.schemas(), app.client.admin());
+    // The own node answers without the network, also while other nodes hang.
+    if let (Some(_), [own]) = (&app.host.node, &*admin.bootstrap_addresses()) {
+        schemas = schemas.preferring(own.clone());
+    }
+    let for_caller = |caller: &Caller| {
+        let check = admin
+            .check_caller(&caller.authorization, &caller.host)
+            .for_request(&caller.request)
+            .demanding(caller.demands.login, caller.demands.rights);
+        schemas.clone().on_behalf_of(&check)
+    };
+    CALLER.try_with(for_caller).unwrap_or(schemas)
 }
 
 /// Checks that the caller may do with this topic what the route does.

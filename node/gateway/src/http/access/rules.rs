@@ -1,6 +1,7 @@
 //! The right that each route needs: the same operations and resources as the Kafka request that does the
 //! same.
 
+use crate::http::registry;
 use axum::extract::RawPathParams;
 use axum::http::{Method, Uri};
 use strandline_client::AclOperation::{self, Alter, Delete, Describe, Read, Write};
@@ -87,8 +88,12 @@ pub(super) fn find(method: &Method, route: Option<&str>) -> Rule {
     // There is no such path, which everybody may learn.
     let Some(route) = route else { return Rule::Open };
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    let row = RULES.iter().find(|(of, path, _)| *of == method && *path == route);
-    row.map_or(Rule::Cluster(Alter), |(.., rule)| *rule)
+    match RULES.iter().find(|(of, path, _)| *of == method && *path == route) {
+        Some((.., rule)) => *rule,
+        // The nodes check the caller's rights to subjects (`super::schemas`).
+        None if registry::has_route(route) => Rule::LoggedIn,
+        None => Rule::Cluster(Alter),
+    }
 }
 
 /// The questions that are known before the handler runs.
@@ -130,11 +135,11 @@ mod tests {
             for method in methods.as_object().unwrap().keys() {
                 let method = method.to_uppercase();
                 let has = RULES.iter().any(|(of, route, _)| *of == method && route == path);
-                assert!(has, "{method} {path} needs a row in RULES");
+                assert!(has != registry::has_route(path), "{method} {path} needs one rule");
                 seen += 1;
             }
         }
-        assert!(seen > 25, "only {seen} routes were found");
+        assert!(seen > 65, "only {seen} routes were found");
     }
 
     #[tokio::test]
@@ -177,5 +182,6 @@ mod tests {
         assert_eq!(asked("POST", "/produce?topic=a%2Eb", "/produce").await, "write topic a.b");
         assert_eq!(asked("POST", "/produce", "/produce").await, "", "the events may name topics");
         assert_eq!(find(&Method::PATCH, Some("/v1/topics")), Rule::Cluster(Alter));
+        assert_eq!(find(&Method::PUT, Some("/contexts/{context}/mode/")), Rule::LoggedIn);
     }
 }

@@ -44,7 +44,7 @@ fn programs_are_asked_for_credentials_and_browsers_are_not() {
     let asks = |agent: &str| {
         let headers = HeaderMap::from_iter([(USER_AGENT, agent.parse().unwrap())]);
         let problem = Problem::new(StatusCode::UNAUTHORIZED, "not-logged-in", "no login");
-        refused(problem, &headers).headers().contains_key(WWW_AUTHENTICATE)
+        refused(problem, "/v1/topics", &headers).headers().contains_key(WWW_AUTHENTICATE)
     };
     assert!(asks("curl/8.5.0"));
     assert!(asks("Mozilla/5.0 (Windows NT; Windows NT 10.0; en-US) WindowsPowerShell/5.1.19041.1"));

@@ -1,5 +1,7 @@
 use super::*;
+use crate::http::document::RecordDocument;
 use proptest::prelude::*;
+use strandline_client::ConsumerRecord;
 
 fn topic() -> Arc<str> {
     "t".into()
@@ -45,7 +47,7 @@ fn sent(read: &ConsumerRecord) -> Record {
 }
 
 fn shown(record: &ConsumerRecord) -> String {
-    serde_json::to_string(&RecordDocument { record, place: false }).unwrap()
+    serde_json::to_string(&RecordDocument { record, decoded: None, place: false }).unwrap()
 }
 
 /// The event that is shown gives the same record.

@@ -7,7 +7,9 @@ mod queries;
 mod status;
 
 use super::pipeline::{Ingest, Stage};
+use super::schemas::Unchecked;
 use super::store::{Store, StoreError};
+use super::submit::NotSubmitted;
 use super::topics::NoTopics;
 use crate::app::AppState;
 use crate::http::problem::Problem;
@@ -89,6 +91,21 @@ impl From<NoTopics> for Problem {
                     .retry_after(Duration::from_secs(1))
             }
             NoTopics::Later(why) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, "store-unavailable", why),
+        }
+    }
+}
+
+impl From<NotSubmitted> for Problem {
+    fn from(error: NotSubmitted) -> Problem {
+        match error {
+            NotSubmitted::Topics(error) => error.into(),
+            NotSubmitted::Cluster(error) => error.into(),
+            NotSubmitted::Unchecked(error @ Unchecked::Store(_)) => unavailable(error.to_string()),
+            NotSubmitted::Unchecked(error @ Unchecked::Schema { .. }) => {
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "schema-unavailable", error.to_string())
+                    .hint("send the events again later; `strandline schema describe SUBJECT` shows whether the schema exists")
+                    .retry_after(Duration::from_secs(1))
+            }
         }
     }
 }

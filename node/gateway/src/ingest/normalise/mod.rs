@@ -58,6 +58,8 @@ pub enum Reason {
     InvalidTime,
     /// The event's own id is not a valid name.
     InvalidId,
+    /// The event does not match a schema of the registry.
+    SchemaMismatch,
 }
 
 impl Reason {
@@ -76,6 +78,7 @@ impl Reason {
             Reason::MissingTime => "missing_time",
             Reason::InvalidTime => "invalid_time",
             Reason::InvalidId => "invalid_id",
+            Reason::SchemaMismatch => "schema_mismatch",
         }
     }
 }

@@ -53,6 +53,8 @@ fn wire_kind(kind: ResourceType) -> i8 {
         ResourceType::Cluster => 4,
         ResourceType::TransactionalId => 5,
         ResourceType::User => 7,
+        // UNKNOWN. No filter of a Kafka request selects such a rule.
+        ResourceType::Subject => 0,
     }
 }
 

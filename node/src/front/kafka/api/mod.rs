@@ -55,7 +55,9 @@ pub fn operations(call: &Call, asked: bool, resource: Resource<'_>) -> i32 {
     let defined = match resource {
         Resource::Topic(_) => Operations::Topic,
         Resource::Group(_) => Operations::Group,
-        Resource::Cluster | Resource::TransactionalId(_) | Resource::User(_) => Operations::Cluster,
+        Resource::Cluster | Resource::TransactionalId(_) | Resource::User(_) | Resource::Subject(_) => {
+            Operations::Cluster
+        }
     };
     call.context().access.operations(call.rights.identity(), resource).bits() & defined as i32
 }

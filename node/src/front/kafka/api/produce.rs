@@ -8,7 +8,7 @@ use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
 use crate::front::kafka::codes::code;
 use crate::meters::Sent;
-use crate::partition::{Acks, ProduceCall, ProduceResult};
+use crate::partition::{Acks, CatchUp, ProduceCall, ProduceResult};
 use crate::quota::Traffic;
 use crate::spans;
 use bytes::Bytes;
@@ -91,12 +91,12 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
         let _ = answer.map(|answer| settled.send(answer));
         drop(budget);
     };
-    begin(call, request, finish);
+    begin(call, request, finish).await;
     Ok((Pending::Later(settling), throttled))
 }
 
 /// Appends all batches, and calls `finish` when the last one has its result.
-fn begin(
+async fn begin(
     call: Call,
     request: ProduceRequest,
     finish: impl FnOnce(&Call, Vec<Place>, Vec<PartitionOutcome>) + Send + 'static,
@@ -162,10 +162,13 @@ fn begin(
         finish(&call, places, all.collect());
     });
     let results = ProduceCall::new(begun.len(), done);
+    let mut catch_up = CatchUp::default();
     for (slot, (tp, records)) in begun.into_iter().enumerate() {
         let completion = results.completion(slot);
         match broker.partition_or_error(tp) {
-            Ok(partition) => partition.produce(records, acks, None, deadline_ms, completion),
+            Ok(partition) => {
+                partition.produce(records, acks, None, deadline_ms, &mut catch_up, completion).await
+            }
             Err(error) => completion.complete(Err(error)),
         }
     }

@@ -6,7 +6,7 @@ use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use strandline_client::{AclFilter, AclRule, Admin, Error, StoredUser};
+use strandline_client::{AclFilter, AclRule, Admin, Error, StoredUser, SubjectRule, SubjectRuleFilter};
 
 /// Most rules in one request.
 const RULES_AT_ONCE: usize = 1000;
@@ -18,6 +18,9 @@ pub struct AccessBackup {
     /// Names of the users that log in with a password.
     pub users: Vec<String>,
     pub rules: Vec<RuleBackup>,
+    /// Apart from `rules`, because programs that do not know subjects would refuse the whole backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subject_rules: Vec<RuleBackup>,
     /// SHA-256 of the file with the passwords, if the backup has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords_sha256: Option<String>,
@@ -27,15 +30,22 @@ impl AccessBackup {
     /// Returns the rules, those that deny first: a restore that ends halfway must not allow more than the whole.
     pub fn checked_rules(&self) -> Result<Vec<AclRule>, Failure> {
         let rules: Result<Vec<AclRule>, Error> = self.rules.iter().map(RuleBackup::rule).collect();
-        let mut rules = rules.map_err(|error| {
-            Failure::new(
-                Exit::Failure,
-                format_args!("the backup has an access rule that is not valid: {error}"),
-            )
-        })?;
+        let mut rules = rules.map_err(invalid_rule)?;
         rules.sort_by_key(|rule| rule.allow);
         Ok(rules)
     }
+
+    /// Like [`AccessBackup::checked_rules`], for subjects.
+    pub fn checked_subject_rules(&self) -> Result<Vec<SubjectRule>, Failure> {
+        let rules: Result<Vec<_>, Error> = self.subject_rules.iter().map(RuleBackup::subject_rule).collect();
+        let mut rules = rules.map_err(invalid_rule)?;
+        rules.sort_by_key(|rule| rule.allow);
+        Ok(rules)
+    }
+}
+
+fn invalid_rule(error: Error) -> Failure {
+    Failure::new(Exit::Failure, format_args!("the backup has an access rule that is not valid: {error}"))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +73,22 @@ impl From<AclRule> for RuleBackup {
     }
 }
 
+impl From<SubjectRule> for RuleBackup {
+    fn from(rule: SubjectRule) -> Self {
+        let SubjectRule { name, prefixed, principal, host, operation, allow, .. } = rule;
+        let (resource, operation) = ("subject".to_owned(), operation.to_string());
+        RuleBackup { resource, name, prefixed, principal, host, operation, allow }
+    }
+}
+
 impl RuleBackup {
+    fn subject_rule(&self) -> Result<SubjectRule, Error> {
+        let mut rule = SubjectRule::allow("", self.operation.parse()?, "");
+        (rule.name, rule.prefixed, rule.allow) = (self.name.clone(), self.prefixed, self.allow);
+        (rule.principal, rule.host) = (self.principal.clone(), self.host.clone());
+        Ok(rule)
+    }
+
     fn rule(&self) -> Result<AclRule, Error> {
         Ok(AclRule {
             resource: self.resource.parse()?,
@@ -79,11 +104,13 @@ impl RuleBackup {
 
 /// Asks for users and rules. If that is not allowed, the backup lacks them, with a warning.
 pub async fn save(admin: &Admin, warnings: &mut Vec<String>) -> Result<AccessBackup, Failure> {
-    let filter = AclFilter::default();
-    match futures::try_join!(admin.list_users(), admin.list_acls(&filter)) {
-        Ok((users, rules)) => Ok(AccessBackup {
+    let (filter, subjects) = (AclFilter::default(), SubjectRuleFilter::default());
+    match futures::try_join!(admin.list_users(), admin.list_acls(&filter), admin.list_subject_acls(&subjects))
+    {
+        Ok((users, rules, subject_rules)) => Ok(AccessBackup {
             users: users.into_iter().map(|user| user.name).collect(),
             rules: rules.into_iter().map(RuleBackup::from).collect(),
+            subject_rules: subject_rules.into_iter().map(RuleBackup::from).collect(),
             passwords_sha256: None,
         }),
         Err(error) if is_refused(&error) => {
@@ -178,6 +205,21 @@ pub async fn restore_rules(admin: &Admin, rules: &[AclRule]) -> Result<Vec<Strin
         )
     });
     Ok(warning.into_iter().collect())
+}
+
+/// Adds the rules for subjects, and returns a warning if the cluster refuses some.
+pub async fn restore_subject_rules(admin: &Admin, rules: &[SubjectRule]) -> Result<Vec<String>, Failure> {
+    for (done, some) in (0..).step_by(RULES_AT_ONCE).zip(rules.chunks(RULES_AT_ONCE)) {
+        match admin.add_subject_acls(some).await {
+            Ok(()) => {}
+            Err(error) if is_refused(&error) => {
+                let left = count(rules.len() - done, "access rule");
+                return Ok(vec![format!("{left} for subjects could not be restored: {error}")]);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(Vec::new())
 }
 
 #[cfg(test)]

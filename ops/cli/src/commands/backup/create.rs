@@ -4,7 +4,7 @@ use super::format::{
     BatchWriter, GroupBackup, Manifest, OffsetBackup, PartitionBackup, TopicBackup, create_directory,
     remove_topic,
 };
-use super::{BackupArgs, CONCURRENCY, RETENTION, access, passwords, replicas, settings, summary};
+use super::{BackupArgs, CONCURRENCY, RETENTION, access, passwords, replicas, schemas, settings, summary};
 use crate::commands::cluster::names;
 use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
@@ -14,7 +14,9 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
-use strandline_client::{Admin, Error, ErrorCode, ErrorKind, OffsetSpec, TopicDescription, TopicPartition};
+use strandline_client::{
+    Admin, Client, Error, ErrorCode, ErrorKind, OffsetSpec, TopicDescription, TopicPartition,
+};
 use strandline_record::{BatchError, BatchLimits, SharedBatchIter, validate_batch};
 use tokio::time::Instant;
 
@@ -29,7 +31,8 @@ const ELECTION: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// `patience`: how long one operation may take with all its retries.
-pub async fn run(args: &BackupArgs, admin: &Admin, patience: Duration, out: Output) -> Result<(), Failure> {
+pub async fn run(args: &BackupArgs, client: &Client, patience: Duration, out: Output) -> Result<(), Failure> {
+    let admin = &client.admin();
     let status = admin.cluster_status().await?;
     create_directory(&args.directory)?;
     let mut manifest = Manifest::new(jiff::Timestamp::now().as_millisecond(), status.cluster_id);
@@ -155,6 +158,9 @@ pub async fn run(args: &BackupArgs, admin: &Admin, patience: Duration, out: Outp
     if !users.is_empty() {
         manifest.access.users = users.iter().map(|user| user.name.clone()).collect();
         manifest.access.passwords_sha256 = Some(passwords::write(&args.directory, &users, &mut warnings)?);
+    }
+    if args.topics.is_empty() {
+        manifest.schemas = schemas::save(&client.schemas(), &args.directory, &mut warnings).await?;
     }
     manifest.write(&args.directory)?;
 

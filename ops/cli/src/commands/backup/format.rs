@@ -3,6 +3,7 @@
 //! ```text
 //!   manifest.json           topics, committed offsets, quotas, users, rules, settings; SHA-256 of each other file
 //!   passwords.json          hashes of the users' passwords ([`super::passwords`])
+//!   schemas.json            the schema registry ([`super::schemas`])
 //!   topics/NAME/N.batches   records of partition N: Kafka record batches (version 2) as they were stored
 //! ```
 //!
@@ -11,6 +12,7 @@
 //! at both ends of a file.
 
 use super::access::AccessBackup;
+use super::schemas::SchemasBackup;
 use super::settings::SettingBackup;
 use crate::exit::{Exit, Failure};
 use bytes::Bytes;
@@ -54,6 +56,9 @@ pub struct Manifest {
     /// Older releases neither write this field nor read it.
     #[serde(default)]
     pub settings: Vec<SettingBackup>,
+    /// Older releases neither write this field nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<SchemasBackup>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,6 +202,7 @@ impl Manifest {
             quotas: Vec::new(),
             access: AccessBackup::default(),
             settings: Vec::new(),
+            schemas: None,
         }
     }
 

@@ -9,6 +9,7 @@ pub mod create;
 mod format;
 mod passwords;
 pub mod restore;
+mod schemas;
 mod settings;
 
 use crate::exit::{Exit, Failure};
@@ -29,8 +30,8 @@ const RETENTION: [&str; 2] = ["retention.ms", "retention.bytes"];
 pub struct BackupArgs {
     /// Directory of the backup
     pub directory: PathBuf,
-    /// Only this topic, with the offsets that groups have committed for it; may be repeated. Quotas, users,
-    /// access rules and settings are left out then
+    /// Only this topic, with the offsets that groups have committed for it; may be repeated. Schemas, quotas,
+    /// users, access rules and settings are left out then
     #[arg(long = "topic", value_name = "NAME")]
     pub topics: Vec<String>,
     /// Leave out the hashes of the users' passwords
@@ -73,16 +74,21 @@ fn summary(manifest: &Manifest, args: &BackupArgs, warnings: &[String]) -> (Valu
     let records: u64 = partitions().map(|partition| partition.records).sum();
     let bytes: u64 = partitions().map(|partition| partition.bytes).sum();
     let (topics, groups, quotas) = (manifest.topics.len(), manifest.groups.len(), manifest.quotas.len());
-    let (users, rules, settings) =
-        (manifest.access.users.len(), manifest.access.rules.len(), manifest.settings.len());
+    let (users, rules, settings) = (
+        manifest.access.users.len(),
+        manifest.access.rules.len() + manifest.access.subject_rules.len(),
+        manifest.settings.len(),
+    );
+    let schemas = manifest.schemas.as_ref().map_or(0, |schemas| schemas.versions);
     let document = json!({
         "directory": args.directory.display().to_string(), "topics": topics, "partitions": partitions().count(),
         "records": records, "bytes": bytes, "groups": groups, "quotas": quotas, "users": users, "access_rules": rules,
-        "passwords": manifest.access.passwords_sha256.is_some(), "settings": settings, "warnings": warnings,
+        "passwords": manifest.access.passwords_sha256.is_some(), "settings": settings, "schema_versions": schemas,
+        "warnings": warnings,
     });
     let text = format!(
         "{} records ({}); topics: {topics}, groups: {groups}, quotas: {quotas}, users: {users}, access rules: {rules}, \
-         settings: {settings}",
+         settings: {settings}, schema versions: {schemas}",
         grouped(records),
         human_bytes(bytes as f64)
     );

@@ -1,6 +1,7 @@
 //! `strandline cluster restore`.
 
 use super::format::{BatchReader, GroupBackup, Manifest, PartitionBackup, TopicBackup};
+use super::schemas::CheckedSchemas;
 use super::{BackupArgs, CONCURRENCY, RETENTION, access, passwords, replicas, settings, summary};
 use crate::commands::watch::{Watch, count};
 use crate::exit::{Exit, Failure};
@@ -10,7 +11,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::path::Path;
 use strandline_client::{
-    Admin, Error, ErrorKind, NewTopic, OffsetAndMetadata, OffsetSpec, Restore, TopicDescription,
+    Admin, Client, Error, ErrorKind, NewTopic, OffsetAndMetadata, OffsetSpec, Restore, TopicDescription,
     TopicPartition,
 };
 
@@ -23,7 +24,8 @@ const COMMITS_AT_ONCE: usize = 1000;
 /// Keys that a cluster sets on new topics if its nodes have other defaults.
 const SET_BY_CLUSTER: [&str; 2] = ["min.insync.replicas", "flush"];
 
-pub async fn run(args: &BackupArgs, admin: &Admin, out: Output, watch: &Watch) -> Result<(), Failure> {
+pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch) -> Result<(), Failure> {
+    let admin = &client.admin();
     watch.changes_nothing();
     let mut manifest = Manifest::read(&args.directory)?;
     let whole = format!("the backup {}", args.directory.display());
@@ -31,6 +33,7 @@ pub async fn run(args: &BackupArgs, admin: &Admin, out: Output, watch: &Watch) -
     if !args.topics.is_empty() {
         manifest.quotas.clear();
         manifest.settings.clear();
+        manifest.schemas = None;
         manifest.access = Default::default();
     }
     if args.no_passwords {
@@ -42,6 +45,7 @@ pub async fn run(args: &BackupArgs, admin: &Admin, out: Output, watch: &Watch) -
     manifest.groups.retain(|group| !group.offsets.is_empty());
     // Everything is checked before anything is changed.
     let rules = manifest.access.checked_rules()?;
+    let subject_rules = manifest.access.checked_subject_rules()?;
     let users = match &manifest.access.passwords_sha256 {
         Some(sha256) => passwords::read(&args.directory, sha256)?,
         None => Vec::new(),
@@ -49,6 +53,10 @@ pub async fn run(args: &BackupArgs, admin: &Admin, out: Output, watch: &Watch) -
     verify(&manifest, &args.directory, out).await?;
     admin.quotas().await.map_err(failed)?;
     must_have_no_members(admin, &manifest.groups).await?;
+    let schemas = match &manifest.schemas {
+        Some(saved) => Some(CheckedSchemas::new(saved, client.schemas(), &args.directory).await?),
+        None => None,
+    };
     let warn = |warnings: &[String]| {
         warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
     };
@@ -67,10 +75,17 @@ pub async fn run(args: &BackupArgs, admin: &Admin, out: Output, watch: &Watch) -
         let prolonged = keep_retention(admin, &manifest.topics).await?;
         warn(&prolonged);
         warnings.extend(prolonged);
+        // Before there are records that consumers could not decode.
+        if let Some(schemas) = schemas {
+            let differences = schemas.restore().await?;
+            warn(&differences);
+            warnings.extend(differences);
+        }
         fill(admin, &manifest, &args.directory, out).await?;
         let mut later = warn_of_fewer_replicas(admin, &manifest.topics).await?;
         later.extend(settings::restore(admin, &manifest.settings).await?);
         later.extend(access::restore_users(admin, &manifest.access.users, &users).await?);
+        later.extend(access::restore_subject_rules(admin, &subject_rules).await?);
         // Last, because a rule may take rights from the user who restores.
         later.extend(access::restore_rules(admin, &rules).await?);
         warn(&later);

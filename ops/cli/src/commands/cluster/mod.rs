@@ -55,7 +55,7 @@ Examples:
         dry_run: bool,
     },
     TransferLeadership(leadership::TransferArgs),
-    /// Copy topics, committed offsets, users, rules and settings to a directory, while the cluster is in use
+    /// Copy topics, committed offsets, schemas, users, rules and settings to a directory, while the cluster is in use
     ///
     /// The backup is consistent: it has every record that was acknowledged (with acks=all) before the backup
     /// began, and no committed offset lies beyond the records. Records that are written meanwhile may be in
@@ -70,7 +70,7 @@ Examples:
 
 Exits with 8 if it lacks partitions that could not be read; the rest is complete.")]
     Backup(BackupArgs),
-    /// Restore the topics, committed offsets, users, rules and settings of a backup
+    /// Restore the topics, committed offsets, schemas, users, rules and settings of a backup
     ///
     /// Records keep their offsets, timestamps and headers. All files are checked before anything is changed.
     /// A topic that exists is not touched: the restore refuses. Nothing may write to the new topics before it
@@ -80,7 +80,7 @@ Examples:
     strandline cluster restore /backups/monday
     strandline cluster restore /backups/monday --topic orders
 
-Exits with 6 if one of the topics exists, or if one of the groups has members.")]
+Exits with 6 if one of the topics exists, one of the groups has members, or a schema's id belongs to another schema.")]
     Restore(BackupArgs),
 }
 
@@ -99,13 +99,14 @@ async fn execute(
         return recover::run(args, out).await;
     }
     watch.changes_nothing();
-    let admin = match &command {
+    let client = match &command {
         // Without a node that serves, it waits for one.
         ClusterCommand::Status(args) if args.waits() => {
-            client(global)?.build().map_err(super::name_bootstrap)?.admin()
+            client(global)?.build().map_err(super::name_bootstrap)?
         }
-        _ => connect(global).await?.admin(),
+        _ => connect(global).await?,
     };
+    let admin = client.admin();
     let only_reads = matches!(
         command,
         ClusterCommand::Status(_)
@@ -119,8 +120,8 @@ async fn execute(
     }
     match command {
         ClusterCommand::Recover(_) => unreachable!("handled above"),
-        ClusterCommand::Backup(args) => backup::create::run(&args, &admin, global.timeout, out).await,
-        ClusterCommand::Restore(args) => backup::restore::run(&args, &admin, out, watch).await,
+        ClusterCommand::Backup(args) => backup::create::run(&args, &client, global.timeout, out).await,
+        ClusterCommand::Restore(args) => backup::restore::run(&args, &client, out, watch).await,
         ClusterCommand::Status(args) => status::run(&args, &admin, out).await,
         ClusterCommand::Doctor(args) => doctor::run(&args, &admin, out).await,
         ClusterCommand::CanStop(args) => can_stop::run(&args, &admin, out).await,

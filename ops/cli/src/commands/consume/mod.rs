@@ -4,6 +4,7 @@
 //! it has written the previous records ([`writer`]). If a write fails, it closes the consumer with the
 //! offsets of what was written. So a group's committed offsets never run ahead of the output.
 
+mod decode;
 mod ends;
 mod writer;
 
@@ -14,6 +15,7 @@ use crate::output::Output;
 use crate::position::{self, Position};
 use crate::record_format::{self, RecordFormat};
 use crate::signals::Signals;
+use decode::Decoder;
 use ends::Ends;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -52,6 +54,7 @@ Examples:
     strandline consume orders --from earliest --exit-at-end --format '%p %o %k %v'
     strandline consume orders --from 2026-01-31T12:00:00Z --partition 3 --max-messages 10
     strandline consume orders --group billing
+    strandline consume orders --decode
     strandline consume orders --exit-at-end --json | jq -r .key")]
 pub struct ConsumeArgs {
     /// Name of the topic
@@ -85,6 +88,10 @@ pub struct ConsumeArgs {
         help = format!("Output for each record, followed by a line end [default: %v]: {}", record_format::HELP)
     )]
     pub format: Option<RecordFormat>,
+    /// Show keys and values that name a schema of the registry as JSON. Others are shown as they are, with the reason
+    /// on standard error, or with --json in key_error and value_error
+    #[arg(long)]
+    pub decode: bool,
 }
 
 pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), Failure> {
@@ -95,7 +102,7 @@ pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), 
         stop = signals.next() => Err(Failure::interrupted(format_args!("interrupted by {stop} before reading began"))),
         prepared = prepare(&args, global, out) => prepared,
     };
-    let (mut consumer, ends) = prepared?;
+    let (mut consumer, ends, decoder) = prepared?;
     let is_writing = Arc::new(AtomicBool::new(false));
     tokio::spawn(exit_if_blocked(is_writing.clone(), out));
     let is_endless = !args.exit_at_end && args.max_messages.is_none();
@@ -107,7 +114,7 @@ pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), 
             true => Ok(()),
             false => Err(Failure::interrupted(format_args!("interrupted by {stop} before the end"))),
         },
-        read = read(&args, &mut consumer, ends, &mut writer, &is_writing, out) => read,
+        read = read(&args, &mut consumer, ends, decoder, &mut writer, &is_writing, out) => read,
     };
     // Commits what was written and leaves the group. A second signal does not wait for that.
     let closing = async {
@@ -139,8 +146,12 @@ async fn exit_if_blocked(is_writing: Arc<AtomicBool>, out: Output) {
 }
 
 /// Connects, checks the arguments against the cluster, and returns the consumer at its start position
-/// together with the end offsets.
-async fn prepare(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(Consumer, Ends), Failure> {
+/// together with the end offsets, and the decoder if one is needed.
+async fn prepare(
+    args: &ConsumeArgs,
+    global: &Global,
+    out: Output,
+) -> Result<(Consumer, Ends, Option<Decoder>), Failure> {
     let client = connect(global).await?;
     let topic = client.topic(&args.topic).await?;
     let partitions = partitions(args, topic.partitions.len())?;
@@ -162,7 +173,7 @@ async fn prepare(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(Co
             ),
         ));
     }
-    Ok((start(args, &client, &partitions)?, ends))
+    Ok((start(args, &client, &partitions)?, ends, args.decode.then(|| Decoder::new(&client, out))))
 }
 
 /// Checks the group before anything is read: its coordinator must answer, and with `--partition` it must have
@@ -245,6 +256,7 @@ async fn read(
     args: &ConsumeArgs,
     consumer: &mut Consumer,
     mut ends: Ends,
+    decoder: Option<Decoder>,
     writer: &mut Writer<File>,
     is_writing: &AtomicBool,
     out: Output,
@@ -264,10 +276,15 @@ async fn read(
                 _ => return Err(error.into()),
             },
         };
+        // Decoding may fail or be interrupted before these records are written.
+        writer.begin();
         for record in &records {
             // The group counts everything that this member was given as processed, so everything is written.
             if args.group.is_some() || ends.includes(record) {
-                writer.add(record);
+                match &decoder {
+                    Some(decoder) => writer.add_decoded(record, &decoder.decode(record).await?),
+                    None => writer.add(record),
+                }
                 left -= 1;
             }
         }
@@ -358,6 +375,7 @@ mod tests {
             max_messages: None,
             exit_at_end: false,
             format: None,
+            decode: false,
         };
         assert_eq!(partitions(&args(vec![]), 3).unwrap().len(), 3);
         assert_eq!(partitions(&args(vec![2]), 3).unwrap(), [TopicPartition::new("t", 2)]);

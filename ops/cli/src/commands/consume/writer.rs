@@ -1,10 +1,13 @@
 //! Writes records to standard output, and knows which of them a failed write still wrote.
 
 use super::ConsumeArgs;
+use super::decode::{Decoding, SchemaName};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::record_format::RecordFormat;
+use bytes::Bytes;
 use serde::Serialize;
+use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,7 +39,7 @@ pub struct Writer<W> {
     /// Records in the buffer. Empty without a group, where nothing is committed.
     records: Vec<BufferedRecord>,
     tracks_offsets: bool,
-    /// Bytes of the buffer that were written before a write failed.
+    /// Bytes of the buffer that were written before a write failed; 0 from [`Writer::begin`] until the write.
     failed_at: Option<usize>,
 }
 
@@ -53,11 +56,32 @@ impl<W: Write> Writer<W> {
         Ok(Writer { out, format, buffer, records: Vec::new(), tracks_offsets, failed_at: None })
     }
 
+    /// Notes that the consumer has returned records. None of them counts as written before the next
+    /// [`flush`](Self::flush).
+    pub fn begin(&mut self) {
+        self.failed_at = Some(0);
+    }
+
     pub fn add(&mut self, record: &ConsumerRecord) {
-        match &self.format {
-            Some(format) => format.write(record, &mut self.buffer),
-            None => {
-                serde_json::to_writer(&mut self.buffer, &JsonRecord::from(record))
+        self.add_decoded(record, &Default::default());
+    }
+
+    /// Adds a record with the results of decoding its key and its value.
+    pub fn add_decoded(&mut self, record: &ConsumerRecord, decoded: &[Decoding; 2]) {
+        match (&self.format, decoded) {
+            (Some(format), [Decoding::Unchanged, Decoding::Unchanged]) => {
+                format.write(record, &mut self.buffer)
+            }
+            (Some(format), [key, value]) => {
+                let shown = |stored: &Option<Bytes>, decoding: &Decoding| match decoding {
+                    Decoding::Decoded(json, _) => Some(Bytes::copy_from_slice(json.get().as_bytes())),
+                    Decoding::Unchanged | Decoding::Failed(_) => stored.clone(),
+                };
+                let (key, value) = (shown(&record.key, key), shown(&record.value, value));
+                format.write(&ConsumerRecord { key, value, ..record.clone() }, &mut self.buffer);
+            }
+            (None, _) => {
+                serde_json::to_writer(&mut self.buffer, &JsonRecord::new(record, decoded))
                     .expect("our own type serialises");
             }
         }
@@ -92,11 +116,12 @@ impl<W: Write> Writer<W> {
         }
         self.buffer.clear();
         self.records.clear();
+        self.failed_at = None;
         Ok(())
     }
 
-    /// After a failed [`flush`](Self::flush), the next offset of each partition behind the records that it
-    /// wrote completely. `None` if every record that was added is written.
+    /// After a failed or missing [`flush`](Self::flush), the next offset of each partition behind the records that
+    /// it wrote completely. `None` if every record that was added is written.
     pub fn offsets_after_failure(&self) -> Option<BTreeMap<TopicPartition, OffsetAndMetadata>> {
         let written_bytes = self.failed_at?;
         let next = |record: &BufferedRecord| OffsetAndMetadata {
@@ -109,21 +134,37 @@ impl<W: Write> Writer<W> {
 }
 
 /// The JSON form of a record. Keys, values and header values that are not UTF-8 become hexadecimal digits in
-/// a field with the suffix `_hex`.
+/// a field with the suffix `_hex`. Decoded keys and values are JSON values, with their schema in `_schema`; if
+/// decoding failed, `_error` has the reason.
 #[derive(Serialize)]
 struct JsonRecord<'a> {
     topic: &'a str,
     partition: i32,
     offset: i64,
     timestamp_ms: i64,
-    key: Option<&'a str>,
+    key: Option<Content<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_hex: Option<String>,
-    value: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_schema: Option<&'a SchemaName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_error: Option<&'a str>,
+    value: Option<Content<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_hex: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_schema: Option<&'a SchemaName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_error: Option<&'a str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     headers: Vec<JsonHeader<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Content<'a> {
+    Text(&'a str),
+    Decoded(&'a RawValue),
 }
 
 #[derive(Serialize)]
@@ -134,10 +175,21 @@ struct JsonHeader<'a> {
     value_hex: Option<String>,
 }
 
-impl<'a> From<&'a ConsumerRecord> for JsonRecord<'a> {
-    fn from(record: &'a ConsumerRecord) -> Self {
-        let (key, key_hex) = text_or_hex(record.key.as_deref());
-        let (value, value_hex) = text_or_hex(record.value.as_deref());
+impl<'a> JsonRecord<'a> {
+    fn new(record: &'a ConsumerRecord, decoded: &'a [Decoding; 2]) -> Self {
+        let fields = |stored: &'a Option<Bytes>, decoding: &'a Decoding| {
+            let error = match decoding {
+                Decoding::Decoded(json, schema) => {
+                    return (Some(Content::Decoded(json)), None, Some(schema), None);
+                }
+                Decoding::Failed(reason) => Some(reason.as_str()),
+                Decoding::Unchanged => None,
+            };
+            let (text, hex) = text_or_hex(stored.as_deref());
+            (text.map(Content::Text), hex, None, error)
+        };
+        let (key, key_hex, key_schema, key_error) = fields(&record.key, &decoded[0]);
+        let (value, value_hex, value_schema, value_error) = fields(&record.value, &decoded[1]);
         let header = |header: &'a strandline_client::Header| {
             let (value, value_hex) = text_or_hex(header.value.as_deref());
             JsonHeader { key: String::from_utf8_lossy(&header.key), value, value_hex }
@@ -149,8 +201,12 @@ impl<'a> From<&'a ConsumerRecord> for JsonRecord<'a> {
             timestamp_ms: record.timestamp_ms,
             key,
             key_hex,
+            key_schema,
+            key_error,
             value,
             value_hex,
+            value_schema,
+            value_error,
             headers: record.headers.iter().map(header).collect(),
         }
     }
@@ -167,7 +223,6 @@ fn text_or_hex(bytes: Option<&[u8]>) -> (Option<&str>, Option<String>) {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use bytes::Bytes;
     use strandline_client::Header;
 
     pub fn record(partition: i32, offset: i64) -> ConsumerRecord {
@@ -235,6 +290,16 @@ pub mod tests {
             };
             assert_eq!((next(0), next(1)), expected, "{taken} bytes");
         }
+    }
+
+    #[test]
+    fn records_do_not_count_as_written_if_decoding_ends_before_the_write() {
+        let mut writer = writer(true, Vec::new());
+        writer.begin();
+        writer.add(&record(0, 5));
+        assert_eq!(writer.offsets_after_failure().map(|written| written.len()), Some(0));
+        writer.flush().unwrap();
+        assert!(writer.offsets_after_failure().is_none());
     }
 
     #[test]

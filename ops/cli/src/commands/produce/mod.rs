@@ -11,6 +11,7 @@
 //! lines that were in flight at that moment.
 
 mod ahead;
+mod encode;
 mod events;
 mod lines;
 mod merged;
@@ -24,6 +25,7 @@ use crate::producer_args::ProducerArgs;
 use crate::record_format::unescape;
 use crate::signals::{Signals, Stop};
 use bytes::Bytes;
+use encode::{Encoder, EncodingArgs};
 use events::Columns;
 use lines::{Block, Splitter};
 use serde_json::json;
@@ -61,6 +63,7 @@ Examples:
     strandline produce orders --key-separator ':' --compression zstd < orders.txt
     strandline produce orders --partition 3 --acks leader < lines.txt
     strandline produce orders --key-separator '\t' < export.tsv
+    strandline produce orders --value-schema latest < orders.jsonl
     strandline produce ingest.events < export.csv
     strandline produce ingest.events --encoding windows-1252 < excel.csv
     strandline produce orders --json < lines.txt | jq .records_per_second")]
@@ -83,6 +86,8 @@ pub struct ProduceArgs {
     /// Continue after a line that failed or whose outcome is unknown
     #[arg(long)]
     pub keep_going: bool,
+    #[command(flatten)]
+    pub schemas: EncodingArgs,
     #[command(flatten)]
     pub producer: ProducerArgs,
 }
@@ -118,6 +123,7 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
     };
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
     let client = connect(global).await?;
+    let encoder = Encoder::fetch(&args.schemas, &args.topic, &client).await?;
     let producer = args.producer.build(&client)?;
     // Reports an unknown topic before any input is read.
     let topic = producer.topic(&args.topic).await?;
@@ -155,9 +161,8 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
             events::read_in_background(args.encoding, columns, sender, out);
         }
     }
-    let splitter = Splitter::new(args.key_separator.as_deref());
     let mut sent = Vec::new();
-    let sending = send_all(&producer, &args, kind, &splitter, &mut blocks, &tally, &mut sent);
+    let sending = send_all(&producer, &args, kind, &encoder, &mut blocks, &tally, &mut sent);
     let stopped = tokio::select! {
         biased;
         stop = signals.next() => Some(stop),
@@ -232,12 +237,14 @@ async fn send_all(
     producer: &Producer,
     args: &ProduceArgs,
     kind: Input,
-    splitter: &Splitter,
+    encoder: &Encoder,
     blocks: &mut mpsc::Receiver<Block>,
     tally: &Tally,
     sent: &mut Vec<(DeliveryHandle, usize)>,
 ) -> Result<(), Failure> {
     let topic: Arc<str> = args.topic.as_str().into();
+    let splitter = Splitter::new(args.key_separator.as_deref());
+    let mut number = 0_u64;
     while let Some(block) = blocks.recv().await {
         let block = block.map_err(|error| {
             Failure::new(Exit::Failure, format_args!("cannot read standard input: {error}"))
@@ -246,9 +253,23 @@ async fn send_all(
             if tally.must_stop() {
                 return Ok(());
             }
-            if kind == Input::Events && value.trim_ascii().is_empty() {
+            let is_json = kind == Input::Events || encoder.encodes_values();
+            let is_blank = is_json && key.is_none() && value.trim_ascii().is_empty();
+            number += u64::from(kind == Input::Lines || !is_blank);
+            if is_blank {
                 continue;
             }
+            let (key, value) = match encoder.encode(key, value) {
+                Ok(encoded) => encoded,
+                Err(failure) => {
+                    let unit = if kind == Input::Lines { "line" } else { "event" };
+                    tally.unfit(failure.context(format_args!("{unit} {number}")));
+                    match args.keep_going {
+                        true => continue,
+                        false => return Ok(()),
+                    }
+                }
+            };
             let bytes = key.as_ref().map_or(0, Bytes::len) + value.len();
             match producer.send(record(&topic, args.partition, key, value)).await {
                 Ok(handle) => sent.push((handle, bytes)),

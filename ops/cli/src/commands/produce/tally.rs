@@ -89,6 +89,12 @@ impl Tally {
         self.counts.settle_failed(error, self.keep_going);
     }
 
+    /// Counts a line that is not sent, because it does not match its schema.
+    pub fn unfit(&self, failure: Failure) {
+        self.counts.failed.fetch_add(1, Relaxed);
+        self.counts.note(failure);
+    }
+
     /// Whether sending must stop because of a failure.
     pub fn must_stop(&self) -> bool {
         self.counts.stop.load(Relaxed)

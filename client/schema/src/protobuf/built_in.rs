@@ -1,0 +1,135 @@
+//! Files that a schema may import without a reference, because Confluent's serializers do not register them.
+
+use prost_reflect::DescriptorPool;
+use prost_reflect::prost_types::FileDescriptorProto;
+
+/// The file that defines the options for documentation, tags and rules.
+pub(super) const META: &str = "confluent/meta.proto";
+
+/// Whether `name` is one of the files in `google/protobuf/`. A reference cannot replace these: their messages have
+/// a JSON form of their own, and each client would bring another release of them.
+pub(super) fn is_well_known(name: &str) -> bool {
+    name.starts_with("google/protobuf/") && DescriptorPool::global().get_file_by_name(name).is_some()
+}
+
+pub(super) fn well_known(name: &str) -> Option<FileDescriptorProto> {
+    let file = DescriptorPool::global().get_file_by_name(name).filter(|_| is_well_known(name))?;
+    Some(FileDescriptorProto { source_code_info: None, ..file.file_descriptor_proto().clone() })
+}
+
+macro_rules! proto3 {
+    ($package:literal, $body:literal) => {
+        concat!("syntax = 'proto3'; package ", $package, "; ", $body)
+    };
+}
+
+/// Returns the text of a built-in file that a reference of the same name replaces.
+pub(super) fn text(name: &str) -> Option<&'static str> {
+    Some(match name {
+        META => proto3!(
+            "confluent",
+            "import 'google/protobuf/descriptor.proto';
+            message Meta {
+              string doc = 1; map<string, string> params = 2; repeated string tags = 3; repeated Rule rules = 4;
+            }
+            message Rule { string name = 1; string doc = 2; string expr = 3; string sql = 4; }
+            extend google.protobuf.FileOptions { Meta file_meta = 1088; }
+            extend google.protobuf.MessageOptions { Meta message_meta = 1088; }
+            extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
+            extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
+            extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }"
+        ),
+        // Python's client has the second name.
+        "confluent/type/decimal.proto" | "confluent/types/decimal.proto" => {
+            proto3!("confluent.type", "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }")
+        }
+        "confluent/type/variant.proto" => {
+            proto3!("confluent.type", "message Variant { bytes metadata = 1; bytes value = 2; }")
+        }
+        _ => return google_type(name.strip_prefix("google/type/")?.strip_suffix(".proto")?),
+    })
+}
+
+fn google_type(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "calendar_period" => proto3!(
+            "google.type",
+            "enum CalendarPeriod {
+              CALENDAR_PERIOD_UNSPECIFIED = 0; DAY = 1; WEEK = 2; FORTNIGHT = 3; MONTH = 4; QUARTER = 5; HALF = 6;
+              YEAR = 7;
+            }"
+        ),
+        "color" => proto3!(
+            "google.type",
+            "import 'google/protobuf/wrappers.proto';
+            message Color { float red = 1; float green = 2; float blue = 3; google.protobuf.FloatValue alpha = 4; }"
+        ),
+        "date" => proto3!("google.type", "message Date { int32 year = 1; int32 month = 2; int32 day = 3; }"),
+        "datetime" => proto3!(
+            "google.type",
+            "import 'google/protobuf/duration.proto';
+            message DateTime {
+              int32 year = 1; int32 month = 2; int32 day = 3; int32 hours = 4; int32 minutes = 5; int32 seconds = 6;
+              int32 nanos = 7;
+              oneof time_offset { google.protobuf.Duration utc_offset = 8; TimeZone time_zone = 9; }
+            }
+            message TimeZone { string id = 1; string version = 2; }"
+        ),
+        "dayofweek" => proto3!(
+            "google.type",
+            "enum DayOfWeek {
+              DAY_OF_WEEK_UNSPECIFIED = 0; MONDAY = 1; TUESDAY = 2; WEDNESDAY = 3; THURSDAY = 4; FRIDAY = 5;
+              SATURDAY = 6; SUNDAY = 7;
+            }"
+        ),
+        "decimal" => proto3!("google.type", "message Decimal { string value = 1; }"),
+        "expr" => proto3!(
+            "google.type",
+            "message Expr { string expression = 1; string title = 2; string description = 3; string location = 4; }"
+        ),
+        "fraction" => proto3!("google.type", "message Fraction { int64 numerator = 1; int64 denominator = 2; }"),
+        "interval" => proto3!(
+            "google.type",
+            "import 'google/protobuf/timestamp.proto';
+            message Interval { google.protobuf.Timestamp start_time = 1; google.protobuf.Timestamp end_time = 2; }"
+        ),
+        "latlng" => proto3!("google.type", "message LatLng { double latitude = 1; double longitude = 2; }"),
+        "localized_text" => {
+            proto3!("google.type", "message LocalizedText { string text = 1; string language_code = 2; }")
+        }
+        "money" => {
+            proto3!("google.type", "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }")
+        }
+        "month" => proto3!(
+            "google.type",
+            "enum Month {
+              MONTH_UNSPECIFIED = 0; JANUARY = 1; FEBRUARY = 2; MARCH = 3; APRIL = 4; MAY = 5; JUNE = 6; JULY = 7;
+              AUGUST = 8; SEPTEMBER = 9; OCTOBER = 10; NOVEMBER = 11; DECEMBER = 12;
+            }"
+        ),
+        "phone_number" => proto3!(
+            "google.type",
+            "message PhoneNumber {
+              message ShortCode { string region_code = 1; string number = 2; }
+              oneof kind { string e164_number = 1; ShortCode short_code = 2; }
+              string extension = 3;
+            }"
+        ),
+        "postal_address" => proto3!(
+            "google.type",
+            "message PostalAddress {
+              int32 revision = 1; string region_code = 2; string language_code = 3; string postal_code = 4;
+              string sorting_code = 5; string administrative_area = 6; string locality = 7; string sublocality = 8;
+              repeated string address_lines = 9; repeated string recipients = 10; string organization = 11;
+            }"
+        ),
+        "quaternion" => {
+            proto3!("google.type", "message Quaternion { double x = 1; double y = 2; double z = 3; double w = 4; }")
+        }
+        "timeofday" => proto3!(
+            "google.type",
+            "message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = 4; }"
+        ),
+        _ => return None,
+    })
+}

@@ -1,0 +1,274 @@
+//! Serializers for Rust types. A value passes through its serde form in JSON, so the type must have the field names
+//! of the schema.
+
+use super::cache::LIFETIME;
+use super::{Codec, CodecError, Part, ResolvedSchema, Schema, SchemaType, finite};
+use crate::schemas::{SchemaContent, SchemaQuery};
+use crate::types::{ConsumerRecord, Header};
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+use tokio::time::Instant;
+
+/// Most topics whose schema a serializer remembers.
+const MAX_TOPICS: usize = 10_000;
+
+/// How the subject of a schema is named. The variants are Confluent's strategies of the same names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SubjectNameStrategy {
+    /// `TOPIC-key` or `TOPIC-value`.
+    #[default]
+    TopicName,
+    /// The full name of the Avro record or Protobuf message, or the title of the JSON Schema.
+    RecordName,
+    /// The topic, `-`, and the record's name.
+    TopicRecordName,
+}
+
+#[derive(Debug)]
+enum Source {
+    Register(SchemaContent),
+    LookUp(SchemaContent),
+    Latest,
+}
+
+/// Turns values of `T` into keys or values of records.
+///
+/// It asks the cluster for the first record of each topic, and again once a minute. Tasks can share it in an `Arc`.
+/// Bytes are strings in base64, and dates and times are strings as in RFC 3339.
+///
+/// ```no_run
+/// use strandline_client::Record;
+/// use strandline_client::schemas::codec::{Codec, CodecError, Serializer};
+/// use strandline_client::schemas::{SchemaContent, SchemaType};
+///
+/// #[derive(serde::Serialize)]
+/// struct Order {
+///     id: i64,
+/// }
+/// # async fn run(client: strandline_client::Client) -> Result<(), CodecError> {
+/// let schema = SchemaContent::new(SchemaType::Protobuf, "syntax = 'proto3'; message Order { int64 id = 1; }");
+/// let orders = Serializer::register(&Codec::new(client.schemas()), schema);
+/// let record = Record::to("orders").value(orders.serialize("orders", &Order { id: 7 }).await?);
+/// # Ok(()) }
+/// ```
+pub struct Serializer<T: ?Sized> {
+    codec: Codec,
+    source: Source,
+    part: Part,
+    strategy: SubjectNameStrategy,
+    record_name: Option<String>,
+    /// The schema of each topic, and when it expires.
+    topics: Mutex<BTreeMap<String, (ResolvedSchema, Instant)>>,
+    value: PhantomData<fn(&T)>,
+}
+
+impl<T: Serialize + ?Sized> Serializer<T> {
+    /// Writes with `schema`, and registers it if the subject lacks it.
+    pub fn register(codec: &Codec, schema: SchemaContent) -> Self {
+        Self::new(codec, Source::Register(schema))
+    }
+
+    /// Writes with `schema`, which the subject must have already.
+    pub fn look_up(codec: &Codec, schema: SchemaContent) -> Self {
+        Self::new(codec, Source::LookUp(schema))
+    }
+
+    /// Writes with the latest version of the subject.
+    pub fn latest(codec: &Codec) -> Self {
+        Self::new(codec, Source::Latest)
+    }
+
+    fn new(codec: &Codec, source: Source) -> Self {
+        Serializer {
+            codec: codec.clone(),
+            source,
+            part: Part::Value,
+            strategy: SubjectNameStrategy::default(),
+            record_name: None,
+            topics: Mutex::default(),
+            value: PhantomData,
+        }
+    }
+
+    /// Sets whether keys or values are written, which decides the subject. Default: values.
+    #[must_use]
+    pub fn part(self, part: Part) -> Self {
+        Serializer { part, topics: Mutex::default(), ..self }
+    }
+
+    /// Sets how the subject is named. Default: after the topic.
+    #[must_use]
+    pub fn subject_name_strategy(self, strategy: SubjectNameStrategy) -> Self {
+        Serializer { strategy, topics: Mutex::default(), ..self }
+    }
+
+    /// Sets the record's full name for the subject. With Protobuf it also selects the message. Default: the name of
+    /// the schema's record or first message.
+    #[must_use]
+    pub fn record_name(self, name: impl Into<String>) -> Self {
+        Serializer { record_name: Some(name.into()), topics: Mutex::default(), ..self }
+    }
+
+    /// Returns the payload for a record of `topic`.
+    ///
+    /// # Errors
+    /// [`CodecError::Data`] if the value does not match the schema, or has a NaN or an infinite number.
+    /// [`CodecError::Registry`] if the schema is refused, such as an incompatible one.
+    /// [`CodecError::UnknownSchema`] if it is not to be registered and the subject lacks it.
+    pub async fn serialize(&self, topic: &str, value: &T) -> Result<Vec<u8>, CodecError> {
+        let unwritable = |error| CodecError::Data(format!("cannot serialize the value: {error}"));
+        let json = serde_json::to_string(value).map_err(unwritable)?;
+        if json.contains("null") {
+            finite::check(value).map_err(unwritable)?;
+        }
+        let writer = self.schema_of(topic).await?;
+        let message = self.record_name.as_deref().filter(|_| writer.schema.kind() == SchemaType::Protobuf);
+        writer.encode(&json, message)
+    }
+
+    async fn schema_of(&self, topic: &str) -> Result<ResolvedSchema, CodecError> {
+        let known = self.topics.lock().get(topic).filter(|(_, expires)| Instant::now() < *expires).cloned();
+        if let Some((schema, _)) = known {
+            return Ok(schema);
+        }
+        let subject = self.codec.qualified(&self.subject(topic).await?);
+        // The registry's text decides, because readers count Protobuf's messages in it.
+        let query = match &self.source {
+            Source::Register(content) => {
+                let registered = self.codec.schemas.register(&subject, content).await?.schema;
+                SchemaQuery::id_in(&registered.subject, registered.id)
+            }
+            Source::LookUp(content) => SchemaQuery::content(&subject, content),
+            Source::Latest => SchemaQuery::version(&subject, crate::schemas::Version::Latest),
+        };
+        let schema = self.codec.by_query(query).await?;
+        let mut topics = self.topics.lock();
+        if topics.len() >= MAX_TOPICS {
+            topics.clear();
+        }
+        topics.insert(topic.to_owned(), (schema.clone(), Instant::now() + LIFETIME));
+        Ok(schema)
+    }
+
+    async fn subject(&self, topic: &str) -> Result<String, CodecError> {
+        Ok(match (self.strategy, self.part) {
+            (SubjectNameStrategy::TopicName, Part::Key) => format!("{topic}-key"),
+            (SubjectNameStrategy::TopicName, Part::Value) => format!("{topic}-value"),
+            (SubjectNameStrategy::RecordName, _) => self.name().await?,
+            (SubjectNameStrategy::TopicRecordName, _) => format!("{topic}-{}", self.name().await?),
+        })
+    }
+
+    async fn name(&self) -> Result<String, CodecError> {
+        let name = match (&self.record_name, &self.source) {
+            (None, Source::Register(content) | Source::LookUp(content)) => {
+                self.codec.parse(content).await?.record_name().map(str::to_owned)
+            }
+            (given, _) => given.clone(),
+        };
+        let advice = "the subject is named after the record, but its name is unknown; set record_name";
+        name.ok_or_else(|| CodecError::Schema(advice.to_owned()))
+    }
+}
+
+impl<T: ?Sized> fmt::Debug for Serializer<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Serializer")
+            .field("source", &self.source)
+            .field("part", &self.part)
+            .field("strategy", &self.strategy)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Turns keys or values of records into values of `T`, whichever schema each was written with.
+///
+/// ```no_run
+/// use strandline_client::schemas::codec::{Codec, CodecError, Deserializer};
+///
+/// #[derive(serde::Deserialize)]
+/// struct Order {
+///     id: i64,
+/// }
+/// # use strandline_client::{Client, ConsumerRecord};
+/// # async fn run(client: Client, record: ConsumerRecord) -> Result<(), CodecError> {
+/// let orders = Deserializer::<Order>::new(&Codec::new(client.schemas()));
+/// if let Some(order) = orders.value(&record).await? {
+///     println!("order {}", order.id);
+/// }
+/// # Ok(()) }
+/// ```
+pub struct Deserializer<T> {
+    codec: Codec,
+    reader: Option<Schema>,
+    value: PhantomData<fn() -> T>,
+}
+
+impl<T: DeserializeOwned> Deserializer<T> {
+    /// Reads each record with the fields of the schema that wrote it.
+    pub fn new(codec: &Codec) -> Self {
+        Deserializer { codec: codec.clone(), reader: None, value: PhantomData }
+    }
+
+    /// Reads Avro records as the schema `reader` sees them: with its defaults for fields that the writer lacked, and
+    /// with its names for renamed ones. `reader` need not be registered.
+    ///
+    /// # Errors
+    /// Those of [`Codec::parse`], and [`CodecError::Schema`] if `reader` is not Avro.
+    pub async fn with_reader(codec: &Codec, reader: &SchemaContent) -> Result<Self, CodecError> {
+        let reader = codec.parse(reader).await?;
+        if reader.kind() != SchemaType::Avro {
+            let advice = "only Avro has reader schemas; give new fields of other types #[serde(default)]";
+            return Err(CodecError::Schema(advice.to_owned()));
+        }
+        Ok(Deserializer { reader: Some(reader), ..Self::new(codec) })
+    }
+
+    /// Returns a record's value, or `None` for a tombstone.
+    ///
+    /// # Errors
+    /// Those of [`Deserializer::deserialize`].
+    pub async fn value(&self, record: &ConsumerRecord) -> Result<Option<T>, CodecError> {
+        let Some(payload) = &record.value else { return Ok(None) };
+        self.deserialize(Part::Value, payload, &record.headers).await.map(Some)
+    }
+
+    /// Returns a record's key, if it has one.
+    ///
+    /// # Errors
+    /// Those of [`Deserializer::deserialize`].
+    pub async fn key(&self, record: &ConsumerRecord) -> Result<Option<T>, CodecError> {
+        let Some(payload) = &record.key else { return Ok(None) };
+        self.deserialize(Part::Key, payload, &record.headers).await.map(Some)
+    }
+
+    /// Reads a key or a value whose record has these headers.
+    ///
+    /// # Errors
+    /// Every [`CodecError`]. After [`CodecError::Registry`], try the same record again instead of skipping it.
+    pub async fn deserialize(&self, part: Part, payload: &[u8], headers: &[Header]) -> Result<T, CodecError> {
+        let (writer, _, body) = self.codec.writer_of(part, payload, headers).await?;
+        let decoded = match &self.reader {
+            Some(reader) => reader.decode_written_with(&writer.schema, &body),
+            None => writer.schema.decode(&body),
+        };
+        let json = decoded
+            .map_err(|error| CodecError::Data(format!("cannot read data of schema {}: {error}", writer.id)))?
+            .json;
+        serde_json::from_str(&json).map_err(|error| {
+            let target = std::any::type_name::<T>();
+            CodecError::Data(format!("data of schema {} does not fit {target}: {error}", writer.id))
+        })
+    }
+}
+
+impl<T> fmt::Debug for Deserializer<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Deserializer").field("reader", &self.reader).finish_non_exhaustive()
+    }
+}

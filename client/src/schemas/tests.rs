@@ -1,0 +1,167 @@
+use super::*;
+use crate::connection::Io;
+use crate::inner::Task;
+use crate::{Connector, ErrorCode};
+use parking_lot::Mutex;
+use strandline_wire::v1::registry_server::{Registry, RegistryServer};
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+type Reply<T> = std::result::Result<Response<T>, Status>;
+
+/// Number of subjects of a [`Node`], and of those in one answer.
+const SUBJECTS: u32 = 7;
+const PAGE: u32 = 3;
+
+/// A registry that has only names of subjects, and whose answers to changes are lost.
+#[derive(Clone, Default)]
+struct Node {
+    /// Its release has no registry.
+    is_old: bool,
+    /// The changes that have arrived.
+    changes: Arc<Mutex<Vec<&'static str>>>,
+}
+
+fn refusal(code: v1::ErrorCode, message: &str) -> Option<v1::Error> {
+    Some(v1::Error { code: code as i32, message: message.to_owned(), ..Default::default() })
+}
+
+#[tonic::async_trait]
+impl Registry for Node {
+    async fn get_schema(&self, request: Request<v1::GetSchemaRequest>) -> Reply<v1::GetSchemaResponse> {
+        let asker = request.into_inner().caller.map(|caller| caller.authorization).unwrap_or_default();
+        Ok(Response::new(v1::GetSchemaResponse {
+            error: refusal(v1::ErrorCode::Rejected, &format!("nothing for '{asker}'")),
+            registry_code: code::SCHEMA_NOT_FOUND,
+            ..Default::default()
+        }))
+    }
+
+    async fn register_schema(
+        &self,
+        _: Request<v1::RegisterSchemaRequest>,
+    ) -> Reply<v1::RegisterSchemaResponse> {
+        self.changes.lock().push("register");
+        Err(Status::unavailable("the answer is lost"))
+    }
+
+    async fn delete_schemas(&self, _: Request<v1::DeleteSchemasRequest>) -> Reply<v1::DeleteSchemasResponse> {
+        self.changes.lock().push("delete");
+        Err(Status::unavailable("the answer is lost"))
+    }
+
+    async fn list_registry(
+        &self,
+        request: Request<v1::ListRegistryRequest>,
+    ) -> Reply<v1::ListRegistryResponse> {
+        if self.is_old {
+            return Err(Status::unimplemented("there is no such method"));
+        }
+        let request = request.into_inner();
+        let first = request.after.parse().unwrap_or(0) + request.offset;
+        let end = SUBJECTS.min(first + if request.limit == 0 { PAGE } else { PAGE.min(request.limit) });
+        Ok(Response::new(v1::ListRegistryResponse {
+            names: (first..end).map(|number| number.to_string()).collect(),
+            next: if end < SUBJECTS { end.to_string() } else { String::new() },
+            ..Default::default()
+        }))
+    }
+
+    async fn check_schema(&self, _: Request<v1::CheckSchemaRequest>) -> Reply<v1::CheckSchemaResponse> {
+        Err(Status::unimplemented("the tests do not call this"))
+    }
+
+    async fn scope(&self, _: Request<v1::RegistryScopeRequest>) -> Reply<v1::RegistryScopeResponse> {
+        Err(Status::unimplemented("the tests do not call this"))
+    }
+}
+
+/// Starts the nodes in memory. The port of each is its position, from 1 on.
+fn start(nodes: &[Node]) -> (Client, Vec<Task>) {
+    let (mut listeners, mut servers) = (Vec::new(), Vec::new());
+    for node in nodes {
+        let (accept, incoming) = mpsc::channel::<std::io::Result<DuplexStream>>(16);
+        let server = tonic::transport::Server::builder().add_service(RegistryServer::new(node.clone()));
+        listeners.push(accept);
+        servers.push(Task::spawn(async move {
+            let _ = server.serve_with_incoming(ReceiverStream::new(incoming)).await;
+        }));
+    }
+    let connector: Connector = Arc::new(move |address| {
+        let port: usize = address.rsplit_once(':').unwrap().1.parse().unwrap();
+        let accept = listeners[port - 1].clone();
+        Box::pin(async move {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            accept.send(Ok(far)).await.map_err(|_| std::io::Error::other("the node has stopped"))?;
+            Ok(Box::new(near) as Box<dyn Io>)
+        })
+    });
+    let addresses: Vec<String> = (1..=nodes.len()).map(|port| format!("node:{port}")).collect();
+    let client = Client::builder().bootstrap(addresses.join(",")).connector(connector).seed(1);
+    (client.build().unwrap(), servers)
+}
+
+#[tokio::test(start_paused = true)]
+async fn offset_and_limit_hold_for_the_whole_list_whichever_nodes_answer_its_pages() {
+    let (client, _servers) =
+        start(&[Node { is_old: true, ..Node::default() }, Node::default(), Node::default()]);
+    for (offset, limit, expected) in
+        [(0, None, "0123456"), (2, None, "23456"), (1, Some(4), "1234"), (5, Some(9), "56"), (0, Some(0), "")]
+    {
+        let names = client.schemas().subjects(SchemaFilter::all().offset(offset).limit(limit)).await.unwrap();
+        assert_eq!(names.concat(), expected, "offset {offset}, limit {limit:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_of_an_older_release_is_said_to_have_no_registry() {
+    let (client, _servers) = start(&[Node { is_old: true, ..Node::default() }]);
+    let error = client.schemas().contexts("").await.unwrap_err();
+    assert_eq!((error.code(), error.registry_code()), (Some(ErrorCode::Rejected), None));
+    assert!(
+        error.message().contains("has no schema registry") && error.message().contains("upgrade"),
+        "{error}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_has_the_code_of_the_registry_and_a_gateway_names_its_caller() {
+    let (client, _servers) = start(&[Node::default()]);
+    let schemas = client.schemas().on_behalf_of(&client.admin().check_caller("Bearer secret", "10.0.0.7"));
+    assert!(!format!("{schemas:?}").contains("secret"));
+    let error = schemas.get(SchemaQuery::id(7)).await.unwrap_err();
+    assert_eq!(error.registry_code(), Some(code::SCHEMA_NOT_FOUND));
+    assert_eq!(error.message(), "get schema 7: nothing for 'Bearer secret'");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_registration_is_repeated_after_a_lost_answer_and_a_deletion_is_not() {
+    let node = Node::default();
+    let (client, _servers) = start(std::slice::from_ref(&node));
+    let error = client.schemas().delete("s", Some(Version::Latest), false).await.unwrap_err();
+    assert!(error.may_have_happened() && !error.is_retriable(), "{error:?}");
+    let error = client.schemas().register("s", &SchemaContent::default()).await.unwrap_err();
+    assert!(error.may_have_happened() && error.is_retriable(), "{error:?}");
+    assert_eq!(node.changes.lock()[..3], ["delete", "register", "register"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn arguments_that_mean_something_else_on_the_wire_are_not_sent() {
+    let node = Node::default();
+    let (client, _servers) = start(std::slice::from_ref(&node));
+    let schemas = client.schemas();
+    for (subject, version, expected) in [
+        ("s", Some(0), code::INVALID_VERSION),
+        ("s", Some(u32::MAX), code::INVALID_VERSION),
+        (":.context:", None, code::INVALID_SUBJECT),
+    ] {
+        let error = schemas.delete(subject, version.map(Version::Number), true).await.unwrap_err();
+        assert_eq!(error.registry_code(), Some(expected), "{error}");
+    }
+    assert!(schemas.delete_context("context:subject").await.is_err());
+    let options = RegisterOptions { id: Some(0), ..RegisterOptions::default() };
+    assert!(schemas.register_with("s", &SchemaContent::default(), &options).await.is_err());
+    assert!(node.changes.lock().is_empty());
+}

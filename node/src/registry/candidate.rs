@@ -1,0 +1,296 @@
+//! A schema from a request: parsed, compared with the versions of a subject, and made ready to be stored.
+
+use super::contract::Contract;
+use super::error::{Code, RegistryError, excerpt, invalid_schema};
+use super::settings::InForce;
+use super::stored::{self, MAX_REFERENCES, MAX_SCHEMA_BYTES};
+use super::{Call, Job};
+use aws_lc_rs::digest;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use strandline_metadata::registry::{Digest, Refusal, Registry, SchemaReference, StoredSchema, Subject};
+use strandline_schema::identity::{self, Identity};
+use strandline_schema::json::Json;
+use strandline_schema::{Schema, SchemaType};
+
+/// Longest name of a record that the metadata keeps, in bytes. No subject has a longer one.
+const MAX_RECORD_NAME_BYTES: usize = strandline_metadata::registry::MAX_SUBJECT_BYTES;
+
+/// A schema as a client sends it.
+#[derive(Clone, Debug, Default)]
+pub struct Content {
+    /// Empty for Avro.
+    pub schema_type: String,
+    /// Empty for that of the latest version, if there are metadata or rules.
+    pub text: String,
+    pub references: Vec<Reference>,
+    pub metadata: Option<String>,
+    pub rule_set: Option<String>,
+    /// Whether to normalize the text even if the settings do not demand it.
+    pub normalize: bool,
+}
+
+/// A reference as a client sends it.
+#[derive(Clone, Debug)]
+pub struct Reference {
+    pub name: String,
+    pub subject: String,
+    /// -1 for the latest.
+    pub version: i32,
+}
+
+impl Content {
+    /// Returns the size in bytes, if it is within the limits.
+    pub(super) fn checked_size(&self) -> Result<usize, RegistryError> {
+        if self.references.len() > MAX_REFERENCES {
+            return Err(Code::TooLarge.because(format!("a schema has at most {MAX_REFERENCES} references")));
+        }
+        let references =
+            self.references.iter().map(|reference| reference.name.len() + reference.subject.len());
+        let contract = [&self.metadata, &self.rule_set].into_iter().flatten().map(String::len);
+        check_size(self.schema_type.len() + self.text.len() + references.chain(contract).sum::<usize>())
+    }
+}
+
+fn check_size(bytes: usize) -> Result<usize, RegistryError> {
+    match bytes > MAX_SCHEMA_BYTES {
+        true => Err(Code::TooLarge.because(format!(
+            "the schema has {bytes} bytes, at most {MAX_SCHEMA_BYTES} are allowed; move parts of it into referenced schemas"
+        ))),
+        false => Ok(bytes),
+    }
+}
+
+impl Call<'_> {
+    /// Gives each reference of a schema for `subject` its version. The caller must be allowed to read that version,
+    /// because it could otherwise read it through the new schema.
+    pub(super) fn references(
+        &self,
+        registry: &Registry,
+        subject: &Subject,
+        content: &Content,
+    ) -> Result<Vec<SchemaReference>, RegistryError> {
+        let mut by_name = BTreeMap::new();
+        let resolve = |reference: &Reference| {
+            let name = excerpt(&reference.name);
+            let target = Subject::parse_in(&subject.context, &reference.subject);
+            target.check().map_err(|why| invalid_schema(format!("reference '{name}': {why}")))?;
+            let version = match reference.version {
+                -1 => registry
+                    .subjects()
+                    .get(&target)
+                    .and_then(|state| state.living().next_back())
+                    .map(|(n, _)| n),
+                number @ 1.. => Some(number as u32),
+                other => return Err(invalid_schema(format!("reference '{name}' has the version {other}"))),
+            };
+            self.may_read(registry, &target, version)?;
+            let version = version.ok_or_else(|| {
+                invalid_schema(format!("reference '{name}': subject '{target}' has no version"))
+            })?;
+            let meant = (target, version);
+            if reference.name.is_empty()
+                || *by_name.entry(reference.name.clone()).or_insert(meant.clone()) != meant
+            {
+                return Err(invalid_schema(format!("reference '{name}' needs a name that no other one has")));
+            }
+            Ok(SchemaReference {
+                name: (*reference.name).into(),
+                subject: (*reference.subject).into(),
+                version,
+            })
+        };
+        content.references.iter().map(resolve).collect()
+    }
+}
+
+/// A parsed schema for a subject.
+pub(super) struct Candidate<'a> {
+    registry: &'a Registry,
+    subject: &'a Subject,
+    pub settings: InForce,
+    pub schema: Schema,
+    references: Vec<SchemaReference>,
+    /// Metadata and rules as they were sent.
+    sent: Contract,
+    normalize: bool,
+}
+
+impl<'a> Candidate<'a> {
+    pub fn parse(
+        job: &'a Job,
+        subject: &'a Subject,
+        content: &Content,
+        references: Vec<SchemaReference>,
+    ) -> Result<Self, RegistryError> {
+        let registry = &job.image.registry;
+        let sent = Contract::parse(content.metadata.as_deref(), content.rule_set.as_deref())?;
+        let kind = match &*content.schema_type {
+            "" => SchemaType::Avro,
+            name => excerpt(name).parse().map_err(invalid_schema)?,
+        };
+        let (schema, references) = match (content.text.trim().is_empty(), latest(registry, subject)) {
+            (false, _) => (job.parse(&subject.context, kind, &content.text, &references)?.0, references),
+            (true, Some(number)) if sent != Contract::default() => {
+                let (key, previous) = stored::at(registry, subject, number)?;
+                (job.parsed(&key, previous)?, previous.references.clone())
+            }
+            (true, _) => return Err(invalid_schema("the text is empty")),
+        };
+        let settings = InForce::of(registry, subject);
+        let normalize = content.normalize || settings.normalizes();
+        Ok(Candidate { registry, subject, settings, schema, references, sent, normalize })
+    }
+
+    /// Metadata and rules of a new version: those that were sent, or else those of the latest version, between the
+    /// defaults and the overrides of the settings.
+    pub fn merged(&self) -> Result<Contract, RegistryError> {
+        let previous = match latest(self.registry, self.subject) {
+            Some(number) => stored::contract(stored::at(self.registry, self.subject, number)?.1)?,
+            None => Contract::default(),
+        };
+        let (defaults, overrides) = self.settings.contracts()?;
+        Ok(defaults.overlaid(self.sent.clone().or(previous)).overlaid(overrides).without_empty_parts())
+    }
+
+    /// Finds the version that has this schema, for a client that only asks. `numbers` has the latest first.
+    pub fn look_up(&self, numbers: &[u32]) -> Result<Option<u32>, RegistryError> {
+        let (canonical, normalized) = (self.schema.canonical_text(), self.schema.normalized_text());
+        let texts = if self.normalize { [&*normalized, canonical] } else { [canonical, &*normalized] };
+        self.find(&texts, &[self.sent.clone(), self.merged()?], numbers)
+    }
+
+    /// Finds the version that makes a registration unnecessary. `numbers` has the latest first.
+    pub fn registered(&self, numbers: &[u32]) -> Result<Option<u32>, RegistryError> {
+        let normalized = self.normalize.then(|| self.schema.normalized_text());
+        let texts: Vec<&str> =
+            normalized.as_deref().into_iter().chain([self.schema.canonical_text()]).collect();
+        // Defaults and overrides that are newer than a version make another one.
+        let is_plain = self.settings.contracts()? == Default::default();
+        let contracts: Vec<Contract> =
+            is_plain.then(|| self.sent.clone()).into_iter().chain([self.merged()?]).collect();
+        self.find(&texts, &contracts, numbers)
+    }
+
+    fn find(
+        &self,
+        texts: &[&str],
+        contracts: &[Contract],
+        numbers: &[u32],
+    ) -> Result<Option<u32>, RegistryError> {
+        let is_meant = |number: &&u32| self.sent.version().is_none_or(|named| named == number.to_string());
+        let digests: Vec<Digest> =
+            texts.iter().map(|text| self.text_digest(text, &self.references)).collect();
+        for contract in contracts {
+            let wanted = contract.clone().essence();
+            for digest in &digests {
+                for number in numbers.iter().filter(is_meant) {
+                    let (_, schema) = stored::at(self.registry, self.subject, *number)?;
+                    let has_text = schema.text_digest == *digest || schema.resolved_digest == Some(*digest);
+                    if has_text && stored::contract(schema)?.essence() == wanted {
+                        return Ok(Some(*number));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The schema as an import stores it: with the text, metadata and rules that the other registry has.
+    pub fn as_imported(&self) -> Result<StoredSchema, RegistryError> {
+        self.to_stored(self.schema.canonical_text(), &self.sent)
+    }
+
+    /// The schema as a registration stores it.
+    pub fn as_registered(&self, contract: &Contract) -> Result<StoredSchema, RegistryError> {
+        match self.normalize {
+            true => self.to_stored(&self.schema.normalized_text(), contract),
+            false => self.to_stored(self.schema.canonical_text(), contract),
+        }
+    }
+
+    fn to_stored(&self, text: &str, contract: &Contract) -> Result<StoredSchema, RegistryError> {
+        let (metadata, rule_set) = (contract.metadata_text(), contract.rule_set_text());
+        // Merged rules may clash, and a schema that cannot be read back would block its subject.
+        Contract::parse(metadata.as_deref(), rule_set.as_deref())?;
+        let tree =
+            |text: &Option<Arc<str>>| text.as_deref().map(Json::parse).transpose().map_err(invalid_schema);
+        let (metadata_tree, rule_tree) = (tree(&metadata)?, tree(&rule_set)?);
+        let references = identity_references(&self.references);
+        let identity = Identity {
+            kind: self.schema.kind(),
+            text,
+            references: &references,
+            metadata: metadata_tree.as_ref(),
+            rule_set: rule_tree.as_ref(),
+        };
+        let resolves = !self.references.is_empty() && self.schema.kind() == SchemaType::Avro;
+        let resolved = resolves.then(|| self.schema.formatted("resolved")).flatten();
+        let schema = StoredSchema {
+            kind: stored::kind(self.schema.kind()),
+            text: stored::compress(text),
+            references: self.references.clone(),
+            digest: with_contract(identity.digest(), [&metadata, &rule_set]),
+            metadata,
+            rule_set,
+            text_digest: self.text_digest(text, &self.references),
+            resolved_digest: resolved.map(|text| self.text_digest(&text, &[])),
+            guid: identity.guid(),
+            record_name: self
+                .schema
+                .record_name()
+                .filter(|name| name.len() <= MAX_RECORD_NAME_BYTES)
+                .map(Arc::from),
+        };
+        check_size(stored::size(&schema, text))?;
+        Ok(schema)
+    }
+
+    fn text_digest(&self, text: &str, references: &[SchemaReference]) -> Digest {
+        let references = &identity_references(references);
+        Identity { kind: self.schema.kind(), text, references, metadata: None, rule_set: None }.digest()
+    }
+}
+
+/// Adds the texts of metadata and rules to a digest. [`Identity`] leaves out members that it does not know, but they
+/// are stored and returned, so schemas that differ in them must not share an id. Stored digests depend on this.
+fn with_contract(identity: Digest, contract: [&Option<Arc<str>>; 2]) -> Digest {
+    let mut sum = digest::Context::new(&digest::SHA256);
+    sum.update(&identity);
+    for text in contract {
+        // JSON has no byte 0.
+        sum.update(text.as_deref().unwrap_or_default().as_bytes());
+        sum.update(&[0]);
+    }
+    sum.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+fn identity_references(references: &[SchemaReference]) -> Vec<identity::Reference<'_>> {
+    references
+        .iter()
+        .map(|r| identity::Reference { name: &r.name, subject: &r.subject, version: r.version })
+        .collect()
+}
+
+/// The versions of a subject, the latest first; with `deleted`, also those that are marked so.
+pub(super) fn versions(registry: &Registry, subject: &Subject, deleted: bool) -> Vec<u32> {
+    let all = registry.subjects().get(subject).into_iter().flat_map(|state| state.versions.iter().rev());
+    all.filter(|(_, version)| deleted || !version.deleted).map(|(number, _)| *number).collect()
+}
+
+/// The latest version that is not marked as deleted.
+pub(super) fn latest(registry: &Registry, subject: &Subject) -> Option<u32> {
+    registry.subjects().get(subject)?.living().next_back().map(|(number, _)| number)
+}
+
+/// Reads a version in a request. `None` is the latest, which is written -1.
+pub(super) fn version_number(version: i32) -> Result<Option<u32>, Refusal> {
+    match version {
+        -1 => Ok(None),
+        1.. => Ok(Some(version as u32)),
+        _ => Err(Refusal::InvalidVersion(format!(
+            "a version is 1 to {}, or -1 for the latest, not {version}",
+            i32::MAX
+        ))),
+    }
+}

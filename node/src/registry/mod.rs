@@ -1,0 +1,254 @@
+//! The schema registry of one node (`ops/docs/design/registry.md`). The state is part of the metadata, and `apply`
+//! has the last word on every change. This module parses, compares, checks rights and proposes.
+//!
+//! * `read`, `list`: requests that change nothing; `register`, `alter`: those that do
+//! * `candidate`: a schema from a request, and the versions that equal it
+//! * `compatibility`: the seven levels
+//! * `stored`: texts and references of stored schemas, and the cache of parsed ones
+//! * `settings`, `contract`: settings of scopes; metadata and rule sets
+//! * `rights`, `error`
+//!
+//! Invariant: an answer comes from an image that has every change acknowledged before the request began. The
+//! exceptions are reads that can only miss a permanent deletion; `read` describes them.
+
+mod alter;
+mod candidate;
+mod compatibility;
+mod contract;
+mod error;
+mod list;
+mod read;
+mod register;
+mod rights;
+mod settings;
+mod stored;
+
+pub use alter::{ScopeEdit, ScopeView};
+pub use candidate::{Content, Reference};
+pub use error::{Code, RegistryError};
+pub use list::{Deleted, ListRequest, Rows, Selection};
+pub use read::{Entry, ReadRequest, Selector};
+pub use register::Registration;
+pub use settings::key;
+
+use crate::access::Identity;
+use crate::context::{Context, PROPOSE_DEADLINE};
+use crate::error::ServeError;
+use crate::pool::{Pool, Threads};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use strandline_metadata::registry::Subject;
+use strandline_metadata::{Command, Delta, Image, MetadataVersion, Rejection, Response, machine};
+use strandline_metrics::Counter;
+use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Time for a majority to confirm that this node's image is current. It outlasts an election.
+const CATCH_UP_DEADLINE: Duration = Duration::from_secs(3);
+/// Time for parsing and comparing in one request, with the wait for a thread.
+const WORK_DEADLINE: Duration = Duration::from_secs(5);
+/// The parsers recurse, within limits that assume 2 MiB.
+const WORKERS: Threads = Threads { name: "schemas", count: 2, stack_bytes: 8 << 20 };
+/// Most bytes of schemas in requests that are being served.
+const PENDING_BYTES: usize = 64 << 20;
+/// Least share of [`PENDING_BYTES`] that a request takes.
+const REQUEST_BYTES: usize = 16 << 10;
+/// Number of queues in which changes wait after they have collided.
+const QUEUES: usize = 32;
+
+/// The part of the registry that each node has for itself.
+#[derive(Debug)]
+pub struct Registry {
+    /// Number of reads of Raft's index that have begun.
+    reads_begun: AtomicU64,
+    /// Number of the last read that succeeded. The task that reads holds the lock.
+    last_read: Mutex<u64>,
+    /// Started by the first request: most clusters never need it.
+    workers: OnceLock<Pool>,
+    parsed: Arc<stored::Cache>,
+    pending: Semaphore,
+    queues: [Mutex<()>; QUEUES],
+    /// Versions that were added through this node.
+    pub registered: Counter,
+    /// Registrations that this node refused as incompatible.
+    pub incompatible: Counter,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        Registry {
+            reads_begun: AtomicU64::new(0),
+            last_read: Mutex::new(0),
+            workers: OnceLock::new(),
+            parsed: Arc::default(),
+            pending: Semaphore::new(PENDING_BYTES),
+            queues: Default::default(),
+            registered: Counter::new(),
+            incompatible: Counter::new(),
+        }
+    }
+}
+
+impl Registry {
+    /// Like [`Context::linearize`], but concurrent callers share one read of Raft's index.
+    ///
+    /// # Errors
+    /// [`ServeError::ClusterNotReady`] if no majority confirms the index within 3 s.
+    pub async fn catch_up(&self, context: &Context) -> Result<(), ServeError> {
+        // A read that is under way may have got its index before a change that the caller knows of.
+        let begun_before = self.reads_begun.load(Ordering::SeqCst);
+        let reading = async {
+            let mut last_read = self.last_read.lock().await;
+            if *last_read <= begun_before {
+                let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+                context.linearize().await?;
+                *last_read = number;
+            }
+            Ok(())
+        };
+        timeout(CATCH_UP_DEADLINE, reading).await.unwrap_or_else(|_| {
+            let why = "no majority of the nodes confirms that this node has the latest schemas; try again";
+            Err(ServeError::ClusterNotReady(why.to_owned()))
+        })
+    }
+
+    /// Number of reads of Raft's index so far.
+    pub fn index_reads(&self) -> u64 {
+        self.reads_begun.load(Ordering::Relaxed)
+    }
+}
+
+/// One request to the registry.
+pub struct Call<'a> {
+    pub context: &'a Context,
+    /// `None` if everybody may do everything.
+    pub identity: Option<Identity>,
+    /// Name of the request, for the audit log.
+    pub name: &'a str,
+}
+
+/// The surroundings of blocking work. It has nothing that keeps the node alive.
+struct Job {
+    image: Arc<Image>,
+    parsed: Arc<stored::Cache>,
+    abandoned: Arc<AtomicBool>,
+}
+
+/// Tells a [`Job`] when nobody waits for it any more.
+struct Waiting(Arc<AtomicBool>);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Job {
+    /// Fails once the request has ended. Long work calls this between its steps.
+    fn go_on(&self) -> Result<(), RegistryError> {
+        if self.abandoned.load(Ordering::Relaxed) { Err(too_slow()) } else { Ok(()) }
+    }
+}
+
+fn too_slow() -> RegistryError {
+    Code::Timeout.because(format!(
+        "the schema was not parsed and compared within {} s; try again, or use a level that is not transitive",
+        WORK_DEADLINE.as_secs()
+    ))
+}
+
+impl<'a> Call<'a> {
+    /// Returns an image with every change that was acknowledged before this call.
+    async fn current(&self) -> Result<Arc<Image>, RegistryError> {
+        self.context.registry.catch_up(self.context).await?;
+        let image = self.context.image();
+        if image.metadata_version < MetadataVersion::V5 {
+            return Err(Code::NotPermitted.because(format!(
+                "the schema registry needs metadata version {}, and this cluster uses {}: run `strandline cluster \
+                 upgrade` when all nodes run this release",
+                MetadataVersion::V5,
+                image.metadata_version
+            )));
+        }
+        Ok(image)
+    }
+
+    /// Reserves memory for a request with a schema of this size.
+    fn admit(&self, bytes: usize) -> Result<SemaphorePermit<'a>, RegistryError> {
+        let bytes = bytes.clamp(REQUEST_BYTES, PENDING_BYTES) as u32;
+        self.context.registry.pending.try_acquire_many(bytes).map_err(|_| RegistryError::Busy)
+    }
+
+    /// Runs `work` on a thread for blocking work.
+    async fn work<T: Send + 'static>(
+        &self,
+        image: &Arc<Image>,
+        work: impl FnOnce(&Job) -> Result<T, RegistryError> + Send + 'static,
+    ) -> Result<T, RegistryError> {
+        let registry = &self.context.registry;
+        let workers = registry.workers.get_or_init(|| Pool::new(&*self.context.env.workers(), WORKERS));
+        let waiting = Waiting(Arc::default());
+        let job = Job { image: image.clone(), parsed: registry.parsed.clone(), abandoned: waiting.0.clone() };
+        match timeout(WORK_DEADLINE, workers.run(move || work(&job))).await {
+            Ok(Some(result)) => result,
+            Ok(None) if self.context.stopping.is_cancelled() => Err(ServeError::ShuttingDown.into()),
+            Ok(None) => {
+                Err(Code::InvalidSchema.because("this node failed to process the schema; see its log"))
+            }
+            Err(_) => Err(too_slow()),
+        }
+    }
+
+    fn attempts(&self) -> Attempts<'a> {
+        Attempts { context: self.context, deadline: Instant::now() + PROPOSE_DEADLINE, turn: None }
+    }
+}
+
+/// The proposals of one change, which is judged again whenever another one came first.
+struct Attempts<'a> {
+    context: &'a Context,
+    deadline: Instant,
+    turn: Option<MutexGuard<'a, ()>>,
+}
+
+impl Attempts<'_> {
+    /// Proposes a command for `scope`. `None`: it was outdated and had no effect.
+    async fn propose(
+        &mut self,
+        scope: &Subject,
+        command: Command,
+    ) -> Result<Option<Response>, RegistryError> {
+        let crowded = || {
+            Code::Timeout
+                .because(format!("'{scope}' changes too often, so this request had no effect; try again"))
+        };
+        let left = self.deadline.checked_duration_since(Instant::now()).ok_or_else(crowded)?;
+        match self.context.propose(command, left).await {
+            Err(ServeError::Rejected(Rejection::Outdated { .. })) => {}
+            other => return Ok(Some(other?)),
+        }
+        // Otherwise each of n changes of one subject would be judged and proposed up to n times.
+        if self.turn.is_none() {
+            let sum =
+                scope.name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+            let turn = timeout_at(self.deadline, self.context.registry.queues[sum % QUEUES].lock()).await;
+            self.turn = Some(turn.map_err(|_| crowded())?);
+        }
+        Ok(None)
+    }
+}
+
+/// Applies a command to a copy of `image` and returns the copy, so that a refusal costs no entry in Raft's log.
+fn rehearse(image: &Image, command: &Command) -> Result<Image, RegistryError> {
+    let mut copy = image.clone();
+    match machine::apply(&mut copy, image.index + 1, command, &mut Delta::default()) {
+        Response::Rejected(rejection) => Err(ServeError::Rejected(rejection).into()),
+        _ => Ok(copy),
+    }
+}
+
+/// The error for an answer of `apply` that does not belong to the command.
+fn unexpected(response: &Response) -> RegistryError {
+    ServeError::ProposalUnknown(format!("unexpected response {response:?}")).into()
+}

@@ -1,0 +1,116 @@
+//! Rules and filters of both kinds: the SDK has separate types and calls for subjects of the schema registry.
+
+use crate::exit::Failure;
+use serde::Serialize;
+use strandline_client::{AclFilter, AclResource, AclRule, Admin, Error, SubjectRule, SubjectRuleFilter};
+
+#[derive(Debug, Default)]
+pub struct Rules {
+    pub general: Vec<AclRule>,
+    pub subjects: Vec<SubjectRule>,
+}
+
+#[derive(Debug, Default)]
+pub struct Filters {
+    pub general: Vec<AclFilter>,
+    pub subjects: Vec<SubjectRuleFilter>,
+}
+
+/// A rule of either kind, as it is shown.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Row {
+    pub principal: String,
+    pub host: String,
+    pub permission: &'static str,
+    pub operation: String,
+    pub resource: String,
+    pub name: String,
+    pub prefixed: bool,
+}
+
+impl Row {
+    /// Returns the name as the user writes it, or `-` for the cluster.
+    pub fn pattern(&self) -> String {
+        match self.resource == AclResource::Cluster.to_string() {
+            true => "-".to_owned(),
+            false => format!("{}{}", self.name, if self.prefixed { "*" } else { "" }),
+        }
+    }
+}
+
+impl Rules {
+    pub fn is_empty(&self) -> bool {
+        self.general.is_empty() && self.subjects.is_empty()
+    }
+
+    /// Returns the rules in their order, those for subjects last.
+    pub fn rows(self) -> Vec<Row> {
+        let permission = |allow| if allow { "allow" } else { "deny" };
+        let general = self.general.into_iter().map(|rule| {
+            let AclRule { resource, name, prefixed, principal, host, operation, allow } = rule;
+            let (operation, resource) = (operation.to_string(), resource.to_string());
+            Row { principal, host, permission: permission(allow), operation, resource, name, prefixed }
+        });
+        let subjects = self.subjects.into_iter().map(|rule| {
+            let SubjectRule { name, prefixed, principal, host, operation, allow, .. } = rule;
+            let (operation, resource) = (operation.to_string(), "subject".to_owned());
+            Row { principal, host, permission: permission(allow), operation, resource, name, prefixed }
+        });
+        general.chain(subjects).collect()
+    }
+
+    /// Returns filters that select exactly these rules.
+    pub fn filters(&self) -> Filters {
+        Filters {
+            general: self.general.iter().map(AclFilter::from).collect(),
+            subjects: self.subjects.iter().map(SubjectRuleFilter::from).collect(),
+        }
+    }
+
+    /// Begins with the subjects, so that a cluster without a registry refuses before anything is done.
+    pub async fn add(&self, admin: &Admin) -> Result<(), Failure> {
+        if !self.subjects.is_empty() {
+            admin.add_subject_acls(&self.subjects).await?;
+        }
+        if !self.general.is_empty() {
+            let added = admin.add_acls(&self.general).await;
+            added.map_err(|error| second_failed(error, !self.subjects.is_empty(), "added"))?;
+        }
+        Ok(())
+    }
+}
+
+impl Filters {
+    pub async fn list(&self, admin: &Admin) -> Result<Rules, Failure> {
+        let mut found = Rules::default();
+        for filter in &self.general {
+            found.general.extend(admin.list_acls(filter).await?);
+        }
+        for filter in &self.subjects {
+            found.subjects.extend(admin.list_subject_acls(filter).await?);
+        }
+        Ok(found)
+    }
+
+    /// Ends with the general rules, which may include the user's own right to remove rules.
+    pub async fn remove(&self, admin: &Admin, dry_run: bool) -> Result<Rules, Failure> {
+        let mut removed = Rules::default();
+        if !self.subjects.is_empty() {
+            removed.subjects = admin.remove_subject_acls(&self.subjects, dry_run).await?;
+        }
+        if !self.general.is_empty() {
+            let has_changed = !dry_run && !removed.subjects.is_empty();
+            let general = admin.remove_acls(&self.general, dry_run).await;
+            removed.general = general.map_err(|error| second_failed(error, has_changed, "removed"))?;
+        }
+        Ok(removed)
+    }
+}
+
+fn second_failed(error: Error, has_changed: bool, verb: &str) -> Failure {
+    match has_changed {
+        true => Failure::from(error)
+            .context(format_args!("the rules for subjects were {verb}, but not the others")),
+        false => error.into(),
+    }
+}

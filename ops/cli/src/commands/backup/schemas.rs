@@ -1,0 +1,82 @@
+//! The schema registry in a backup: the file of `strandline schema export`, if there is anything in it.
+
+use super::format::hex;
+use super::is_refused;
+use crate::commands::schema::transfer::cluster;
+use crate::commands::schema::transfer::import::Importer;
+use crate::commands::schema::transfer::snapshot::{FILE, Snapshot};
+use crate::exit::{Exit, Failure};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use strandline_client::schemas::{Schemas, code};
+
+/// The manifest's entry for the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchemasBackup {
+    /// Number of versions of all subjects.
+    pub versions: usize,
+    sha256: String,
+}
+
+/// Writes the file. Call it after the records are copied, so that it has every schema that they name.
+pub async fn save(
+    schemas: &Schemas,
+    directory: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<Option<SchemasBackup>, Failure> {
+    let snapshot = match cluster::read(schemas).await {
+        Ok(snapshot) => snapshot,
+        Err(error) if error.is_access_denied() => {
+            warnings.push(format!("the backup has no schemas: {error}"));
+            return Ok(None);
+        }
+        // The nodes' release or the cluster's metadata version has no registry.
+        Err(error)
+            if is_refused(&error) && error.registry_code().is_none_or(|code| code == code::NOT_PERMITTED) =>
+        {
+            return Ok(None);
+        }
+        Err(error) => return Err(error.into()),
+    };
+    warnings.extend(cluster::warn_of_hidden(schemas).await?);
+    if snapshot == Snapshot::default() {
+        return Ok(None);
+    }
+    Ok(Some(SchemasBackup { versions: snapshot.versions.len(), sha256: hex(&snapshot.write(directory)?) }))
+}
+
+/// The schemas of a backup, checked and ready to be restored.
+pub struct CheckedSchemas {
+    importer: Importer,
+    snapshot: Snapshot,
+}
+
+impl CheckedSchemas {
+    /// Reads the file, and makes sure that none of its ids belongs to another schema in the cluster.
+    pub async fn new(saved: &SchemasBackup, schemas: Schemas, directory: &Path) -> Result<Self, Failure> {
+        let (snapshot, sha256) = Snapshot::read(directory)?;
+        if hex(&sha256) != saved.sha256 {
+            let path = directory.join(FILE);
+            let message = format!("{} is damaged: its checksum is not that of the manifest", path.display());
+            return Err(Failure::new(Exit::Failure, message));
+        }
+        let mut importer = Importer::new(schemas);
+        importer.check_ids(&snapshot).await.map_err(|failure| {
+            failure.context("the schemas cannot be restored, and nothing else was").hint(
+                "--topic restores topics without schemas, and `strandline schema import --from DIRECTORY --context .NAME` \
+                 the schemas with ids of their own",
+            )
+        })?;
+        Ok(CheckedSchemas { importer, snapshot })
+    }
+
+    /// Adds what the cluster does not have, and returns warnings about the differences.
+    pub async fn restore(mut self) -> Result<Vec<String>, Failure> {
+        let report = self.importer.import(&self.snapshot).await?;
+        Ok(report
+            .differences
+            .into_iter()
+            .map(|difference| format!("the schemas differ from the backup: {difference}"))
+            .collect())
+    }
+}

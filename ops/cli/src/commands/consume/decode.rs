@@ -1,0 +1,73 @@
+//! `strandline consume --decode`: turns keys and values into JSON, with the schemas that they name.
+
+use crate::exit::Failure;
+use crate::output::Output;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use strandline_client::schemas::codec::{Codec, CodecError, Part};
+use strandline_client::{Client, ConsumerRecord};
+
+/// The result of decoding a key or a value.
+#[derive(Debug, Default)]
+pub enum Decoding {
+    /// It stays as it is: it is null, a key without a schema, or nobody asked.
+    #[default]
+    Unchanged,
+    Decoded(Box<RawValue>, SchemaName),
+    /// It stays as it is, for this reason.
+    Failed(String),
+}
+
+/// The schema of a decoded key or value.
+#[derive(Debug, Serialize)]
+pub struct SchemaName {
+    id: u32,
+    #[serde(rename = "type")]
+    kind: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
+}
+
+pub struct Decoder {
+    codec: Codec,
+    out: Output,
+}
+
+impl Decoder {
+    pub fn new(client: &Client, out: Output) -> Self {
+        Decoder { codec: Codec::new(client.schemas()), out }
+    }
+
+    /// Decodes the key and the value of a record. Fails only if the registry cannot be asked, because the record
+    /// may be fine then.
+    pub async fn decode(&self, record: &ConsumerRecord) -> Result<[Decoding; 2], Failure> {
+        Ok([self.decode_part(record, Part::Key).await?, self.decode_part(record, Part::Value).await?])
+    }
+
+    async fn decode_part(&self, record: &ConsumerRecord, part: Part) -> Result<Decoding, Failure> {
+        let (name, payload) = match part {
+            Part::Key => ("key", &record.key),
+            Part::Value => ("value", &record.value),
+        };
+        let Some(payload) = payload else { return Ok(Decoding::Unchanged) };
+        let place = || format!("the {name} at offset {} of {}", record.offset, record.topic_partition());
+        let reason = match self.codec.decode(part, payload, &record.headers).await {
+            Ok(decoded) => match RawValue::from_string(decoded.json) {
+                Ok(json) => {
+                    let schema =
+                        SchemaName { id: decoded.id, kind: decoded.kind.as_str(), message: decoded.message };
+                    return Ok(Decoding::Decoded(json, schema));
+                }
+                Err(error) => error.to_string(),
+            },
+            // Plain keys are usual beside values with schemas.
+            Err(CodecError::NoSchemaId) if part == Part::Key => return Ok(Decoding::Unchanged),
+            Err(CodecError::Registry(error)) => {
+                return Err(Failure::from(error).context(format_args!("cannot decode {}", place())));
+            }
+            Err(error) => error.to_string(),
+        };
+        self.out.remark(&format!("{} is not decoded: {reason}", place()));
+        Ok(Decoding::Failed(reason))
+    }
+}

@@ -1,0 +1,95 @@
+//! Settings under the names of Confluent's HTTP API.
+
+use serde_json::{Map, Value, json};
+use strandline_client::schemas::ScopeSettings;
+
+/// The names of the settings that this registry has, and the SDK's names for them.
+const NAMES: [(&str, &str); 11] = [
+    ("compatibilityLevel", "compatibility"),
+    ("compatibilityPolicy", "compatibility_policy"),
+    ("compatibilityGroup", "compatibility_group"),
+    ("normalize", "normalize"),
+    ("alias", "alias"),
+    ("validateFields", "validate_fields"),
+    ("validateRules", "validate_rules"),
+    ("defaultMetadata", "default_metadata"),
+    ("overrideMetadata", "override_metadata"),
+    ("defaultRuleSet", "default_rule_set"),
+    ("overrideRuleSet", "override_rule_set"),
+];
+
+/// Returns the SDK's name of a setting.
+pub fn field(name: &str) -> Option<&'static str> {
+    NAMES.iter().find(|known| known.0 == name).map(|known| known.1)
+}
+
+/// Returns the members of another registry's settings that are set and have a meaning here.
+pub fn known(mut members: Map<String, Value>) -> Map<String, Value> {
+    if let Some(level) = members.remove("compatibility") {
+        members.entry("compatibilityLevel").or_insert(level);
+    }
+    members.retain(|name, value| !value.is_null() && field(name).is_some());
+    members
+}
+
+pub fn to_members(settings: &ScopeSettings) -> Map<String, Value> {
+    let object = |text: &Option<String>| json!(text.as_deref().and_then(|text| text.parse::<Value>().ok()));
+    let values = [
+        json!(settings.compatibility.map(|level| level.as_str())),
+        json!(settings.compatibility_policy.map(|policy| policy.as_str())),
+        json!(settings.compatibility_group),
+        json!(settings.normalize),
+        json!(settings.alias),
+        json!(settings.validate_fields),
+        json!(settings.validate_rules),
+        object(&settings.default_metadata),
+        object(&settings.override_metadata),
+        object(&settings.default_rule_set),
+        object(&settings.override_rule_set),
+    ];
+    known(NAMES.iter().map(|(name, _)| (*name).to_owned()).zip(values).collect())
+}
+
+/// Returns settings of which only `name` is set.
+pub fn with_one(name: &str, value: &Value) -> Result<ScopeSettings, String> {
+    let text = || value.as_str().ok_or_else(|| format!("{value} is not a text"));
+    let flag = || value.as_bool().map(Some).ok_or_else(|| format!("{value} is neither true nor false"));
+    let invalid = |error: strandline_client::Error| error.to_string();
+    let mut settings = ScopeSettings::default();
+    match name {
+        "compatibilityLevel" => settings.compatibility = Some(text()?.parse().map_err(invalid)?),
+        "compatibilityPolicy" => settings.compatibility_policy = Some(text()?.parse().map_err(invalid)?),
+        "compatibilityGroup" => settings.compatibility_group = Some(text()?.to_owned()),
+        "normalize" => settings.normalize = flag()?,
+        "alias" => settings.alias = Some(text()?.to_owned()),
+        "validateFields" => settings.validate_fields = flag()?,
+        "validateRules" => settings.validate_rules = flag()?,
+        "defaultMetadata" => settings.default_metadata = Some(value.to_string()),
+        "overrideMetadata" => settings.override_metadata = Some(value.to_string()),
+        "defaultRuleSet" => settings.default_rule_set = Some(value.to_string()),
+        "overrideRuleSet" => settings.override_rule_set = Some(value.to_string()),
+        _ => return Err("there is no such setting".to_owned()),
+    }
+    Ok(settings)
+}
+
+/// Whether two values of a setting mean the same. Registries differ in whether they write empty members.
+pub fn is_same(a: Option<&Value>, b: Option<&Value>) -> bool {
+    a.and_then(essence) == b.and_then(essence)
+}
+
+fn essence(value: &Value) -> Option<Value> {
+    match value {
+        Value::Null => None,
+        Value::Array(items) => {
+            (!items.is_empty()).then(|| items.iter().map(|item| essence(item).unwrap_or_default()).collect())
+        }
+        Value::Object(members) => {
+            let members = members.iter().filter(|(name, value)| *name != "disabled" || **value != false);
+            let kept: Map<_, _> =
+                members.filter_map(|(name, value)| Some((name.clone(), essence(value)?))).collect();
+            (!kept.is_empty()).then_some(Value::Object(kept))
+        }
+        other => Some(other.clone()),
+    }
+}
