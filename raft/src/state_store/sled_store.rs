@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   key                              value (postcard)
-//!   m                                version, Applied, scalars of the image
+//!   m                                version, Applied, scalars of the image; then the checksum, u64 BE
 //!   b │ broker id u64 BE             Broker
 //!   t │ topic id 16                  Topic
 //!   p │ topic id 16 │ partition BE   Partition
@@ -30,9 +30,14 @@
 //! is durable. sled may panic on damaged files: panics are caught, and the store counts as unreadable. After
 //! a store is closed, its file stays locked for a moment until sled's threads have ended. Opening waits for
 //! that; otherwise an intact store would be removed.
+//!
+//! sled keeps each large value or page in a file of its own, which it never syncs. At a start it skips a missing
+//! one and applies the later changes, even those of the same batch. So `m` has a checksum of all other items, and a
+//! store that does not match it is unreadable. Earlier builds ignore the checksum, and write `m` without one.
 
 use super::{Applied, StateStore, StoredState};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -66,6 +71,43 @@ const LOCK_RETRY: Duration = Duration::from_millis(2);
 pub struct SledStore {
     path: PathBuf,
     db: Option<sled::Db>,
+}
+
+/// New values by their keys. `None` removes an item.
+type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// The sum of the CRCs of all items except `m`. A change updates it without reading the other items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Checksum(u64);
+
+impl Checksum {
+    fn of(db: &sled::Db) -> io::Result<Self> {
+        let mut sum = Checksum::default();
+        for item in db.iter() {
+            let (key, value) = item?;
+            sum.add(&key, &value);
+        }
+        Ok(sum)
+    }
+
+    fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.0 = self.0.wrapping_add(Self::crc(key, value));
+    }
+
+    fn remove(&mut self, key: &[u8], value: &[u8]) {
+        self.0 = self.0.wrapping_sub(Self::crc(key, value));
+    }
+
+    fn crc(key: &[u8], value: &[u8]) -> u64 {
+        if key == b"m" {
+            return 0;
+        }
+        let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
+        digest.update(&(key.len() as u64).to_be_bytes());
+        digest.update(key);
+        digest.update(value);
+        digest.finalize()
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,11 +145,13 @@ impl SledStore {
     fn read(&mut self) -> io::Result<Option<StoredState>> {
         let db = self.open()?.clone();
         guard("read", move || {
-            let Some(meta) = db.get(b"m")? else { return Ok(None) };
-            let meta: Meta = decode(&meta)?;
-            if meta.version != VERSION {
-                return Err(invalid(format!("version {}", meta.version)));
-            }
+            let Some((meta, expected)) = read_meta(&db)? else {
+                // Items that are left must not become part of the next state.
+                return match db.first()? {
+                    Some(_) => Err(invalid("the position of the state is missing")),
+                    None => Ok(None),
+                };
+            };
             let mut image = Image {
                 index: meta.index,
                 cluster_id: meta.cluster_id,
@@ -115,9 +159,14 @@ impl SledStore {
                 next_producer_id: meta.next_producer_id,
                 ..Image::default()
             };
+            let mut sum = Checksum::default();
             for item in db.iter() {
                 let (key, value) = item?;
                 read_item(&mut image, &key, &value)?;
+                sum.add(&key, &value);
+            }
+            if expected.is_some_and(|expected| expected != sum) {
+                return Err(invalid("an item is missing or outdated"));
             }
             image.check().map_err(invalid)?;
             Ok(Some(StoredState { applied: meta.applied, image: Arc::new(image) }))
@@ -151,20 +200,22 @@ impl StateStore for SledStore {
                     formed_at_ms: image.formed_at_ms,
                     next_producer_id: image.next_producer_id,
                 };
-                let mut batch = sled::Batch::default();
-                if delta.full || has_parts_of_partitions(&db)? {
+                let mut changes = Changes::new();
+                let mut sum = if delta.full || has_parts_of_partitions(&db)? {
                     // If this is interrupted, the missing `m` shows that there is no valid state.
                     db.remove(b"m")?;
                     db.clear()?;
-                    write_all(&db, image)?;
+                    write_all(&db, image)?
                 } else {
-                    write_changes(&mut batch, image, delta);
-                }
+                    write_changes(&mut changes, image, delta);
+                    read_meta(&db)?.and_then(|(_, sum)| sum).map_or_else(|| Checksum::of(&db), Ok)?
+                };
                 // These parts are few and small, so all of them are written each time.
                 for (number, value) in snapshot::parts(image) {
-                    put(&mut batch, part_key(number), value);
+                    put(&mut changes, part_key(number), value);
                 }
-                batch.insert(b"m".as_slice(), encode(&meta));
+                let mut batch = to_batch(&db, changes, &mut sum)?;
+                batch.insert(b"m".as_slice(), [encode(&meta).as_slice(), &sum.0.to_be_bytes()].concat());
                 db.apply_batch(batch)?;
                 Ok(())
             }),
@@ -173,16 +224,13 @@ impl StateStore for SledStore {
 
     fn flush(&mut self) -> io::Result<()> {
         let db = self.open()?.clone();
-        let (file, blobs) = (self.path.join("db"), self.path.join("blobs"));
+        let file = self.path.join("db");
         // Reason: sled is the one exception to the rule that only storage::disk accesses files.
         #[allow(clippy::disallowed_methods)]
-        let sync = |path: PathBuf| std::fs::File::open(path).and_then(|file| file.sync_all());
+        let sync = move || std::fs::File::open(file).and_then(|file| file.sync_all());
         guard("flush", move || {
-            // sled keeps each large value in a file that it never syncs. At a start it notices an incomplete one,
-            // but skips a missing one and applies the later changes. So the names must be durable first.
-            sync(blobs)?;
             db.flush()?;
-            sync(file)?;
+            sync()?;
             Ok(())
         })
     }
@@ -230,7 +278,39 @@ fn has_parts_of_partitions(db: &sled::Db) -> io::Result<bool> {
     Ok(db.contains_key(part_key(FORMER_MEMBERS_PART))? || db.contains_key(part_key(NEW_REPLICAS_PART))?)
 }
 
-fn write_changes(batch: &mut sled::Batch, image: &Image, delta: &Delta) {
+/// Reads `m`. It has no checksum if an earlier build wrote it.
+fn read_meta(db: &sled::Db) -> io::Result<Option<(Meta, Option<Checksum>)>> {
+    let Some(bytes) = db.get(b"m")? else { return Ok(None) };
+    let (meta, rest): (Meta, _) = postcard::take_from_bytes(&bytes).map_err(invalid)?;
+    if meta.version != VERSION {
+        return Err(invalid(format!("version {}", meta.version)));
+    }
+    Ok(Some((meta, rest.first_chunk::<8>().map(|sum| Checksum(u64::from_be_bytes(*sum))))))
+}
+
+/// Also updates `sum` to what it is after the batch.
+fn to_batch(db: &sled::Db, changes: Changes, sum: &mut Checksum) -> io::Result<sled::Batch> {
+    let mut batch = sled::Batch::default();
+    for (key, value) in changes {
+        let old = db.get(&key)?;
+        if old.as_deref() == value.as_deref() {
+            continue;
+        }
+        if let Some(old) = old {
+            sum.remove(&key, &old);
+        }
+        match value {
+            Some(value) => {
+                sum.add(&key, &value);
+                batch.insert(key, value);
+            }
+            None => batch.remove(key),
+        }
+    }
+    Ok(batch)
+}
+
+fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
     for id in &delta.brokers {
         put(batch, broker_key(*id), image.brokers.get(id).map(|b| encode(&**b)));
     }
@@ -280,7 +360,7 @@ fn write_changes(batch: &mut sled::Batch, image: &Image, delta: &Delta) {
     }
 }
 
-fn write_all(db: &sled::Db, image: &Image) -> io::Result<()> {
+fn write_all(db: &sled::Db, image: &Image) -> io::Result<Checksum> {
     let items = image
         .brokers
         .iter()
@@ -306,21 +386,20 @@ fn write_all(db: &sled::Db, image: &Image) -> io::Result<()> {
             (ACLS.to_vec(), encode(&image.acls)),
             (ACCESS_CHANGES.to_vec(), encode(&image.access_changes)),
         ]);
-    let mut batch = sled::Batch::default();
+    let (mut batch, mut sum) = (sled::Batch::default(), Checksum::default());
     for (position, (key, value)) in items.enumerate() {
+        sum.add(&key, &value);
         batch.insert(key, value);
         if position % CHUNK == CHUNK - 1 {
             db.apply_batch(std::mem::take(&mut batch))?;
         }
     }
-    Ok(db.apply_batch(batch)?)
+    db.apply_batch(batch)?;
+    Ok(sum)
 }
 
-fn put(batch: &mut sled::Batch, key: Vec<u8>, value: Option<Vec<u8>>) {
-    match value {
-        Some(value) => batch.insert(key, value),
-        None => batch.remove(key),
-    }
+fn put(batch: &mut Changes, key: Vec<u8>, value: Option<Vec<u8>>) {
+    batch.insert(key, value);
 }
 
 fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Result<()> {

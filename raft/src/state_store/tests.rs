@@ -179,7 +179,9 @@ proptest! {
 #[test]
 fn an_unreadable_state_is_removed_and_the_store_stays_usable() {
     type Ruin = fn(&Path);
-    let ruins: [(&str, Ruin); 4] = [
+    let ruins: [(&str, Ruin); 6] = [
+        ("a missing item", |path| edit(path, |db| assert!(db.remove(b"q").unwrap().is_some()))),
+        ("items without meta", |path| edit(path, |db| assert!(db.remove(b"m").unwrap().is_some()))),
         ("an unknown key", |path| put(path, b"x", b"")),
         ("a value that cannot be decoded", |path| put(path, b"b\0\0\0\0\0\0\0\x01", b"\xff\xff\xff")),
         ("a broker key of the wrong length", |path| put(path, b"b1", b"")),
@@ -197,6 +199,7 @@ fn an_unreadable_state_is_removed_and_the_store_stays_usable() {
         ruin(&path);
         let mut store = SledStore::new(&path);
         assert_eq!(store.load().unwrap(), None, "{what}");
+        assert!(!path.exists(), "{what}");
         store.write(&state, &Delta { full: true, ..Delta::default() }).unwrap();
         assert_eq!(store.load().unwrap(), Some(state), "{what}");
     }
@@ -233,6 +236,7 @@ fn former_members_that_an_earlier_build_stored_as_a_whole_are_kept() {
     drop(store);
     image.former_members.insert_mut(tp(TopicId(CLUSTER), 0), [BrokerId(1)].into());
     put(&path, b"x\0\0\0\x02", &postcard::to_stdvec(&image.former_members).unwrap());
+    remove_checksum(&path);
     // The second time from the store that this build has written.
     for _ in 0..2 {
         let mut store = SledStore::new(&path);
@@ -258,7 +262,80 @@ fn a_store_that_is_still_being_closed_is_waited_for_and_not_removed() {
     closes.join().unwrap();
 }
 
+#[test]
+fn a_store_without_a_checksum_is_read_and_gets_one_with_the_next_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
+    let state = stored(&formed().0);
+    SledStore::new(&path).write(&state, &Delta { full: true, ..Delta::default() }).unwrap();
+    remove_checksum(&path);
+    for _ in 0..2 {
+        let mut store = SledStore::new(&path);
+        assert_eq!(store.load().unwrap().as_ref(), Some(&state));
+        store.write(&state, &Delta::default()).unwrap();
+    }
+    edit(&path, |db| assert!(db.remove(b"q").unwrap().is_some()));
+    assert_eq!(SledStore::new(&path).load().unwrap(), None);
+}
+
+#[test]
+fn a_lost_file_of_a_large_value_gives_an_earlier_state_or_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
+    let (mut image, _) = formed();
+    let mut written = vec![stored(&image)];
+    let mut store = SledStore::new(&path);
+    store.write(&written[0], &Delta { full: true, ..Delta::default() }).unwrap();
+    // Settings, because nothing else in the image shows that they are missing. Enough for sled to split pages.
+    for number in 0..24 {
+        let change = ScopeChange::Settings([("note".into(), "x".repeat(40_000).into())].into());
+        let scope = Subject::parse(&format!("s{}", number % 20));
+        let command = Command::AlterRegistryScope { scope, change, seen: u64::MAX, max_bytes: u64::MAX };
+        let (index, mut delta) = (image.index + 1, Delta::default());
+        machine::apply(&mut image, index, &command, &mut delta);
+        store.write(&stored(&image), &delta).unwrap();
+        written.push(stored(&image));
+    }
+    store.flush().unwrap();
+    let files = |dir: &Path| -> Vec<_> {
+        let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
+        entries.filter(|entry| entry.path().is_file()).map(|entry| entry.file_name()).collect()
+    };
+    let blobs = Path::new("blobs");
+    let mut rebuilt = 0;
+    // A power loss takes the name of a file, or only its content.
+    for (lost, keeps_name) in files(&path.join(blobs)).iter().flat_map(|name| [(name, false), (name, true)]) {
+        let copy = tempfile::tempdir().unwrap();
+        std::fs::create_dir(copy.path().join(blobs)).unwrap();
+        for part in [Path::new(""), blobs] {
+            for name in files(&path.join(part)).iter().filter(|name| *name != lost) {
+                std::fs::copy(path.join(part).join(name), copy.path().join(part).join(name)).unwrap();
+            }
+        }
+        if keeps_name {
+            std::fs::write(copy.path().join(blobs).join(lost), b"").unwrap();
+        }
+        match SledStore::new(copy.path()).load().unwrap() {
+            Some(found) => assert!(written.contains(&found), "{lost:?}, {keeps_name}"),
+            None => rebuilt += 1,
+        }
+    }
+    assert!(rebuilt > 0);
+}
+
+/// Leaves `m` as an earlier build writes it.
+fn remove_checksum(path: &Path) {
+    edit(path, |db| {
+        let meta = db.get(b"m").unwrap().unwrap();
+        db.insert(b"m", &meta[..meta.len() - 8]).unwrap();
+    });
+}
+
 fn put(path: &Path, key: &[u8], value: &[u8]) {
+    edit(path, |db| drop(db.insert(key, value).unwrap()));
+}
+
+fn edit(path: &Path, change: impl FnOnce(&sled::Db)) {
     let config = sled::Config::new().path(path).segment_size(64 << 10);
     // Its previous user may still be closing it.
     let db = loop {
@@ -269,7 +346,7 @@ fn put(path: &Path, key: &[u8], value: &[u8]) {
             opened => break opened.unwrap(),
         }
     };
-    db.insert(key, value).unwrap();
+    change(&db);
     db.flush().unwrap();
 }
 
