@@ -31,8 +31,12 @@ fn framed(id: u32) -> Vec<u8> {
 
 /// A batch, with a `sequence` that of an idempotent producer.
 fn batch(codec: Compression, sequence: Option<i32>, records: &[Ids]) -> Bytes {
+    batch_of(ProducerId(7), codec, sequence, records)
+}
+
+fn batch_of(id: ProducerId, codec: Compression, sequence: Option<i32>, records: &[Ids]) -> Bytes {
     let mut builder = BatchBuilder::new(codec);
-    let stamp = |base_sequence| ProducerStamp { id: ProducerId(7), epoch: ProducerEpoch(0), base_sequence };
+    let stamp = |base_sequence| ProducerStamp { id, epoch: ProducerEpoch(0), base_sequence };
     builder.set_producer(sequence.map(stamp));
     for (key, value) in records {
         builder.append(1_000, key.map(framed).as_deref(), value.map(framed).as_deref(), &[]);
@@ -238,20 +242,32 @@ fn without_a_majority_an_unknown_id_is_postponed_and_later_batches_do_not_overta
     let mut nodes = cluster(3, 62);
     nodes.iter_mut().for_each(Node::start);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (mut user, leader, id) = runtime.block_on(async {
+    let earlier =
+        |sequence, id| batch_of(ProducerId(8), Compression::None, Some(sequence), &[(None, Some(id))]);
+    let (mut user, leader, gone, id) = runtime.block_on(async {
         let mut user = User::of(&nodes[0], 3).await;
-        let id = user.register("t-value", "Value").await.id;
+        let gone = user.register("t-value", "Gone").await.id;
         user.create("t", &[VALUES]).await;
         let leader = user.wire.ask(12, &asks("t")).await.topics[0].partitions[0].leader_id.0 as usize - 1;
         let mut user = User::of(&nodes[leader], 3).await;
-        assert!(user.accepts("t", with_value(id)).await);
-        (user, leader, id)
+        assert!(user.accepts("t", earlier(0, gone)).await);
+        user.delete("t-value", false).await;
+        user.delete("t-value", true).await;
+        let id = user.register("t-value", "Value").await.id;
+        assert!(user.accepts("t", earlier(1, id)).await);
+        (user, leader, gone, id)
     });
     nodes.iter_mut().enumerate().filter(|(at, _)| *at != leader).for_each(|(_, node)| node.kill());
     runtime.block_on(async {
         let numbered = |sequence, id| batch(Compression::None, Some(sequence), &[(None, Some(id))]);
         assert_eq!(user.write("t", numbered(0, UNKNOWN_ID)).await.error_code, RequestTimedOut.code());
         assert_eq!(user.write("t", numbered(1, id)).await.error_code, OutOfOrderSequenceNumber.code());
-        assert_eq!(user.write("t", with_value(id)).await.base_offset, 1, "known ids need no majority");
+        assert_eq!(user.write("t", with_value(id)).await.base_offset, 2, "known ids need no majority");
+
+        // A late copy of a batch that the log has is not postponed, so it does not block its producer.
+        for (sequence, id, offset) in [(0, gone, 0), (2, id, 3)] {
+            let answer = user.write("t", earlier(sequence, id)).await;
+            assert_eq!((answer.error_code, answer.base_offset), (0, offset), "{sequence}");
+        }
     });
 }

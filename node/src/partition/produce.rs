@@ -47,16 +47,23 @@ impl Partition {
     ) {
         let size = batch.len();
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let judged = match self.checks_schema_ids.load(Ordering::Relaxed) {
+        let (checked, doubt) = match self.checks_schema_ids.load(Ordering::Relaxed) {
             true => self.check_with_schema_ids(&batch, leader_epoch, catch_up).await,
-            false => Ok(self.check_batch(&batch, None)),
+            false => (self.check_batch(&batch, None), None),
         };
         let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
-            let judged = state.keep_order(&batch, judged.is_err()).and(judged);
-            let append = |checked| self.append(&mut state, checked, size, acks, leader_epoch, &mut deferred);
-            match judged.and_then(append) {
+            let in_order = state.keep_order(&batch, false);
+            let append = |()| self.append(&mut state, checked, size, acks, leader_epoch, &mut deferred);
+            let appended = match (in_order.and_then(append), doubt) {
+                // The log reports refused ids only after it has checked the producer's sequence.
+                (Err(ServeError::InvalidRecords(_)), Some(doubt)) => {
+                    state.keep_order(&batch, true).and(Err(doubt))
+                }
+                (appended, _) => appended,
+            };
+            match appended {
                 Err(error) => deferred.done.push((completion, Err(error))),
                 Ok((produced, end)) => match &mut state.role {
                     RoleState::Leader(leading) if !leading.core.is_acknowledged(acks, end) => {

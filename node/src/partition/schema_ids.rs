@@ -43,21 +43,24 @@ pub(super) fn checks_any(topic: &Topic) -> bool {
 }
 
 impl Partition {
-    /// Checks a batch with its schema ids. The outer error says that the batch cannot be judged here and now.
+    /// Checks a batch with its schema ids. Also returns an error if an id was refused by an image that may be
+    /// outdated. That error takes the place of the refusal, unless the log recognizes the batch as a retry.
     pub(super) async fn check_with_schema_ids(
         &self,
         batch: &Bytes,
         leader_epoch: Option<LeaderEpoch>,
         catch_up: &mut CatchUp,
-    ) -> Result<Result<CheckedBatches, AppendError>, ServeError> {
+    ) -> (Result<CheckedBatches, AppendError>, Option<ServeError>) {
         let (checked, met_unknown_id) = self.check_by_image(batch, &self.context.image());
         if !met_unknown_id || checked.is_err() {
-            return Ok(checked);
+            return (checked, None);
         }
         if let Some(caught_up) = &catch_up.0 {
-            return caught_up.clone().map(|()| checked);
+            return (checked, caught_up.clone().err());
         }
-        self.leading(&mut self.state.lock(), leader_epoch).map(drop)?;
+        if let Some(error) = self.leading(&mut self.state.lock(), leader_epoch).err() {
+            return (checked, Some(error));
+        }
         // Boxed, so that the usual request does not carry this future.
         let reading =
             Box::pin(tokio::time::timeout(CATCH_UP_DEADLINE, self.context.registry.catch_up(&self.context)));
@@ -66,8 +69,11 @@ impl Partition {
                 appended, try again";
             ServeError::ClusterNotReady(why.to_owned())
         });
-        catch_up.0.insert(caught_up).clone()?;
-        Ok(self.check_by_image(batch, &self.context.image()).0)
+        let failure = catch_up.0.insert(caught_up).clone().err();
+        // The schema may have arrived even if the attempt failed.
+        let (checked, met_unknown_id) = self.check_by_image(batch, &self.context.image());
+        let doubt = failure.filter(|_| met_unknown_id && checked.is_ok());
+        (checked, doubt)
     }
 
     /// Also returns whether an id was refused that a newer image might accept.
@@ -181,6 +187,9 @@ impl Judge<'_> {
 ///
 /// The log accepts any sequence from a producer that it does not know. If the postponed batch was the producer's
 /// first, the next one would be appended ahead of it.
+///
+/// Only a batch that the log would take next is postponed. A late copy of one that the log has must not be: its
+/// producer may have the answer already, and would never send it again.
 #[derive(Debug, Default)]
 pub(super) struct Postponed(BTreeMap<ProducerId, (ProducerEpoch, i32)>);
 
