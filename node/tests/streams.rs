@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
 use crate::common::wire::batch;
-use crate::common::{client, cluster};
+use crate::common::{Node, client, cluster};
 use crate::kafka_access::{key_set, token};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
@@ -15,7 +15,7 @@ use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
+use tonic::{Code, Request, Streaming};
 
 /// Longer than anything that a test waits for.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -76,8 +76,8 @@ fn a_client_that_reads_late_gets_all_answers() {
     nodes[0].stop();
 }
 
-#[test]
-fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
+/// Starts three nodes that accept the tokens of the returned key.
+fn cluster_with_tokens() -> (Vec<Node>, EcdsaKeyPair) {
     let random = SystemRandom::new();
     let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
     let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref()).unwrap();
@@ -92,33 +92,60 @@ fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
         node.disk.write_file_atomically(Path::new("/keys.json"), key_set(&key).as_bytes()).unwrap();
         node.start();
     }
+    (nodes, key)
+}
+
+/// A stream to the leader of a new topic.
+struct Expiring {
+    leader: usize,
+    topic_id: Bytes,
+    requests: tokio::sync::mpsc::Sender<ProduceRequest>,
+    answers: Streaming<ProduceResponse>,
+}
+
+/// Opens a stream whose login ends within this many seconds.
+async fn expiring_stream(
+    nodes: &[Node],
+    key: &EcdsaKeyPair,
+    configs: &[(&str, &str)],
+    seconds: u64,
+) -> Expiring {
+    let mut any = client(&nodes[0], 3).await;
+    let request = CreateTopicRequest {
+        name: "t".to_owned(),
+        partitions: 1,
+        replication_factor: 3,
+        configs: configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+        ..Default::default()
+    };
+    let topic_id = any.create_topic(request).await.unwrap().into_inner().topic_id;
+    let request = MetadataRequest { topics: vec!["t".to_owned()], ..Default::default() };
+    let described = any.metadata(request).await.unwrap().into_inner();
+    let leader = described.topics[0].partitions[0].leader.expect("a new partition has a leader") as usize;
+    let address = format!("http://{}", nodes[leader - 1].grpc());
+    let mut client = StrandlineClient::connect(address).await.unwrap();
+
+    // Accepted for 30 s after its end, because clocks differ.
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    let claims = format!(
+        r#"{{"sub":"carol","iss":"https://login.example","aud":"strandline","exp":{}}}"#,
+        now - 30 + seconds
+    );
+    let header = format!("Bearer {}", token(key, r#"{"alg":"ES256","kid":"one"}"#, &claims));
+    let (requests, stream) = tokio::sync::mpsc::channel(32);
+    let mut call = Request::new(ReceiverStream::new(stream));
+    call.metadata_mut().insert("authorization", header.parse().unwrap());
+    let answers = client.produce(call).await.unwrap().into_inner();
+    Expiring { leader, topic_id, requests, answers }
+}
+
+#[test]
+fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
+    let (mut nodes, key) = cluster_with_tokens();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let mut any = client(&nodes[0], 3).await;
-        let request = CreateTopicRequest {
-            name: "t".to_owned(),
-            partitions: 1,
-            replication_factor: 3,
-            ..Default::default()
-        };
-        let topic_id = any.create_topic(request).await.unwrap().into_inner().topic_id;
-        let request = MetadataRequest { topics: vec!["t".to_owned()], ..Default::default() };
-        let described = any.metadata(request).await.unwrap().into_inner();
-        let leader = described.topics[0].partitions[0].leader.expect("a new partition has a leader") as usize;
-        let address = format!("http://{}", nodes[leader - 1].grpc());
-        let mut client = StrandlineClient::connect(address).await.unwrap();
-
-        // Accepted for 30 s after its end, because clocks differ.
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-        let claims = format!(
-            r#"{{"sub":"carol","iss":"https://login.example","aud":"strandline","exp":{}}}"#,
-            now - 27
-        );
-        let header = format!("Bearer {}", token(&key, r#"{"alg":"ES256","kid":"one"}"#, &claims));
-        let (requests, stream) = tokio::sync::mpsc::channel(2);
-        let mut call = Request::new(ReceiverStream::new(stream));
-        call.metadata_mut().insert("authorization", header.parse().unwrap());
-        let mut answers = client.produce(call).await.unwrap().into_inner();
+        let Expiring { leader, topic_id, requests, mut answers } =
+            expiring_stream(&nodes, &key, &[], 3).await;
         requests.send(write(1, &topic_id)).await.unwrap();
         assert_eq!(answers.message().await.unwrap().unwrap().partitions[0].error, None);
 
@@ -132,4 +159,42 @@ fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
     for node in &mut nodes {
         node.stop();
     }
+}
+
+#[test]
+fn a_request_that_waits_for_a_schema_is_not_interrupted_by_the_end_of_its_login() {
+    let (mut nodes, key) = cluster_with_tokens();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let configs = [("confluent.value.schema.validation", "true")];
+    let Expiring { leader, topic_id, requests, mut answers } =
+        runtime.block_on(expiring_stream(&nodes, &key, &configs, 6));
+    let unknown_id = || {
+        let mut request = write(1, &topic_id);
+        request.partitions[0].batches = batch(&["\0\0\0\0\x09body"]);
+        request
+    };
+    let code = |answer: ProduceResponse| answer.partitions[0].error.as_ref().map(Error::code);
+    runtime.block_on(async {
+        // Until the leader has opened the partition.
+        loop {
+            requests.send(unknown_id()).await.unwrap();
+            if code(answers.message().await.unwrap().unwrap()) == Some(ErrorCode::InvalidRecord) {
+                break;
+            }
+        }
+    });
+    nodes.iter_mut().enumerate().filter(|(at, _)| at + 1 != leader).for_each(|(_, node)| node.kill());
+    runtime.block_on(async {
+        // Without a majority each of them waits for a second, so one is waiting when the login ends.
+        for _ in 0..20 {
+            let _ = requests.send(unknown_id()).await;
+        }
+        let ended = loop {
+            match answers.message().await {
+                Ok(answer) => assert_eq!(code(answer.unwrap()), Some(ErrorCode::ClusterNotReady)),
+                Err(status) => break status,
+            }
+        };
+        assert_eq!(ended.code(), Code::Unavailable);
+    });
 }

@@ -19,7 +19,7 @@ use futures::stream::Map;
 use http_body::{Body as _, Frame};
 use parking_lot::Mutex;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_record::TopicPartition;
@@ -103,11 +103,7 @@ pub fn serve(broker: Arc<Broker>, caller: Caller, requests: Body) -> Responses {
     tokio::spawn(async move {
         let stopping = broker.context().stopping.clone();
         let serving = async {
-            let ended = tokio::select! {
-                biased;
-                () = caller.expired() => Err(login_ended()),
-                ended = read(&broker, &caller, requests, &in_flight, &tx) => ended,
-            };
+            let ended = read(&broker, &caller, requests, &in_flight, &tx).await;
             if ended.is_err() {
                 // The open requests are answered first, so that the client knows their outcome.
                 let answered = in_flight.acquire_many(MAX_IN_FLIGHT as u32);
@@ -137,38 +133,52 @@ async fn read(
     tx: &mpsc::Sender<Answer>,
 ) -> Result<(), Status> {
     let mut rights = StreamRights::new(broker.context().clone(), caller.clone());
-    while let Some(request) = requests.next().await? {
-        rights.renew().await?;
-        // Before the request has an effect, so that a client that gives up may send it again.
-        let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
-        let waited = tokio::select! {
+    let mut expired = pin!(caller.expired());
+    loop {
+        let admitting = async {
+            let Some(request) = requests.next().await? else { return Ok(None) };
+            rights.renew().await?;
+            // Before the request has an effect, so that a client that gives up may send it again.
+            let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
+            let waited = tokio::select! {
+                biased;
+                waited = caller.paid(Traffic::Produced, limit) => waited,
+                // The client has given up, and sends these requests again on another stream.
+                () = tx.closed() => return Ok(None),
+            };
+            let began = Instant::now();
+            let slot = in_flight.clone().acquire_owned().await.map_err(|_| Status::internal("closed"))?;
+            let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
+            let span = spans::Request::produce("grpc", request.partitions.len(), bytes);
+            span.record_topic(broker, || {
+                request
+                    .partitions
+                    .first()
+                    .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
+            });
+            let budget = broker.produce_budget(bytes).await;
+            wait_for_journal(broker).await;
+            let (tx, context) = (tx.clone(), broker.context().clone());
+            // Other clients of the user add to the debt, so the next request may wait as long as this one did.
+            let throttled = caller.count(Traffic::Produced, bytes).max(waited).min(MAX_THROTTLE);
+            let answer = move |mut response: v1::ProduceResponse| {
+                response.throttle_ms = throttled.as_millis() as u32;
+                context.meters.grpc.produce.took.record(began.elapsed());
+                // Fails only when the client is gone.
+                let _ = tx.try_send(Ok((response, slot)));
+                drop(budget);
+            };
+            Ok::<_, Status>(Some((request, span, answer)))
+        };
+        let admitted = tokio::select! {
             biased;
-            waited = caller.paid(Traffic::Produced, limit) => waited,
-            // The client has given up, and sends these requests again on another stream.
-            () = tx.closed() => return Ok(()),
+            () = &mut expired => return Err(login_ended()),
+            admitted = admitting => admitted?,
         };
-        let began = Instant::now();
-        let slot = in_flight.clone().acquire_owned().await.map_err(|_| Status::internal("closed"))?;
-        let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
-        let span = spans::Request::produce("grpc", request.partitions.len(), bytes);
-        span.record_topic(broker, || {
-            request.partitions.first().and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
-        });
-        let budget = broker.produce_budget(bytes).await;
-        wait_for_journal(broker).await;
-        let (tx, context) = (tx.clone(), broker.context().clone());
-        // Other clients of the user add to the debt, so the next request may wait as long as this one did.
-        let throttled = caller.count(Traffic::Produced, bytes).max(waited).min(MAX_THROTTLE);
-        let answer = move |mut response: v1::ProduceResponse| {
-            response.throttle_ms = throttled.as_millis() as u32;
-            context.meters.grpc.produce.took.record(began.elapsed());
-            // Fails only when the client is gone.
-            let _ = tx.try_send(Ok((response, slot)));
-            drop(budget);
-        };
+        let Some((request, span, answer)) = admitted else { return Ok(()) };
+        // The end of the login does not interrupt this: some batches may be appended while one waits for a schema.
         start(broker, &mut rights, request, span, answer).await;
     }
-    Ok(())
 }
 
 /// Waits while too many bytes are on their way to the disk. Requests that are already answered (acks below
