@@ -47,7 +47,7 @@ impl ScopeView {
 
 impl Call<'_> {
     /// Deletes one version of a subject (-1: the latest) or all (0), and returns their numbers. The name of a context
-    /// deletes that context.
+    /// deletes that context. An alias is refused: the caller may mean its target, its own versions or the alias.
     pub async fn delete(&self, name: &str, version: i32, permanent: bool) -> Result<Vec<u32>, RegistryError> {
         if !name.is_empty() && Subject::parse(name).is_context() && version == 0 {
             return self.alter_scope(name, ScopeEdit::DeleteContext).await.map(|_| Vec::new());
@@ -55,13 +55,19 @@ impl Call<'_> {
         let mut attempts = self.attempts();
         loop {
             let image = self.current().await?;
-            let subject = named(settings::resolve(&image.registry, name))?;
+            let subject = named(Subject::parse(name))?;
             let which = if version == 0 { "all versions".to_owned() } else { format!("version {version}") };
             self.may(
                 AclOperation::Delete,
                 &subject,
                 &format!("{which}{}", if permanent { ", permanently" } else { "" }),
             )?;
+            if let Some(target) = settings::alias_target(&image.registry, &subject) {
+                return Err(Code::NotPermitted.because(format!(
+                    "subject '{subject}' is an alias of '{target}', so nothing was deleted; name '{target}' to delete \
+                     its versions, or remove the alias from the settings of '{subject}'"
+                )));
+            }
             let versions = match version {
                 0 => Versions::All,
                 version => Versions::One(match version_number(version)? {
@@ -110,7 +116,16 @@ impl Call<'_> {
             let (change, max_bytes) = (edit.change(&before)?, self.context.config.registry_max_bytes);
             let command =
                 Command::AlterRegistryScope { scope: scope.clone(), change, seen: image.index, max_bytes };
-            let after = ScopeView::of(&rehearse(&image, &command)?.registry, scope.clone());
+            let rehearsed = rehearse(&image, &command)?;
+            if let Some(target) = settings::alias_target(&rehearsed.registry, &scope)
+                && settings::alias_target(&image.registry, &scope).as_ref() != Some(&target)
+            {
+                // An alias leads other users' registrations into its target, and a topic that checks ids reveals
+                // which ones the target has.
+                self.may_read(&image.registry, &target, None)?;
+                self.may_alter_scope(&target, &format!("target of the alias '{scope}'"))?;
+            }
+            let after = ScopeView::of(&rehearsed.registry, scope.clone());
             let is_needed = after.own != before.own || matches!(edit, ScopeEdit::DeleteContext);
             if !is_needed || attempts.propose(&scope, command).await?.is_some() {
                 let removes = matches!(edit, ScopeEdit::RemoveSettings | ScopeEdit::RemoveMode);

@@ -64,14 +64,14 @@ fn check_size(bytes: usize) -> Result<usize, RegistryError> {
 impl Call<'_> {
     /// Gives each reference of a schema for `subject` its version. The caller must be allowed to read that version,
     /// because it could otherwise read it through the new schema.
-    pub(super) fn references(
+    pub(super) async fn references(
         &self,
         registry: &Registry,
         subject: &Subject,
         content: &Content,
     ) -> Result<Vec<SchemaReference>, RegistryError> {
         let mut by_name = BTreeMap::new();
-        let resolve = |reference: &Reference| {
+        let mut resolve = |reference: &Reference| -> Result<SchemaReference, RegistryError> {
             let name = excerpt(&reference.name);
             let target = Subject::parse_in(&subject.context, &reference.subject);
             target.check().map_err(|why| invalid_schema(format!("reference '{name}': {why}")))?;
@@ -100,7 +100,16 @@ impl Call<'_> {
                 version,
             })
         };
-        content.references.iter().map(resolve).collect()
+        let mut resolved = Vec::with_capacity(content.references.len());
+        for reference in &content.references {
+            resolved.push(resolve(reference)?);
+            // Each check may search thousands of referrers, and other requests share this thread. Workers cannot do
+            // it, because they have no access to the rules.
+            if self.identity.is_some() {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(resolved)
     }
 }
 

@@ -287,7 +287,7 @@ impl Call<'_> {
         if numbers.is_empty() {
             return Ok(None);
         }
-        let references = self.references(&image.registry, subject, content)?;
+        let references = self.references(&image.registry, subject, content).await?;
         let (subject, content) = (subject.clone(), content.clone());
         self.work(image, move |job| Candidate::parse(job, &subject, &content, references)?.look_up(&numbers))
             .await

@@ -44,7 +44,8 @@ pub struct Verdict {
 enum Plan {
     /// The subject has the schema in this version.
     Present(u32),
-    Propose(Box<Command>, Arc<StoredSchema>),
+    /// With the text for the answer, so that nothing can fail once the command is committed.
+    Propose(Box<Command>, Arc<StoredSchema>, String),
 }
 
 impl Call<'_> {
@@ -63,19 +64,19 @@ impl Call<'_> {
                 }
                 None => self.may(AclOperation::Write, &subject, "")?,
             }
-            let references = self.references(&image.registry, &subject, &request.content)?;
+            let references = self.references(&image.registry, &subject, &request.content).await?;
             let limits = (self.context.wall_clock_ms(), self.context.config.registry_max_bytes);
             let (asked, target) = (request.clone(), subject.clone());
             let plan = self.work(&image, move |job| plan(job, &target, &asked, references, limits)).await;
             if matches!(plan, Err(RegistryError::Refused(Code::Incompatible, _))) {
                 meters.incompatible.inc();
             }
-            let (command, schema) = match plan? {
+            let (command, schema, text) = match plan? {
                 Plan::Present(number) => {
                     let entry = Entry::at(&image.registry, subject, number)?;
                     return Ok((self.with_text(&image, entry, request.format.clone()).await?, false));
                 }
-                Plan::Propose(command, schema) => (command, schema),
+                Plan::Propose(command, schema, text) => (command, schema, text),
             };
             let (id, number) = match attempts.propose(&subject, *command).await? {
                 Some(Response::SchemaRegistered { id, version }) => (id, version),
@@ -89,8 +90,7 @@ impl Call<'_> {
                 image.registry.schema(&subject.context, id).filter(|known| known.digest == schema.digest);
             let schema = known.cloned().unwrap_or(schema);
             let version = Version { id, deleted: false, registered_at_ms: limits.0 };
-            let entry = Entry { subject, number, version, schema, text: None };
-            return Ok((self.with_text(&image, entry, request.format.clone()).await?, true));
+            return Ok((Entry { subject, number, version, schema, text: Some(text) }, true));
         }
     }
 
@@ -108,7 +108,7 @@ impl Call<'_> {
             Some(Some(number)) if numbers.contains(&number) => numbers = vec![number],
             Some(Some(number)) => return Err(Refusal::UnknownVersion(subject, number).into()),
         }
-        let references = self.references(registry, &subject, &content)?;
+        let references = self.references(registry, &subject, &content).await?;
         let judge = move |job: &Job| {
             let candidate = Candidate::parse(job, &subject, &content, references)?;
             if !job.image.registry.mode(&subject).imports() {
@@ -140,12 +140,14 @@ fn plan(
         (_, Some(number)) => living.iter().copied().filter(|found| *found == number).collect(),
     };
     let candidate = Candidate::parse(job, subject, &request.content, references)?;
-    let propose = |schema: StoredSchema| {
+    let propose = |schema: StoredSchema| -> Result<Plan, RegistryError> {
         let schema = Arc::new(schema);
         let new = NewVersion { schema: schema.clone(), id: request.id, version, now_ms };
         let command =
             Command::RegisterSchema { subject: subject.clone(), new, seen: job.image.index, max_bytes };
-        rehearse(&job.image, &command).map(|_| Plan::Propose(Box::new(command), schema))
+        rehearse(&job.image, &command)?;
+        let text = formatted(job, subject, &schema, &request.format)?;
+        Ok(Plan::Propose(Box::new(command), schema, text))
     };
     if let Some(id) = request.id {
         let mut schema = candidate.as_imported()?;
@@ -178,6 +180,22 @@ fn plan(
         )));
     }
     Ok(plan)
+}
+
+/// The text in `format` of a schema that has no id yet.
+fn formatted(
+    job: &Job,
+    subject: &Subject,
+    schema: &StoredSchema,
+    format: &str,
+) -> Result<String, RegistryError> {
+    let text = stored::text(schema)?;
+    if format.is_empty() {
+        return Ok(text);
+    }
+    let (parsed, _) =
+        job.parse(&subject.context, stored::schema_type(schema.kind), &text, &schema.references)?;
+    Ok(parsed.formatted(format).unwrap_or(text))
 }
 
 /// The one of `numbers` that an earlier import of this schema with this id has made.

@@ -69,10 +69,13 @@ impl InForce {
 /// Reads the name of a subject in a request, and follows its alias by one step.
 pub fn resolve(registry: &Registry, name: &str) -> Subject {
     let subject = Subject::parse(name);
-    match registry.subjects().get(&subject).and_then(|state| state.scope.settings.get(key::ALIAS)) {
-        Some(alias) => Subject::parse_in(&subject.context, alias),
-        None => subject,
-    }
+    alias_target(registry, &subject).unwrap_or(subject)
+}
+
+/// The other subject for which this one stands.
+pub fn alias_target(registry: &Registry, subject: &Subject) -> Option<Subject> {
+    let alias = registry.subjects().get(subject)?.scope.settings.get(key::ALIAS)?;
+    Some(Subject::parse_in(&subject.context, alias)).filter(|target| target != subject)
 }
 
 /// Checks the value of a setting of `scope`, and returns it as it is stored.

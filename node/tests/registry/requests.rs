@@ -98,6 +98,17 @@ fn a_schema_is_found_in_any_spelling_and_with_its_references_written_out() {
             ["middle/1"]
         );
         assert_eq!(client.delete("base", 0, false).await, Err(42206));
+        let formatted = RegisterSchemaRequest {
+            subject: "formatted".into(),
+            content: Some(referring("F", "R", "base", 1)),
+            format: "resolved".into(),
+            ..Default::default()
+        };
+        for created in [true, false] {
+            let answer = client.register_with(formatted.clone()).await.unwrap();
+            let text = answer.schema.unwrap().content.unwrap().text;
+            assert_eq!((answer.created, text.contains(r#""name":"a""#)), (created, true), "{text}");
+        }
 
         let attributes = |order: &str| text(&format!(r#"{{"type":"string",{order}}}"#));
         let (sorted, unsorted) = (attributes(r#""a":1,"b":2"#), attributes(r#""b":2,"a":1"#));
@@ -214,7 +225,10 @@ fn contexts_have_their_own_ids_and_settings_and_are_searched_for_plain_names() {
         assert_eq!(client.list(RegistryRows::Contexts, "", None).await.unwrap(), [".", ".old"]);
         assert_eq!(client.delete(":.old:", 0, false).await, Err(42211));
         for permanent in [false, true] {
-            assert_eq!(client.delete("short", 0, permanent).await, Ok(vec![5]));
+            for version in [0, -1, 5] {
+                assert_eq!(client.delete("short", version, permanent).await, Err(42205), "it is an alias");
+            }
+            assert_eq!(client.delete(":.old:s", 0, permanent).await, Ok(vec![5]));
         }
         client.delete(":.old:", 0, false).await.unwrap();
         assert_eq!(client.list(RegistryRows::Contexts, "", None).await.unwrap(), ["."]);

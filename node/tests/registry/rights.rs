@@ -128,9 +128,24 @@ fn each_rule_allows_its_requests_and_no_others() {
             set_rules(admin, &[on_subject(AclOperation::All)]).await;
             assert_eq!(ann.find("base", By::Version(2)).await, Err(40301));
             assert_eq!(ann.register(SUBJECT, referring("Order", "R", "base", 2)).await, Err(40301));
-            let alias = RegistrySettings { alias: Some("base".into()), ..Default::default() };
-            ann.alter(SUBJECT, Change::SetSettings(alias)).await.unwrap();
+            assert_eq!(ann.register(SUBJECT, referring("Order", "R", "base", 1)).await, Ok(1));
+            let alias =
+                Change::SetSettings(RegistrySettings { alias: Some("base".into()), ..Default::default() });
+            let (own, on_base) =
+                (on_subject(AclOperation::All), |right| (Allow, right, AclResource::Subject, "base"));
+            for (rules, expected) in [
+                (vec![own], Err(40301)),
+                (vec![own, on_base(Describe)], Err(40301)),
+                (vec![own, on_base(AlterConfigs)], Err(40301)),
+                (vec![own, on_base(Describe), on_base(AlterConfigs)], Ok(())),
+                // The alias is no longer new.
+                (vec![own], Ok(())),
+            ] {
+                set_rules(admin, &rules).await;
+                assert_eq!(ann.alter(SUBJECT, alias.clone()).await, expected, "{rules:?}");
+            }
             assert_eq!(ann.find(SUBJECT, By::Version(-1)).await, Err(40301));
+            assert_eq!(ann.delete(SUBJECT, 2, false).await, Err(42205));
 
             // Only a gateway may name a caller.
             let posing = Client { behind: Some(behind(basic("admin", ADMIN))), ..ann.clone() };
