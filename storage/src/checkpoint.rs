@@ -380,8 +380,6 @@ impl CheckpointWorker {
         }
         if requests.prepare {
             match self.shared.journal_files.prepare_piece(&*self.shared.disk) {
-                // Other work gets its turn between two pieces.
-                Ok(true) => self.shared.request_prepare(),
                 Err(error) if error.kind() != io::ErrorKind::StorageFull => return Err(error),
                 _ => {}
             }

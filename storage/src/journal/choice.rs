@@ -19,6 +19,10 @@ use std::time::Duration;
 /// the file system costs more than writing the bytes twice.
 const BULK_BYTES: usize = 128 << 10;
 const FILE_BYTES: usize = 8 << 10;
+/// A group of this size is large, and so many bytes behind a group are a backlog.
+const BACKLOG_BYTES: usize = 1 << 20;
+/// A large group is part of a backlog if one of this many groups before it was large too.
+const BACKLOG_GROUPS: u32 = 4;
 /// Bytes over which the measurements are averaged. A byte of a small group takes several times as long, so each group
 /// counts by its size: the two places get groups of different sizes.
 const AVERAGED: f64 = (64 << 20) as f64;
@@ -60,6 +64,24 @@ impl Load {
 
     pub fn is_bulk(self) -> bool {
         self.bytes >= BULK_BYTES && self.bytes >= self.files * FILE_BYTES
+    }
+}
+
+/// Tells a backlog of bulk from a single group that is large because one sync was slow.
+#[derive(Debug, Default)]
+pub struct Pressure {
+    /// For how many more groups the last large one counts.
+    groups_left: u32,
+}
+
+impl Pressure {
+    /// Records the next group, behind which `waiting_bytes` are queued. Producers that wait for their acknowledgements
+    /// may have all their bytes in one group, so the queue alone does not tell.
+    pub fn is_backlog(&mut self, load: Load, waiting_bytes: usize) -> bool {
+        let is_large = load.bytes >= BACKLOG_BYTES;
+        let is_repeated = is_large && self.groups_left > 0;
+        self.groups_left = if is_large { BACKLOG_GROUPS } else { self.groups_left.saturating_sub(1) };
+        is_repeated || waiting_bytes >= BACKLOG_BYTES
     }
 }
 
@@ -199,6 +221,16 @@ mod tests {
             commit();
         }
         (0..640).filter(|_| commit()).count()
+    }
+
+    #[test]
+    fn large_groups_are_a_backlog_if_they_repeat_or_more_waits_behind_them() {
+        const SMALL: Load = Load { bytes: 100_000, files: 12 };
+        let mut pressure = Pressure::default();
+        let groups = [BULK, SMALL, SMALL, SMALL, SMALL, BULK, BULK, SMALL, BULK];
+        let backlogs = groups.map(|load| pressure.is_backlog(load, 0));
+        assert_eq!(backlogs, [false, false, false, false, false, false, true, false, true]);
+        assert!(Pressure::default().is_backlog(BULK, BACKLOG_BYTES));
     }
 
     #[test]

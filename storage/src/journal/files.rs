@@ -3,8 +3,8 @@
 //! When a file is written for the first time, every sync also costs a journal commit of the file system; a
 //! file that was filled with zeros before avoids that. The first file of a new store is used unprepared, so
 //! that the start need not wait. Once there is traffic, the next files are prepared in the background and the
-//! writer switches to them. A file is filled and synced in pieces: a device with a write cache would otherwise
-//! hold up acknowledgements while it flushes a whole file.
+//! writer switches to them. A file is filled and synced in pieces, one after each small group: a device with a
+//! write cache would otherwise hold up acknowledgements while it flushes a whole file.
 //!
 //! Prepared files are written past the page cache: only recovery ever reads them, and direct writes cost half
 //! as much (a tenth, if the file's pages have already left the cache).
@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub const JOURNAL: &str = "journal";
 
 /// Bytes of zeros that are written and synced at a time. A sync of the journal may have to wait for them.
-const PIECE_BYTES: u64 = 256 << 10;
+pub(super) const PIECE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
 struct FileSets {
@@ -182,17 +182,17 @@ impl JournalFiles {
     }
 
     /// Fills the next piece of a free file with zeros, unless one is ready or the limit is reached. A file that is
-    /// needed before it is full is used unprepared. Returns whether more pieces follow.
-    pub fn prepare_piece(&self, disk: &dyn Disk) -> io::Result<bool> {
+    /// needed before it is full is used unprepared.
+    pub fn prepare_piece(&self, disk: &dyn Disk) -> io::Result<()> {
         let (id, start) = {
             let mut files = self.files.lock();
             if files.preparing || !files.ready.is_empty() {
-                return Ok(false);
+                return Ok(());
             }
             let id = match files.raw.pop() {
                 Some(id) => id,
                 None if files.used.len() < self.max => files.new_id(),
-                None => return Ok(false),
+                None => return Ok(()),
             };
             files.preparing = true;
             (id, files.filled.remove(&id).unwrap_or(0))
@@ -207,7 +207,7 @@ impl JournalFiles {
             files.filled.insert(id, if written.is_ok() { end } else { start });
             files.raw.push(id);
         }
-        written.map(|()| end < self.file_bytes)
+        written
     }
 
     fn fill(&self, disk: &dyn Disk, id: u32, piece: Range<u64>) -> io::Result<()> {
@@ -240,7 +240,7 @@ mod tests {
     fn a_file_is_prepared_one_piece_at_a_time() {
         let (disk, files) = files_of_three_pieces();
         for pieces in [1, 2, 3, 3] {
-            assert_eq!(files.prepare_piece(&disk).unwrap(), pieces < 3);
+            files.prepare_piece(&disk).unwrap();
             assert_eq!((lengths(&disk), files.has_ready()), (vec![pieces], pieces == 3));
         }
         assert!(files.begin(&disk).unwrap().prepared);

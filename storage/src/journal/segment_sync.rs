@@ -18,8 +18,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time after which the journal no longer waits for the segments. A write to the journal takes a few milliseconds.
-const HEDGE_AFTER: Duration = Duration::from_millis(50);
+/// Time after which the journal no longer waits for the segments. A disk that bulk keeps busy often takes several
+/// times as long as usual, and a second copy of the group would slow it further.
+const HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// The same where bulk usually takes longer: a second copy of each group would cost more than the wait.
 const HEDGE_AFTER_MAX: Duration = Duration::from_millis(500);
 
@@ -76,7 +77,7 @@ impl SegmentSync {
     /// # Errors
     /// If it failed.
     pub fn wait(&self, usual: Duration) -> io::Result<bool> {
-        let limit = (usual * 2).clamp(HEDGE_AFTER, HEDGE_AFTER_MAX);
+        let limit = usual.saturating_mul(4).clamp(HEDGE_AFTER, HEDGE_AFTER_MAX);
         let mut step = self.exchange.step.lock();
         let running = |step: &mut Step| matches!(step, Step::Asked(_) | Step::Running);
         let late = self.exchange.changed.wait_while_for(&mut step, running, limit).timed_out();

@@ -1,6 +1,7 @@
 //! The journal's worker: writes the pending entries as one group, syncs it and notifies the logs.
 
-use super::choice::{Choice, Load};
+use super::choice::{Choice, Load, Pressure};
+use super::files::PIECE_BYTES;
 use super::format::{self, Op, Place};
 use super::segment_sync::SegmentSync;
 use super::write_back::WriteBack;
@@ -24,8 +25,6 @@ use strandline_record::TopicPartition;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Payload limit where groups may be synced in the segments: each sync costs more there.
 const BULK_BYTES_MAX: usize = 8 << 20;
-/// Bytes that must wait behind a group of bulk before the group may be synced in the segments.
-const BACKLOG_BYTES: usize = 1 << 20;
 /// Group size above which the buffer is released after the write; only a single large append exceeds it.
 const BUFFER_KEPT: u64 = 8 << 20;
 /// Bytes written to an unprepared file after which preparing the next one is worthwhile.
@@ -57,6 +56,7 @@ pub struct JournalWriter {
     buffer: BlockBuffer,
     write_back: WriteBack,
     choice: Choice,
+    pressure: Pressure,
     /// `None`: the disk is a simulated one, and this worker syncs the segments by itself.
     sync: Option<SegmentSync>,
 }
@@ -71,6 +71,7 @@ impl JournalWriter {
         let choice = Choice::new(shared.config.commit_mode);
         JournalWriter {
             choice,
+            pressure: Pressure::default(),
             sync,
             shared,
             current: None,
@@ -126,11 +127,11 @@ impl JournalWriter {
         if let Some((load, took)) = self.sync.as_ref().and_then(SegmentSync::take_measured) {
             self.choice.took(Place::Segments, load, took);
         }
+        let own: usize = group.iter().map(|pending| cost(&pending.entry.op)).sum();
+        let backlog = self.pressure.is_backlog(load, self.shared.journal.pending_bytes().saturating_sub(own));
         if !self.shared.allows_segment_commits() || self.sync.as_ref().is_some_and(SegmentSync::is_busy) {
             return None;
         }
-        let own: usize = group.iter().map(|pending| cost(&pending.entry.op)).sum();
-        let backlog = self.shared.journal.pending_bytes().saturating_sub(own) >= BACKLOG_BYTES;
         (backlog || !self.choice.is_measured()).then(|| self.choice.place(load))
     }
 
@@ -166,6 +167,7 @@ impl JournalWriter {
             }
         }
         self.write(group, place)?;
+        self.prepare_after(load);
         match place {
             Place::Journal => self.write_back.journaled(group),
             Place::Segments => {
@@ -199,12 +201,20 @@ impl JournalWriter {
             self.buffer = BlockBuffer::default();
         }
         self.next_group += 1;
-        let current = self.current.as_mut().expect("it was written to");
-        current.position += size;
-        if !current.prepared && current.position >= PREPARE_AFTER && !self.shared.journal_files.has_ready() {
+        self.current.as_mut().expect("it was written to").position += size;
+        Ok(())
+    }
+
+    /// Asks for one more piece of the next file after a small group. Bulk gains little from a prepared file, and needs
+    /// the disk for itself.
+    fn prepare_after(&self, load: Load) {
+        let is_worthwhile = |current: &Current| !current.prepared && current.position >= PREPARE_AFTER;
+        if load.bytes as u64 <= PIECE_BYTES
+            && self.current.as_ref().is_some_and(is_worthwhile)
+            && !self.shared.journal_files.has_ready()
+        {
             self.shared.request_prepare();
         }
-        Ok(())
     }
 
     fn notify(group: Vec<Pending>) {
