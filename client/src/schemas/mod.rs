@@ -23,6 +23,7 @@ use crate::call::{Answer, CallFuture, Effect};
 use crate::client::Client;
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, Result};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use strandline_wire::v1;
@@ -216,6 +217,16 @@ impl Schemas {
         Ok(self.rows(SchemaFilter::prefix(prefix), RegistryRows::Contexts).await?.names)
     }
 
+    /// Returns the largest id that each context has given, under the names of [`Schemas::contexts`]. Schemas that were
+    /// deleted permanently count, and so do contexts that were removed.
+    pub async fn max_ids(&self) -> Result<BTreeMap<String, u32>> {
+        let rows = self.rows(SchemaFilter::all(), RegistryRows::MaxIds).await?;
+        if rows.names.len() != rows.max_ids.len() {
+            return Err(Error::protocol("the answer of the registry does not have one id for each context"));
+        }
+        Ok(rows.names.into_iter().zip(rows.max_ids).collect())
+    }
+
     /// Returns the scopes that have settings or a mode of their own. `prefix` is that of [`SchemaFilter::prefix`].
     pub async fn scopes(&self, prefix: &str) -> Result<Vec<Scope>> {
         let rows = self.rows(SchemaFilter::prefix(prefix), RegistryRows::Scopes).await?;
@@ -291,6 +302,7 @@ impl Schemas {
             left = left.map(|left| left.saturating_sub(u32::try_from(count).unwrap_or(u32::MAX)));
             all.schemas.extend(page.schemas);
             all.names.extend(page.names);
+            all.max_ids.extend(page.max_ids);
             all.scopes.extend(page.scopes);
             if page.next.is_empty() || left == Some(0) {
                 return Ok(all);

@@ -51,6 +51,8 @@ pub enum Rows {
     Contexts,
     /// Subjects and contexts with settings or a mode of their own.
     Scopes,
+    /// Contexts that have given an id, also removed ones, each with the largest.
+    MaxIds,
 }
 
 /// The versions in a list.
@@ -79,6 +81,8 @@ pub enum Deleted {
 pub struct Page {
     pub entries: Vec<Entry>,
     pub names: Vec<String>,
+    /// With [`Rows::MaxIds`], one for each of `names`.
+    pub max_ids: Vec<u32>,
     pub scopes: Vec<ScopeView>,
     /// Empty after the last row.
     pub next: String,
@@ -105,6 +109,7 @@ impl Call<'_> {
             Rows::Scopes => {
                 Box::new(self.scopes(registry, &request.subject, from).into_iter().map(|name| (name, 0)))
             }
+            Rows::MaxIds => Box::new(self.contexts_with_ids(registry).map(|name| (name, 0))),
             Rows::Versions | Rows::Schemas | Rows::Subjects => self.versions(registry, request, from)?,
         };
         let rest = positions.filter(|position| after.as_ref().is_none_or(|after| position > after));
@@ -133,6 +138,17 @@ impl Call<'_> {
         });
         let all = seen.chain([Subject::new(DEFAULT_CONTEXT, "")]);
         all.filter(|context| context.context.starts_with(prefix)).collect()
+    }
+
+    /// The contexts that have given an id, in order. A rule for all subjects of a context also shows an empty one.
+    fn contexts_with_ids<'a>(&'a self, registry: &'a Registry) -> impl Iterator<Item = Subject> + 'a {
+        let sees_all = self.sees_cluster(Describe);
+        let used = registry.contexts().iter().filter(|(_, state)| state.max_id > 0);
+        used.map(|(name, _)| Subject::new(name.clone(), "")).filter(move |context| {
+            sees_all
+                || self.sees(Describe, context)
+                || registry.subjects_from(context).any(|(subject, _)| self.sees(Describe, subject))
+        })
     }
 
     fn scopes(&self, registry: &Registry, prefix: &str, from: Option<&Subject>) -> BTreeSet<Subject> {
@@ -255,6 +271,10 @@ impl Page {
     ) -> Result<usize, RegistryError> {
         match rows {
             Rows::Contexts => self.names.push(subject.context.to_string()),
+            Rows::MaxIds => {
+                self.names.push(subject.context.to_string());
+                self.max_ids.push(registry.contexts().get(&subject.context).map_or(0, |state| state.max_id));
+            }
             Rows::Subjects => self.names.push(subject.to_string()),
             Rows::Versions => self.entries.push(Entry::at(registry, subject, number)?),
             Rows::Schemas => {

@@ -26,7 +26,8 @@ pub enum Exit {
     /// The node was removed from its cluster (`strandline serve`); starting it again does not help.
     Removed = 7,
     /// `strandline cluster doctor` has found something that needs attention soon, a backup lacks partitions that could
-    /// not be read, a node cannot be stopped without harm, or a checked schema is not compatible.
+    /// not be read, a node cannot be stopped without harm, a checked schema is not compatible, or an import or a
+    /// restore has left out schemas.
     Warning = 8,
     /// `strandline cluster doctor` has found something that needs attention now.
     Critical = 9,
@@ -46,8 +47,8 @@ Exit codes:
     5  outcome unknown: the operation may or may not have taken effect
     6  refused by the cluster (exists already, too few replicas, not empty, …); nothing was done
     7  the node was removed from its cluster; starting it again does not help
-    8  `strandline cluster doctor` has warnings, `cluster backup` could not read some partitions, or `cluster can-stop`
-       or `schema check` says no
+    8  `strandline cluster doctor` has warnings, `cluster backup` could not read some partitions, `cluster restore`
+       or `schema import` left something out, or `cluster can-stop` or `schema check` says no
     9  `strandline cluster doctor` has critical findings
    70  the node stopped because a disk operation failed; it recovers at its next start
   130  interrupted";

@@ -97,6 +97,40 @@ fn counts(report: &Value) -> [u64; 4] {
     ["versions", "deletions", "settings", "unchanged"].map(|name| report[name].as_u64().unwrap())
 }
 
+/// Imports changed copies of the export of [`fill`] into a registry that has the original.
+fn only_the_same_schema_may_have_an_id(target: &Registry, original: &Value) {
+    let (cli, directory) = (&target.node.cli, target.path("changed"));
+    std::fs::create_dir(&directory).unwrap();
+    let write = |subject: &str, members: Value| {
+        let mut export = original.clone();
+        let versions = export["versions"].as_array_mut().unwrap();
+        let entry = versions.iter_mut().find(|entry| entry["subject"] == subject).unwrap();
+        entry.as_object_mut().unwrap().extend(members.as_object().unwrap().clone());
+        std::fs::write(format!("{directory}/schemas.json"), export.to_string()).unwrap();
+    };
+    let written_out = r#"["null",{"type":"fixed","name":"F","size":1}]"#;
+    for (subject, members, id) in [
+        ("events", json!({"metadata": null}), 7),
+        ("events", json!({"metadata": {"properties": {"owner": "shop", "confluent:version": "1"}}}), 7),
+        ("events", json!({"ruleSet": {"domainRules": [{"name": "r", "type": "CEL"}]}}), 7),
+        ("y-old", json!({"schemaType": "JSON"}), 4),
+        ("old", json!({"schema": written_out, "references": null}), 4),
+        // The referrer is spelled as here, and means something else.
+        ("y-old", json!({"schema": fixed(50)["schema"], "id": 50}), 4),
+    ] {
+        write(subject, members);
+        cli.refuses(
+            &["schema", "import", "--from", &directory],
+            "",
+            6,
+            &[&format!("id {id} belongs to another")],
+        );
+    }
+    let metadata = json!({"tags": {}, "properties": {"owner": "shop"}, "sensitive": null});
+    write("events", json!({"schema": "{ }", "metadata": metadata, "ruleSet": {"domainRules": []}}));
+    assert_eq!(counts(&import(cli, &["--from", &directory])), [0, 0, 0, 8]);
+}
+
 #[test]
 fn an_import_keeps_everything_can_be_repeated_and_overwrites_nothing() {
     let (source, target) = (Registry::start(), Registry::start());
@@ -109,6 +143,7 @@ fn an_import_keeps_everything_can_be_repeated_and_overwrites_nothing() {
         let report = import(cli, &["--from", from]);
         assert_eq!((counts(&report), &report["modes"]), ([0, 0, 0, 8], &json!([])));
     }
+    only_the_same_schema_may_have_an_id(&target, &original);
     assert_eq!(target.export("second"), original);
 
     // Both sides go on. The removed schema's id is not given again.
@@ -150,10 +185,19 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
     source.register("orders-2", fixed(3));
     source.register(":.other:orders", json!({"schema": r#""int""#}));
     source.call("PUT", "/config/orders", json!({"alias": ":.other:orders", "compatibility": "FULL"}));
+    // Two subjects inherit their levels, and one has its context's level as its own.
+    source.register(":.other:pinned", json!({"schema": r#""int""#}));
+    source.call("PUT", "/config/:.other:", json!({"compatibility": "FORWARD"}));
+    source.call("PUT", "/config/:.other:pinned", json!({"compatibility": "FORWARD"}));
+    for subject in ["orders-2", ":.other:orders"] {
+        source.call("PUT", &format!("/config/{subject}"), json!({"normalize": true}));
+    }
     let (cli, url) = (&target.node.cli, source.url());
-    assert_eq!(counts(&import(cli, &["--from", &url])), [4, 1, 2, 0]);
-    assert_eq!(counts(&import(cli, &["--from", &url])), [0, 0, 0, 4]);
+    assert_eq!(counts(&import(cli, &["--from", &url])), [5, 1, 6, 0]);
+    assert_eq!(counts(&import(cli, &["--from", &url])), [0, 0, 0, 5]);
     assert_eq!(target.export("export"), source.export("export"));
+    target.call("PUT", "/config", json!({"compatibility": "NONE"}));
+    assert_eq!(target.get("/config/orders-2")["compatibilityLevel"], "NONE");
 
     cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     for subject in ["orders", ":.other:orders"] {
@@ -281,6 +325,11 @@ fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rule
         ["--from", &url, "--from-ca-file", &ca, "--from-user", "admin", "--from-password-file", &password];
     assert_eq!(counts(&import(cli, &login)), [1, 0, 0, 0]);
 
+    source.admin(&["schema", "register", ":.hidden:s", &path("text.avsc")]);
+    source.ok_as("alice", "of alice", &["schema", "export", &path("seen")]);
+    let seen: Value = serde_json::from_slice(&std::fs::read(path("seen/schemas.json")).unwrap()).unwrap();
+    assert_eq!(seen["maxIds"], json!({"": 1}));
+
     source.admin(&["cluster", "backup", &path("backup")]);
     let restored = Secured::start();
     restored.admin(&["cluster", "restore", &path("backup")]);
@@ -291,6 +340,13 @@ fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rule
 fn a_restore_brings_the_schemas_back_unless_their_ids_are_taken() {
     let (old, new) = (Registry::start(), Registry::start());
     fill(&old);
+    for subject in [":.emptied:a", ":.removed:a"] {
+        old.register(subject, fixed(1));
+        assert_eq!(old.register(subject, fixed(2)), 2);
+        old.call("DELETE", &format!("/subjects/{subject}"), Value::Null);
+        old.call("DELETE", &format!("/subjects/{subject}?permanent=true"), Value::Null);
+    }
+    assert_eq!(http::request(&old.address, "DELETE", "/contexts/.removed", &[], "").status, 204);
     old.node.cli.ok(&["topic", "create", "orders", "--partitions", "1"]);
     let backup = old.path("backup");
     assert_eq!(old.node.cli.json(&["cluster", "backup", &backup])["schema_versions"], 8);
@@ -307,8 +363,20 @@ fn a_restore_brings_the_schemas_back_unless_their_ids_are_taken() {
 
     new.call("DELETE", "/subjects/mine", Value::Null);
     new.call("DELETE", "/subjects/mine?permanent=true", Value::Null);
+    assert_eq!(new.export("emptied")["maxIds"], json!({"": 1}));
+    new.call("PUT", "/mode/payment", json!({"mode": "READONLY"}));
+    cli.refuses(&restore, "", 8, &["version 1 of payment: ", "refused 1 change", "schema import --from"]);
+    assert!(cli.ok(&["topic", "list"]).contains("orders"));
+
+    new.call("DELETE", "/mode/payment", Value::Null);
     assert_eq!(cli.json(&restore)["warnings"], json!([]));
     assert_eq!(new.export("export"), old.export("export"));
+    for (subject, id) in [("b", 9), (":.emptied:b", 3), (":.removed:b", 3)] {
+        assert_eq!(new.register(subject, fixed(9)), id, "{subject}");
+    }
+    // A setting that the cluster keeps is only a warning.
+    new.call("PUT", "/config", json!({"normalize": false}));
+    assert!(cli.json(&restore)["warnings"][0].to_string().contains("normalize of the default context"));
 }
 
 /// Answers each request with what `answer` returns for its head, until a connection sends nothing.

@@ -192,6 +192,7 @@ async fn list(call: &Call<'_>, request: ListRegistryRequest) -> Result<ListRegis
             RegistryRows::Subjects => Rows::Subjects,
             RegistryRows::Contexts => Rows::Contexts,
             RegistryRows::Scopes => Rows::Scopes,
+            RegistryRows::MaxIds => Rows::MaxIds,
         },
         deleted: match DeletedVersions::try_from(request.deleted).map_err(unknown)? {
             DeletedVersions::Without => Deleted::Without,
@@ -215,6 +216,7 @@ async fn list(call: &Call<'_>, request: ListRegistryRequest) -> Result<ListRegis
     Ok(ListRegistryResponse {
         schemas: page.entries.into_iter().map(entry).collect(),
         names: page.names,
+        max_ids: page.max_ids,
         scopes: page.scopes.into_iter().map(wire_scope).collect(),
         next: page.next,
         ..Default::default()

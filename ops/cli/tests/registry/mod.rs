@@ -123,6 +123,17 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
     assert_ne!(descriptor["schema"], first["schema"]);
     let again = json!({"schemaType": "PROTOBUF", "schema": descriptor["schema"]});
     assert_eq!(register(&address, "p", &again).expect(200)["id"], 2);
+    for path in ["/schemas/ids/2", "/subjects/p/versions/1"] {
+        let found = http::get(&address, &format!("{path}?format=serialized")).expect(200);
+        assert_eq!(found["schema"], descriptor["schema"], "{path}");
+    }
+    // A descriptor with a reference and a map is the schema that it came from.
+    let text = r#"syntax = "proto3"; import "m.proto"; message N { map<string, M> all = 1; }"#;
+    let references = json!([{"name": "m.proto", "subject": "p", "version": 1}]);
+    let mut referrer = json!({"schemaType": "PROTOBUF", "schema": text, "references": references});
+    assert_eq!(register(&address, "n", &referrer).expect(200)["id"], 3);
+    referrer["schema"] = http::get(&address, "/schemas/ids/3?format=serialized").expect(200)["schema"].take();
+    assert_eq!(register(&address, "n", &referrer).expect(200)["id"], 3);
 
     let large = json!({"schemaType": "JSON", "schema": json!({"title": "x".repeat(1 << 20)}).to_string()});
     assert_eq!(register(&address, "large", &large).expect(422)["error_code"], 42209);

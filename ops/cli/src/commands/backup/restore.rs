@@ -70,6 +70,7 @@ pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch)
     for topic in &missing {
         admin.create_topic(new_topic(topic)).await?;
     }
+    let mut refused = 0;
     let filled = async {
         // Before there are records that a shorter retention would delete.
         let prolonged = keep_retention(admin, &manifest.topics).await?;
@@ -77,7 +78,8 @@ pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch)
         warnings.extend(prolonged);
         // Before there are records that consumers could not decode.
         if let Some(schemas) = schemas {
-            let differences = schemas.restore().await?;
+            let (differences, number) = schemas.restore().await?;
+            refused = number;
             warn(&differences);
             warnings.extend(differences);
         }
@@ -97,7 +99,18 @@ pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch)
     })?;
 
     let (document, text) = summary(&manifest, args, &warnings);
-    out.show(&document, || format!("restored {text}"))
+    out.show(&document, || format!("restored {text}"))?;
+    if refused == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "the schemas are incomplete, so some records may not decode: the registry refused {}",
+        count(refused, "change")
+    );
+    Err(Failure::new(Exit::Warning, message).hint(format_args!(
+        "everything else is restored; remove the causes in the warnings, then run `strandline schema import --from {}`",
+        args.directory.display()
+    )))
 }
 
 /// Converts an error of a call that older nodes do not know.

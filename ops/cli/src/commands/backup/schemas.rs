@@ -70,13 +70,11 @@ impl CheckedSchemas {
         Ok(CheckedSchemas { importer, snapshot })
     }
 
-    /// Adds what the cluster does not have, and returns warnings about the differences.
-    pub async fn restore(mut self) -> Result<Vec<String>, Failure> {
+    /// Adds what the cluster does not have, and returns warnings about the differences, and the number of versions and
+    /// changes that were refused.
+    pub async fn restore(mut self) -> Result<(Vec<String>, usize), Failure> {
         let report = self.importer.import(&self.snapshot).await?;
-        Ok(report
-            .differences
-            .into_iter()
-            .map(|difference| format!("the schemas differ from the backup: {difference}"))
-            .collect())
+        let warning = |difference| format!("the schemas differ from the backup: {difference}");
+        Ok((report.differences.into_iter().map(warning).collect(), report.refused))
     }
 }

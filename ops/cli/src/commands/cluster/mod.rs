@@ -80,7 +80,8 @@ Examples:
     strandline cluster restore /backups/monday
     strandline cluster restore /backups/monday --topic orders
 
-Exits with 6 if one of the topics exists, one of the groups has members, or a schema's id belongs to another schema.")]
+Exits with 6 if one of the topics exists, one of the groups has members, or a schema's id belongs to another schema.
+Exits with 8 if the registry refuses some of the schemas; the rest is restored.")]
     Restore(BackupArgs),
 }
 

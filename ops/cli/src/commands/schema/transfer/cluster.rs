@@ -1,11 +1,10 @@
 //! Reads the registry of this cluster.
 
 use super::scopes;
-use super::snapshot::{Entry, OwnScope, Reference, Snapshot};
+use super::snapshot::{Entry, OwnScope, Reference, Snapshot, plain};
 use serde_json::Value;
-use std::collections::BTreeMap;
 use strandline_client::Error;
-use strandline_client::schemas::{Deleted, RegisteredSchema, SchemaFilter, SchemaQuery, Schemas, code};
+use strandline_client::schemas::{Deleted, RegisteredSchema, SchemaFilter, Schemas, code};
 
 /// The subject of the schema with which an import uses up an id for a moment.
 pub(super) const PLACEHOLDER: &str = "strandline-import-placeholder";
@@ -20,19 +19,9 @@ pub async fn read(schemas: &Schemas) -> Result<Snapshot, Error> {
             .scopes
             .insert(scope.name, OwnScope { settings, mode: scope.mode.map(|mode| mode.to_string()) });
     }
-    let mut largest = BTreeMap::new();
-    for entry in &snapshot.versions {
-        let id = largest.entry(entry.context().to_owned()).or_insert(0);
-        *id = entry.id.max(*id);
-    }
-    for (context, id) in largest {
-        let scope = if context.is_empty() { ":.:" } else { &context };
-        let max_id = match schemas.get(SchemaQuery::id_in(scope, id).with_max_id(true)).await {
-            // It was removed meanwhile.
-            Err(error) if error.registry_code() == Some(code::SCHEMA_NOT_FOUND) => None,
-            found => found?.max_id,
-        };
-        snapshot.note_id(&context, max_id.unwrap_or(id));
+    // After the versions, so that none of them has a larger id.
+    for (context, id) in schemas.max_ids().await? {
+        snapshot.note_id(&plain(&format!(":{context}:")), id);
     }
     Ok(snapshot)
 }

@@ -34,6 +34,10 @@ pub struct Report {
     pub modes: Vec<String>,
     /// A sentence for each thing that is not as in the source.
     pub differences: Vec<String>,
+    /// Those of the differences that are versions which the cluster lacks, or changes that it has refused. In the
+    /// others, the cluster has kept a setting, mode, guid or deletion of its own.
+    #[serde(skip)]
+    pub refused: usize,
 }
 
 impl Report {
@@ -47,6 +51,7 @@ impl Report {
             Ok(_) => Ok(true),
             Err(error) if is_refusal(&error) => {
                 self.differences.push(format!("{what}: {error}"));
+                self.refused += 1;
                 Ok(false)
             }
             Err(error) => Err(error.into()),
@@ -89,13 +94,25 @@ impl Importer {
     pub async fn check_ids(&mut self, source: &Snapshot) -> Result<(), Failure> {
         let here = cluster::read(&self.schemas).await?;
         let by_id = by_id(&here);
+        let (in_source, in_cluster) = (by_key(source), by_key(&here));
+        let mut compared = BTreeSet::new();
         for entry in &source.versions {
-            if let Some(other) = by_id.get(&(entry.context(), entry.id))
-                && !self.is_same(entry, other).await?
-            {
-                let message = format!("{}: {}; nothing was imported", name(entry), clash(other));
-                return Err(Failure::new(Exit::Refused, message)
-                    .hint("import into a context of its own: `strandline schema import --context .NAME`"));
+            let Some(&other) = by_id.get(&(entry.context(), entry.id)) else { continue };
+            // Equal references may name other schemas here than in the source.
+            let mut pairs = vec![(entry, other)];
+            while let Some((theirs, ours)) = pairs.pop() {
+                if !compared.insert((theirs.key(), ours.key())) {
+                    continue;
+                }
+                if !self.is_same(theirs, ours).await? {
+                    let message = format!("{}: {}; nothing was imported", name(entry), clash(other));
+                    return Err(Failure::new(Exit::Refused, message).hint(
+                        "import into a context of its own: `strandline schema import --context .NAME`",
+                    ));
+                }
+                let key = |(subject, version): (String, i32)| (subject, version.cast_unsigned());
+                let targets = theirs.targets().map(key).zip(ours.targets().map(key));
+                pairs.extend(targets.filter_map(|(a, b)| Some((*in_source.get(&a)?, *in_cluster.get(&b)?))));
             }
         }
         Ok(())
@@ -151,7 +168,7 @@ impl Importer {
         here: &Snapshot,
         report: &mut Report,
     ) -> Result<Vec<&'a Entry>, Failure> {
-        let by_key: BTreeMap<_, _> = here.versions.iter().map(|entry| (entry.key(), entry)).collect();
+        let by_key = by_key(here);
         let mut different = BTreeSet::new();
         let mut to_delete = Vec::new();
         for entry in source.in_order() {
@@ -177,6 +194,7 @@ impl Importer {
             };
             if let Some(difference) = difference {
                 report.differences.push(format!("{}: {difference}", name(entry)));
+                report.refused += 1;
                 different.insert(entry.key());
                 continue;
             }
@@ -228,20 +246,24 @@ impl Importer {
         Ok(())
     }
 
-    /// Whether a version of the source has the same schema as one here. The node decides if they are spelled differently.
+    /// Whether a version of the source has the same schema as one here. The node compares texts that are spelled
+    /// differently. Its lookup alone is too lenient: it fills in metadata and rules, and writes references out.
     async fn is_same(&mut self, entry: &Entry, other: &Entry) -> Result<bool, Failure> {
-        let key = (entry.context().to_owned(), entry.id);
+        let key = (other.context().to_owned(), other.id);
         if entry.is_spelled_like(other)
             || self.verified.get(&key).is_some_and(|known| known.is_spelled_like(entry))
         {
             return Ok(true);
+        }
+        if !entry.is_alike_but_for_text(other) {
+            return Ok(false);
         }
         let found = async {
             self.schemas.get(SchemaQuery::content(&other.subject, &entry.content()?).deleted(true)).await
         };
         let is_same = match found.await {
             // Old registries have given one schema several ids.
-            Ok(found) => found.schema.id == other.id || found.schema.content.text == other.schema,
+            Ok(found) => found.schema.content.text == other.schema,
             Err(error) if is_refusal(&error) => false,
             Err(error) => return Err(error.into()),
         };
@@ -368,6 +390,10 @@ impl Importer {
         }
         Ok(())
     }
+}
+
+fn by_key(snapshot: &Snapshot) -> BTreeMap<(String, u32), &Entry> {
+    snapshot.versions.iter().map(|entry| (entry.key(), entry)).collect()
 }
 
 fn by_id(snapshot: &Snapshot) -> BTreeMap<(&str, u32), &Entry> {

@@ -8,10 +8,11 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use strandline_client::schemas::GLOBAL_SCOPE;
+use strandline_client::schemas::{Compatibility, GLOBAL_SCOPE};
 
 /// Subjects that are read at the same time.
 const CONCURRENCY: usize = 8;
+const LEVEL: &str = "compatibilityLevel";
 
 pub struct Remote {
     http: HttpClient,
@@ -47,9 +48,10 @@ impl Remote {
         });
         let read: Vec<_> = read.buffered(CONCURRENCY).try_collect().await?;
         let mut snapshot = Snapshot::default();
+        let mut of_subjects = Vec::new();
         for (versions, subject, own) in read {
             snapshot.versions.extend(versions);
-            snapshot.scopes.insert(subject, own);
+            of_subjects.push((subject, own));
         }
         // Older registries answer for the global scope as for a subject that does not exist.
         let global = without_inherited(self.scope(GLOBAL_SCOPE, "").await?, &OwnScope::default());
@@ -62,6 +64,12 @@ impl Remote {
                 let max_id = self.max_id(&context, id).await?;
                 snapshot.note_id(&context, max_id);
             }
+        }
+        for (subject, own) in of_subjects {
+            let context = snapshot.scopes.get(split(&subject).0);
+            let inherited = context.into_iter().chain([&global]).find_map(|outer| outer.settings.get(LEVEL));
+            let own = without_inherited_level(own, inherited);
+            snapshot.scopes.insert(subject, own);
         }
         snapshot.scopes.insert(GLOBAL_SCOPE.to_owned(), global);
         self.known = snapshot.versions.iter().map(|entry| (entry.key(), entry.clone())).collect();
@@ -157,6 +165,16 @@ impl Remote {
             self.http.optional(&format!("/schemas/ids/{id}?fetchMaxId=true{subject}")).await?;
         Ok(answer.and_then(|answer| u32::try_from(answer.get("maxId")?.as_u64()?).ok()).unwrap_or(0).max(id))
     }
+}
+
+/// Removes the level of a subject that may only inherit it. Registries add a level to the other settings of a subject,
+/// because clients expect one. A level that stands alone, or differs from the inherited one, is the subject's own.
+fn without_inherited_level(mut subject: OwnScope, inherited: Option<&Value>) -> OwnScope {
+    let default = json!(Compatibility::default().as_str());
+    if subject.settings.len() > 1 && subject.settings.get(LEVEL) == Some(inherited.unwrap_or(&default)) {
+        subject.settings.remove(LEVEL);
+    }
+    subject
 }
 
 /// Removes the values that a scope would have anyway. For contexts, the API only tells those in force.

@@ -1,5 +1,6 @@
 //! The content of a registry, and the file `schemas.json` that holds it. Members have the names of Confluent's HTTP API.
 
+use super::scopes;
 use crate::exit::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -9,6 +10,9 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use strandline_client::schemas::{GLOBAL_SCOPE, SchemaContent, SchemaReference, Version};
+use strandline_schema::SchemaType;
+use strandline_schema::identity::Identity;
+use strandline_schema::json::Json;
 
 pub const FILE: &str = "schemas.json";
 const FORMAT: &str = "strandline-schemas";
@@ -111,6 +115,29 @@ impl Entry {
         (&self.schema, &self.metadata, &self.rule_set) == (&other.schema, &other.metadata, &other.rule_set)
             && kind(self) == kind(other)
             && self.references.iter().flatten().eq(other.references.iter().flatten())
+    }
+
+    /// Whether both have the same type, references, metadata and rules, however these are spelled.
+    pub fn is_alike_but_for_text(&self, other: &Entry) -> bool {
+        let [own, others] = [self, other].map(|entry| entry.references.as_deref().unwrap_or_default());
+        let is_same = |(a, b): (&Reference, &Reference)| {
+            (&a.name, &a.subject) == (&b.name, &b.subject) && (a.version == b.version || a.version == -1)
+        };
+        own.len() == others.len()
+            && own.iter().zip(others).all(is_same)
+            && self.contract_digest().is_some_and(|digest| other.contract_digest() == Some(digest))
+    }
+
+    /// Returns a sum of type, metadata and rules, unless one of them is invalid. Empty objects count as none.
+    fn contract_digest(&self) -> Option<[u8; 32]> {
+        let tree = |value: &Option<Value>| {
+            let value = value.as_ref().filter(|value| !scopes::is_same(Some(value), None));
+            value.map(|value| Json::parse(&value.to_string())).transpose().ok()
+        };
+        let (metadata, rule_set) = (tree(&self.metadata)?, tree(&self.rule_set)?);
+        let kind: SchemaType = self.schema_type.as_deref().unwrap_or("AVRO").parse().ok()?;
+        let (metadata, rule_set) = (metadata.as_ref(), rule_set.as_ref());
+        Some(Identity { kind, text: "", references: &[], metadata, rule_set }.digest())
     }
 
     pub fn content(&self) -> strandline_client::Result<SchemaContent> {
