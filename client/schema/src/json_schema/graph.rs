@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Number;
 
+use super::cost::Checks;
+
 /// An index into [`Graph::nodes`].
 pub(super) type NodeId = usize;
 
@@ -55,6 +57,8 @@ pub(super) struct Node {
     pub resource: Option<usize>,
     /// The work of compiling its keywords, without the subschemas in them.
     pub weight: usize,
+    /// The work of applying them.
+    pub checks: Checks,
 }
 
 /// The part of a value to which a subschema applies.
@@ -66,6 +70,10 @@ pub(super) enum Step {
     Member(String),
     /// Any member.
     Members,
+    /// The name of any member.
+    Names,
+    /// The item at this position. A node's edges have them in order.
+    Item(usize),
     /// Any item.
     Items,
 }

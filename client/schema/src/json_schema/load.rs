@@ -7,6 +7,7 @@ use jsonschema::{Draft, Registry, Uri};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
+use super::cost::Checks;
 use super::documents::{Documents, describe};
 use super::graph::{
     ArrayShape, Combined, Criterion, Fingerprint, Graph, Node, NodeId, NumberShape, ObjectShape, ROOT, Range,
@@ -145,6 +146,10 @@ impl<'a> Loader<'a> {
                 has_default: value.get("default").is_some(),
                 is_connect_bytes: value.get("connect.type").is_some_and(|kind| kind == "bytes"),
                 edges: std::mem::take(&mut self.edges),
+                checks: value
+                    .as_object()
+                    .map(|keywords| Checks::of(keywords, &self.patterns))
+                    .unwrap_or_default(),
                 ..Node::default()
             };
             self.read.push((id, value, scope.base));
@@ -403,7 +408,7 @@ impl<'a> Loader<'a> {
             count: range(keywords, "minProperties", "maxProperties"),
             weight: 0,
         };
-        self.optional(known("propertyNames"), Step::Members, scope)?;
+        self.optional(known("propertyNames"), Step::Names, scope)?;
         for (name, schema) in entries(keywords.get("properties")) {
             object.properties.insert(name.clone(), self.child(schema, Step::Member(name.clone()), scope)?);
         }
@@ -443,7 +448,11 @@ impl<'a> Loader<'a> {
         }
         Ok(ArrayShape {
             items: self.optional(all, Step::Items, scope)?,
-            tuple: first.iter().map(|item| self.child(item, Step::Items, scope)).collect::<Result<_, _>>()?,
+            tuple: first
+                .iter()
+                .enumerate()
+                .map(|(at, item)| self.child(item, Step::Item(at), scope))
+                .collect::<Result<_, _>>()?,
             additional: self.rest(rest, Step::Items, scope)?,
             unevaluated: self.optional(known("unevaluatedItems"), Step::Items, scope)?,
             count: range(keywords, "minItems", "maxItems"),

@@ -4,6 +4,7 @@
 //! two schemas, and the bounds on the validator's stack and time, work on a [`Graph`] of the subschemas.
 
 mod compare;
+mod cost;
 mod documents;
 mod graph;
 mod load;
@@ -16,7 +17,7 @@ use std::sync::OnceLock;
 
 use self::documents::Documents;
 use self::graph::Graph;
-use self::records::RecordValidator;
+use self::records::{RecordValidator, Refusal};
 use crate::json::{Json, Options};
 use crate::{DataError, Decoded, Import, Policy, SchemaError};
 
@@ -79,7 +80,8 @@ impl JsonSchema {
         let validator = self.validator().map_err(|cause| {
             DataError::Invalid(format!("records cannot be validated with this schema: {cause}"))
         })?;
-        validator.validate(&self.graph, &record).map_err(DataError::Invalid)?;
+        let verdict = validator.validate(&self.graph, &record, json.len());
+        verdict.map_err(|refusal| DataError::Invalid(refusal.to_string()))?;
         Ok(record.compact().into_bytes())
     }
 
@@ -88,9 +90,11 @@ impl JsonSchema {
             DataError::Invalid(format!("the record is not UTF-8 at byte {}", error.valid_up_to()))
         })?;
         let record = parse_record(text)?;
-        // A schema that only other validators can apply must not make its records unreadable.
-        if let Ok(validator) = self.validator() {
-            validator.validate(&self.graph, &record).map_err(DataError::Invalid)?;
+        // A record that only other validators can check must not be unreadable.
+        if let Ok(validator) = self.validator()
+            && let Err(Refusal::Invalid(cause)) = validator.validate(&self.graph, &record, text.len())
+        {
+            return Err(DataError::Invalid(cause));
         }
         Ok(Decoded { json: record.compact(), message: None })
     }

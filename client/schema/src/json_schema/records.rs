@@ -4,6 +4,7 @@ use jsonschema::error::ValidationErrorKind;
 use jsonschema::{ValidationError, Validator};
 use serde_json::Value;
 
+use super::cost::{self, Costs, size};
 use super::documents::Documents;
 use super::graph::{Graph, NodeId, ROOT, Shape, Step};
 use super::patterns::{self, Pattern};
@@ -23,9 +24,24 @@ const UNEVALUATED_PATH_MAX: usize = 80;
 /// again each time that it reaches it.
 const EXPLANATION_MAX_STEPS: usize = 1_000_000;
 
+/// Why a record is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    /// The text names the place, as a JSON pointer, and the reason.
+    #[error("{0}")]
+    Invalid(String),
+    /// It is unknown whether the record matches.
+    #[error(
+        "validating the record may take more than {0} steps; send a smaller record, or use fewer subschemas and \
+         simpler patterns"
+    )]
+    TooManySteps(usize),
+}
+
 /// A compiled schema.
 pub(super) struct RecordValidator {
     validator: Validator,
+    costs: Costs,
     /// The deepest nesting of arrays and objects that stays within [`NESTING_MAX`].
     max_depth: usize,
 }
@@ -56,37 +72,42 @@ impl RecordValidator {
             .with_base_uri(documents.base.as_str())
             .with_pattern_options(patterns::options(graph.patterns.len()))
             .build(&documents.root);
-        built.map(|validator| RecordValidator { validator, max_depth }).map_err(|error| {
-            match graph.patterns.iter().find(|pattern| Pattern::new(pattern, graph.patterns.len()).is_none())
+        built.map(|validator| RecordValidator { validator, costs: Costs::new(graph), max_depth }).map_err(
+            |error| match graph
+                .patterns
+                .iter()
+                .find(|pattern| Pattern::new(pattern, graph.patterns.len()).is_none())
             {
                 Some(pattern) => format!(
                     "the pattern '{}' has look-around or back references, or is too large; use a simpler one",
                     shorten(pattern)
                 ),
                 None => shorten(&error.to_string()),
-            }
-        })
+            },
+        )
     }
 
-    /// Checks a record. The error names the place, as a JSON pointer, and the reason.
-    pub(super) fn validate(&self, graph: &Graph, record: &Json) -> Result<(), String> {
+    /// Checks a record whose text has `bytes`.
+    pub(super) fn validate(&self, graph: &Graph, record: &Json, bytes: usize) -> Result<(), Refusal> {
         if self.max_depth < MAX_DEPTH && depth(record) > self.max_depth {
-            return Err(format!(
+            return Err(Refusal::Invalid(format!(
                 "the record is nested deeper than {} levels, the limit for this schema",
                 self.max_depth
-            ));
+            )));
         }
-        let value = numbers::to_value(record)?;
+        let value = numbers::to_value(record).map_err(Refusal::Invalid)?;
+        let limit = cost::limit(bytes);
+        let steps = self.costs.count(&value, limit).ok_or(Refusal::TooManySteps(limit))?;
         if self.validator.is_valid(&value) {
             return Ok(());
         }
-        let error =
-            is_cheap_to_explain(graph, &value).then(|| self.validator.validate(&value).err()).flatten();
-        Err(match error {
+        let is_cheap = steps <= cost::BASE_STEPS && is_cheap_to_explain(graph, &value);
+        let error = is_cheap.then(|| self.validator.validate(&value).err()).flatten();
+        Err(Refusal::Invalid(match error {
             Some(error) => describe(&error),
             None => "the record does not match the schema, which has too many alternatives to name the place"
                 .to_owned(),
-        })
+        }))
     }
 }
 
@@ -209,9 +230,10 @@ fn is_cheap_to_explain(graph: &Graph, record: &Value) -> bool {
                 (Step::Member(name), _) => {
                     pending.extend(value.get(name).map(|member| (*to, member, path + name.len())))
                 }
-                (Step::Members, Value::Object(members)) => {
+                (Step::Members | Step::Names, Value::Object(members)) => {
                     pending.extend(members.iter().map(|(name, member)| (*to, member, path + name.len())));
                 }
+                (Step::Item(at), _) => pending.extend(value.get(*at).map(|item| (*to, item, path + 2))),
                 (Step::Items, Value::Array(items)) => {
                     pending.extend(items.iter().map(|item| (*to, item, path + 2)))
                 }
@@ -225,14 +247,4 @@ fn is_cheap_to_explain(graph: &Graph, record: &Value) -> bool {
         }
     }
     steps <= EXPLANATION_MAX_STEPS
-}
-
-/// Returns the steps that copying `value` counts for.
-fn size(value: &Value) -> usize {
-    1 + match value {
-        Value::String(text) => text.len() / 32,
-        Value::Array(items) => items.iter().map(size).sum(),
-        Value::Object(members) => members.iter().map(|(name, member)| name.len() / 32 + size(member)).sum(),
-        _ => 0,
-    }
 }

@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMessage, Value};
 
+use super::cost::Budget;
 use crate::json::write_string;
 
 /// Deepest nesting of messages in a record.
@@ -57,12 +58,18 @@ pub(super) fn packed_type(any: &MessageDescriptor, url: &str) -> Result<MessageD
 }
 
 pub(super) fn record(descriptor: &MessageDescriptor, bytes: &[u8]) -> Result<String, String> {
-    let mut writer = Writer { json: String::new(), hidden_work: 0 };
-    writer.message(&parse(descriptor, bytes)?, 1)?;
+    let mut writer = Writer { json: String::new(), hidden_work: 0, budget: Budget::new(bytes.len()) };
+    let message = parse(descriptor, bytes, &mut writer.budget)?;
+    writer.message(&message, 1)?;
     Ok(writer.json)
 }
 
-fn parse(descriptor: &MessageDescriptor, bytes: &[u8]) -> Result<DynamicMessage, String> {
+fn parse(
+    descriptor: &MessageDescriptor,
+    bytes: &[u8],
+    budget: &mut Budget,
+) -> Result<DynamicMessage, String> {
+    budget.pay(descriptor, bytes)?;
     DynamicMessage::decode(descriptor.clone(), bytes)
         .map_err(|error| format!("the record is not a valid {}: {error}", descriptor.full_name()))
 }
@@ -71,6 +78,7 @@ struct Writer {
     json: String,
     /// Work that the JSON does not show: the bytes copied out of each `Any`, and the absent fields.
     hidden_work: usize,
+    budget: Budget,
 }
 
 impl Writer {
@@ -131,7 +139,7 @@ impl Writer {
             self.name("@type");
             write_string(url, &mut self.json);
             self.hidden_work += bytes.len();
-            let content = parse(&packed_type(&any.descriptor(), url)?, bytes)?;
+            let content = parse(&packed_type(&any.descriptor(), url)?, bytes, &mut self.budget)?;
             if Form::of(&content.descriptor()) == Form::Object {
                 check(&content, depth + 1)?;
                 self.members(&content, depth + 1)?;

@@ -11,18 +11,44 @@ use base64::prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{
-    Cardinality, DynamicMessage, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor,
+    Cardinality, DescriptorPool, DynamicMessage, ExtensionDescriptor, FieldDescriptor, Kind,
+    MessageDescriptor,
 };
 
 use super::decode::{Form, MAX_DEPTH, is_null_type, packed_type};
 use crate::json::{Json, Options};
 
+/// What a descriptor finds only by going through all its fields. With it, the work is linear in the JSON.
+pub(super) struct Lookups {
+    /// The required fields, by the full name of their message.
+    required: BTreeMap<String, Vec<FieldDescriptor>>,
+    /// The extensions, by their names in JSON.
+    extensions: BTreeMap<String, ExtensionDescriptor>,
+}
+
+impl Lookups {
+    pub(super) fn new(pool: &DescriptorPool) -> Lookups {
+        let required = pool.all_messages().filter_map(|message| {
+            let fields: Vec<_> =
+                message.fields().filter(|field| field.cardinality() == Cardinality::Required).collect();
+            (!fields.is_empty()).then(|| (message.full_name().to_owned(), fields))
+        });
+        let extensions = pool.all_extensions().map(|extension| (extension.json_name().to_owned(), extension));
+        Lookups { required: required.collect(), extensions: extensions.collect() }
+    }
+}
+
 /// Appends the record for a JSON text.
-pub(super) fn record(descriptor: &MessageDescriptor, json: &str, out: &mut Vec<u8>) -> Result<(), String> {
+pub(super) fn record(
+    lookups: &Lookups,
+    descriptor: &MessageDescriptor,
+    json: &str,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
     // Each message can be an object within a list or a map.
     let options = Options { max_depth: 2 * MAX_DEPTH + 1, unique_members: true, ..Options::default() };
     let json = Json::parse_with(json, options).map_err(|error| format!("the value is not JSON: {error}"))?;
-    let bytes = message(descriptor, &json, 1).map_err(|mut refusal| {
+    let bytes = message(lookups, descriptor, &json, 1).map_err(|mut refusal| {
         refusal.place.reverse();
         format!("at ${}: {}", refusal.place.concat(), refusal.cause)
     })?;
@@ -94,19 +120,24 @@ macro_rules! slot_from {
 slot_from!(FieldDescriptor);
 slot_from!(ExtensionDescriptor);
 
-fn message(descriptor: &MessageDescriptor, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
+fn message(
+    lookups: &Lookups,
+    descriptor: &MessageDescriptor,
+    json: &Json,
+    depth: usize,
+) -> Result<Vec<u8>, Refusal> {
     if depth > MAX_DEPTH {
         return Err(format!("messages are nested more than {MAX_DEPTH} deep").into());
     }
     let name = descriptor.full_name();
     let only_field = |number, json| {
         let only = descriptor.get_field(number).ok_or_else(|| format!("{name} has no field {number}"))?;
-        field(&Slot::from(&only), json, depth)
+        field(lookups, &Slot::from(&only), json, depth)
     };
     match (Form::of(descriptor), json) {
-        (Form::Object, Json::Object(members)) => object(descriptor, &mut members.iter(), depth),
+        (Form::Object, Json::Object(members)) => object(lookups, descriptor, &mut members.iter(), depth),
         (Form::Any, Json::Object(members)) if members.is_empty() => Ok(Vec::new()),
-        (Form::Any, Json::Object(members)) => any(descriptor, json, members, depth),
+        (Form::Any, Json::Object(members)) => any(lookups, descriptor, json, members, depth),
         (Form::Object | Form::Any, _) => Err(mismatch(format_args!("an object for {name}"), json)),
         (Form::Text, Json::String(text)) => {
             DynamicMessage::deserialize(descriptor.clone(), serde_json::Value::from(text.as_str()))
@@ -124,6 +155,7 @@ fn message(descriptor: &MessageDescriptor, json: &Json, depth: usize) -> Result<
 }
 
 fn object(
+    lookups: &Lookups,
     descriptor: &MessageDescriptor,
     members: &mut dyn Iterator<Item = &(String, Json)>,
     depth: usize,
@@ -133,7 +165,8 @@ fn object(
     for (name, value) in members {
         let known = descriptor.get_field_by_name(name).or_else(|| descriptor.get_field_by_json_name(name));
         let slot = known.as_ref().map(Slot::from);
-        let slot = slot.or_else(|| descriptor.get_extension_by_json_name(name).as_ref().map(Slot::from));
+        let extension = || lookups.extensions.get(name).filter(|of| of.containing_message() == *descriptor);
+        let slot = slot.or_else(|| extension().map(Slot::from));
         let slot = slot.ok_or_else(|| format!("{} has no field '{name:.100}'", descriptor.full_name()))?;
         let is_dynamic = slot.kind.as_message().is_some_and(|of| Form::of(of) == Form::Dynamic);
         if *value == Json::Null && (slot.repeated || !(is_dynamic || is_null_type(&slot.kind))) {
@@ -144,22 +177,21 @@ fn object(
         {
             return Err(format!("'{name}' is the second field of the oneof {}", oneof.name()).into());
         }
-        let bytes = field(&slot, value, depth).map_err(|refusal| refusal.within(format!(".{name}")))?;
+        let bytes =
+            field(lookups, &slot, value, depth).map_err(|refusal| refusal.within(format!(".{name}")))?;
         if encoded.insert(slot.number, bytes).is_some() {
             return Err(format!("field '{name}' is given under both of its names").into());
         }
     }
-    // Only proto2 has required fields, so other records need no search.
-    if descriptor.parent_file().syntax() == prost_reflect::Syntax::Proto2 {
-        let mut required = descriptor.fields().filter(|field| field.cardinality() == Cardinality::Required);
-        if let Some(missing) = required.find(|field| !encoded.contains_key(&field.number())) {
-            return Err(format!("the required field '{}' is missing", missing.name()).into());
-        }
+    let mut required = lookups.required.get(descriptor.full_name()).into_iter().flatten();
+    if let Some(missing) = required.find(|field| !encoded.contains_key(&field.number())) {
+        return Err(format!("the required field '{}' is missing", missing.name()).into());
     }
     Ok(encoded.into_values().flatten().collect())
 }
 
 fn any(
+    lookups: &Lookups,
     descriptor: &MessageDescriptor,
     json: &Json,
     members: &[(String, Json)],
@@ -172,9 +204,9 @@ fn any(
     let packed = packed_type(descriptor, url)?;
     let content = match json.get("value") {
         _ if Form::of(&packed) == Form::Object => {
-            object(&packed, &mut members.iter().filter(|(name, _)| name != "@type"), depth + 1)?
+            object(lookups, &packed, &mut members.iter().filter(|(name, _)| name != "@type"), depth + 1)?
         }
-        Some(value) if members.len() == 2 => message(&packed, value, depth + 1)?,
+        Some(value) if members.len() == 2 => message(lookups, &packed, value, depth + 1)?,
         _ => {
             return Err(
                 format!("an Any of {} has the members '@type' and 'value'", packed.full_name()).into()
@@ -190,17 +222,17 @@ fn any(
 }
 
 /// Returns a field's bytes, with its key.
-fn field(slot: &Slot, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
+fn field(lookups: &Lookups, slot: &Slot, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
     let mut out = Vec::new();
     if let Some(entry) = slot.kind.as_message().filter(|_| slot.map) {
-        for (key, value) in map_entries(entry, json, depth)? {
+        for (key, value) in map_entries(lookups, entry, json, depth)? {
             write(slot.number, WireType::LengthDelimited, &[key, value].concat(), &mut out);
         }
     } else if slot.repeated {
         let items = json.as_array().ok_or_else(|| mismatch("an array", json))?;
         for (index, item) in items.iter().enumerate() {
-            let bytes =
-                content(&slot.kind, item, depth).map_err(|refusal| refusal.within(format!("[{index}]")))?;
+            let bytes = content(lookups, &slot.kind, item, depth)
+                .map_err(|refusal| refusal.within(format!("[{index}]")))?;
             if slot.packed { out.extend(bytes) } else { write_single(slot, &bytes, &mut out) }
         }
         if slot.packed && !items.is_empty() {
@@ -208,7 +240,7 @@ fn field(slot: &Slot, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
             write(slot.number, WireType::LengthDelimited, &packed, &mut out);
         }
     } else {
-        let bytes = content(&slot.kind, json, depth)?;
+        let bytes = content(lookups, &slot.kind, json, depth)?;
         let is_default = match slot.kind.wire_type() {
             WireType::LengthDelimited => bytes.is_empty(),
             _ => bytes.iter().all(|byte| *byte == 0),
@@ -222,6 +254,7 @@ fn field(slot: &Slot, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
 
 /// Returns the encoded keys and values of a map.
 fn map_entries(
+    lookups: &Lookups,
     entry: &MessageDescriptor,
     json: &Json,
     depth: usize,
@@ -235,8 +268,8 @@ fn map_entries(
             Ok(key) if key_slot.kind == Kind::Bool => Json::Bool(key),
             _ => Json::String(name.clone()),
         };
-        let key = field(&key_slot, &key, depth).map_err(within)?;
-        if entries.insert(key, field(&value_slot, value, depth).map_err(within)?).is_some() {
+        let key = field(lookups, &key_slot, &key, depth).map_err(within)?;
+        if entries.insert(key, field(lookups, &value_slot, value, depth).map_err(within)?).is_some() {
             return Err(format!("the key '{name:.100}' is given twice").into());
         }
     }
@@ -261,9 +294,9 @@ fn write(number: u32, wire_type: WireType, content: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Returns one value's bytes, without key and length.
-fn content(kind: &Kind, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
+fn content(lookups: &Lookups, kind: &Kind, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
     match kind {
-        Kind::Message(descriptor) => message(descriptor, json, depth + 1),
+        Kind::Message(descriptor) => message(lookups, descriptor, json, depth + 1),
         Kind::Bytes => scalar(kind, json).ok_or_else(|| mismatch("bytes in base64", json)),
         _ => scalar(kind, json).ok_or_else(|| mismatch(format_args!("a value of {kind:?}"), json)),
     }
@@ -288,8 +321,8 @@ fn scalar(kind: &Kind, json: &Json) -> Option<Vec<u8>> {
         Kind::Fixed64 => integer::<u64>(json)?.to_le_bytes().to_vec(),
         Kind::Sfixed32 => integer::<i32>(json)?.to_le_bytes().to_vec(),
         Kind::Sfixed64 => integer::<i64>(json)?.to_le_bytes().to_vec(),
-        Kind::Float => float(json, f32::is_finite)?.to_le_bytes().to_vec(),
-        Kind::Double => float(json, f64::is_finite)?.to_le_bytes().to_vec(),
+        Kind::Float => float::<f32>(json)?.to_le_bytes().to_vec(),
+        Kind::Double => float::<f64>(json)?.to_le_bytes().to_vec(),
         Kind::String => json.as_str()?.as_bytes().to_vec(),
         Kind::Bytes => {
             let text = json.as_str()?.trim_end_matches('=');
@@ -330,8 +363,16 @@ fn integer<T: TryFrom<i128>>(json: &Json) -> Option<T> {
     T::try_from(value).ok()
 }
 
-/// Reads the nearest floating-point number. A number that is too large does not become infinity.
-fn float<T: std::str::FromStr + Copy>(json: &Json, is_finite: fn(T) -> bool) -> Option<T> {
+/// Reads the nearest floating-point number. A number that is too large does not become infinity, nor one that is too
+/// small zero.
+fn float<T: std::str::FromStr + Copy + Into<f64>>(json: &Json) -> Option<T> {
     let text = json.as_number().or(json.as_str())?;
-    text.parse().ok().filter(|number| is_finite(*number) || matches!(text, "NaN" | "Infinity" | "-Infinity"))
+    let number: T = text.parse().ok()?;
+    let wide: f64 = number.into();
+    let fits = if wide == 0.0 {
+        !text.bytes().take_while(|byte| !matches!(byte, b'e' | b'E')).any(|byte| matches!(byte, b'1'..=b'9'))
+    } else {
+        wide.is_finite() || matches!(text, "NaN" | "Infinity" | "-Infinity")
+    };
+    fits.then_some(number)
 }

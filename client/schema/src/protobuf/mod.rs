@@ -6,6 +6,7 @@
 
 mod built_in;
 mod compare;
+mod cost;
 mod decode;
 mod encode;
 mod limits;
@@ -19,6 +20,7 @@ mod source;
 mod tree;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -43,6 +45,8 @@ pub(crate) struct ProtobufSchema {
     records_file: FileDescriptor,
     messages: MessageList,
     record_name: Option<String>,
+    /// Built for the first record that is encoded.
+    lookups: OnceLock<encode::Lookups>,
 }
 
 impl ProtobufSchema {
@@ -101,6 +105,7 @@ impl ProtobufSchema {
             records_file,
             messages,
             record_name,
+            lookups: OnceLock::new(),
         })
     }
 
@@ -160,7 +165,8 @@ impl ProtobufSchema {
     pub(crate) fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, DataError> {
         guarded(|| {
             let (descriptor, mut body) = self.messages.write_path(message)?;
-            encode::record(descriptor, json, &mut body)?;
+            let lookups = self.lookups.get_or_init(|| encode::Lookups::new(descriptor.parent_pool()));
+            encode::record(lookups, descriptor, json, &mut body)?;
             Ok(body)
         })
     }

@@ -164,3 +164,61 @@ fn many_problems_are_cut_and_many_patterns_or_long_paths_refused() {
     let again = try_parse(r#"{"$ref":"a/b.json"}"#, &[("a/b.json", r#"{"items":{"$ref":"a/b.json"}}"#)]);
     assert_contains(&again.unwrap_err(), "not among the schema's references");
 }
+
+fn list(item: &str, count: usize) -> String {
+    format!("[{}]", vec![item; count].join(","))
+}
+
+#[test]
+fn many_subschemas_on_many_items_are_refused_and_decoded_without_validation() {
+    let schema = parse(&format!(r#"{{"items":{{"allOf":{}}}}}"#, list(r#"{"minimum":0}"#, 5_000)));
+    assert_eq!(mismatch(&schema, &list("1", 10)), "");
+    let record = list("1", 200_000);
+    assert_contains(&mismatch(&schema, &record), "more than 7200008 steps");
+    assert_eq!(schema.decode(record.as_bytes()).unwrap().json, record);
+    assert_eq!(mismatch(&parse(r#"{"items":{"minimum":0}}"#), &record), "");
+}
+
+#[test]
+fn long_lists_and_repeated_references_count_as_steps() {
+    let numbers = format!("{:?}", (0..5_000).collect::<Vec<_>>());
+    let references = list(r##"{"$ref":"#/definitions/d"}"##, 5_000);
+    for schema in [
+        format!(r#"{{"items":{{"enum":{numbers}}}}}"#),
+        format!(r#"{{"allOf":{}}}"#, list(r#"{"uniqueItems":true}"#, 1_000)),
+        format!(r#"{{"allOf":{references},"definitions":{{"d":{{"items":{{"minimum":0}}}}}}}}"#),
+    ] {
+        assert_contains(&mismatch(&parse(&schema), &numbers), "steps");
+    }
+}
+
+#[test]
+fn a_wide_pattern_on_a_long_text_is_refused_in_values_names_and_comparisons() {
+    let long = "ab".repeat(150_000);
+    let (value, name) = (format!(r#""{long}""#), format!(r#"{{"{long}":1}}"#));
+    let by_name = r#"{"patternProperties":{"a[ab]{20000}c":{"type":"null"}}}"#;
+    for (schema, record) in [
+        (r#"{"pattern":"a[ab]{20000}c"}"#, &value),
+        (r#"{"pattern":"^[ab]*a[ab]{20000}c"}"#, &value),
+        (r#"{"propertyNames":{"pattern":"a[ab]{20000}c"}}"#, &name),
+        (by_name, &name),
+    ] {
+        assert_contains(&mismatch(&parse(schema), record), "steps");
+    }
+    let reader = format!(r#"{{"properties":{{"{}":{{}}}}}}"#, &long[..50_000]);
+    assert_contains(&problems(by_name, &reader)[0], "too complex to compare");
+}
+
+#[test]
+fn ordinary_patterns_and_recursive_alternatives_stay_within_the_steps() {
+    let text = format!(r#""{}""#, "ab".repeat(10_000));
+    for pattern in ["^[ab]{1,20000}$", "^[A-Za-z0-9+/]*={0,2}$"] {
+        assert_eq!(mismatch(&parse(&format!(r#"{{"pattern":"{pattern}"}}"#)), &text), "");
+    }
+    let operation =
+        |op| format!(r##"{{"properties":{{"op":{{"const":{op}}},"args":{{"items":{{"$ref":"#"}}}}}}}}"##);
+    let schema = parse(&format!(r#"{{"oneOf":[{}]}}"#, (0..20).map(operation).collect::<Vec<_>>().join(",")));
+    let tree =
+        (0..8).fold(r#"{"op":0}"#.to_owned(), |inner, _| format!(r#"{{"op":7,"args":[{inner},{inner}]}}"#));
+    assert_eq!(mismatch(&schema, &tree), "");
+}

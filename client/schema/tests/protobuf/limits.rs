@@ -156,3 +156,53 @@ fn a_schema_that_redefines_googles_types_gives_errors_and_no_panic() {
     assert!(schema.encode(r#""2026-01-01T00:00:00Z""#, None).is_err());
     assert!(schema.decode(&[2, 2]).is_err());
 }
+
+#[test]
+fn many_messages_of_a_wide_type_are_encoded_and_their_decoding_is_refused() {
+    let fields: String = (2..3_002).map(|number| format!("optional bool f{number} = {number};")).collect();
+    let schema = parse(&format!("syntax = 'proto2'; message M {{ repeated M m = 1; {fields} }}"));
+    let body = schema.encode(&format!(r#"{{"m":[{}]}}"#, vec!["{}"; 200_000].join(",")), None).unwrap();
+    assert_eq!(body, [vec![0], [10, 0].repeat(200_000)].concat());
+    let error = schema.decode(&body).unwrap_err().to_string();
+    assert!(error.contains("more than 29600000 steps"), "{error}");
+    assert_eq!(schema.decode(&body[..5]).unwrap().json, r#"{"m":[{"m":[]},{"m":[]}]}"#);
+}
+
+#[test]
+fn a_huge_oneof_that_is_set_again_and_again_is_refused_wherever_it_is() {
+    let members: String = (5..3_005).map(|number| format!("bool f{number} = {number};")).collect();
+    let schema = parse(&format!(
+        "syntax = 'proto2'; import 'google/protobuf/any.proto';
+        message M {{
+            optional M m = 1; optional google.protobuf.Any any = 2; map<string, M> entries = 3;
+            optional group G = 4 {{ optional M m = 1; }}
+            oneof choice {{ {members} }}
+        }}"
+    ));
+    let again = [40, 1].repeat(100_000);
+    for body in [
+        delimited(10, &again),
+        delimited(18, &[delimited(10, b"/M"), delimited(18, &again)].concat()),
+        delimited(26, &delimited(18, &again)),
+        [vec![35], delimited(10, &again), vec![36]].concat(),
+        // The inner message is longer than the outer one.
+        [vec![10, 1], delimited(10, &again)].concat(),
+        again,
+    ] {
+        let error = schema.decode(&[vec![0], body].concat()).unwrap_err().to_string();
+        assert!(error.contains("steps"), "{error}");
+    }
+    assert!(schema.decode(&[0, 40, 1]).unwrap().json.contains(r#""f5":true"#));
+}
+
+#[test]
+fn a_number_that_is_too_small_does_not_become_zero() {
+    let schema = parse(&proto3("message M { float f = 1; double d = 2; }"));
+    for wrong in [r#"{"f":1e-60}"#, r#"{"f":"-0.1e-59"}"#, r#"{"d":1e-400}"#] {
+        let error = schema.encode(wrong, None).unwrap_err().to_string();
+        assert!(error.contains("expected a value of"), "{error}");
+    }
+    for right in [r#"{"f":0.0e-60}"#, r#"{"f":-0}"#, r#"{"f":1e-45}"#, r#"{"d":1e-60}"#] {
+        schema.encode(right, None).unwrap();
+    }
+}

@@ -151,7 +151,11 @@ impl<'a> Judge<'a, '_> {
                 .patterns
                 .entry(text)
                 .or_insert_with(|| Pattern::new(text, graph.patterns.len()));
-            match pattern.as_ref().map(|pattern| pattern.is_match(name)) {
+            let steps = pattern.as_ref().map_or(0, |pattern| pattern.steps(name));
+            if !self.spend(steps) {
+                break;
+            }
+            match self.comparison.patterns[text].as_ref().map(|pattern| pattern.is_match(name)) {
                 Some(true) => return Content::Covered(schema),
                 Some(false) => {}
                 None => {

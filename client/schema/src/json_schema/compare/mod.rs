@@ -45,8 +45,8 @@ pub(super) fn problems(writer: &Graph, reader: &Graph, policy: Policy) -> Vec<St
         }
         if comparison.is_exhausted() {
             return vec![format!(
-                "the schemas are too complex to compare in {STEPS_MAX} steps; use fewer alternatives, or set the \
-                 compatibility level NONE"
+                "the schemas are too complex to compare in {STEPS_MAX} steps; use fewer alternatives and \
+                 simpler patterns, or set the compatibility level NONE"
             )];
         }
     }
@@ -188,7 +188,7 @@ struct Judge<'a, 'b> {
 impl Judge<'_, '_> {
     /// Counts work, and returns whether the comparison may go on.
     fn spend(&mut self, steps: usize) -> bool {
-        self.comparison.steps += steps;
+        self.comparison.steps += steps.min(STEPS_MAX + 1);
         !self.comparison.is_exhausted()
     }
 
