@@ -7,7 +7,7 @@ use crate::http::idempotency::IdempotencyCache;
 use crate::http::instances::Instances;
 use crate::http::problem::Problem;
 use crate::http::readiness::Readiness;
-use crate::ingest::Ingest;
+use crate::ingest::{Ingest, SchemaRule};
 use crate::live::{Live, Meters};
 use crate::private_producers::PrivateProducers;
 use axum::Router;
@@ -107,11 +107,24 @@ impl App {
     /// # Errors
     /// [`ServeError::Config`].
     pub fn new(config: GatewayConfig, client: Client, host: Host) -> Result<AppState, ServeError> {
+        App::with_schemas(config, &[], client, host)
+    }
+
+    /// As [`new`](Self::new), with schemas that ingested events must match.
+    pub(crate) fn with_schemas(
+        config: GatewayConfig,
+        schemas: &[SchemaRule],
+        client: Client,
+        host: Host,
+    ) -> Result<AppState, ServeError> {
         if let Some(problem) = config.problem() {
             return Err(ServeError::Config(problem));
         }
         let ingest = match config.ingest.store {
-            Some(_) => Some(Ingest::new(config.ingest.clone(), client.clone()).map_err(ServeError::Config)?),
+            Some(_) => Some(
+                Ingest::with_schemas(config.ingest.clone(), schemas, client.clone())
+                    .map_err(ServeError::Config)?,
+            ),
             None => None,
         };
         // Large enough for all admitted bytes with the overhead per record: writes are refused by admission

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Each node mounts a gateway in its own process (`listen.http`), and `strandline gateway` runs one by
-//! itself. Both call [`serve`]. A gateway keeps nothing that an acknowledgement depends on, so any gateway
-//! can serve any topic.
+//! itself. Both call [`serve_with_schemas`]. A gateway keeps nothing that an acknowledgement depends on, so
+//! any gateway can serve any topic.
 //!
 //! Invariants: a write is answered with 200 only when its records are on disk on every in-sync replica; an
 //! answer with 429 or 5xx tells whether the request may have taken effect ([`http::problem`]);
@@ -24,9 +24,10 @@ mod keep_alive;
 mod live;
 pub mod metrics;
 mod private_producers;
+mod schema_work;
 mod server;
 mod throttled_connection;
 
 pub use app::{App, AppState, GatewayExtension, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
-pub use server::serve;
+pub use server::{serve, serve_with_schemas};

@@ -9,6 +9,7 @@ use crate::config::{GatewayConfig, ServeError};
 use crate::http;
 use crate::http::admission::{EarlyRefusal, Peer};
 use crate::http::problem::Problem;
+use crate::ingest::SchemaRule;
 use crate::keep_alive::{HeadTimer, IDLE};
 use crate::metrics::AnsweredRequest;
 use crate::throttled_connection::{ReadControl, ThrottledConnection};
@@ -54,7 +55,25 @@ pub async fn serve<L>(
 where
     L: Listener<Addr = SocketAddr>,
 {
-    serve_boxed(config, Box::new(listener), client, host, Box::pin(shutdown)).await
+    serve_with_schemas(config, Vec::new(), listener, client, host, shutdown).await
+}
+
+/// As [`serve`], with schemas of the registry that ingested events must match.
+///
+/// # Errors
+/// [`ServeError::Config`], before anything is served.
+pub async fn serve_with_schemas<L>(
+    config: GatewayConfig,
+    schemas: Vec<SchemaRule>,
+    listener: L,
+    client: Client,
+    host: Host,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), ServeError>
+where
+    L: Listener<Addr = SocketAddr>,
+{
+    serve_boxed(config, schemas, Box::new(listener), client, host, Box::pin(shutdown)).await
 }
 
 /// An object-safe listener.
@@ -82,23 +101,25 @@ impl<L: Listener<Addr = SocketAddr>> Accept for L {
 /// crate that runs one.
 fn serve_boxed<'a>(
     config: GatewayConfig,
+    schemas: Vec<SchemaRule>,
     listener: Box<dyn Accept>,
     client: Client,
     host: Host,
     shutdown: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<(), ServeError>> {
-    Box::pin(serve_all(config, listener, client, host, shutdown))
+    Box::pin(serve_all(config, schemas, listener, client, host, shutdown))
 }
 
 async fn serve_all(
     config: GatewayConfig,
+    schemas: Vec<SchemaRule>,
     mut listener: Box<dyn Accept>,
     client: Client,
     host: Host,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), ServeError> {
     let header_timeout = config.request_timeout;
-    let app = App::new(config, client, host)?;
+    let app = App::with_schemas(config, &schemas, client, host)?;
     let stop_ingest = CancellationToken::new();
     let ingesting = app.ingest.clone().map(|ingest| tokio::spawn(ingest.run(stop_ingest.clone())));
     let router = http::routes(app.clone());

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use strandline_client::{Client, ClientBuilder};
 use strandline_demo::Demonstration;
-use strandline_gateway::ingest::{IngestConfig, StoreLocation};
+use strandline_gateway::ingest::{IngestConfig, SchemaRule, StoreLocation};
 use strandline_gateway::{AccessConfig, GatewayConfig, GatewayExtension};
 use strandline_node::config::{ClientAuthentication, HostPort, NodeConfig, TlsListener};
 use strandline_node::inspect::Inspect;
@@ -52,13 +52,16 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
 
 /// Takes the settings of the ingest pipeline: the file that `ingest.config` names, overridden by the other
 /// keys. `directory` holds the SQLite store if no other store is configured.
-pub fn ingest_config(config: &NodeConfig, directory: &Path) -> Result<IngestConfig, Failure> {
-    let mut ingest = match config.ingest_config.as_str() {
-        "none" => IngestConfig::default(),
+pub fn ingest_config(
+    config: &NodeConfig,
+    directory: &Path,
+) -> Result<(IngestConfig, Vec<SchemaRule>), Failure> {
+    let (mut ingest, schemas) = match config.ingest_config.as_str() {
+        "none" => (IngestConfig::default(), Vec::new()),
         path => {
             let refuse = |why: String| Failure::usage(format_args!("ingest.config {path}: {why}"));
             let text = std::fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
-            IngestConfig::from_toml(&text).map_err(refuse)?
+            IngestConfig::from_toml_with_schemas(&text).map_err(refuse)?
         }
     };
     ingest.development |= config.ingest_development;
@@ -76,7 +79,7 @@ pub fn ingest_config(config: &NodeConfig, directory: &Path) -> Result<IngestConf
         }
     }
     ingest.compile().map_err(Failure::usage)?;
-    Ok(ingest)
+    Ok((ingest, schemas))
 }
 
 /// Binds the HTTP listener. Callers do this first, so that a port in use is reported before anything else is

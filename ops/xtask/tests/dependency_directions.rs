@@ -111,6 +111,8 @@ const SEAMS: &[(&str, &[&str])] = &[
         ],
     ),
     ("spawn_blocking", &[]),
+    // Only on a runtime with workers, which the simulation does not have.
+    ("block_in_place", &["node/gateway/src/schema_work.rs"]),
     ("rand::random", &["node/src/env.rs"]),
     ("rand::rng()", &["node/src/env.rs"]),
     ("Uuid::new_v4", &[]),

@@ -16,7 +16,7 @@ use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
 use super::progress::{NextOffsets, Progress};
 use super::reader::Reader;
 use super::record::{DeadLetter, EVENTS, REJECTED};
-use super::schemas::SchemaChecks;
+use super::schemas::{SchemaChecks, SchemaRule};
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
 use super::topics::{NoTopics, TOPICS, TopicManager, Topics};
 use crate::metrics::Latency;
@@ -101,6 +101,15 @@ impl Ingest {
     /// # Errors
     /// The first invalid key of the configuration, and why it is invalid.
     pub fn new(config: IngestConfig, client: Client) -> Result<Arc<Ingest>, String> {
+        Self::with_schemas(config, &[], client)
+    }
+
+    /// As [`new`](Self::new), with schemas that events must match.
+    pub(crate) fn with_schemas(
+        config: IngestConfig,
+        schemas: &[SchemaRule],
+        client: Client,
+    ) -> Result<Arc<Ingest>, String> {
         let location = config.store.clone().ok_or("ingest.store is not set")?;
         let deadline = config.store_timeout();
         let opener: Opener = Arc::new(move || {
@@ -114,7 +123,7 @@ impl Ingest {
                 })
             })
         });
-        Self::with_store(config, client, opener)
+        Self::build(config, schemas, client, opener)
     }
 
     /// Creates a pipeline with a store that `opener` opens.
@@ -122,10 +131,20 @@ impl Ingest {
     /// # Errors
     /// As [`new`](Self::new).
     pub fn with_store(config: IngestConfig, client: Client, opener: Opener) -> Result<Arc<Ingest>, String> {
+        Self::build(config, &[], client, opener)
+    }
+
+    fn build(
+        config: IngestConfig,
+        schemas: &[SchemaRule],
+        client: Client,
+        opener: Opener,
+    ) -> Result<Arc<Ingest>, String> {
         let rules = config.compile()?;
+        schemas.iter().try_for_each(SchemaRule::check)?;
         Ok(Arc::new(Ingest {
             topics: TopicManager::new(client.clone(), config.partitions),
-            schema_checks: SchemaChecks::new(&config.schemas, &client),
+            schema_checks: SchemaChecks::new(schemas, &client),
             config,
             rules,
             client,

@@ -27,6 +27,7 @@
 use super::normalise::{
     Amount, Event, EventId, Normalised, Reason, Rejection, Rules, RulesVersion, parse_bound,
 };
+use super::schemas::Rejected;
 use super::store::{Source, Verdict, Write};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -104,8 +105,8 @@ pub(super) fn with_simulated_failure(record: Record) -> Record {
 }
 
 /// The record of a rejected event.
-pub(super) fn rejected(original: &str, id: EventId, rejection: &Rejection, version: RulesVersion) -> Record {
-    let (reason, client) = (rejection.to_string(), rejection.client.as_deref());
+pub(super) fn rejected(original: &str, id: EventId, rejection: &Rejected, version: RulesVersion) -> Record {
+    let (reason, client) = (rejection.to_string(), rejection.client());
     let record = Record::to(REJECTED)
         .key(id.to_string())
         .value(original.to_owned())

@@ -6,23 +6,29 @@
 //! Invariants: no event is accepted or rejected without its schema. An event that was accepted before stays
 //! accepted when it is sent again. A schema has no part in the identity of an accepted event.
 
-use super::normalise::{Event, EventId, Normalised, Reason, Rejection, composed, trimmed};
+use super::normalise::{Event, EventId, Normalised, Rejection, composed, trimmed};
 use super::pipeline::{Ingest, Stage};
 use super::store::{EventLookup, Status};
+use crate::schema_work;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_client::schemas::codec::{Codec, ResolvedSchema};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// Time for which a schema accepts events without another look at the registry.
 const FRESH: Duration = Duration::from_secs(1);
 /// Timeout for fetching a schema, and for finding out whether events were accepted before.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for validating the events of one request.
+const CHECK_WITHIN: Duration = Duration::from_secs(30);
+/// Time after which the validation of a request lets others have their turn.
+const TURN: Duration = Duration::from_millis(2);
 /// Interval between checks whether the store is open.
 const OPEN_EVERY: Duration = Duration::from_millis(20);
 
@@ -111,6 +117,7 @@ impl SchemaChecks {
     ) -> Result<Vec<(usize, String)>, Unchecked> {
         let mut mismatches = Vec::new();
         let mut refused = BTreeSet::new();
+        let deadline = Instant::now() + CHECK_WITHIN;
         for cached in &self.rules {
             let applies =
                 |at: &usize| found[*at].1.as_ref().is_ok_and(|found| cached.rule.applies_to(&found.event));
@@ -120,20 +127,21 @@ impl SchemaChecks {
                 continue;
             }
             let known = cached.schema.lock().clone().filter(|(_, asked)| asked.elapsed() < FRESH);
-            let matches_all = |schema: &ResolvedSchema| {
-                chosen.iter().all(|at| schema.schema.encode(texts[*at].get(), None).is_ok())
+            let subject = &cached.rule.subject;
+            let late = |_| Unchecked::Schema {
+                subject: subject.clone(),
+                cause: format!("that takes longer than {CHECK_WITHIN:?}; send fewer events at once"),
             };
             // Only the current schema rejects: the sender may have registered a new version a moment ago.
-            if known.is_some_and(|(schema, _)| matches_all(&schema)) {
+            if let Some((schema, _)) = known
+                && timeout_at(deadline, validate(&schema, texts, &chosen)).await.map_err(late)?.is_empty()
+            {
                 continue;
             }
-            let ResolvedSchema { id, schema, .. } = self.fetch(cached).await?;
-            for at in chosen {
-                if let Err(cause) = schema.encode(texts[at].get(), None) {
-                    refused.insert(at);
-                    mismatches
-                        .push((at, format!("{cause} (schema {id} of subject {})", cached.rule.subject)));
-                }
+            let schema = self.fetch(cached).await?;
+            for (at, cause) in timeout_at(deadline, validate(&schema, texts, &chosen)).await.map_err(late)? {
+                refused.insert(at);
+                mismatches.push((at, format!("{cause} (schema {} of subject {subject})", schema.id)));
             }
         }
         Ok(mismatches)
@@ -143,13 +151,18 @@ impl SchemaChecks {
         let SchemaRule { subject, version, .. } = &cached.rule;
         let unchecked = |cause: String| Unchecked::Schema { subject: subject.clone(), cause };
         let asked = Instant::now();
-        let answer = tokio::time::timeout(TIMEOUT, self.codec.by_subject(subject, *version)).await;
+        let usable = schema_work::run(async {
+            let resolved =
+                self.codec.by_subject(subject, *version).await.map_err(|error| error.to_string())?;
+            match resolved.schema.encoding_obstacle().map(str::to_owned) {
+                Some(obstacle) => Err(obstacle),
+                None => Ok(resolved),
+            }
+        });
+        let answer = tokio::time::timeout(TIMEOUT, usable).await;
         let answer =
             answer.map_err(|_| unchecked(format!("the registry did not answer within {TIMEOUT:?}")))?;
-        let resolved = answer.map_err(|error| unchecked(error.to_string()))?;
-        if let Some(obstacle) = resolved.schema.encoding_obstacle() {
-            return Err(unchecked(obstacle.to_owned()));
-        }
+        let resolved = answer.map_err(unchecked)?;
         let mut slot = cached.schema.lock();
         if slot.as_ref().is_none_or(|(_, other)| *other <= asked) {
             *slot = Some((resolved.clone(), asked));
@@ -158,8 +171,56 @@ impl SchemaChecks {
     }
 }
 
+/// Returns those of the `chosen` events that do not match `schema`, each with the reason.
+async fn validate(schema: &ResolvedSchema, texts: &[&RawValue], chosen: &[usize]) -> Vec<(usize, String)> {
+    let work = async {
+        let mut mismatches = Vec::new();
+        let mut began = Instant::now();
+        for &at in chosen {
+            if began.elapsed() >= TURN {
+                tokio::task::yield_now().await;
+                began = Instant::now();
+            }
+            if let Err(cause) = schema.schema.encode(texts[at].get(), None) {
+                mismatches.push((at, cause.to_string()));
+            }
+        }
+        mismatches
+    };
+    schema_work::run(work).await
+}
+
+/// Why an event is rejected.
+#[derive(Debug)]
+pub(super) enum Rejected {
+    /// It cannot be normalised.
+    ByRules(Rejection),
+    /// It does not match a schema.
+    BySchema { detail: String, client: Option<String> },
+}
+
+impl Rejected {
+    /// Returns the event's client, if it could be read.
+    pub(super) fn client(&self) -> Option<&str> {
+        match self {
+            Rejected::ByRules(Rejection { client, .. }) | Rejected::BySchema { client, .. } => {
+                client.as_deref()
+            }
+        }
+    }
+}
+
+impl fmt::Display for Rejected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Rejected::ByRules(rejection) => write!(f, "{rejection}"),
+            Rejected::BySchema { detail, .. } => write!(f, "schema_mismatch: {detail}"),
+        }
+    }
+}
+
 /// The identity of an event, and the result of normalising it.
-pub(super) type Found = (EventId, Result<Normalised, Rejection>);
+pub(super) type Found = (EventId, Result<Normalised, Rejected>);
 
 impl Ingest {
     /// Turns the events that do not match their schemas into rejections.
@@ -188,7 +249,7 @@ impl Ingest {
         for (at, detail) in mismatches {
             if !accepted.contains(&found[at].0) {
                 let client = found[at].1.as_ref().ok().map(|found| found.event.client.clone());
-                let rejection = Rejection { reason: Reason::SchemaMismatch, detail, client };
+                let rejection = Rejected::BySchema { detail, client };
                 found[at] =
                     (EventId::of(rejected_text(texts[at].get(), &rejection).as_bytes()), Err(rejection));
             }
@@ -221,8 +282,8 @@ impl Ingest {
 ///
 /// The identity of an accepted event is the digest of its canonical form. A schema may reject exactly that text, and
 /// a later version accept it. A line break keeps the two identities apart.
-pub(super) fn rejected_text<'a>(text: &'a str, rejection: &Rejection) -> Cow<'a, str> {
-    match rejection.reason == Reason::SchemaMismatch && text.starts_with(r#"{"amount":""#) {
+pub(super) fn rejected_text<'a>(text: &'a str, rejection: &Rejected) -> Cow<'a, str> {
+    match matches!(rejection, Rejected::BySchema { .. }) && text.starts_with(r#"{"amount":""#) {
         true => format!("{text}\n").into(),
         false => text.into(),
     }

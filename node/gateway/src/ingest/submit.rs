@@ -11,10 +11,10 @@
 //! the position that the store has for the event. If the broker itself refuses a second record with the same
 //! key, the delivery already says so.
 
-use super::normalise::{EventId, Normalised, Rejection};
+use super::normalise::{EventId, Normalised};
 use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
-use super::schemas::{Found, Unchecked, rejected_text};
+use super::schemas::{Found, Rejected, Unchecked, rejected_text};
 use super::store::{EventLookup, Source, Status, StoredEvent};
 use super::topics::NoTopics;
 use serde_json::value::RawValue;
@@ -30,7 +30,7 @@ pub(super) struct Submitted {
     /// Identity of the event.
     pub(super) id: EventId,
     /// Reason of a rejection.
-    pub(super) rejection: Option<Rejection>,
+    pub(super) rejection: Option<Rejected>,
     pub(super) outcome: Outcome,
 }
 
@@ -58,7 +58,7 @@ pub(super) enum NotSubmitted {
 /// A normalised event and the result of writing it.
 struct Sent<T> {
     id: EventId,
-    found: Result<Normalised, Rejection>,
+    found: Result<Normalised, Rejected>,
     written: Result<T, Error>,
 }
 
@@ -101,7 +101,9 @@ impl Ingest {
                         let found = found.or_named(|| format!("{:016x}-{at}", *request));
                         (found.id(), Ok(found))
                     }
-                    Err(rejection) => (EventId::of(original.get().as_bytes()), Err(rejection)),
+                    Err(rejection) => {
+                        (EventId::of(original.get().as_bytes()), Err(Rejected::ByRules(rejection)))
+                    }
                 }
             })
             .collect();

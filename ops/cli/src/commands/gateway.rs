@@ -43,7 +43,8 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
     let address = config.listen_http.clone().expect("it has a default");
     // Named after the port, so that several gateways can start in one directory.
     let directory = PathBuf::from(format!("strandline-gateway-{}", address.port));
-    let gateway = GatewayConfig { ingest: ingest_config(&config, &directory)?, ..gateway_config(&config) };
+    let (ingest, schemas) = ingest_config(&config, &directory)?;
+    let gateway = GatewayConfig { ingest, ..gateway_config(&config) };
     let runtime = runtime(config.worker_threads)?;
     let traces = {
         let _on_it = runtime.enter();
@@ -64,7 +65,7 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
         let listener = https::listen(&config, &address).await?;
         let client = client_with(&gateway, global.client()?).map_err(name_bootstrap)?;
         tracing::info!(%address, bootstrap = %global.bootstrap, "serving HTTP");
-        strandline_gateway::serve(gateway, listener, client, host, stopped(signals))
+        strandline_gateway::serve_with_schemas(gateway, schemas, listener, client, host, stopped(signals))
             .await
             .map_err(|error| Failure::new(Exit::Failure, error))
     })

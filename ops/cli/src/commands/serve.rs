@@ -93,8 +93,8 @@ async fn with_gateway(
     address: &HostPort,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), Failure> {
-    let gateway =
-        GatewayConfig { ingest: ingest_config(&config, &config.data_dir)?, ..gateway_config(&config) };
+    let (ingest, schemas) = ingest_config(&config, &config.data_dir)?;
+    let gateway = GatewayConfig { ingest, ..gateway_config(&config) };
     let listener = https::listen(&config, address).await?;
     let node: Arc<OnceLock<Inspect>> = Arc::default();
     let mut client = https::client_of_own_node(&config);
@@ -120,7 +120,8 @@ async fn with_gateway(
     };
     let (served, last_answer) = tokio::sync::oneshot::channel();
     let serving = tokio::spawn(async move {
-        let ended = strandline_gateway::serve(gateway, listener, client, host, shutdown).await;
+        let ended =
+            strandline_gateway::serve_with_schemas(gateway, schemas, listener, client, host, shutdown).await;
         // Fails if the node has ended by itself.
         let _ = served.send(());
         ended

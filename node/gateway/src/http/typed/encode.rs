@@ -5,6 +5,7 @@ use super::{Turns, asking, header_name, member};
 use crate::app::App;
 use crate::http::access;
 use crate::http::problem::Problem;
+use crate::schema_work;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -94,9 +95,7 @@ impl Encoder<'_> {
     ) -> Result<Record, Problem> {
         self.turns.share().await;
         if Instant::now() >= self.deadline {
-            let detail = format!("the events were not encoded within {:?}", self.app.config.request_timeout);
-            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "timed-out", detail)
-                .hint("nothing was written; split the batch"));
+            return Err(self.timed_out());
         }
         let Unencoded { part, json, lookup, message } = part;
         let place = |suffix: &str| {
@@ -105,7 +104,9 @@ impl Encoder<'_> {
         };
         let schema = self.schema(&lookup, || place("Schema")).await?;
         let json = String::from_utf8_lossy(&json);
-        let framed = schema.encode(&json, message.as_deref()).map_err(|error| {
+        let encoding = schema_work::run(async { schema.encode(&json, message.as_deref()) });
+        let encoded = tokio::time::timeout_at(self.deadline, encoding).await.map_err(|_| self.timed_out())?;
+        let framed = encoded.map_err(|error| {
             Problem::invalid(format!("{}: {error}", place(""))).hint(match &*json {
                 "null" => "nothing was written; to write a record without this part, leave out its schema",
                 _ => "nothing was written",
@@ -130,6 +131,12 @@ impl Encoder<'_> {
             Part::Key => record.key(bytes),
             Part::Value => record.value(bytes),
         })
+    }
+
+    fn timed_out(&self) -> Problem {
+        let detail = format!("the events were not encoded within {:?}", self.app.config.request_timeout);
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "timed-out", detail)
+            .hint("nothing was written; split the batch")
     }
 
     async fn schema(

@@ -17,6 +17,7 @@ pub(super) use decode::{DecodedPart, DecodedRecord, Decoder, UsedSchema};
 pub(super) use encode::{Unencoded, encode};
 
 use super::problem::Problem;
+use crate::schema_work;
 use axum::http::StatusCode;
 use std::time::Duration;
 use strandline_client::Header;
@@ -25,7 +26,7 @@ use strandline_client::schemas::codec::{CodecError, Part};
 use strandline_schema::payload;
 use tokio::time::Instant;
 
-/// Time for which a request waits for one schema.
+/// Time for which a request waits for one schema, and for its turn to use it.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
 /// Longest time between two chances for other requests to use the thread.
 const TURN: Duration = Duration::from_millis(2);
@@ -51,13 +52,13 @@ pub(super) fn naming_header(headers: &[Header], part: Part) -> Option<&[u8]> {
     headers.iter().rfind(|header| header.key == header_name(part).as_bytes())?.value.as_deref()
 }
 
-/// Runs a call that may ask the registry. The outer error ends the request: the cluster has failed, or refuses the
-/// caller. The inner one is an answer about this schema or record.
+/// Runs a call that may ask the registry, parse a schema and decode. The outer error ends the request: the cluster has
+/// failed or refuses the caller, or the gateway is busy. The inner one is an answer about this schema or record.
 async fn asking<T>(
     call: impl Future<Output = Result<T, CodecError>>,
 ) -> Result<Result<T, CodecError>, Problem> {
-    let why = match tokio::time::timeout(LOOKUP_WITHIN, call).await {
-        Err(_) => format!("no answer within {LOOKUP_WITHIN:?}"),
+    let why = match tokio::time::timeout(LOOKUP_WITHIN, schema_work::run(call)).await {
+        Err(_) => format!("no answer within {LOOKUP_WITHIN:?}, from the cluster or from a busy gateway"),
         Ok(Err(CodecError::Registry(error))) => match error.registry_code() {
             Some(code::NOT_LOGGED_IN) => {
                 return Err(Problem::new(StatusCode::UNAUTHORIZED, "not-logged-in", error.message()));

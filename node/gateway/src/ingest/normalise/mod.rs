@@ -58,8 +58,6 @@ pub enum Reason {
     InvalidTime,
     /// The event's own id is not a valid name.
     InvalidId,
-    /// The event does not match a schema of the registry.
-    SchemaMismatch,
 }
 
 impl Reason {
@@ -78,7 +76,6 @@ impl Reason {
             Reason::MissingTime => "missing_time",
             Reason::InvalidTime => "invalid_time",
             Reason::InvalidId => "invalid_id",
-            Reason::SchemaMismatch => "schema_mismatch",
         }
     }
 }
