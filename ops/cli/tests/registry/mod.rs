@@ -127,8 +127,8 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
         let found = http::get(&address, &format!("{path}?format=serialized")).expect(200);
         assert_eq!(found["schema"], descriptor["schema"], "{path}");
     }
-    // A descriptor with a reference and a map is the schema that it came from.
-    let text = r#"syntax = "proto3"; import "m.proto"; message N { map<string, M> all = 1; }"#;
+    // A descriptor with a reference and a map is the schema that it came from, if that has full type names.
+    let text = r#"syntax = "proto3"; import "m.proto"; message N { map<string, .M> all = 1; }"#;
     let references = json!([{"name": "m.proto", "subject": "p", "version": 1}]);
     let mut referrer = json!({"schemaType": "PROTOBUF", "schema": text, "references": references});
     assert_eq!(register(&address, "n", &referrer).expect(200)["id"], 3);
