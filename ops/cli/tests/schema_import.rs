@@ -199,6 +199,9 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
     target.call("PUT", "/config", json!({"compatibility": "NONE"}));
     assert_eq!(target.get("/config/orders-2")["compatibilityLevel"], "NONE");
 
+    cli.refuses(&["schema", "delete", "orders"], "", 6, &["orders is an alias of :.other:orders"]);
+    cli.ok(&["schema", "delete", ":.:orders-2"]);
+
     cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     for subject in ["orders", ":.other:orders"] {
         let produce = ["produce", "t", "--value-schema", "1", "--value-subject", subject];

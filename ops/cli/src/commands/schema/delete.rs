@@ -43,8 +43,9 @@ pub struct DeleteArgs {
 pub async fn run(args: &DeleteArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let schemas = connect(global).await?.schemas();
     let all = schemas.versions(SchemaFilter::subject(&args.subject).deleted(Deleted::With)).await?;
+    refuse_alias(&args.subject, &all)?;
     let selected = select(args, all)?;
-    // The name may be an alias, and "latest" may change. Only what is shown must go.
+    // "latest" may change. Only what is shown must go.
     let subject = selected[0].subject.as_str();
     let version = args.version.map(|_| Version::Number(selected[0].version));
     let lost = if args.permanent { lost_ids(&selected, &schemas).await? } else { BTreeSet::new() };
@@ -80,6 +81,16 @@ pub async fn run(args: &DeleteArgs, global: &Global, out: Output) -> Result<(), 
         true => Ok(()),
         false => Err(Failure::usage("--permanent cannot be undone; nothing was removed")
             .hint("to accept that, repeat the command with --yes")),
+    }
+}
+
+/// Fails if `name` has led to the versions of another subject. The nodes refuse to delete through an alias, too.
+fn refuse_alias(name: &str, versions: &[RegisteredSchema]) -> Result<(), Failure> {
+    let is_named = |subject: &str| name == subject || name.strip_prefix(":.:") == Some(subject);
+    match versions.iter().map(|version| &version.subject).find(|subject| !is_named(subject)) {
+        Some(target) => Err(Failure::new(Exit::Refused, format_args!("{name} is an alias of {target}"))
+            .hint(format_args!("nothing was deleted; name {target} to delete its versions"))),
+        None => Ok(()),
     }
 }
 
