@@ -1,7 +1,7 @@
 //! Tests of the schema formats.
 
-mod json_schema;
 mod avro;
-mod foundations;
 mod avro_reader;
+mod foundations;
+mod json_schema;
 mod protobuf;
