@@ -160,8 +160,9 @@ impl SchemaChecks {
             }
         });
         let answer = tokio::time::timeout(TIMEOUT, usable).await;
-        let answer =
-            answer.map_err(|_| unchecked(format!("the registry did not answer within {TIMEOUT:?}")))?;
+        let answer = answer.map_err(|_| {
+            unchecked(format!("no answer within {TIMEOUT:?}, from the registry or from a busy gateway"))
+        })?;
         let resolved = answer.map_err(unchecked)?;
         let mut slot = cached.schema.lock();
         if slot.as_ref().is_none_or(|(_, other)| *other <= asked) {
