@@ -79,7 +79,7 @@ pub(super) fn routes() -> Router<AppState> {
     router
 }
 
-/// Whether a template of the router is one of [`routes`].
+/// Whether a template of the router is one of [`routes()`].
 pub(super) fn has_route(template: &str) -> bool {
     let template = template.strip_suffix('/').unwrap_or(template);
     let path = template.strip_prefix(IN_CONTEXT).filter(|rest| !rest.is_empty()).unwrap_or(template);
