@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Measures the figures of ops/docs/performance.md and RESULTS.md that are not comparisons: start, size, idle CPU,
-# many partitions, a node that was away, a large text under SIGKILL, HTTP. Needs release builds in target/release
-# (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK). Run it on a quiet machine:
+# many partitions, a node that was away, a large text under SIGKILL, HTTP, schemas. Needs release builds in
+# target/release (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK). Run it on a
+# quiet machine:
 #
-#     cargo build --release && ops/bench/figures.sh [start many big away text http]
+#     cargo build --release && ops/bench/figures.sh [start many big away text http schemas]
 #
 # Without arguments it measures everything, in about ten minutes.
 set -euo pipefail
@@ -179,6 +180,37 @@ figures_http() {
     stop_dev "$work/http"
 }
 
-for part in "${@:-start many big away text http}"; do
+node_ticks() { echo $(($(ticks "$1" 1) + $(ticks "$1" 2) + $(ticks "$1" 3))); }
+figures_schemas() {
+    local round topic order from before
+    local -A millis=() cpu=()
+    start_dev "$work/schemas"
+    strandline topic create checked --partitions 12 --config confluent.value.schema.validation=true > /dev/null
+    strandline topic create plain --partitions 12 > /dev/null
+    # The first schema of a cluster has the id 1.
+    curl -fsS -d '{"schema":"\"string\""}' "127.0.0.1:$http/subjects/checked-value/versions" > /dev/null
+    "$bin/strandline-registry" --address "127.0.0.1:$http"
+    python3 -c 'import sys; sys.stdout.buffer.write((b"\0\0\0\0\1" + b"x" * 95 + b"\n") * 500_000)' > "$work/ids.txt"
+    # The first round warms up; the order alternates.
+    for round in $(seq 0 16); do
+        order=(plain checked)
+        [ $((round % 2)) = 0 ] || order=(checked plain)
+        for topic in "${order[@]}"; do
+            before=$(node_ticks "$work/schemas")
+            from=$(now_ms)
+            strandline produce "$topic" < "$work/ids.txt" > /dev/null 2>&1
+            [ "$round" != 0 ] || continue
+            millis[$topic]+="$(($(now_ms) - from))"$'\n'
+            cpu[$topic]=$((${cpu[$topic]:-0} + $(node_ticks "$work/schemas") - before))
+        done
+    done
+    for topic in plain checked; do
+        say "500 000 records of 100 B, $topic: median; CPU of the nodes" \
+            "$(printf %s "${millis[$topic]}" | sort -n | sed -n 8p) ms; $((${cpu[$topic]} * 10 / 16)) ms"
+    done
+    stop_dev "$work/schemas"
+}
+
+for part in "${@:-start many big away text http schemas}"; do
     for name in $part; do "figures_$name"; done
 done
