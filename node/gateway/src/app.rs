@@ -7,6 +7,7 @@ use crate::http::idempotency::IdempotencyCache;
 use crate::http::instances::Instances;
 use crate::http::problem::Problem;
 use crate::http::readiness::Readiness;
+use crate::http::registry::KnownIds;
 use crate::ingest::{Ingest, SchemaRule};
 use crate::live::{Live, Meters};
 use crate::private_producers::PrivateProducers;
@@ -46,6 +47,7 @@ pub struct App {
     pub(crate) scraping: Mutex<()>,
     /// Held while a list of schemas with their texts is built, which may be large.
     pub(crate) listing_schemas: Mutex<()>,
+    pub(crate) known_ids: KnownIds,
     /// Limits the number of connections.
     pub(crate) connections: Arc<Semaphore>,
     default_topic: Arc<str>,
@@ -72,6 +74,11 @@ pub struct Host {
 pub trait OwnNode: Debug + Send + Sync {
     /// Whether the node serves and its replicas have caught up.
     fn in_sync(&self) -> bool;
+
+    /// Index of the last change in the node's metadata. With it, the gateway repeats answers that cannot have changed.
+    fn metadata_index(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The state of every route.
@@ -150,6 +157,7 @@ impl App {
             host,
             scraping: Mutex::new(()),
             listing_schemas: Mutex::new(()),
+            known_ids: KnownIds::default(),
             connections: Arc::new(Semaphore::new(config.max_connections)),
             default_topic: config.default_topic.as_str().into(),
             default_exists: AtomicBool::new(false),

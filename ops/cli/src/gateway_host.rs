@@ -20,6 +20,10 @@ impl strandline_gateway::OwnNode for OwnNode {
     fn in_sync(&self) -> bool {
         self.0.get().is_some_and(Inspect::in_sync)
     }
+
+    fn metadata_index(&self) -> Option<u64> {
+        self.0.get().map(|node| node.image().index)
+    }
 }
 
 /// Takes the gateway's settings from a node's configuration.

@@ -63,7 +63,7 @@ pub struct AccessConfig {
     pub https: bool,
 }
 
-type Fingerprint = [u8; 32];
+pub(crate) type Fingerprint = [u8; 32];
 
 /// The cluster's answer about a caller.
 #[derive(Clone, Debug)]
@@ -413,6 +413,12 @@ pub(crate) fn until_refused(
 /// The caller's principal; empty where callers are not checked.
 pub(crate) fn principal() -> Arc<str> {
     CALLER.try_with(|caller| caller.principal.clone()).unwrap_or_default()
+}
+
+/// Identifies a text together with the caller's credentials and address.
+pub(crate) fn fingerprint_with_caller(text: &str) -> Fingerprint {
+    let with_caller = |caller: &Caller| fingerprint([&caller.authorization, &caller.host, text]);
+    CALLER.try_with(with_caller).unwrap_or_else(|_| fingerprint([text]))
 }
 
 /// The schema registry, with the rights of the caller instead of the gateway's.

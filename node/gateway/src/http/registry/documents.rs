@@ -7,7 +7,7 @@ use strandline_client::schemas::code::{INVALID_RULE_SET, INVALID_SCHEMA};
 use strandline_client::schemas::{RegisteredSchema, SchemaContent, SchemaReference, SchemaType, Version};
 
 /// The members that a client can read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Audience {
     /// It may be an old Java client, which refuses members that it does not know.
     Strict,

@@ -9,6 +9,7 @@
 
 mod documents;
 mod error;
+mod known_ids;
 mod lists;
 mod media;
 mod parameters;
@@ -16,6 +17,7 @@ mod routes;
 mod schemas;
 mod scopes;
 
+pub(crate) use known_ids::KnownIds;
 pub(super) use routes::document;
 
 use super::access;
@@ -24,12 +26,13 @@ use super::problem::Problem;
 use crate::app::AppState;
 use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request, State};
 use axum::http::header::{ALLOW, VARY};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{RequestExt, Router};
 use documents::Audience;
 use error::{RegistryError, Result};
+use known_ids::Question;
 use media::MediaType;
 use parameters::Parameters;
 use routes::{Operation, ROUTES};
@@ -62,6 +65,8 @@ struct Call {
     /// Members of the body.
     body: Map<String, Value>,
     audience: Audience,
+    /// For a request by id at a node's gateway: the index of the node's metadata before it is asked, and the question.
+    repeatable: Option<(u64, Question)>,
 }
 
 /// Every path of [`ROUTES`], also within a context, and also with a slash at its end, which Java's client sends.
@@ -145,13 +150,18 @@ async fn admit_and_run(app: &AppState, operation: Operation, mut request: Reques
     let (mut parts, body) = request.into_parts();
     let QueryParams(query) = QueryParams::from_request_parts(&mut parts, app).await?;
     let (parameters, audience) = (Parameters::new(path, query)?, Audience::of(&parts.headers));
+    let repeatable = if operation == Operation::ById { repeatable(app, &parts.uri, audience) } else { None };
     let (body, _permit) = if parts.method.is_safe() {
         (Map::new(), ReadRequest::from_request_parts(&mut parts, app).await?.0)
     } else {
         let write = WriteRequest::from_request(Request::from_parts(parts, body), app).await?;
         (write.json()?, write.permit)
     };
-    let call = Call { registry: access::schemas(app), parameters, body, audience };
+    if let Some(known) = repeatable.as_ref().and_then(|(index, question)| app.known_ids.get(*index, question))
+    {
+        return Ok(known);
+    }
+    let call = Call { registry: access::schemas(app), parameters, body, audience, repeatable };
     // The SDK has the same limit for each of its calls, and its error names the cause.
     let limit = app.config.request_timeout + Duration::from_secs(1);
     tokio::time::timeout(limit, run(app, operation, call)).await.unwrap_or_else(|_| {
@@ -160,14 +170,19 @@ async fn admit_and_run(app: &AppState, operation: Operation, mut request: Reques
     })
 }
 
+fn repeatable(app: &AppState, uri: &Uri, audience: Audience) -> Option<(u64, Question)> {
+    let index = app.host.node.as_ref()?.metadata_index()?;
+    let request = access::fingerprint_with_caller(uri.path_and_query()?.as_str());
+    Some((index, Question { request, audience }))
+}
+
 async fn run(app: &AppState, operation: Operation, call: Call) -> Result<String> {
     use Operation as O;
     let document = match operation {
         O::Register => schemas::register(call).await?,
         O::Check => schemas::check(call).await?,
-        O::Find | O::Version | O::WithMetadata | O::ById | O::ByGuid => {
-            schemas::read(call, operation).await?
-        }
+        O::ById => return schemas::read_id(call, &app.known_ids).await,
+        O::Find | O::Version | O::WithMetadata | O::ByGuid => schemas::read(call, operation).await?,
         O::VersionText | O::TextById => return schemas::read_text(call, operation).await,
         O::Delete => schemas::delete(call).await?,
         O::Subjects => lists::subjects(call).await?,

@@ -3,6 +3,7 @@
 use super::Call;
 use super::documents::{self, Audience};
 use super::error::{RegistryError, Result};
+use super::known_ids::KnownIds;
 use super::parameters::{MAX_NUMBER, split_subject};
 use super::routes::Operation;
 use serde_json::{Value, json};
@@ -63,7 +64,30 @@ pub(super) async fn check(mut call: Call) -> Result<Value> {
 }
 
 pub(super) async fn read(mut call: Call, operation: Operation) -> Result<Value> {
-    let FoundSchema { mut schema, max_id, .. } = find(&mut call, operation).await?;
+    let found = find(&mut call, operation).await?;
+    Ok(document_of(found, &call, operation))
+}
+
+/// Returns the body of the answer, and keeps it if the schema is in the subject or context that the caller has named.
+/// Any other answer could change with a registration that this node has not applied yet.
+pub(super) async fn read_id(mut call: Call, known: &KnownIds) -> Result<String> {
+    let found = find(&mut call, Operation::ById).await?;
+    let is_as_named = is_in_scope(&found.schema.subject, &call.parameters.scope_of_id());
+    let body = document_of(found, &call, Operation::ById).to_string();
+    if let Some((index, question)) = call.repeatable.filter(|_| is_as_named) {
+        known.insert(index, question, &body);
+    }
+    Ok(body)
+}
+
+/// Whether `scope` is this subject or its context.
+fn is_in_scope(subject: &str, scope: &str) -> bool {
+    let ((context, name), (scope_context, scope_name)) = (split_subject(subject), split_subject(scope));
+    context == scope_context && (scope_name.is_empty() || scope_name == name)
+}
+
+fn document_of(found: FoundSchema, call: &Call, operation: Operation) -> Value {
+    let FoundSchema { mut schema, max_id, .. } = found;
     if call.parameters.text("referenceFormat") == Some("qualified") {
         qualify_references(&mut schema);
     }
@@ -74,7 +98,7 @@ pub(super) async fn read(mut call: Call, operation: Operation) -> Result<Value> 
     if let Some(max_id) = max_id {
         document["maxId"] = max_id.into();
     }
-    Ok(document)
+    document
 }
 
 pub(super) async fn read_text(mut call: Call, operation: Operation) -> Result<String> {
