@@ -4,7 +4,7 @@
 # target/release (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK). Run it on a
 # quiet machine:
 #
-#     cargo build --release && ops/bench/figures.sh [start many big away text http schemas]
+#     cargo build --release --workspace --bins && ops/bench/figures.sh [start many big away text http schemas]
 #
 # Without arguments it measures everything, in about ten minutes.
 set -euo pipefail
