@@ -9,7 +9,7 @@ use strandline_metadata::configs::{ConfigKey, ConfigKind, STORED_CONFIGS, TOPIC_
 pub fn topic_markdown() -> String {
     let mut page = String::from(
         "# Topic configuration\n\n\
-         <!-- Written by `cargo xtask fix` from the table in raft/metadata/src/configs.rs. Change it there. -->\n\n\
+         <!-- Written by `cargo xtask fix` from the table in raft/metadata/src/configs/mod.rs. Change it there. -->\n\n\
          Each topic can have its own values:\n\n\
          ```console skip=needs a topic `orders`\n\
          $ strandline topic create orders --config retention.ms=7d --config cleanup.policy=compact,delete\n\

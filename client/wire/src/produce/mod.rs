@@ -212,5 +212,4 @@ impl RequestDecoder {
 pub type Requests = RequestDecoder;
 
 #[cfg(test)]
-#[path = "produce_tests.rs"]
 mod tests;

@@ -33,7 +33,7 @@ use wire::{Wire, asks, batch, fetch, produce, text, topic};
 mod http_rights;
 
 /// The Kafka client of the node's own tests.
-#[path = "../../../../node/tests/common/wire.rs"]
+#[path = "../../../../../node/tests/common/wire.rs"]
 #[allow(dead_code, unused_imports, reason = "the node's tests use the rest")]
 mod wire;
 

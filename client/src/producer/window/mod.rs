@@ -351,5 +351,4 @@ impl<B> Window<B> {
 }
 
 #[cfg(test)]
-#[path = "window_tests.rs"]
 mod tests;

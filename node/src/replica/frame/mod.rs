@@ -212,5 +212,4 @@ impl Buf for Rope {
 }
 
 #[cfg(test)]
-#[path = "frame_tests.rs"]
 mod tests;

@@ -570,5 +570,4 @@ impl Positions {
 }
 
 #[cfg(test)]
-#[path = "positions_tests.rs"]
 mod tests;

@@ -352,5 +352,4 @@ impl Partition {
 }
 
 #[cfg(test)]
-#[path = "accumulator_tests.rs"]
 mod tests;
