@@ -1,7 +1,7 @@
 //! Errors of requests and of the node itself. The fronts translate [`ServeError`] into the codes of their
 //! protocol, each in one exhaustive match; nothing here knows a wire type.
 
-use crate::lifecycle::identity::Twin;
+use crate::membership::lifecycle::identity::Twin;
 use std::io;
 use std::sync::Arc;
 use strandline_core::consumer_group::ConsumerGroupError;

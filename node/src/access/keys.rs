@@ -6,7 +6,7 @@
 use super::LoginError;
 use crate::config::NodeConfig;
 use crate::context::Context;
-use crate::report::without_secrets;
+use crate::health::report::without_secrets;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, KeyAlgorithm, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use parking_lot::Mutex;

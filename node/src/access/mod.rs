@@ -14,6 +14,7 @@ mod identity;
 mod keeper;
 mod keys;
 mod login;
+pub mod quota;
 mod rights;
 mod token;
 

@@ -3,8 +3,8 @@
 use super::{Controller, operations};
 use crate::config::{TopicValue, topic_value, topic_values};
 use crate::error::ServeError;
-use crate::removal;
-use crate::session::peer_address;
+use crate::membership::removal;
+use crate::membership::session::peer_address;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

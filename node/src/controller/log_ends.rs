@@ -1,8 +1,8 @@
 //! The ends of a partition's logs on all nodes. The controller or an operator's command asks for them before an
 //! election that may lose records, and to show how far a copy has got.
 
-use crate::broker::Broker;
 use crate::context::Context;
+use crate::partition::broker::Broker;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_core::controller::{LogEnd, LogEndReport};

@@ -6,6 +6,7 @@ mod leadership;
 pub mod log_ends;
 mod operations;
 mod replace;
+pub mod settings;
 mod space;
 
 pub(crate) use admin::removal_cancelled;
@@ -14,7 +15,7 @@ pub use operations::Move;
 pub use replace::awaited;
 
 use crate::context::Context;
-use crate::settings;
+use crate::controller::settings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -240,7 +241,7 @@ impl Controller {
                     clocks.record(broker, beat.wall_clock_ms, now_ms);
                     clocks.time_ms(|id| image.broker(id).is_some(), image.brokers.size(), now_ms)
                 };
-                let disk = crate::disk_health::reported(&beat);
+                let disk = crate::health::disk::reported(&beat);
                 let others_flush_p99_micros = core.report_disk(broker, disk);
                 core.report_room(broker, beat.disk_room_bytes);
                 let beat = Heartbeat {
@@ -376,7 +377,7 @@ impl Controller {
     }
 
     async fn probe(&self, endpoint: &str) -> ProbeOutcome {
-        use crate::peers::ProbeError;
+        use crate::net::peers::ProbeError;
         match self.context.peers.probe(endpoint, self.context.id.0, PROBE_DEADLINE).await {
             Ok(reply) => ProbeOutcome::Alive {
                 epoch: (reply.broker_epoch != 0).then_some(BrokerEpoch(reply.broker_epoch)),

@@ -2,8 +2,8 @@
 //! controller has the same facts from heartbeats.
 
 use super::{Controller, log_ends, operations};
-use crate::disk_health::size;
 use crate::error::ServeError;
+use crate::health::disk::size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

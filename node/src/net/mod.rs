@@ -4,6 +4,7 @@ mod accept;
 mod first_bytes;
 pub mod https;
 pub mod notices;
+pub mod peers;
 pub mod strangers;
 pub mod tls;
 

@@ -1,7 +1,7 @@
 //! The leader's side of one follower's replication stream: its outstanding request and reads from disk for
 //! it.
 
-use crate::replica::ReplicaSession;
+use crate::partition::replica::ReplicaSession;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;

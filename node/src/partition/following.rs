@@ -1,7 +1,7 @@
 //! The partition as a follower: requests to the leader's broker and the handling of its responses.
 
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};
-use crate::replica::Fetcher;
+use crate::partition::replica::Fetcher;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::{

@@ -1,7 +1,7 @@
 //! Values of a replica for the metrics page.
 
 use super::{Partition, RoleState};
-use crate::meters::TopicMeters;
+use crate::context::meters::TopicMeters;
 use std::sync::Arc;
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 

@@ -13,7 +13,9 @@
 //! * The log's retention bound is never above the high watermark of the role. It is lowered together with it,
 //!   under the lock, and raised from time to time.
 
+pub mod broker;
 mod damage;
+pub mod dedup;
 mod delete_records;
 mod feed;
 mod flush;
@@ -22,8 +24,10 @@ mod following;
 mod leading;
 mod metrics;
 mod offsets;
+pub mod orphans;
 mod produce;
 mod read;
+pub mod replica;
 mod replicate;
 mod restore;
 mod schema_ids;
@@ -38,9 +42,9 @@ pub use schema_ids::CatchUp;
 pub use wait::FetchWaiter;
 
 use crate::context::Context;
+use crate::context::meters::TopicMeters;
 use crate::error::ServeError;
-use crate::meters::TopicMeters;
-use crate::replica::Fetchers;
+use crate::partition::replica::Fetchers;
 use following::Following;
 use leading::Leading;
 use parking_lot::Mutex;

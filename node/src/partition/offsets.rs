@@ -2,7 +2,7 @@
 
 use super::{Partition, RoleState};
 use crate::error::ServeError;
-use crate::inspect::{PartitionOffsets, ReplicaRole};
+use crate::health::inspect::{PartitionOffsets, ReplicaRole};
 use bytes::Bytes;
 use strandline_core::controller::LogEnd;
 use strandline_record::{LeaderEpoch, Offset};

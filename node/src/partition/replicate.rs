@@ -3,7 +3,7 @@
 use super::feed::{ColdRead, Feed, Outstanding};
 use super::leading::Leading;
 use super::{DeferredActions, Partition, RoleState};
-use crate::replica::{self, ReplicaSession};
+use crate::partition::replica::{self, ReplicaSession};
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::{Effects, FetchDecision, FollowerAck, FollowerFetch, Refusal};

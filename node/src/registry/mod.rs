@@ -33,8 +33,8 @@ pub use settings::key;
 
 use crate::access::Identity;
 use crate::context::{Context, PROPOSE_DEADLINE};
+use crate::env::pool::{Pool, Threads};
 use crate::error::ServeError;
-use crate::pool::{Pool, Threads};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

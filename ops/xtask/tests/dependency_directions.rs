@@ -86,8 +86,8 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("tokio::fs", &[]),
     ("std::net::Tcp", &[]),
     ("std::net::Udp", &[]),
-    ("tokio::net", &["node/src/env.rs", "client/src/connection.rs"]),
-    ("SystemTime::now", &["node/src/env.rs", "client/src/client.rs"]),
+    ("tokio::net", &["node/src/env/mod.rs", "client/src/connection.rs"]),
+    ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client.rs"]),
     // Measures syncs. No decision depends on it.
     ("std::time::Instant::now", &["storage/src/disk/real.rs"]),
     (
@@ -113,8 +113,8 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("spawn_blocking", &[]),
     // Only on a runtime with workers, which the simulation does not have.
     ("block_in_place", &["node/gateway/src/schema_work.rs"]),
-    ("rand::random", &["node/src/env.rs"]),
-    ("rand::rng()", &["node/src/env.rs"]),
+    ("rand::random", &["node/src/env/mod.rs"]),
+    ("rand::rng()", &["node/src/env/mod.rs"]),
     ("Uuid::new_v4", &[]),
     ("std::env::var", &["client/src/settings.rs"]),
     ("futures::select!", &[]),

@@ -3,10 +3,10 @@
 use super::front::{self, Caller};
 use super::produce::MAX_THROTTLE;
 use super::{Answer, convert};
+use crate::access::quota::{self, Traffic};
 use crate::access::{Asked, Door, Identity, Resource};
 use crate::context::{Context, PROPOSE_DEADLINE};
 use crate::error::ServeError;
-use crate::quota::{self, Traffic};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_core::access::filter::{AclFilter, PatternFilter};

@@ -5,8 +5,8 @@
 //! The bytes themselves pass unchanged.
 
 use super::MAX_LISTED;
+use crate::front::receiving::{self, Budget, Held};
 use crate::net;
-use crate::receiving::{self, Budget, Held};
 use bytes::Bytes;
 use futures::stream;
 use http_body::Frame;

@@ -3,12 +3,12 @@
 //! the request is read.
 
 use super::{body, produce, rules};
+use crate::access::quota::{self, Traffic};
 use crate::access::{Asked, Credentials, Identity, LoginError, Resource, Secret};
 use crate::context::Context;
 use crate::error::ServeError;
+use crate::front::receiving::Budget;
 use crate::net::Remote;
-use crate::quota::{self, Traffic};
-use crate::receiving::Budget;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::{BoxFuture, Either};

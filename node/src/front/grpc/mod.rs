@@ -22,13 +22,13 @@ pub use operations::OperationsFront;
 pub use registry::RegistryFront;
 
 use crate::access::Resource;
-use crate::broker::Broker;
+use crate::access::quota::Traffic;
 use crate::config::{ValueSource, topic_values};
 use crate::context::Context;
 use crate::controller::{Controller, NewTopic};
 use crate::error::ServeError;
 use crate::group::Groups;
-use crate::quota::Traffic;
+use crate::partition::broker::Broker;
 use front::Caller;
 use futures::Stream;
 use std::pin::Pin;

@@ -3,12 +3,12 @@
 use super::front::Caller;
 use super::{Answer, Out, convert, metadata};
 use crate::access::Resource;
-use crate::broker::Broker;
 use crate::context::Context;
+use crate::controller::settings::{self, Settings, SettingsChange};
 use crate::controller::{Controller, Move, awaited, removal_cancelled};
 use crate::error::ServeError;
-use crate::report;
-use crate::settings::{self, Settings, SettingsChange};
+use crate::health::report;
+use crate::partition::broker::Broker;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,13 +6,13 @@
 use super::front::{Caller, login_ended};
 use super::stream_rights::StreamRights;
 use super::{MAX_LISTED, convert};
-use crate::broker::Broker;
+use crate::access::quota::Traffic;
+use crate::context::meters::Sent;
 use crate::error::ServeError;
-use crate::meters::Sent;
+use crate::front::spans;
 use crate::net;
+use crate::partition::broker::Broker;
 use crate::partition::{Acks, CatchUp, ProduceCall, ProduceResult};
-use crate::quota::Traffic;
-use crate::spans;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::Map;

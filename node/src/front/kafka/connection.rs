@@ -21,9 +21,9 @@ use super::dispatch;
 use super::frame::{self, FrameError, Frames};
 use super::listener::Stranger;
 use super::sasl::Login;
+use crate::front::receiving;
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
-use crate::receiving;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
 use std::pin::pin;
@@ -286,7 +286,7 @@ async fn arrive<R: AsyncRead + Unpin>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::receiving::Budget;
+    use crate::front::receiving::Budget;
     use tokio::io::AsyncWriteExt;
 
     /// Returns how the connection ends for a client that sends these bytes, then nothing more, and stays

@@ -7,7 +7,7 @@ use super::api::{
 use super::call::{Call, Pending, Refusal};
 use super::frame::Answer;
 use super::versions;
-use crate::spans;
+use crate::front::spans;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! connection that has not sent a byte of a frame holds no buffer; [`Frames::fill`] may be dropped at any moment
 //! without losing a byte.
 
-use crate::receiving::{Budget, Held};
+use crate::front::receiving::{Budget, Held};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};

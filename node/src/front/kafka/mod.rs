@@ -27,13 +27,13 @@ pub mod shape;
 mod shapes;
 pub mod versions;
 
-use crate::broker::Broker;
 use crate::context::Context;
 use crate::controller::Controller;
 use crate::env::Listener;
+use crate::front::receiving::Budget;
 use crate::group::Groups;
 use crate::net::notices::Notices;
-use crate::receiving::Budget;
+use crate::partition::broker::Broker;
 use late::LateCommits;
 use parking_lot::Mutex;
 use session::Sessions;

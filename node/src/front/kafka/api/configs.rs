@@ -7,12 +7,12 @@ use crate::access::Resource;
 use crate::config::{
     ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener, TopicValue, ValueSource, topic_values,
 };
+use crate::controller::settings::{self, DYNAMIC, SettingSource, Settings, SettingsChange, TEMPORARY};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::front::kafka::versions::METADATA_VERSION;
-use crate::report::without_secrets;
-use crate::settings::{self, DYNAMIC, SettingSource, Settings, SettingsChange, TEMPORARY};
+use crate::health::report::without_secrets;
 use kafka_protocol::error::ResponseError::{InvalidRequest, UnsupportedVersion};
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Altered;
 use kafka_protocol::messages::describe_configs_response::{

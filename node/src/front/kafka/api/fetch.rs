@@ -3,6 +3,7 @@
 
 use super::fetch_answer::{FetchAnswer, PartitionAnswer};
 use super::{NONE, Node, epoch_of, node_of};
+use crate::access::quota::Traffic;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, Refusal};
 use crate::front::kafka::codes::code;
@@ -10,10 +11,9 @@ use crate::front::kafka::frame::Answer;
 use crate::front::kafka::session::{
     Ask, FetchPosition, Key, NO_SESSION, Outcome, SentOffsets, SessionFetch, TopicKey,
 };
-use crate::inspect::PartitionOffsets;
+use crate::front::spans;
+use crate::health::inspect::PartitionOffsets;
 use crate::partition::{FetchWaiter, Fetched, ReadRequest};
-use crate::quota::Traffic;
-use crate::spans;
 use bytes::Bytes;
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError::{
@@ -405,7 +405,7 @@ fn encode(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inspect::ReplicaRole;
+    use crate::health::inspect::ReplicaRole;
 
     #[test]
     fn an_unavailable_offset_is_an_empty_result() {

@@ -4,13 +4,13 @@
 //! bytes that wait for the journal. Beyond either of them the connection is not read.
 
 use super::{NONE, Node, node_of, text, topic_of, wire_id};
+use crate::access::quota::Traffic;
+use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
 use crate::front::kafka::codes::code;
-use crate::meters::Sent;
+use crate::front::spans;
 use crate::partition::{Acks, CatchUp, ProduceCall, ProduceResult};
-use crate::quota::Traffic;
-use crate::spans;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
     InvalidRequiredAcks, InvalidTxnState, TopicAuthorizationFailed, TransactionalIdAuthorizationFailed,

@@ -7,8 +7,8 @@ use crate::context::Context;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::front::kafka::versions::{FEATURES, Feature};
-use crate::report;
-use crate::session::peer_address;
+use crate::health::report;
+use crate::membership::session::peer_address;
 use kafka_protocol::error::ResponseError::{
     BrokerIdNotRegistered, InvalidUpdateVersion, NotLeaderOrFollower, UnknownTopicOrPartition,
 };

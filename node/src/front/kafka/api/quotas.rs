@@ -1,5 +1,5 @@
 //! DescribeClientQuotas and AlterClientQuotas (KIP-546). Quotas are part of the metadata;
-//! [`crate::quota`] enforces them.
+//! [`crate::access::quota`] enforces them.
 
 use super::cluster::refused;
 use super::{Code, NONE, text};

@@ -1,0 +1,89 @@
+//! The peer listener: gRPC and replication streams on one port, distinguished by the first bytes of a
+//! connection.
+//!
+//! ```text
+//! net::Acceptor ─▶ first 8 bytes ─┬─ replica::PREFACE ─▶ replica::serve
+//!                                 └─ anything else ────▶ tonic, which reads them again
+//! ```
+//!
+//! Limited are connections and the time for their first bytes (both by the acceptor), replication streams,
+//! and connections that wait for tonic.
+
+use crate::config::TlsListener;
+use crate::env::Listener;
+use crate::net::{Acceptor, Limits, MAX_PEER_CONNECTIONS, ServedIo};
+use crate::partition::broker::Broker;
+use crate::partition::replica;
+use bytes::Bytes;
+use std::io;
+use std::sync::Arc;
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+
+/// One for each broker that follows this one; an old stream may linger until its silence is noticed.
+const MAX_REPLICATION_STREAMS: usize = 1024;
+const GRPC_QUEUE: usize = 64;
+
+/// Accepts connections until the node stops. The returned stream yields the gRPC connections.
+pub fn start(
+    broker: Arc<Broker>,
+    listener: Box<dyn Listener>,
+) -> (impl Future<Output = ()> + Send, ReceiverStream<io::Result<ServedIo>>) {
+    let (grpc, connections) = mpsc::channel(GRPC_QUEUE);
+    (accept(broker, listener, grpc), ReceiverStream::new(connections))
+}
+
+async fn accept(broker: Arc<Broker>, listener: Box<dyn Listener>, grpc: mpsc::Sender<io::Result<ServedIo>>) {
+    let stopping = broker.context().stopping.clone();
+    let tls = broker.context().tls.listener(TlsListener::Peer);
+    let mut acceptor = Acceptor::new("peer", listener, Limits::new(MAX_PEER_CONNECTIONS)).with_tls(tls);
+    broker.context().meters.add_listener(acceptor.connections());
+    let streams = Arc::new(Semaphore::new(MAX_REPLICATION_STREAMS));
+    let accepting = async {
+        loop {
+            let io = acceptor.next().await;
+            let (broker, streams, grpc) = (broker.clone(), streams.clone(), grpc.clone());
+            let stopping = stopping.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = stopping.cancelled() => {}
+                    () = serve_connection(broker, io, &streams, &grpc) => {}
+                }
+            });
+        }
+    };
+    tokio::select! {
+        biased;
+        () = stopping.cancelled() => {}
+        () = accepting => {}
+    }
+}
+
+async fn serve_connection(
+    broker: Arc<Broker>,
+    mut io: ServedIo,
+    streams: &Arc<Semaphore>,
+    grpc: &mpsc::Sender<io::Result<ServedIo>>,
+) {
+    let mut first = [0; replica::PREFACE.len()];
+    if io.read_exact(&mut first).await.is_err() {
+        // A port scan, a health check or an attack: there is nothing to answer.
+        return;
+    }
+    if first != replica::PREFACE {
+        io.put_back(Bytes::copy_from_slice(&first));
+        let _ = grpc.send(Ok(io)).await; // Fails only when the node stops.
+        return;
+    }
+    io.handshake_is_done();
+    let remote = io.remote().clone();
+    let Ok(_stream) = streams.clone().try_acquire_owned() else {
+        tracing::warn!(%remote, "refused a replication stream, because too many are open");
+        return;
+    };
+    if let Err(error) = replica::serve(broker, Box::new(io)).await {
+        tracing::debug!(%remote, %error, "a follower's replication stream ended");
+    }
+}

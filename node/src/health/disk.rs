@@ -1,0 +1,551 @@
+//! Health of the disk with the data directory: measured here, decided by `core::disk`, and reported to the
+//! controller with each heartbeat, to operators, and to `cluster status`.
+//!
+//! ```text
+//!   free space ──────────────┐
+//!   operations in progress ──┼─▶ core::disk ─▶ health ─▶ heartbeat ─▶ the controller moves leadership, its own too
+//!   journal's progress ──────┤                   └─▶ report, log
+//!   times of syncs ──────────┘
+//! ```
+//!
+//! Nothing here waits for the disk on a thread of the runtime: a request for the health returns the last one.
+
+use crate::config::NodeConfig;
+use crate::context::Context;
+use crate::env::disk_reads::DiskReads;
+use crate::env::hang_up;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use strandline_core::controller::ReportedDisk;
+use strandline_core::disk::{DiskHealth, DiskLimits, DiskMonitor, DiskSample};
+use strandline_metrics::Reading;
+use strandline_storage::disk::{Disk, LENGTHY_FACTOR, ReadFailure, StallAlarm};
+use strandline_storage::{Store, StoreSpace};
+use strandline_wire::peer::SessionBeat;
+use strandline_wire::v1::{self, DiskReport};
+use tokio::time::Instant;
+
+/// Interval between two samples.
+const LOOK: Duration = Duration::from_millis(500);
+/// Length of the intervals whose sync times are compared with those of other nodes.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Intervals that the reported sync time covers.
+const INTERVALS: usize = 6;
+/// Time without a sample after which the threads of the node are stuck.
+const PULSE_LOST: Duration = Duration::from_secs(2);
+/// Time for which a failed read counts against the disk.
+const READ_FAILURE_COUNTS: Duration = Duration::from_secs(60);
+
+/// The observed disk of a node.
+#[derive(Debug)]
+pub struct NodeDisk {
+    observed: Mutex<Observed>,
+    stalled: AtomicBool,
+    /// Time of the last sample by the disk's clock, in milliseconds.
+    pulse: Arc<AtomicU64>,
+    /// Size of `orphaned/` at the last count.
+    orphaned_bytes: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Observed {
+    monitor: DiskMonitor,
+    sample: DiskSample,
+    /// Operation that does not return or has failed, in words.
+    detail: String,
+    flush_p99_us: u64,
+    others_p99_us: u64,
+}
+
+impl NodeDisk {
+    /// Begins with what the store has measured when it was opened.
+    pub fn new(config: &NodeConfig, store: &Store) -> Self {
+        let limits = DiskLimits {
+            headroom_bytes: config.disk_leader_headroom_bytes,
+            slow_us: config.disk_slow.as_micros() as u64,
+            stall_ms: config.disk_stall.as_millis() as u64,
+        };
+        let sample = space(store.space(), 0);
+        let monitor = DiskMonitor::new(limits, sample, 0);
+        let (flush_p99_us, others_p99_us) = (0, 0);
+        let observed = Observed { monitor, sample, detail: String::new(), flush_p99_us, others_p99_us };
+        NodeDisk {
+            observed: Mutex::new(observed),
+            stalled: AtomicBool::new(false),
+            pulse: Arc::default(),
+            orphaned_bytes: AtomicU64::new(0),
+        }
+    }
+
+    pub fn health(&self) -> DiskHealth {
+        self.observed.lock().monitor.health()
+    }
+
+    /// Whether the disk does not answer right now. Unlike the health it is over at once.
+    pub fn is_stalled(&self) -> bool {
+        self.stalled.load(Ordering::Relaxed)
+    }
+
+    /// Space that new replicas may take up.
+    pub fn room_bytes(&self) -> u64 {
+        let observed = self.observed.lock();
+        observed.monitor.room_bytes(&observed.sample)
+    }
+
+    /// Adds the disk's state to a heartbeat.
+    pub fn describe(&self, beat: &mut SessionBeat) {
+        let observed = self.observed.lock();
+        let health = observed.monitor.health();
+        // Controllers of the first release know only this.
+        beat.disk_full = health >= DiskHealth::Full;
+        beat.disk_health = to_wire(health).into();
+        beat.flush_p99_micros = observed.flush_p99_us;
+        beat.disk_room_bytes = Some(observed.monitor.room_bytes(&observed.sample));
+    }
+
+    /// Notes how long syncs take on the other nodes, as the controller says.
+    pub fn compare(&self, others_p99_us: u64) {
+        self.observed.lock().others_p99_us = others_p99_us;
+    }
+}
+
+fn to_wire(health: DiskHealth) -> v1::DiskHealth {
+    match health {
+        DiskHealth::Healthy => v1::DiskHealth::DiskHealthy,
+        DiskHealth::NearlyFull => v1::DiskHealth::DiskNearlyFull,
+        DiskHealth::Slow => v1::DiskHealth::DiskSlow,
+        DiskHealth::Full => v1::DiskHealth::DiskFull,
+        DiskHealth::Stalled => v1::DiskHealth::DiskStalled,
+    }
+}
+
+/// Reads the disk's state from a heartbeat.
+pub fn reported(beat: &SessionBeat) -> ReportedDisk {
+    let health = match v1::DiskHealth::try_from(beat.disk_health) {
+        Ok(v1::DiskHealth::DiskHealthy) => DiskHealth::Healthy,
+        Ok(v1::DiskHealth::DiskNearlyFull) => DiskHealth::NearlyFull,
+        Ok(v1::DiskHealth::DiskFull) => DiskHealth::Full,
+        Ok(v1::DiskHealth::DiskStalled) => DiskHealth::Stalled,
+        // A newer release may know more that is wrong with a disk.
+        Ok(v1::DiskHealth::DiskSlow) | Err(_) => DiskHealth::Slow,
+    };
+    ReportedDisk {
+        health,
+        flush_p99_us: beat.flush_p99_micros,
+        replicas_without_keys: beat.replicas_without_keys,
+    }
+}
+
+/// The state of this node's disk, for people and metrics. Asks the disk nothing.
+pub fn report(context: &Context) -> DiskReport {
+    let observed = context.disk.observed.lock();
+    let health = observed.monitor.health();
+    DiskReport {
+        path: context.config.data_dir.display().to_string(),
+        health: to_wire(health).into(),
+        total_bytes: observed.sample.total_bytes,
+        free_bytes: observed.sample.free_bytes,
+        reason: observed.reason(&context.config),
+        flush_p99_micros: observed.flush_p99_us,
+        orphaned_bytes: context.disk.orphaned_bytes.load(Ordering::Relaxed),
+    }
+}
+
+fn space(space: StoreSpace, refused_before: u64) -> DiskSample {
+    // Before the first measurement nothing is known that speaks against the disk.
+    let measured = space.total_bytes > 0;
+    DiskSample {
+        total_bytes: space.total_bytes,
+        free_bytes: if measured { space.free_bytes } else { u64::MAX },
+        reserved_bytes: space.reserved_bytes,
+        refused: space.refused > refused_before,
+        ..DiskSample::default()
+    }
+}
+
+/// A size for people.
+pub(crate) fn size(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let unit = (0..UNITS.len()).rev().find(|unit| bytes >> (10 * unit) > 0).unwrap_or(0);
+    match unit {
+        0 => format!("{bytes} B"),
+        _ => format!("{:.1} {}", bytes as f64 / (1_u64 << (10 * unit)) as f64, UNITS[unit]),
+    }
+}
+
+impl Observed {
+    /// Says what is wrong, with the values and the configuration key that decides, then what to do.
+    fn reason(&self, config: &NodeConfig) -> String {
+        let (path, sample) = (config.data_dir.display(), &self.sample);
+        let free = format!("{} of {} are free", size(sample.free_bytes), size(sample.total_bytes));
+        match self.monitor.health() {
+            DiskHealth::Healthy => String::new(),
+            DiskHealth::NearlyFull => format!(
+                "the disk with {path} is nearly full: {free}, and other nodes lead in place of this one below {} \
+                 (disk.reserved.bytes and disk.leader.headroom.bytes); free space, shorten the retention of topics, \
+                 or move replicas away with `strandline cluster rebalance`",
+                size(self.monitor.leads_above_bytes(sample))
+            ),
+            DiskHealth::Full if sample.free_bytes > sample.reserved_bytes => format!(
+                "writes to the disk with {path} found no space a moment ago, although {free}; if that stays so, check \
+                 inodes (`df -i`) and quotas"
+            ),
+            DiskHealth::Full => format!(
+                "the disk with {path} is full: {free}, and the node refuses records below {} (disk.reserved.bytes); \
+                 free space, shorten the retention of topics, or move replicas away with `strandline cluster rebalance`",
+                size(sample.reserved_bytes)
+            ),
+            DiskHealth::Slow if !self.detail.is_empty() => {
+                format!("reads from the disk with {path} fail: {}; replace the disk", self.detail)
+            }
+            DiskHealth::Slow => format!(
+                "the disk with {path} is slow: one sync in a hundred takes {} ms or more, on the other nodes {} ms \
+                 (disk.slow.ms is {}); check the device and what else uses it",
+                self.flush_p99_us / 1000,
+                self.others_p99_us / 1000,
+                config.disk_slow.as_millis()
+            ),
+            DiskHealth::Stalled => format!(
+                "the disk with {path} does not answer: {} (disk.stall.ms is {}); the process ends after {} s \
+                 (disk.hang.timeout.ms); check the device and the kernel's log (dmesg)",
+                if self.detail.is_empty() { "it hung a moment ago" } else { self.detail.as_str() },
+                config.disk_stall.as_millis(),
+                config.disk_hang_timeout.as_secs_f64()
+            ),
+        }
+    }
+}
+
+/// Times of the syncs in the last intervals.
+#[derive(Debug, Default)]
+struct Speed {
+    /// Counts since the start, at the beginning of each interval.
+    begins: VecDeque<Reading>,
+}
+
+impl Speed {
+    /// Ends an interval. Returns the number of its syncs, the time within which 99 of 100 of them returned, and the
+    /// same time for the last minute, in microseconds.
+    fn end_interval(&mut self, now: Reading) -> (u64, u64, u64) {
+        let none = || (0, 0);
+        let (syncs, last) = self.begins.back().map_or_else(none, |begin| p99(begin, &now));
+        let (_, minute) = self.begins.front().map_or_else(none, |begin| p99(begin, &now));
+        self.begins.push_back(now);
+        if self.begins.len() > INTERVALS {
+            self.begins.pop_front();
+        }
+        (syncs, last, minute)
+    }
+}
+
+/// Number of values between two readings, and the upper bound of 99 % of them in microseconds.
+fn p99(before: &Reading, now: &Reading) -> (u64, u64) {
+    let count = now.count.saturating_sub(before.count);
+    let (mut seen, mut bound) = (0, 0.0);
+    for ((upper, after), (_, before)) in now.buckets.iter().zip(&before.buckets) {
+        // Values above the last finite bound count as if they were there.
+        if upper.is_finite() {
+            bound = *upper;
+        }
+        seen += after.saturating_sub(*before);
+        if seen * 100 >= count * 99 {
+            break;
+        }
+    }
+    (count, if count == 0 { 0 } else { (bound * 1e6) as u64 })
+}
+
+/// Observes the journal: entries that wait although none became durable.
+#[derive(Debug)]
+struct JournalProgress {
+    entries: u64,
+    moved: Instant,
+}
+
+impl JournalProgress {
+    fn stands_for(&mut self, store: &Store) -> Duration {
+        let entries = store.flushed_entries();
+        if entries != self.entries || store.journal_pending_bytes() == 0 {
+            (self.entries, self.moved) = (entries, Instant::now());
+        }
+        self.moved.elapsed()
+    }
+}
+
+/// A measurement of the free space in progress. It shares its threads with reads, so it may have to wait for
+/// them. That wait does not count as a stall, because on a busy node a healthy disk causes it too; reads that
+/// hang are in [`Disk::condition`].
+struct SpaceMeasurement<'a> {
+    begun: Arc<AtomicBool>,
+    /// Latest time at which the measurement was known not to have begun.
+    since: Instant,
+    done: Pin<Box<dyn Future<Output = ()> + Send + 'a>>,
+}
+
+impl<'a> SpaceMeasurement<'a> {
+    fn start(reads: &'a DiskReads, measure: impl FnOnce() + Send + 'static) -> Self {
+        let begun = Arc::new(AtomicBool::new(false));
+        let begins = begun.clone();
+        let done = async move {
+            let measure = move || {
+                begins.store(true, Ordering::Relaxed);
+                measure();
+            };
+            // Without a result the node stops, or the error has been logged.
+            let _ = reads.run(measure).await;
+        };
+        SpaceMeasurement { begun, since: Instant::now(), done: Box::pin(done) }
+    }
+
+    /// Time for which the disk has been asked and has not answered.
+    fn lasted(&mut self) -> Duration {
+        if !self.begun.load(Ordering::Relaxed) {
+            self.since = Instant::now();
+        }
+        self.since.elapsed()
+    }
+}
+
+/// Breaks the connections of a node whose threads wait for the disk. Its session has ended by then, and others lead;
+/// but clients would wait for answers until the process ends.
+fn break_connections_when_stuck(context: &Context, disk: &Arc<dyn Disk>) {
+    let (pulse, clock) = (context.disk.pulse.clone(), disk.clone());
+    let when_stuck = move || {
+        let last = Duration::from_millis(pulse.load(Ordering::Relaxed));
+        let stuck = clock.clock().saturating_sub(last) > PULSE_LOST;
+        if stuck {
+            hang_up::break_connections();
+        }
+        stuck
+    };
+    StallAlarm::start(disk.clone(), context.config.disk_stall, Box::new(when_stuck), &*context.env.workers());
+}
+
+/// Observes the disk until the node stops.
+pub async fn watch(context: Arc<Context>) {
+    tokio::select! {
+        biased;
+        () = take_samples(context.clone()) => {}
+        () = count_orphaned(&context) => {}
+    }
+}
+
+/// Keeps the size of `orphaned/` up to date. A person may delete it at any time.
+async fn count_orphaned(context: &Context) {
+    loop {
+        let (disk, data_dir) = (context.env.disk(), context.config.data_dir.clone());
+        if let Some(bytes) =
+            context.reads.run(move || crate::partition::orphans::bytes(&*disk, &data_dir)).await
+        {
+            context.disk.orphaned_bytes.store(bytes, Ordering::Relaxed);
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn take_samples(context: Arc<Context>) {
+    let disk = context.env.disk();
+    context.disk.pulse.store(disk.clock().as_millis() as u64, Ordering::Relaxed);
+    break_connections_when_stuck(&context, &disk);
+    let mut look = tokio::time::interval(LOOK);
+    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut journal = JournalProgress { entries: 0, moved: Instant::now() };
+    let mut speed = Speed::default();
+    let mut interval_ends = Instant::now();
+    let mut refused = context.store.space().refused;
+    let measure = || {
+        let store = context.store.clone();
+        SpaceMeasurement::start(&context.reads, move || {
+            store.disk_state();
+        })
+    };
+    let mut measuring = None;
+    loop {
+        tokio::select! {
+            biased;
+            () = context.stopping.cancelled() => return,
+            () = async {
+                match &mut measuring {
+                    Some(SpaceMeasurement { done, .. }) => done.await,
+                    None => std::future::pending().await,
+                }
+            } => {
+                measuring = None;
+                continue;
+            }
+            _ = look.tick() => {}
+        }
+        context.disk.pulse.store(disk.clock().as_millis() as u64, Ordering::Relaxed);
+        let measured = measuring.get_or_insert_with(measure).lasted();
+        if interval_ends <= Instant::now() {
+            interval_ends = Instant::now() + INTERVAL;
+            let (syncs, last, minute) = speed.end_interval(context.store.flush_times());
+            let mut observed = context.disk.observed.lock();
+            observed.flush_p99_us = minute;
+            let others = observed.others_p99_us;
+            observed.monitor.speed(syncs, last, others);
+        }
+        let store_space = context.store.space();
+        let mut sample = space(store_space, refused);
+        refused = store_space.refused;
+        let journal_stands = journal.stands_for(&context.store);
+        let (detail, read_failed) = add_condition(&*disk, &mut sample, measured, journal_stands);
+        sample.read_failed = read_failed;
+        context
+            .disk
+            .stalled
+            .store(sample.stalled_ms >= context.config.disk_stall.as_millis() as u64, Ordering::Relaxed);
+        let health = {
+            let mut observed = context.disk.observed.lock();
+            let health = observed.monitor.sample(&sample, context.now_ms());
+            observed.sample = sample;
+            // The text of a condition that is over stays until the disk counts as well again.
+            if !detail.is_empty() || health == DiskHealth::Healthy {
+                observed.detail = detail;
+            }
+            health
+        };
+        tell(&context, health);
+    }
+}
+
+/// Adds to the sample what does not return. Returns it in words, and whether reads fail. `measured` and `journal`:
+/// time for which a measurement of the free space and the journal have made no progress.
+fn add_condition(
+    disk: &dyn Disk,
+    sample: &mut DiskSample,
+    measured: Duration,
+    journal: Duration,
+) -> (String, bool) {
+    let condition = disk.condition();
+    // The journal may wait for a sync of the whole file system. If a shorter operation hangs, the disk reports it,
+    // unless it does not know its operations.
+    let journal_weight = if condition.is_some() { journal / LENGTHY_FACTOR } else { journal };
+    let condition = condition.unwrap_or_default();
+    let longest = condition.longest.map(|longest| {
+        let operation = format!("the operation `{}` on {}", longest.operation, longest.path.display());
+        (longest.weight, longest.lasted, operation)
+    });
+    let stalls = [
+        (measured, measured, "a measurement of its free space".to_owned()),
+        (journal_weight, journal, "a write of the journal".to_owned()),
+    ];
+    // The disk's own report is more precise than the conclusions drawn from it.
+    let none = (Duration::ZERO, Duration::ZERO, String::new());
+    let (weight, lasted, operation) = longest
+        .into_iter()
+        .chain(stalls)
+        .fold(none, |worst, next| if next.0 > worst.0 + LOOK { next } else { worst });
+    sample.stalled_ms = weight.as_millis() as u64;
+    if weight > LOOK * 2 {
+        return (format!("{operation} has not returned for {:.1} s", lasted.as_secs_f64()), false);
+    }
+    match condition.read_failure {
+        Some(ReadFailure { error, ago }) if ago < READ_FAILURE_COUNTS => (error, true),
+        _ => (String::new(), false),
+    }
+}
+
+/// Logs the beginning and the end of each condition.
+fn tell(context: &Context, health: DiskHealth) {
+    for (kind, key) in [
+        (DiskHealth::NearlyFull, "disk:nearly-full"),
+        (DiskHealth::Slow, "disk:slow"),
+        (DiskHealth::Full, "disk:full"),
+        (DiskHealth::Stalled, "disk:stalled"),
+    ] {
+        if kind == health {
+            context.problems.set_unlisted(key, report(context).reason);
+        } else {
+            context.problems.clear(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::future::FutureExt;
+    use futures::stream::{FuturesUnordered, StreamExt};
+    use std::sync::mpsc;
+    use strandline_metrics::{Histogram, LATENCY};
+    use strandline_storage::disk::{DiskCondition, SimDisk};
+    use strandline_storage::worker::ThreadHost;
+    use tokio::sync::oneshot;
+
+    #[test]
+    fn the_time_of_99_in_100_syncs_is_that_of_the_interval() {
+        let histogram = Histogram::new(LATENCY);
+        let mut speed = Speed::default();
+        (0..1000).for_each(|_| histogram.record(Duration::from_secs(1)));
+        assert_eq!(speed.end_interval(histogram.reading()), (0, 0, 0));
+        (0..1000).for_each(|_| histogram.record(Duration::from_micros(900)));
+        histogram.record(Duration::from_secs(2));
+        let (syncs, last, minute) = speed.end_interval(histogram.reading());
+        assert_eq!((syncs, last), (1001, minute));
+        assert!((900..10_000).contains(&last), "{last}");
+        (0..3).for_each(|_| histogram.record(Duration::from_secs(2)));
+        let (syncs, last, minute) = speed.end_interval(histogram.reading());
+        assert!(syncs == 3 && last >= 2_000_000 && minute < 10_000, "{last} {minute}");
+    }
+
+    #[test]
+    fn a_journal_that_waits_for_a_long_sync_is_no_stall() {
+        let (disk, seconds) = (SimDisk::new(1), Duration::from_secs);
+        let stalled_ms = |journal| {
+            let mut sample = DiskSample::default();
+            let (detail, _) = add_condition(&disk, &mut sample, Duration::ZERO, journal);
+            (sample.stalled_ms, detail)
+        };
+        assert_eq!(stalled_ms(seconds(5)).0, 5000, "this disk does not know its operations");
+        disk.set_condition(Some(DiskCondition::default()));
+        assert_eq!(stalled_ms(seconds(5)).0, 0);
+        let (stalled_ms, detail) = stalled_ms(seconds(40));
+        assert!(stalled_ms == 4000 && detail.contains("40.0 s"), "{stalled_ms} {detail}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_measurement_that_waits_behind_reads_is_no_stall_until_it_has_begun() {
+        let host = ThreadHost::new(Arc::new(|_, _| {}));
+        let reads = DiskReads::new(&host);
+        let (disk, gate) = mpsc::channel::<()>();
+        let gate = Arc::new(Mutex::new(gate));
+        let waits_for_disk = || {
+            let gate = gate.clone();
+            move || gate.lock().recv().is_ok()
+        };
+        // More than there are reader threads.
+        let mut cold: FuturesUnordered<_> = (0..100).map(|_| reads.run(waits_for_disk())).collect();
+        assert!(cold.next().now_or_never().is_none());
+        let (begins, begun) = oneshot::channel();
+        let (statvfs, returned) = mpsc::channel::<()>();
+        let mut measurement = SpaceMeasurement::start(&reads, move || {
+            begins.send(()).unwrap();
+            assert!(returned.recv().is_err());
+        });
+        assert!((&mut measurement.done).now_or_never().is_none());
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(measurement.lasted(), Duration::ZERO);
+
+        drop(disk);
+        while cold.next().await.is_some() {}
+        tokio::select! {
+            biased;
+            _ = &mut measurement.done => unreachable!("the disk has not answered"),
+            begun = begun => begun.unwrap(),
+        }
+        tokio::time::advance(Duration::from_secs(5)).await;
+        assert_eq!(measurement.lasted(), Duration::from_secs(5));
+        drop(statvfs);
+        measurement.done.await;
+    }
+
+    #[test]
+    fn sizes_are_readable() {
+        assert_eq!([size(0), size(1023), size(1536), size(5 << 40)], ["0 B", "1023 B", "1.5 KiB", "5.0 TiB"]);
+    }
+}

@@ -1,0 +1,131 @@
+//! Read-only view of a running node, for metrics and for the invariants of the simulation.
+//!
+//! It returns values, not references: readers cannot change the node, and hold no lock longer than a
+//! partition's short one.
+
+use crate::context::Context;
+use crate::error::ServeError;
+use crate::partition::broker::Broker;
+use std::sync::Arc;
+use strandline_metadata::Image;
+use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
+
+pub use strandline_raft::Metrics as RaftMetrics;
+
+/// Handle to a running node, from [`crate::run_observed`]. Holding it keeps the node's memory alive, but not
+/// the node running.
+#[derive(Clone, Debug)]
+pub struct Inspect {
+    context: Arc<Context>,
+    broker: Arc<Broker>,
+}
+
+/// Role of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaRole {
+    Idle,
+    Leader { epoch: LeaderEpoch },
+    Follower { leader: BrokerId, epoch: LeaderEpoch },
+}
+
+/// Role and offsets of one replica. `log_start ≤ high_watermark ≤ log_end` and `flushed_end ≤ log_end` hold
+/// in each role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionOffsets {
+    pub tp: TopicPartition,
+    pub role: ReplicaRole,
+    /// First offset kept.
+    pub log_start: Offset,
+    /// Next offset to be written.
+    pub log_end: Offset,
+    /// Records below are durable on this replica, as far as the topic's flush mode promises.
+    pub flushed_end: Offset,
+    /// Records below are visible to consumers, as far as this replica knows.
+    pub high_watermark: Offset,
+    /// On the leader: the committed in-sync replicas and those of a pending change. Empty otherwise.
+    pub maximal_isr: Vec<BrokerId>,
+    /// Whether the log is marked as damaged from some offset on.
+    pub damaged: bool,
+}
+
+impl Inspect {
+    pub(crate) fn new(context: Arc<Context>, broker: Arc<Broker>) -> Self {
+        Inspect { context, broker }
+    }
+
+    /// A token with which the gateway in this process logs in at any node of the cluster. Valid for ten minutes;
+    /// `None` before the node has the cluster's metadata.
+    pub fn internal_token(&self) -> Option<String> {
+        self.context.access.internal_token().map(|token| token.expose().to_owned())
+    }
+
+    /// The node's metrics, with at most `limit` series each for topics, partitions and groups. Does not keep
+    /// the node alive.
+    pub fn metrics(&self, limit: usize) -> crate::health::metrics::NodeMetrics {
+        crate::health::metrics::NodeMetrics::new(&self.context, &self.broker, limit)
+    }
+
+    pub fn node(&self) -> BrokerId {
+        self.context.id
+    }
+
+    /// Epoch of this process's registration, once it is committed.
+    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.context.broker_epoch()
+    }
+
+    /// The newest metadata image that this node has applied.
+    pub fn image(&self) -> Arc<Image> {
+        self.context.image()
+    }
+
+    /// Whether this process is registered, and its replicas are in sync wherever the partition has a leader.
+    /// Replicas that were just added do not count: copying them may take hours, and the others are enough.
+    pub fn in_sync(&self) -> bool {
+        let (id, image) = (self.node(), self.image());
+        self.broker_epoch().is_some_and(|epoch| image.unfenced(id, epoch))
+            && image.partitions.iter().all(|(tp, partition)| {
+                partition.leader.is_none()
+                    || !partition.replicas.contains(&id)
+                    || partition.isr.contains(&id)
+                    || image.new_replicas(*tp).any(|new| new == id)
+            })
+    }
+
+    /// Voters and learners of the metadata, as this node knows them.
+    pub fn membership(&self) -> strandline_raft::Membership {
+        self.context.raft.membership()
+    }
+
+    /// A cheap value that changes whenever the membership does.
+    pub fn membership_version(&self) -> strandline_raft::MembershipVersion {
+        self.context.raft.membership_version()
+    }
+
+    pub fn raft(&self) -> RaftMetrics {
+        self.context.raft.metrics()
+    }
+
+    /// Offsets of every replica on this node, in the order of [`TopicPartition`].
+    pub fn partitions(&self) -> Vec<PartitionOffsets> {
+        self.broker.partitions().iter().map(|partition| partition.offsets()).collect()
+    }
+
+    /// Reads this node's replica from offset `from` on, including records that are not visible: at most
+    /// `max_bytes` of whole stored batches, but at least one batch, or nothing at the log end. The header of
+    /// the last batch shows where to continue.
+    ///
+    /// # Errors
+    /// If this node has no such replica, or its log cannot be read.
+    pub fn read_log(
+        &self,
+        tp: TopicPartition,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<bytes::Bytes, ServeError> {
+        match self.broker.partition(tp) {
+            Some(partition) => partition.read_own_log(from, max_bytes),
+            None => Err(ServeError::UnknownPartition),
+        }
+    }
+}

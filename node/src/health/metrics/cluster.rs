@@ -1,0 +1,156 @@
+//! Metrics of partitions and of the cluster, as this node sees them.
+
+use super::table::*;
+use crate::context::Context;
+use crate::net::strangers;
+use crate::net::tls::certificate_reports;
+use crate::partition::broker::Broker;
+use crate::partition::{LeaderMetrics, PartitionMetrics};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use strandline_metadata::Image;
+use strandline_metrics::{Labels, Page};
+use strandline_record::BrokerId;
+
+pub(super) fn gather(
+    context: &Context,
+    broker: &Broker,
+    partitions: &[PartitionMetrics],
+    limit: usize,
+    page: &mut Page,
+) {
+    node(context, broker, page);
+    sums(&context.image(), partitions, page);
+    topics(context, partitions, limit, page);
+    for partition in partitions.iter().take(limit) {
+        one(partition, page);
+    }
+    page.add(&OMITTED, &[&"partition"], partitions.len().saturating_sub(limit));
+    raft(context, page);
+}
+
+fn node(context: &Context, broker: &Broker, page: &mut Page) {
+    page.add(&NODE_INFO, &[&context.id], 1_u64);
+    page.add(&REGISTERED, &[], context.broker_epoch().is_some());
+    page.add(&PROBLEMS, &[], context.problems.texts().len());
+    page.add(&OPEN_TO_STRANGERS, &[], strangers::is_open(&context.config));
+    for certificate in certificate_reports(context) {
+        page.add(&CERTIFICATE_EXPIRES, &[&certificate.listener], certificate.expires_at_ms as f64 / 1000.0);
+    }
+    if let Some(ahead_ms) = context.clock_ahead_ms() {
+        page.add(&CLOCK_AHEAD, &[], ahead_ms as f64 / 1000.0);
+    }
+    page.add(&CLOCK_TRUSTED, &[], context.trusted_clock_ms().is_some());
+    let image = context.image();
+    let fenced = image.brokers.iter().filter(|(_, broker)| broker.fenced).count();
+    page.add(&BROKERS, &[&"fenced"], fenced);
+    page.add(&BROKERS, &[&"active"], image.brokers.size() - fenced);
+    page.add(&OFFLINE, &[], image.partitions.iter().filter(|(_, agreed)| agreed.leader.is_none()).count());
+    let moving = image.partitions.iter().filter(|(_, agreed)| agreed.reassignment.is_some());
+    page.add(&MOVING, &[], moving.count());
+    page.add(&METADATA_VERSION, &[], image.metadata_version.0);
+    page.add(&UNOPENED, &[], broker.unopened());
+    let roles = &context.meters.partitions;
+    page.add(&ROLES_BEGUN, &[&"leader"], roles.led.get());
+    page.add(&ROLES_BEGUN, &[&"follower"], roles.followed.get());
+    page.add(&DAMAGE_FOUND, &[], roles.damage_found.get());
+    page.add(&DAMAGE_REPAIRED, &[], roles.damage_repaired.get());
+}
+
+fn sums(image: &Image, partitions: &[PartitionMetrics], page: &mut Page) {
+    let leading = || partitions.iter().filter_map(|partition| partition.leading.as_ref());
+    // Whether the partition has fewer replicas in sync than it is to have.
+    let lacks = |partition: &&PartitionMetrics| {
+        let led = partition.leading.as_ref();
+        led.is_some_and(|led| led.isr < image.intended_replicas(partition.tp))
+    };
+    let at_minimum = |partition: &&PartitionMetrics| {
+        partition.leading.as_ref().is_some_and(|led| led.isr == led.min_insync)
+    };
+    page.add(&REPLICAS, &[], partitions.len());
+    page.add(&LED, &[], leading().count());
+    page.add(&UNDER_REPLICATED, &[], partitions.iter().filter(lacks).count());
+    page.add(&UNDER_MIN_ISR, &[], leading().filter(|led| led.isr < led.min_insync).count());
+    page.add(&AT_MIN_ISR, &[], partitions.iter().filter(lacks).filter(at_minimum).count());
+    page.add(&DAMAGED, &[], partitions.iter().filter(|partition| partition.damaged).count());
+    let mut lag: BTreeMap<BrokerId, i64> = BTreeMap::new();
+    for (follower, behind) in leading().flat_map(|led| &led.followers) {
+        *lag.entry(*follower).or_default() += behind.unwrap_or(0);
+    }
+    for (follower, behind) in lag {
+        page.add(&FOLLOWER_LAG, &[&follower], behind);
+    }
+}
+
+fn topics(context: &Context, partitions: &[PartitionMetrics], limit: usize, page: &mut Page) {
+    // Partitions are sorted by topic, so those of one topic are adjacent.
+    let held: Vec<&[PartitionMetrics]> = partitions.chunk_by(|a, b| a.topic == b.topic).collect();
+    for of_topic in held.iter().take(limit) {
+        let labels = Labels::new(&[&of_topic[0].topic]);
+        page.family(&TOPIC_REPLICAS).add(labels.clone(), of_topic.len());
+        page.family(&TOPIC_SIZE)
+            .add(labels, of_topic.iter().map(|partition| partition.size_bytes).sum::<u64>());
+    }
+    let counted = context.meters.topics();
+    for (name, meters) in counted.iter().take(limit) {
+        let labels = Labels::new(&[name]);
+        let counts = [
+            (&TOPIC_PRODUCED_RECORDS, &meters.produced.records),
+            (&TOPIC_PRODUCED_BYTES, &meters.produced.bytes),
+            (&TOPIC_FETCHED_RECORDS, &meters.fetched.records),
+            (&TOPIC_FETCHED_BYTES, &meters.fetched.bytes),
+        ];
+        for (metric, counter) in counts {
+            page.family(metric).add(labels.clone(), counter.get());
+        }
+    }
+    page.add(&OMITTED, &[&"topic"], counted.len().max(held.len()).saturating_sub(limit));
+}
+
+fn one(partition: &PartitionMetrics, page: &mut Page) {
+    let labels = Labels::new(&[&partition.topic, &partition.tp.partition.0]);
+    let mut add = |metric, value: strandline_metrics::Value| page.family(metric).add(labels.clone(), value);
+    add(&PARTITION_SIZE, partition.size_bytes.into());
+    add(&PARTITION_LOG_START, partition.log_start.0.into());
+    add(&PARTITION_HIGH_WATERMARK, partition.high_watermark.0.into());
+    add(&PARTITION_LOG_END, partition.log_end.0.into());
+    add(&PARTITION_LEADS, partition.leading.is_some().into());
+    if let Some(epoch) = partition.leader_epoch {
+        add(&PARTITION_LEADER_EPOCH, epoch.0.into());
+    }
+    if let Some(LeaderMetrics { isr, followers, .. }) = &partition.leading {
+        add(&PARTITION_ISR, (*isr).into());
+        let behind = followers.iter().filter_map(|(_, lag)| *lag).max();
+        add(&PARTITION_FOLLOWER_LAG, behind.unwrap_or(0).into());
+    }
+}
+
+fn raft(context: &Context, page: &mut Page) {
+    let raft = context.raft.metrics();
+    page.add(&RAFT_TERM, &[], raft.term);
+    page.add(&RAFT_IS_LEADER, &[], raft.is_leader);
+    page.add(&RAFT_HAS_LEADER, &[], raft.leader.is_some());
+    let voters = context.raft.voters();
+    let image = context.image();
+    let up = voters.keys().filter(|id| image.broker(BrokerId(**id)).is_some_and(|broker| !broker.fenced));
+    page.add(&RAFT_SPARE_VOTERS, &[], up.count().saturating_sub(voters.len() / 2 + 1));
+    page.add(&RAFT_VOTERS, &[], voters.len());
+    page.add(&RAFT_LOG_BYTES, &[], raft.log_bytes);
+    let indexes = [
+        (&RAFT_LAST_INDEX, raft.last_index),
+        (&RAFT_COMMITTED_INDEX, raft.committed),
+        (&RAFT_APPLIED_INDEX, raft.applied),
+        (&RAFT_SNAPSHOT_INDEX, raft.snapshot),
+    ];
+    for (metric, index) in indexes {
+        page.add(metric, &[], index.unwrap_or(0));
+    }
+}
+
+/// Returns the name of a topic.
+pub(super) fn topic_name(
+    image: &strandline_metadata::Image,
+    id: strandline_record::TopicId,
+) -> Option<Arc<str>> {
+    image.topics.get(&id).map(|topic| topic.name.clone())
+}

@@ -1,0 +1,82 @@
+//! A member that has moved to another address.
+
+use super::ASK_AGAIN_MAX;
+use super::identity::{Claim, Place, Twin};
+use crate::context::Context;
+use crate::membership::removal;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use strandline_wire::peer::JoinRequest;
+
+const REPORT_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Reports a changed address. The other nodes cannot reach a member that has moved, so it hears of no leader
+/// through which it could register. It asks for admission like a new node, which updates the address of the
+/// existing member.
+pub async fn report_address(context: Arc<Context>) {
+    let mine = context.advertised_peer();
+    let mut moved_from = None;
+    loop {
+        if context.stopping.is_cancelled() {
+            return;
+        }
+        let members = context.raft.membership().addresses;
+        match members.get(&context.id.0) {
+            Some(known) if *known == mine => {
+                if let Some(old) = moved_from {
+                    tracing::info!("the cluster knows the new address of this node: {mine} instead of {old}");
+                }
+                return;
+            }
+            Some(known) => drop(moved_from.get_or_insert_with(|| known.clone())),
+            None => {}
+        }
+        // The membership is empty until the log has been read. An old copy of the node must not move it.
+        if !members.is_empty() && !context.identity.unconfirmed.load(Ordering::Acquire) {
+            report(&context, &mine).await;
+        }
+        tokio::time::sleep(ASK_AGAIN_MAX).await;
+    }
+}
+
+async fn report(context: &Arc<Context>, mine: &str) {
+    let process = &context.identity.process;
+    let request = JoinRequest {
+        broker_id: context.id.0,
+        directory: context.store.directory_id().to_string(),
+        cluster_id: context.store.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
+        peer_endpoint: mine.to_owned(),
+        check_only: false,
+        moved: true,
+        run: process.run.to_string(),
+    };
+    let mut to_ask: Vec<String> = removal::known_addresses(context, &context.image()).into_iter().collect();
+    let mut asked = BTreeSet::new();
+    while let Some(address) = to_ask.pop() {
+        if !asked.insert(address.clone()) {
+            continue;
+        }
+        let call = async {
+            let mut client = context.peers.client(&address)?;
+            Ok::<_, tonic::Status>(client.join(request.clone()).await?.into_inner())
+        };
+        let Ok(Ok(reply)) = tokio::time::timeout(REPORT_DEADLINE, call).await else { continue };
+        tracing::debug!(
+            address,
+            accepted = reply.accepted,
+            message = reply.message,
+            "reported the new address"
+        );
+        // The leader may have moved as well, to an address that only the others know.
+        if !reply.leader_endpoint.is_empty() {
+            to_ask.push(reply.leader_endpoint.clone());
+        }
+        if !reply.taken_by_endpoint.is_empty() {
+            let other = Place { host: reply.taken_by_host, address: reply.taken_by_endpoint };
+            context.identity.give_way(Twin::new(context, Claim::Runs, other));
+            return;
+        }
+    }
+}

@@ -1,0 +1,379 @@
+//! Questions that a restarted node asks before it takes part in Raft: does another process run as this node,
+//! has another copy of this data directory been in use, and do the nodes of `--join` belong to this cluster?
+//!
+//! Until they are answered, the node neither votes nor campaigns: a copied directory lacks the votes that
+//! the other copy has given. The questions go to all known nodes at once, so that they cost a restart a few
+//! milliseconds. If a voter is silent, a majority is enough after a fraction of a second. A process that did not
+//! answer here, because it was frozen or cut off, finds itself replaced later (`registration`).
+
+use super::identity::{Claim, Place, Twin};
+use super::{ASK_AGAIN_MAX, PROBE_DEADLINE};
+use crate::context::Context;
+use crate::error::RunError;
+use crate::membership::removal;
+use crate::net::peers::ProbeError;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use strandline_raft::recovered_times;
+use strandline_wire::peer::{Introduction, ProbeReply};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+/// Time for the answers of a majority before the node takes part in Raft. It does not register without them.
+pub const PATIENCE: Duration = Duration::from_millis(250);
+/// Time for the answers of the nodes of `--join`, if this node alone is its cluster.
+const PATIENCE_ALONE: Duration = Duration::from_secs(1);
+/// The same if this node was recovered: another one may have been, too, and nobody asks again later.
+const PATIENCE_RECOVERED: Duration = Duration::from_secs(5);
+/// Time, in addition to the session timeout, within which the controller notices that a process is gone.
+const NOTICED_AFTER: Duration = Duration::from_secs(2);
+
+/// Key of the problem while this node has the metadata from before a recovery.
+pub const RECOVERED: &str = "identity:recovered";
+
+/// Makes sure that this process may act as its node, as far as the others answer within `patience`.
+///
+/// # Errors
+/// Another process or another copy of the data directory has the better right, or `--join` names
+/// another cluster.
+pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), RunError> {
+    let Some(own_cluster) = context.store.cluster_id().map(|id| id.to_string()) else {
+        return Ok(()); // It has never registered, so nobody can have taken its place.
+    };
+    let own = context.clone();
+    let read_runs = context.reads.run(move || own.identity.read_runs(&*own.env.disk(), &own.config.data_dir));
+    let (read, (answers, enough)) = tokio::join!(read_runs, ask(context, &own_cluster, patience));
+    read.ok_or(RunError::Stopped)?.map_err(|error| RunError::Storage(error.to_string()))?;
+    context.identity.unconfirmed.store(!enough, Ordering::Release);
+    let (ours, foreign): (Vec<&Answer>, Vec<&Answer>) =
+        answers.iter().partition(|answer| answer.reply.cluster_id == own_cluster);
+    if ours.is_empty()
+        && let Some(other) =
+            foreign.iter().find(|answer| answer.is_joined && !answer.reply.cluster_id.is_empty())
+    {
+        return Err(RunError::WrongDirectory(format!(
+            "the data directory {} belongs to cluster {own_cluster}, but --join names a node of cluster {} \
+             ({}). To join that cluster, start with an empty data directory; to continue this one, start \
+             without --join",
+            context.config.data_dir.display(),
+            other.reply.cluster_id,
+            other.address
+        )));
+    }
+    learn_addresses(context, &ours);
+    follow_recovery(context, &ours).await;
+    check_only_recovery(context, &ours).await?;
+    let image = context.image();
+    let directory = context.store.directory_id().to_string();
+    let newest = ours
+        .iter()
+        .map(|answer| &answer.reply)
+        .filter(|reply| reply.asker_directory == directory && reply.metadata_index >= image.index)
+        .max_by_key(|reply| reply.metadata_index);
+    match newest.map_or(Verdict::Free, |newest| judge(context, newest)) {
+        Verdict::Free => {}
+        Verdict::Older(other) => {
+            let claim = match contact(context, &other).await {
+                Contact::Other(_) => Claim::Runs,
+                Contact::Gone | Contact::Silent => Claim::RanLater,
+            };
+            return Err(RunError::Twin(Box::new(Twin::new(context, claim, other))));
+        }
+        Verdict::Ask(other) => wait_until_gone(context, &other).await?,
+    }
+    older_copy(context, ours.iter().map(|answer| &answer.reply)).map_or(Ok(()), Err)
+}
+
+struct Answer {
+    address: String,
+    /// The address is one of `--join`.
+    is_joined: bool,
+    reply: ProbeReply,
+}
+
+/// Asks all known nodes, until enough of them have answered. Returns whether they have.
+async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (Vec<Answer>, bool) {
+    let mut voters: BTreeSet<u64> = context.raft.voters().into_keys().collect();
+    let has_vote = voters.remove(&context.id.0);
+    // Another node may have been recovered as well.
+    let was_recovered = recovered_times(context.raft.term().await) > 0;
+    let joined: BTreeSet<String> = context.config.join.iter().map(ToString::to_string).collect();
+    // If members have moved, `--join` may say where they are now.
+    let members = context.raft.membership().addresses;
+    let is_member = |address: &String| members.values().any(|member| member == address);
+    let mut unheard: BTreeSet<String> =
+        joined.iter().filter(|address| !is_member(address)).cloned().collect();
+    // The leader knows best how much metadata this node has had (`older_copy`), and it fails if that is gone.
+    unheard.extend(members.iter().filter(|(id, _)| voters.contains(id)).map(|(_, address)| address.clone()));
+    unheard.remove(&context.advertised_peer());
+    let addresses = removal::known_addresses(context, &context.image());
+    unheard.retain(|address| addresses.contains(address));
+    let patience = match voters.is_empty() {
+        true if was_recovered => PATIENCE_RECOVERED,
+        true => PATIENCE_ALONE,
+        false => patience,
+    };
+    let mut waiting: FuturesUnordered<_> = addresses
+        .into_iter()
+        .filter(|address| *address != context.advertised_peer())
+        .map(|address| async {
+            let reply = introduce(context, &address, patience.max(PATIENCE_ALONE)).await;
+            (address, reply)
+        })
+        .collect();
+    let late = tokio::time::sleep(patience);
+    tokio::pin!(late);
+    let mut answers: Vec<Answer> = Vec::new();
+    loop {
+        let heard = |answer: &&Answer| {
+            answer.reply.cluster_id == own_cluster && voters.contains(&answer.reply.broker_id)
+        };
+        let heard =
+            answers.iter().filter(heard).map(|answer| answer.reply.broker_id).collect::<BTreeSet<_>>();
+        let enough = match voters.is_empty() {
+            true if was_recovered => false,
+            true => joined.is_empty() || answers.iter().any(|answer| answer.is_joined),
+            false => (heard.len() + usize::from(has_vote)) * 2 > voters.len() + usize::from(has_vote),
+        };
+        if enough && unheard.is_empty() {
+            return (answers, true);
+        }
+        // A node that is its own majority needs nobody.
+        let enough = enough || voters.is_empty();
+        tokio::select! {
+            biased;
+            answer = waiting.next() => {
+                let Some((address, reply)) = answer else { return (answers, enough) };
+                unheard.remove(&address);
+                let is_joined = joined.contains(&address);
+                answers.extend(reply.map(|reply| Answer { address, is_joined, reply }));
+            }
+            () = &mut late => return (answers, enough),
+        }
+    }
+}
+
+/// Asks a node about this one, and says who asks and where it can be reached.
+async fn introduce(context: &Context, address: &str, deadline: Duration) -> Option<ProbeReply> {
+    let process = &context.identity.process;
+    let own = Introduction {
+        broker_id: context.id.0,
+        cluster_id: context.store.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
+        peer_endpoint: context.advertised_peer(),
+        run: process.run.to_string(),
+        host: process.host.to_string(),
+    };
+    let call = async { context.peers.client(address)?.introduce(own).await };
+    match tokio::time::timeout(deadline, call).await.ok()? {
+        Ok(reply) => Some(reply.into_inner()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            context.peers.probe(address, context.id.0, deadline).await.ok()
+        }
+        Err(_) => None,
+    }
+}
+
+/// Members that answered at another address than the metadata says are reached there from now on.
+fn learn_addresses(context: &Context, ours: &[&Answer]) {
+    let members = context.raft.membership().addresses;
+    for Answer { address, reply, .. } in ours {
+        let known = members.get(&reply.broker_id);
+        if known.is_some_and(|known| known != address) && context.raft.learn_address(reply.broker_id, address)
+        {
+            tracing::info!(
+                "node {} answers at {address}; the metadata still has its old address {}",
+                reply.broker_id,
+                known.map_or("", String::as_str)
+            );
+        }
+    }
+}
+
+/// If the cluster was recovered from another node's copy of the metadata (`strandline cluster recover`)
+/// while this one was away, this node must not help to elect a leader for the old metadata.
+async fn follow_recovery(context: &Context, ours: &[&Answer]) {
+    let own = recovered_times(context.raft.term().await);
+    let recovered = ours.iter().map(|answer| &answer.reply).filter(|reply| recovered_times(reply.term) > own);
+    if let Some(newest) = recovered.max_by_key(|reply| reply.term) {
+        let text = "the cluster was recovered from the metadata of another node while this one was away; \
+            this node takes over the recovered metadata";
+        context.problems.set(RECOVERED, text);
+        context.raft.set_join_barrier(newest.term, newest.committed);
+    }
+}
+
+/// If this node and another one were recovered, each from its own copy, they are two clusters with one identity.
+/// Their logs look alike, so that Raft would mix them. The other one shows itself by a majority: this node is the
+/// only voter that it knows, and takes no part yet.
+async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), RunError> {
+    let is_alone = context.raft.voters().into_keys().eq([context.id.0]);
+    if !is_alone || recovered_times(context.raft.term().await) == 0 {
+        return Ok(());
+    }
+    let confirmed = ours.iter().map(|answer| async move {
+        let reply = context.peers.probe_confirmed(&answer.address, context.id.0, PATIENCE_RECOVERED).await;
+        reply.is_ok().then_some(answer)
+    });
+    let confirmed = futures::future::join_all(confirmed).await;
+    let Some(Answer { address, reply, .. }) = confirmed.into_iter().flatten().next() else { return Ok(()) };
+    Err(RunError::WrongDirectory(format!(
+        "`strandline cluster recover` was run on this node and on another one, so there are two clusters with one \
+         identity; node {} ({address}) belongs to the other. To let this node join that, replace the directory raft \
+         in {} by the newest raft.before-recovery-N beside it, and start this node again",
+        reply.broker_id,
+        context.config.data_dir.display()
+    )))
+}
+
+/// The error of a process whose data directory lacks metadata that the node has had on its disk: it is a snapshot of a
+/// running node, or an older copy. Such a node has forgotten votes and records that others rely on. Its own run is still
+/// registered, so that nothing else tells it apart.
+pub fn older_copy<'a>(
+    context: &Context,
+    replies: impl IntoIterator<Item = &'a ProbeReply>,
+) -> Option<RunError> {
+    let directory = context.store.directory_id().to_string();
+    let known = replies.into_iter().filter(|reply| reply.asker_directory == directory);
+    let had = known.map(|reply| reply.asker_log_end).max()?;
+    // Read after the answers, which may count what this process has received since its start.
+    let has = context.raft.last_log_index();
+    (has < had).then(|| {
+        let (id, path) = (context.id, context.config.data_dir.display());
+        RunError::WrongDirectory(format!(
+            "the data directory {path} is an older copy of node {id}: its metadata ends at index {has}, and the node has had \
+             index {had} on its disk. It lacks records that the node has acknowledged since, so this process ends. Run \
+             `strandline cluster replace-node {id}` and start the node with an empty data directory: it copies its replicas \
+             from the others"
+        ))
+    })
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// This directory was the last one in use, at this address.
+    Free,
+    /// Another copy of this directory has been in use since.
+    Older(Place),
+    /// A process that may still run registered from this directory, or from one with the same history.
+    Ask(Place),
+}
+
+fn judge(context: &Context, reply: &ProbeReply) -> Verdict {
+    let own = &context.identity.process.host;
+    let is_own = |run: Uuid| context.identity.is_own(run);
+    verdict(reply, &context.advertised_peer(), own, is_own)
+}
+
+fn verdict(reply: &ProbeReply, own_address: &str, own_host: &str, is_own: impl Fn(Uuid) -> bool) -> Verdict {
+    if reply.asker_endpoint.is_empty() {
+        return Verdict::Free; // A node of an earlier release answered.
+    }
+    let place = Place { host: reply.asker_host.clone(), address: reply.asker_endpoint.clone() };
+    if reply.asker_served && reply.asker_run.parse().is_ok_and(|run| !is_own(run)) {
+        return Verdict::Older(place);
+    }
+    // Two machines may be given one name, of which only the address changes.
+    let other_host = !place.host.is_empty() && !own_host.is_empty() && place.host != own_host;
+    if place.address != own_address || other_host { Verdict::Ask(place) } else { Verdict::Free }
+}
+
+enum Contact {
+    /// A process with this node's identity answered.
+    Other(Place),
+    /// There is none at that address.
+    Gone,
+    Silent,
+}
+
+async fn contact(context: &Context, place: &Place) -> Contact {
+    let cluster = context.store.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+    match context.peers.probe(&place.address, context.id.0, PROBE_DEADLINE).await {
+        // Another node may have this address now, even one of another cluster with the same id.
+        Ok(reply) if reply.broker_id != context.id.0 || reply.cluster_id != cluster => Contact::Gone,
+        Ok(reply) if reply.run == context.identity.process.run.to_string() => Contact::Gone,
+        Ok(reply) => {
+            // So that its log names this process too.
+            let _ = introduce(context, &place.address, PROBE_DEADLINE).await;
+            let host = if reply.host.is_empty() { place.host.clone() } else { reply.host };
+            Contact::Other(Place { host, address: place.address.clone() })
+        }
+        Err(ProbeError::NoProcess) => Contact::Gone,
+        Err(ProbeError::NoAnswer(_) | ProbeError::Failed(_)) => Contact::Silent,
+    }
+}
+
+/// Waits until the process that registered last is gone. If it does not answer here, it may still serve the
+/// others: the controller knows within its session timeout.
+async fn wait_until_gone(context: &Arc<Context>, other: &Place) -> Result<(), RunError> {
+    let until = Instant::now() + context.config.broker_session_timeout + NOTICED_AFTER;
+    loop {
+        match contact(context, other).await {
+            Contact::Gone => return Ok(()),
+            Contact::Other(other) => {
+                return Err(RunError::Twin(Box::new(Twin::new(context, Claim::Runs, other))));
+            }
+            Contact::Silent => {}
+        }
+        let addresses = removal::known_addresses(context, &context.image());
+        let confirmed = addresses
+            .iter()
+            .map(|address| context.peers.probe_confirmed(address, context.id.0, PATIENCE_ALONE));
+        let replies = futures::future::join_all(confirmed).await;
+        let cluster = context.store.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+        let newest = replies.iter().flatten().filter(|reply| reply.cluster_id == cluster);
+        let newest = newest.max_by_key(|reply| reply.metadata_index);
+        match newest {
+            Some(reply) if reply.asker_fenced || reply.asker_endpoint != other.address => return Ok(()),
+            Some(_) if Instant::now() >= until => {
+                return Err(RunError::Twin(Box::new(Twin::new(context, Claim::Runs, other.clone()))));
+            }
+            Some(_) => {}
+            // Without a majority nobody is served, and nobody can say more.
+            None => return Ok(()),
+        }
+        tokio::select! {
+            biased;
+            () = context.stopping.cancelled() => return Err(RunError::Stopped),
+            () = tokio::time::sleep(ASK_AGAIN_MAX) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_newer_run_or_another_place_delays_a_restart() {
+        let (own, copied) = (Uuid::from_u128(1), Uuid::from_u128(2));
+        let verdict = |reply: &ProbeReply| verdict(reply, "a:1", "alpha", |run| run == own);
+        let place = |host: &str, address: &str| Place { host: host.into(), address: address.into() };
+        let restart = ProbeReply {
+            asker_endpoint: "a:1".into(),
+            asker_host: "alpha".into(),
+            asker_run: own.to_string(),
+            asker_served: true,
+            ..ProbeReply::default()
+        };
+        assert_eq!(verdict(&restart), Verdict::Free);
+        let moved = ProbeReply { asker_endpoint: "b:1".into(), ..restart.clone() };
+        assert_eq!(verdict(&moved), Verdict::Ask(place("alpha", "b:1")));
+        let renamed = ProbeReply { asker_host: "beta".into(), ..restart.clone() };
+        assert_eq!(verdict(&renamed), Verdict::Ask(place("beta", "a:1")), "one name for two machines");
+        let older = ProbeReply { asker_run: copied.to_string(), ..moved.clone() };
+        assert_eq!(verdict(&older), Verdict::Older(place("alpha", "b:1")));
+        let never_served = ProbeReply { asker_served: false, ..older };
+        assert_eq!(verdict(&never_served), Verdict::Ask(place("alpha", "b:1")));
+        // Metadata version 2, and a node of an earlier release.
+        let version_2 = ProbeReply { asker_run: String::new(), asker_host: String::new(), ..restart };
+        assert_eq!(verdict(&version_2), Verdict::Free);
+        assert_eq!(verdict(&ProbeReply { asker_endpoint: "b:1".into(), ..version_2 }), {
+            Verdict::Ask(place("", "b:1"))
+        });
+        assert_eq!(verdict(&ProbeReply::default()), Verdict::Free);
+    }
+}

@@ -1,0 +1,259 @@
+//! The partitions of this node. Requests find them here; metadata changes start, stop and re-elect them.
+//!
+//! Invariants: once an image has been applied, a partition object exists exactly for the partitions that name
+//! this node as a replica, except for those whose log cannot be opened, which are retried with growing
+//! pauses; no partition acts before this process's registration is in the image.
+
+use crate::context::Context;
+use crate::context::meters::{Requests, records_in};
+use crate::error::ServeError;
+use crate::partition::Partition;
+use crate::partition::orphans::Orphans;
+use crate::partition::replica::Fetchers;
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use strandline_metadata::{Delta, Image};
+use strandline_record::{PartitionId, TopicPartition};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Shortest and longest pause between attempts to open a log.
+const OPEN_RETRY_MS: u64 = 500;
+const OPEN_RETRY_MAX_MS: u64 = 30_000;
+
+/// The produce budget is counted in units of this many bytes, so that it fits a semaphore.
+const BUDGET_UNIT: usize = 1024;
+
+#[derive(Debug)]
+pub struct Broker {
+    context: Arc<Context>,
+    partitions: RwLock<BTreeMap<TopicPartition, Arc<Partition>>>,
+    /// Partitions of this node whose log cannot be opened. None of them is in `partitions`.
+    unopened: Mutex<BTreeMap<TopicPartition, Unopened>>,
+    fetchers: Arc<Fetchers>,
+    produce_budget: Arc<Semaphore>,
+    produce_budget_units: u32,
+}
+
+/// Error of a partition that cannot be opened, and the time of the next attempt.
+#[derive(Debug)]
+struct Unopened {
+    error: ServeError,
+    pause_ms: u64,
+    again_ms: u64,
+}
+
+impl Unopened {
+    fn new(error: ServeError, before: Option<&Unopened>, now_ms: u64) -> Self {
+        let pause_ms = before.map_or(OPEN_RETRY_MS, |before| (before.pause_ms * 2).min(OPEN_RETRY_MAX_MS));
+        Unopened { error, pause_ms, again_ms: now_ms + pause_ms }
+    }
+}
+
+impl Broker {
+    pub fn new(context: Arc<Context>) -> Arc<Self> {
+        let units = (context.config.produce_inflight_max_bytes as usize / BUDGET_UNIT)
+            .clamp(1, u32::MAX as usize / 2);
+        Arc::new(Broker {
+            fetchers: Fetchers::new(context.clone()),
+            context,
+            partitions: RwLock::default(),
+            unopened: Mutex::default(),
+            produce_budget: Arc::new(Semaphore::new(units)),
+            produce_budget_units: units as u32,
+        })
+    }
+
+    pub fn context(&self) -> &Arc<Context> {
+        &self.context
+    }
+
+    pub fn partition(&self, tp: TopicPartition) -> Option<Arc<Partition>> {
+        self.partitions.read().get(&tp).cloned()
+    }
+
+    /// Returns the partition, or the reason why it is not on this node.
+    pub fn partition_or_error(&self, tp: TopicPartition) -> Result<Arc<Partition>, ServeError> {
+        if let Some(partition) = self.partition(tp) {
+            return Ok(partition);
+        }
+        if self.context.broker_epoch().is_none() {
+            return Err(ServeError::ClusterNotReady("this node is still starting".to_owned()));
+        }
+        let image = self.context.image();
+        match image.partition(tp) {
+            Some(agreed) => {
+                if agreed.leader == Some(self.context.id)
+                    && let Some(unopened) = self.unopened.lock().get(&tp)
+                {
+                    return Err(unopened.error.clone());
+                }
+                let leader = agreed.leader.filter(|leader| *leader != self.context.id);
+                Err(ServeError::NotLeader { leader, epoch: agreed.leader_epoch })
+            }
+            None => Err(ServeError::UnknownPartition),
+        }
+    }
+
+    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+        self.partitions.read().values().cloned().collect()
+    }
+
+    /// Saves the high watermarks of all partitions for the next start of the node. Waits for the disk.
+    pub fn save_high_watermarks(&self) {
+        let partitions = self.partitions();
+        let known = partitions.iter().map(|partition| (partition.tp(), partition.known_high_watermark()));
+        if let Err(error) = self.context.store.save_high_watermarks(known) {
+            tracing::warn!(%error, "cannot save the high watermarks; after a restart, records may be shown later");
+        }
+    }
+
+    /// Counts batches that are sent to a consumer.
+    pub fn fetched(&self, requests: &Requests, tp: Option<TopicPartition>, batches: &[u8]) {
+        let records = records_in(batches);
+        requests.volume.add(records, batches.len());
+        if let Some(partition) = tp.and_then(|tp| self.partition(tp)) {
+            partition.meters().fetched.add(records, batches.len());
+        }
+    }
+
+    /// Waits until `bytes` more may wait for acknowledgement, and reserves them until the permit is dropped.
+    /// A request larger than the whole budget waits for all of it.
+    pub async fn produce_budget(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let units = (bytes.div_ceil(BUDGET_UNIT) as u32).clamp(1, self.produce_budget_units);
+        self.produce_budget.clone().acquire_many_owned(units).await.expect("the budget is never closed")
+    }
+
+    /// Applies a metadata change: each affected partition gets its new role.
+    pub fn apply(&self, image: &Arc<Image>, delta: &Delta, orphans: &mut Orphans) {
+        if self.context.broker_epoch().is_none() {
+            return;
+        }
+        orphans.settle(&self.context, image, delta);
+        for tp in self.affected(image, delta) {
+            self.apply_one(tp, image);
+        }
+    }
+
+    fn apply_one(&self, tp: TopicPartition, image: &Arc<Image>) {
+        let Some(agreed) = image.partition(tp).filter(|p| p.replicas.contains(&self.context.id)) else {
+            self.unopened.lock().remove(&tp);
+            return self.stop_and_delete(tp, image);
+        };
+        match self.get_or_start(tp, image) {
+            Ok(partition) => {
+                if self.unopened.lock().remove(&tp).is_some() {
+                    tracing::info!(partition = %tp, "opened the partition after earlier failures");
+                }
+                partition.apply(image, agreed);
+            }
+            Err(error) => {
+                let mut unopened = self.unopened.lock();
+                let known = unopened.get(&tp);
+                if known.is_none_or(|known| known.error != error) {
+                    tracing::error!(partition = %tp, %error, "cannot open the partition; the node keeps trying");
+                }
+                let again = Unopened::new(error, known, self.context.now_ms());
+                unopened.insert(tp, again);
+            }
+        }
+    }
+
+    /// Retries to open logs that are due. Only the task that applies the metadata may call this, because it
+    /// alone starts and stops partitions.
+    pub fn retry_unopened(&self, image: &Arc<Image>) {
+        let now_ms = self.context.now_ms();
+        let due: Vec<TopicPartition> = {
+            let unopened = self.unopened.lock();
+            unopened.iter().filter(|(_, known)| known.again_ms <= now_ms).map(|(tp, _)| *tp).collect()
+        };
+        for tp in due {
+            self.apply_one(tp, image);
+        }
+    }
+
+    /// Whether partitions wait for [`Broker::retry_unopened`].
+    pub fn has_unopened(&self) -> bool {
+        !self.unopened.lock().is_empty()
+    }
+
+    /// Number of partitions of this node whose log cannot be opened.
+    pub fn unopened(&self) -> usize {
+        self.unopened.lock().len()
+    }
+
+    fn affected(&self, image: &Image, delta: &Delta) -> BTreeSet<TopicPartition> {
+        let mut affected: BTreeSet<TopicPartition> = delta.partitions.clone();
+        if delta.full {
+            affected.extend(image.partitions.keys().copied());
+            affected.extend(self.partitions.read().keys().copied());
+            affected.extend(self.context.store.logs());
+            return affected;
+        }
+        for topic in &delta.topics {
+            let count = image.topics.get(topic).map_or(0, |t| t.partitions);
+            affected.extend((0..count).map(|n| TopicPartition { topic: *topic, partition: PartitionId(n) }));
+            let first = TopicPartition { topic: *topic, partition: PartitionId(0) };
+            let last = TopicPartition { topic: *topic, partition: PartitionId(i32::MAX) };
+            affected.extend(self.partitions.read().range(first..=last).map(|(tp, _)| *tp));
+        }
+        if !delta.brokers.is_empty() {
+            // Epochs and addresses of brokers matter to every leader and follower that talks to them.
+            let concerned = self.partitions.read();
+            affected.extend(concerned.keys().filter_map(|tp| {
+                let agreed = image.partition(*tp)?;
+                agreed.replicas.iter().any(|replica| delta.brokers.contains(replica)).then_some(*tp)
+            }));
+        }
+        affected
+    }
+
+    fn get_or_start(&self, tp: TopicPartition, image: &Image) -> Result<Arc<Partition>, ServeError> {
+        if let Some(partition) = self.partition(tp) {
+            return Ok(partition);
+        }
+        let topic =
+            image.topics.get(&tp.topic).ok_or_else(|| ServeError::UnknownTopic(tp.topic.to_string()))?;
+        let partition = Partition::open(self.context.clone(), self.fetchers.clone(), tp, topic)?;
+        self.partitions.write().insert(tp, partition.clone());
+        Ok(partition)
+    }
+
+    /// Deletes a log after its topic was deleted or its replica moved away. The metadata says so explicitly,
+    /// which is the only valid reason to delete data.
+    fn stop_and_delete(&self, tp: TopicPartition, image: &Image) {
+        let Some(partition) = self.partitions.write().remove(&tp) else { return };
+        partition.stop();
+        let reason =
+            if image.partition(tp).is_some() { "the replica moved away" } else { "the topic was deleted" };
+        // `cluster_log` has one line for all partitions of a change.
+        tracing::debug!(partition = %tp, topic = %partition.topic(), reason, "deleting the log");
+        self.context.store.delete_log(tp);
+    }
+
+    /// Stops every partition. Waiting requests get an unknown outcome; the partitions can still be inspected.
+    pub fn stop(&self) {
+        for partition in self.partitions() {
+            partition.stop();
+        }
+        self.fetchers.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pauses_between_attempts_to_open_a_log_grow_to_a_bound() {
+        let error = || ServeError::NotOpened("no".to_owned());
+        let mut unopened = Unopened::new(error(), None, 1000);
+        assert_eq!(unopened.again_ms, 1000 + OPEN_RETRY_MS);
+        for _ in 0..10 {
+            let next = Unopened::new(error(), Some(&unopened), 2000);
+            assert!(next.pause_ms > unopened.pause_ms || next.pause_ms == OPEN_RETRY_MAX_MS);
+            unopened = next;
+        }
+        assert_eq!(unopened.again_ms, 2000 + OPEN_RETRY_MAX_MS);
+    }
+}

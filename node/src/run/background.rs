@@ -1,0 +1,181 @@
+//! Tasks that run as long as the node: applying metadata, time-outs, and maintenance of the logs.
+
+use crate::context::Context;
+use crate::group::Groups;
+use crate::membership::lifecycle::holds_registration;
+use crate::partition::broker::Broker;
+use crate::partition::orphans::Orphans;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_metadata::MetadataVersion;
+use strandline_storage::ScrubCursor;
+
+/// Interval between checks of time-outs: lagging replicas, produce requests past their deadline, group
+/// sessions.
+const TICK: Duration = Duration::from_millis(100);
+/// Interval between saves of the high watermarks.
+const SAVE_HIGH_WATERMARKS_MS: u64 = 5_000;
+/// Interval between checks whether maintenance is due.
+const MAINTENANCE: Duration = Duration::from_secs(1);
+
+/// Applies every new metadata image to partitions and groups, until the node stops.
+pub async fn follow_metadata(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups>) {
+    let mut images = context.raft.images();
+    let mut orphans = Orphans::default();
+    let mut first = true;
+    let mut skipped = false;
+    let mut applied = context.image();
+    let mut retries = tokio::time::interval(TICK);
+    retries.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let (image, mut delta) = if first {
+            (context.image(), strandline_metadata::Delta { full: true, ..Default::default() })
+        } else {
+            tokio::select! {
+                biased;
+                () = context.stopping.cancelled() => return,
+                // First, because images may arrive without a pause.
+                _ = retries.tick(), if broker.has_unopened() => {
+                    broker.retry_unopened(&applied);
+                    continue;
+                }
+                changed = images.changed() => changed,
+            }
+        };
+        delta.full |= std::mem::take(&mut first);
+        if !holds_registration(&context, &image) {
+            skipped = true;
+            continue;
+        }
+        delta.full |= std::mem::take(&mut skipped);
+        if image.metadata_version >= MetadataVersion::V3 {
+            // From now on no node returns to a release that could not read such a journal.
+            context.store.allow_segment_commits();
+        }
+        broker.apply(&image, &delta, &mut orphans);
+        groups.apply(&image, &delta);
+        applied = image;
+    }
+}
+
+/// Handles the time-outs of partitions and groups.
+pub async fn tick(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups>) {
+    let mut interval = tokio::time::interval(TICK);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            biased;
+            () = context.stopping.cancelled() => return,
+            _ = interval.tick() => {}
+        }
+        let now_ms = context.now_ms();
+        for partition in broker.partitions() {
+            partition.tick(now_ms);
+        }
+        groups.tick();
+    }
+}
+
+/// Loads the end of each log after a start or a truncation. Otherwise the first append would wait for the
+/// disk. One log is loaded at a time, so that reader threads stay free for clients.
+pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
+    let mut interval = tokio::time::interval(TICK);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            biased;
+            () = context.stopping.cancelled() => return,
+            _ = interval.tick() => {}
+        }
+        for partition in broker.partitions() {
+            tokio::select! {
+                biased;
+                () = context.stopping.cancelled() => return,
+                () = partition.prepare_append() => {}
+            }
+        }
+    }
+}
+
+/// Runs retention, time-based segment rolls, disk space checks, compaction, the background scrub, and reads again what
+/// could not be read.
+pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
+    let mut interval = tokio::time::interval(MAINTENANCE);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let retention_every = context.config.log_retention_check_interval.as_millis() as u64;
+    let cleaner_every = context.config.log_cleaner_backoff.as_millis() as u64;
+    let (mut retained_at, mut cleaned_at, mut saved_at) = (0, 0, 0);
+    let mut scrub = ScrubCursor::default();
+    loop {
+        tokio::select! {
+            biased;
+            () = context.stopping.cancelled() => return,
+            _ = interval.tick() => {}
+        }
+        let now_ms = context.now_ms();
+        context.store.set_uptime(Duration::from_millis(now_ms));
+        context.store.set_time(context.known_time_ms());
+        // While the disk is full, only retention and a check of the free space make it writable again.
+        let full = context.store.is_full();
+        if full || now_ms.saturating_sub(retained_at) >= retention_every {
+            retained_at = now_ms;
+            let (store, roles, clock_ms) =
+                (context.store.clone(), broker.clone(), context.trusted_clock_ms());
+            let leads = move |tp| roles.partition(tp).is_some_and(|partition| partition.leads());
+            let deletions = read_until_stopped(&context, move || store.maintain(clock_ms, leads)).await;
+            for deletion in deletions.into_iter().flatten() {
+                if let Some(partition) = broker.partition(deletion.tp) {
+                    partition.report_retention(&deletion);
+                }
+            }
+            for partition in broker.partitions() {
+                partition.log_start_may_have_moved();
+            }
+        }
+        if now_ms.saturating_sub(saved_at) >= SAVE_HIGH_WATERMARKS_MS {
+            saved_at = now_ms;
+            let broker = broker.clone();
+            read_until_stopped(&context, move || broker.save_high_watermarks()).await;
+        }
+        let cleaner_bytes = context.config.log_cleaner_io_max_bytes_per_second;
+        if cleaner_bytes > 0 {
+            let look = now_ms.saturating_sub(cleaned_at) >= cleaner_every;
+            if look {
+                cleaned_at = now_ms;
+            }
+            context.store.compact(context.wall_clock_ms(), cleaner_bytes, look);
+        }
+        let store = context.store.clone();
+        let changed = read_until_stopped(&context, move || store.examine_doubts()).await;
+        for partition in changed.into_iter().flatten().filter_map(|tp| broker.partition(tp)) {
+            partition.check_for_damage();
+        }
+        let per_second = context.config.scrub_bytes_per_second;
+        if per_second > 0 {
+            let (store, mut cursor) = (context.store.clone(), scrub);
+            let scrubbed = read_until_stopped(&context, move || {
+                let damaged = store.scrub(&mut cursor, per_second);
+                (cursor, damaged)
+            });
+            let Some((next, damaged)) = scrubbed.await else { continue };
+            scrub = next;
+            for damage in damaged {
+                if let Some(partition) = broker.partition(damage.tp) {
+                    partition.check_for_damage();
+                }
+            }
+        }
+    }
+}
+
+/// Runs work on a reader thread. The node's stop does not wait for it.
+async fn read_until_stopped<T: Send + 'static>(
+    context: &Context,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        () = context.stopping.cancelled() => None,
+        read = context.reads.run(read) => read,
+    }
+}

@@ -1,0 +1,440 @@
+//! Wiring of a node: opens its data directory, starts listeners and tasks, and stops them again. Nothing else
+//! connects the parts.
+//!
+//! ```text
+//! store ─▶ raft ─▶ peer listener ─▶ enter the cluster ─▶ register ─▶ metadata ─▶ roles
+//!                  gRPC listener (answers "not ready" until then)      session ─▶ unfenced
+//!                  Kafka listener (refuses connections until registered)
+//! ```
+
+pub mod background;
+
+use crate::access;
+use crate::config::{NodeConfig, TlsListener};
+use crate::context::Context;
+use crate::controller::Controller;
+use crate::controller::settings;
+use crate::env::Env;
+use crate::env::descriptors;
+use crate::error::RunError;
+use crate::front::grpc::{AccessFront, FrontLayer, GrpcFront, OperationsFront, RegistryFront};
+use crate::front::kafka::KafkaFront;
+use crate::front::peer_listener;
+use crate::front::peer_service::PeerService;
+use crate::front::spans;
+use crate::group::Groups;
+use crate::health::cluster_log;
+use crate::health::inspect::Inspect;
+use crate::membership::lifecycle::{self, RaftGate};
+use crate::membership::majority;
+use crate::membership::removal;
+use crate::membership::session::Session;
+use crate::net;
+use crate::net::peers::Peers;
+use crate::net::tls::NodeTls;
+use crate::partition::broker::Broker;
+use crate::partition::dedup;
+use crate::run::background;
+use futures::future::BoxFuture;
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_raft::io::Connect;
+use strandline_raft::{LogConfig, RaftConfig, RaftHandle};
+use strandline_storage::disk::Watchdog;
+use strandline_storage::{RecoveryReport, Store, StoreConfig, TIME_UNKNOWN};
+use strandline_wire::peer::peer_server::PeerServer;
+use strandline_wire::v1::access_server::AccessServer;
+use strandline_wire::v1::operations_server::OperationsServer;
+use strandline_wire::v1::registry_server::RegistryServer;
+use strandline_wire::v1::strandline_server::StrandlineServer;
+use tokio_util::sync::CancellationToken;
+
+/// Time for open requests to be answered when the node stops.
+const LAST_ANSWERS: Duration = Duration::from_millis(200);
+/// Leadership is transferred within this fraction of `shutdown.timeout.ms`. HTTP requests have had the same
+/// time before, and the data directory is closed in the rest.
+const HAND_OVER_SHARE: u32 = 3;
+/// Time for the node's tasks to stop, and then for Raft.
+const TASKS_END: Duration = Duration::from_secs(1);
+const RAFT_END: Duration = Duration::from_millis(500);
+
+/// Runs a node until `shutdown` completes, then transfers its leadership and stops cleanly.
+pub async fn run(
+    config: NodeConfig,
+    env: Arc<dyn Env>,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
+    run_observed(config, env, |_| {}, shutdown).await
+}
+
+/// Like [`run`], and passes a handle to the node to `on_start` as soon as the node's parts exist.
+pub async fn run_observed(
+    config: NodeConfig,
+    env: Arc<dyn Env>,
+    on_start: impl FnOnce(Inspect) + Send,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), RunError> {
+    run_boxed(config, env, Box::new(on_start), Box::pin(shutdown)).await
+}
+
+type OnStart<'a> = Box<dyn FnOnce(Inspect) + Send + 'a>;
+
+/// Not generic, so that the node is compiled in this crate and not again in each crate that runs one.
+fn run_boxed<'a>(
+    config: NodeConfig,
+    env: Arc<dyn Env>,
+    on_start: OnStart<'a>,
+    shutdown: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, Result<(), RunError>> {
+    Box::pin(run_node(config, env, on_start, shutdown))
+}
+
+async fn run_node(
+    config: NodeConfig,
+    env: Arc<dyn Env>,
+    on_start: OnStart<'_>,
+    mut shutdown: BoxFuture<'_, ()>,
+) -> Result<(), RunError> {
+    if let Err(violations) = config.validate() {
+        return Err(RunError::Config(
+            violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+        ));
+    }
+    let disk = env.disk();
+    let workers = env.workers();
+    Watchdog::start(disk.clone(), config.disk_hang_timeout, &*workers);
+    // Listeners come first, so that a port in use is reported before anything on disk changes.
+    let peer_listener = listen(&env, &config.listen_peer.to_string()).await?;
+    let grpc_listener = listen(&env, &config.listen_grpc.to_string()).await?;
+    let kafka_listener = match &config.listen_kafka {
+        Some(addr) => Some(env.reserve(&addr.to_string()).await.map_err(cannot_listen(&addr.to_string()))?),
+        None => None,
+    };
+    if config.form_cluster.is_none()
+        && config.join.is_empty()
+        && matches!(Store::is_new(&*disk, &config.data_dir), Ok(true))
+    {
+        return Err(RunError::Config(lifecycle::NO_CLUSTER.to_owned()));
+    }
+    let tls = NodeTls::open(&config, &env).map_err(RunError::Config)?;
+    let connect = tls.connector(env.connect());
+    net::strangers::warn_if_open(&config);
+    let store_config = store_config(&config, &*env);
+    let (store, report) = Store::open(disk.clone(), &config.data_dir, store_config, &*workers, TIME_UNKNOWN)
+        .map_err(|error| RunError::Storage(error.to_string()))?;
+    log_recovery(&config, store.logs().len(), &report);
+    let raft = start_raft(&config, &env, connect.clone()).await?;
+    let has_state = raft.is_initialized().await;
+
+    let stopping = CancellationToken::new();
+    let peers = Peers::new(connect);
+    let context = Context::new(config, env, store, raft, peers, tls, stopping.clone());
+    let broker = Broker::new(context.clone());
+    on_start(Inspect::new(context.clone(), broker.clone()));
+    let groups = Groups::new(context.clone());
+    let controller = Controller::new(context.clone());
+    let session = Arc::new(Session::default());
+    let gate = RaftGate::default();
+
+    let tasks = tokio_util::task::TaskTracker::new();
+    spawn_critical(
+        &tasks,
+        &context,
+        "peer listener",
+        serve_peers(&context, &broker, &controller, &gate, peer_listener),
+    );
+    spawn_critical(
+        &tasks,
+        &context,
+        "gRPC listener",
+        serve_grpc(&context, &broker, &groups, &controller, grpc_listener),
+    );
+    spawn_critical(&tasks, &context, "logins", access::keep(context.clone()));
+    spawn_critical(&tasks, &context, "settings", settings::follow(context.clone()));
+    if let Some(listener) = kafka_listener {
+        let front = KafkaFront::new(broker.clone(), groups.clone(), controller.clone());
+        spawn_critical(&tasks, &context, "Kafka listener", front.serve(listener));
+    }
+
+    let observed = context.clone();
+    let problems = async move { observed.problems.run(&observed.stopping).await };
+    spawn_critical(&tasks, &context, "disk health", crate::health::disk::watch(context.clone()));
+    spawn_critical(&tasks, &context, "problems", problems);
+    spawn_critical(&tasks, &context, "certificates", net::tls::watch(context.clone()));
+    let started = async {
+        lifecycle::enter(&context, &gate, has_state).await?;
+        if has_state {
+            spawn_critical(&tasks, &context, "address", lifecycle::report_address(context.clone()));
+        }
+        spawn_critical(&tasks, &context, "controller", controller.clone().run());
+        spawn_critical(&tasks, &context, "missing nodes", majority::report(context.clone(), session.clone()));
+        let cluster_id = lifecycle::cluster_identity(&context).await?;
+        lifecycle::register(&context, cluster_id).await
+    };
+    let mut dismissed = Box::pin(removal::wait_until_dismissed(&context, &session));
+    let registered = tokio::select! {
+        biased;
+        () = &mut shutdown => Err(RunError::Stopped),
+        reason = context.raft.failed() => Err(RunError::Raft(reason)),
+        reason = &mut dismissed => Err(reason),
+        registered = started => registered,
+    };
+    let ended = match registered {
+        Ok(_) => {
+            spawn_critical(
+                &tasks,
+                &context,
+                "metadata follower",
+                background::follow_metadata(context.clone(), broker.clone(), groups.clone()),
+            );
+            spawn_critical(
+                &tasks,
+                &context,
+                "ticker",
+                background::tick(context.clone(), broker.clone(), groups.clone()),
+            );
+            spawn_critical(
+                &tasks,
+                &context,
+                "maintenance",
+                background::maintain(context.clone(), broker.clone()),
+            );
+            spawn_critical(&tasks, &context, "cluster log", cluster_log::run(context.clone()));
+            spawn_critical(
+                &tasks,
+                &context,
+                "log ends",
+                background::read_log_ends(context.clone(), broker.clone()),
+            );
+            spawn_critical(
+                &tasks,
+                &context,
+                "idempotency keys",
+                dedup::keep_keys(context.clone(), broker.clone(), session.clone()),
+            );
+            let (keeper, kept) = (session.clone(), context.clone());
+            spawn_critical(&tasks, &context, "session", async move { keeper.run(kept).await });
+            tokio::select! {
+                biased;
+                () = &mut shutdown => tokio::select! {
+                    biased;
+                    // Raft failed while stopping, so the transfer was not committed: this is not a clean
+                    // stop.
+                    reason = context.raft.failed() => Err(RunError::Raft(reason)),
+                    () = stop_cleanly(&context, &session) => Ok(()),
+                },
+                reason = context.raft.failed() => Err(RunError::Raft(reason)),
+                reason = &mut dismissed => Err(reason),
+            }
+        }
+        Err(RunError::Stopped) => Ok(()),
+        Err(error) => Err(error),
+    };
+    stopping.cancel();
+    broker.stop();
+    tasks.close();
+    if tokio::time::timeout(TASKS_END, tasks.wait()).await.is_err() {
+        tracing::warn!("some tasks did not stop in time");
+    }
+    if tokio::time::timeout(RAFT_END, context.raft.shutdown()).await.is_err() {
+        tracing::warn!("Raft did not stop in time");
+    }
+    // A node that stops before it registered has taken no role, so its previous stop still counts as clean or
+    // not.
+    let clean_epoch = context.broker_epoch().or_else(|| context.store.clean_epoch());
+    broker.save_high_watermarks();
+    if ended.is_ok()
+        && let Err(error) = context.store.close_clean(clean_epoch)
+    {
+        tracing::error!(%error, "the data directory could not be closed cleanly; recovery runs at the next start");
+    }
+    ended
+}
+
+/// Spawns a critical task: if it panics, the node stops. Otherwise the node would keep its session, and its
+/// partitions a leader that does nothing.
+fn spawn_critical(
+    tasks: &tokio_util::task::TaskTracker,
+    context: &Arc<Context>,
+    name: &'static str,
+    task: impl Future<Output = ()> + Send + 'static,
+) {
+    let (running, env) = (tokio::spawn(task), context.env.clone());
+    tasks.spawn(async move {
+        if running.await.is_err_and(|error| error.is_panic()) {
+            env.die(name, &io::Error::other("the task panicked"));
+        }
+    });
+}
+
+fn log_recovery(config: &NodeConfig, replicas: usize, report: &RecoveryReport) {
+    let path = config.data_dir.display();
+    let how = match (report.created, report.clean) {
+        (true, _) => "it is new".to_owned(),
+        (_, true) => "the node had stopped cleanly".to_owned(),
+        _ => format!("the node had not stopped cleanly; {} journal entries were replayed", report.replayed),
+    };
+    tracing::info!("opened the data directory {path} with {replicas} replicas: {how}");
+    if !report.damaged.is_empty() || !report.unknown.is_empty() {
+        tracing::warn!(damaged = ?report.damaged, unknown = ?report.unknown, "some logs need a repair");
+    }
+}
+
+async fn listen(env: &Arc<dyn Env>, addr: &str) -> Result<Box<dyn crate::env::Listener>, RunError> {
+    env.listen(addr).await.map_err(cannot_listen(addr))
+}
+
+fn cannot_listen(addr: &str) -> impl FnOnce(io::Error) -> RunError {
+    |error| RunError::Listen { addr: addr.to_owned(), error }
+}
+
+fn store_config(config: &NodeConfig, env: &dyn Env) -> StoreConfig {
+    use rand::SeedableRng;
+    let mut rng = rand::rngs::StdRng::seed_from_u64(env.fork_seed("directory"));
+    let new_directory_id = uuid::Builder::from_random_bytes(rand::RngExt::random(&mut rng)).into_uuid();
+    StoreConfig {
+        journal_file_bytes: config.journal_file_bytes,
+        journal_files_max: config.journal_files_max,
+        tail_cache_bytes: config.tail_cache_bytes as usize,
+        reserved_bytes: config.disk_reserved_bytes,
+        dedupe_buffer_bytes: config.log_cleaner_dedupe_buffer_size as usize,
+        dedup_keys_max: config.dedup_max_keys,
+        open_files_max: descriptors::segment_files(env.open_files().map(|(_, limit)| limit)),
+        ..StoreConfig::new(config.node_id, new_directory_id)
+    }
+}
+
+async fn start_raft(
+    config: &NodeConfig,
+    env: &Arc<dyn Env>,
+    connect: Connect,
+) -> Result<RaftHandle, RunError> {
+    let dir = config.data_dir.join("raft");
+    let raft = RaftConfig {
+        heartbeat_ms: config.raft_heartbeat.as_millis() as u64,
+        election_min_ms: config.raft_election_min.as_millis() as u64,
+        election_max_ms: config.raft_election_max.as_millis() as u64,
+        snapshot_entries: config.raft_snapshot_entries as u64,
+        fallback_addresses: config
+            .form_cluster
+            .iter()
+            .flat_map(|nodes| nodes.0.iter().map(|(id, addr)| (id.0, addr.to_string())))
+            .collect(),
+        keep_entries: config.raft_snapshot_entries as u64 / 5,
+        log: LogConfig { segment_bytes: config.raft_log_segment_bytes, ..LogConfig::default() },
+        upgrade_automatic: config.upgrade_automatic,
+        ..RaftConfig::new(config.node_id.0, dir.clone(), env.fork_seed("raft"))
+    };
+    RaftHandle::start(raft, env.disk(), env.workers(), env.state_store(&dir.join("state")), connect)
+        .await
+        .map_err(|error| RunError::Raft(error.to_string()))
+}
+
+fn serve_peers(
+    context: &Arc<Context>,
+    broker: &Arc<Broker>,
+    controller: &Arc<Controller>,
+    gate: &RaftGate,
+    listener: Box<dyn crate::env::Listener>,
+) -> impl Future<Output = ()> + use<> {
+    let service = PeerServer::new(PeerService { broker: broker.clone(), controller: controller.clone() })
+        .max_decoding_message_size(net::MAX_MESSAGE)
+        .max_encoding_message_size(net::MAX_MESSAGE);
+    let raft = context.raft.service();
+    let gate = gate.clone();
+    let guarded =
+        tonic::service::interceptor::InterceptedService::new(raft, move |request: tonic::Request<()>| {
+            if gate.is_open() {
+                Ok(request)
+            } else {
+                Err(tonic::Status::unavailable("this node has not entered its cluster yet"))
+            }
+        });
+    let router = net::server().add_service(service).add_service(guarded);
+    let stopping = context.stopping.clone();
+    let (accepting, connections) = peer_listener::start(broker.clone(), listener);
+    async move {
+        let serving = router.serve_with_incoming_shutdown(connections, stopping.cancelled());
+        let serving = async { tokio::join!(serving, accepting).0 };
+        until_stopped(serving, &stopping, "the peer listener ended").await;
+    }
+}
+
+fn serve_grpc(
+    context: &Arc<Context>,
+    broker: &Arc<Broker>,
+    groups: &Arc<Groups>,
+    controller: &Arc<Controller>,
+    listener: Box<dyn crate::env::Listener>,
+) -> impl Future<Output = ()> + use<> {
+    let operations = OperationsFront { broker: broker.clone(), controller: controller.clone() };
+    let front = GrpcFront { broker: broker.clone(), groups: groups.clone(), controller: controller.clone() };
+    let service = StrandlineServer::new(front).max_decoding_message_size(net::MAX_MESSAGE);
+    let router = net::server()
+        .trace_fn(spans::call_span)
+        .layer(FrontLayer::new(context.clone()))
+        .add_service(service)
+        .add_service(OperationsServer::new(operations))
+        .add_service(AccessServer::new(AccessFront { context: context.clone() }))
+        .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
+    let stopping = context.stopping.clone();
+    let acceptor = net::Acceptor::new("gRPC", listener, net::Limits::new(context.config.max_connections))
+        .with_tls(context.tls.listener(TlsListener::Grpc));
+    context.meters.add_listener(acceptor.connections());
+    async move {
+        let connections = net::incoming(acceptor);
+        let serving = router.serve_with_incoming_shutdown(connections, stopping.cancelled());
+        until_stopped(serving, &stopping, "the gRPC listener ended").await;
+    }
+}
+
+/// Serves until the node stops. Open requests then get a moment to finish; streams on which clients only wait
+/// must not delay the stop.
+async fn until_stopped(
+    serving: impl Future<Output = Result<(), tonic::transport::Error>>,
+    stopping: &CancellationToken,
+    ended: &'static str,
+) {
+    let stopped = async {
+        stopping.cancelled().await;
+        tokio::time::sleep(LAST_ANSWERS).await;
+    };
+    tokio::select! {
+        biased;
+        served = serving => if let Err(error) = served {
+            tracing::error!(%error, "{ended}");
+        },
+        () = stopped => {}
+    }
+}
+
+/// Transfers all leadership, unless no majority is left to agree on that.
+async fn stop_cleanly(context: &Arc<Context>, session: &Session) {
+    let deadline = context.config.shutdown_timeout / HAND_OVER_SHARE;
+    tracing::info!("shutting down; transferring leadership");
+    tokio::select! {
+        biased;
+        handed_over = tokio::time::timeout(deadline, hand_over(context, session, deadline)) => {
+            if handed_over.is_err() {
+                tracing::warn!("leadership was not transferred in time");
+            }
+        }
+        () = majority::lost(context) => {
+            tracing::info!("a majority of the nodes has stopped, so leadership cannot be transferred");
+        }
+    }
+}
+
+async fn hand_over(context: &Arc<Context>, session: &Session, deadline: Duration) {
+    if context.raft.is_leader()
+        && context.raft.voters().len() > 1
+        && let Err(error) = context.transfer_metadata_leadership(None).await
+    {
+        tracing::warn!(%error, "cannot transfer the metadata leadership");
+    }
+    if context.image().brokers.size() > 1 && !session.hand_over(deadline).await {
+        tracing::warn!("the leadership of partitions was not transferred in time");
+    }
+}
