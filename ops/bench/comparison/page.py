@@ -1,4 +1,4 @@
-"""The tables of a run as Markdown, and their place in the manual."""
+"""The figures of a run as Markdown, and their places in the manual and the README."""
 import textwrap
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -8,6 +8,7 @@ from comparison.results import FILE, OTHERS, SHARES, UNITS, Comparison, Results,
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
 PAGE, PICTURE = DOCS / "performance.md", DOCS / "images/comparison.svg"
+README = DOCS.parent.parent / "README.md"
 BEGIN, END = "<!-- Written by ops/bench/compare. -->\n", "<!-- End of what ops/bench/compare writes. -->\n"
 
 
@@ -42,17 +43,43 @@ def rows(found: Results, comparisons: list[Comparison], shown: Callable[[Spread]
             yield f"| {each.title} | {number(ours.median)}{unit} | {each.other}: {number(theirs.median)}{unit} | {shown(ratio)} |"
 
 
-def write(found: Results) -> None:
-    """Replaces the part between the marks of the page, and the picture."""
-    PICTURE.write_text(picture(found))
-    before, _, rest = PAGE.read_text().partition(BEGIN)
+def headline(found: Results) -> str:
+    """The README's figures."""
+    def figures(measure: str, figure: str, theirs: str = "kafka") -> tuple[str, str, str]:
+        each = next(each for each in OTHERS if (each.measure, each.figure, each.theirs) == (measure, figure, theirs))
+        ours, other, ratio = found.ours(each), found.theirs(each), found.ratio(each)
+        if not (ours and other and ratio):
+            raise SystemExit(f"the README needs {figure} of {measure} for strandline and {theirs}, which this run lacks")
+        return number(ours.median), number(other.median), f"{ratio.median:.1f}"
+
+    rate, _, to_kafka = figures("produce-1k", "mb_per_s")
+    *_, to_syncing_kafka = figures("produce-1k", "mb_per_s", "kafka-sync")
+    *_, with_small_records = figures("produce-100", "mb_per_s")
+    p50, their_p50, _ = figures("latency", "p50_ms")
+    p99, their_p99, _ = figures("latency", "p99_ms")
+    points = [f"{rate} MB/s of 1 KiB records through a Kafka client: {to_syncing_kafka} times as much as Apache Kafka if that "
+              f"syncs every write as well, and {to_kafka} times if it does not ({with_small_records} times with records of 100 bytes).",
+              f"Acknowledged after {p50} ms (p50) and {p99} ms (p99) at 500 records/s; "
+              f"Kafka without syncs: {their_p50} and {their_p99} ms."]
+    return "".join(textwrap.fill(point, 116, initial_indent="- ", subsequent_indent="  ") + "\n" for point in points) + "\n"
+
+
+def replace(page: Path, text: str) -> None:
+    """Replaces the part between the marks of a page."""
+    before, _, rest = page.read_text().partition(BEGIN)
     _, mark, after = rest.partition(END)
     if not mark:
-        raise SystemExit(f"{PAGE} lacks the line {BEGIN.strip()} or {END.strip()}")
+        raise SystemExit(f"{page} lacks the line {BEGIN.strip()} or {END.strip()}")
+    page.write_text(f"{before}{BEGIN}\n{text}{END}{after}")
+
+
+def write(found: Results) -> None:
+    """Writes the picture, the tables of the manual and the README's figures."""
+    PICTURE.write_text(picture(found))
     versions = found.versions
     setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, "
                f"NATS {versions['nats']}, librdkafka {versions['librdkafka']}. Each figure is the median of {len(found.rounds)} rounds, "
                "with the lowest and the highest in parentheses. A ratio above 1 means that Strandline is better. "
                f"`{FILE.relative_to(DOCS.parent.parent)}` has the figures of all rounds.")
-    text = f"\n{textwrap.fill(setting, 110)}\n\n![The ratios as bars](images/{PICTURE.name})\n\n{tables(found)}"
-    PAGE.write_text(before + BEGIN + text + END + after)
+    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](images/{PICTURE.name})\n\n{tables(found)}")
+    replace(README, headline(found))
