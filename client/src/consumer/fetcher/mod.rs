@@ -5,17 +5,19 @@
 //! Partitions whose last fetch returned records are fetched in requests of their own, apart from quiet ones.
 //! So the next request for a busy partition need not list all quiet partitions again.
 
-use super::progress::{AutoOffsetReset, Fetched, PlannedFetch};
+mod lookups;
+
+use super::progress::{Fetched, PlannedFetch};
 use super::shared::Shared;
 use crate::backoff::Backoff;
 use crate::connection::Connection;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::inner::Inner;
 use crate::stream::{self, BrokerStream, Kind};
-use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition, id_bytes, id_from, millis};
+use crate::types::{TopicId, TopicPartition, id_bytes, id_from, millis};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use lookups::{Committed, committed, look_up};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
@@ -38,8 +40,6 @@ const EVENTS_MAX: usize = 16;
 /// Number of consecutive failures of a partition after which a missing topic is reported to the application,
 /// and other errors are logged as warnings. The delay between them grows.
 const FAILURES_BEFORE_ERROR: u32 = 8;
-/// Largest expected difference between the clocks of producers and brokers.
-const CLOCK_DIFFERENCE: Duration = Duration::from_secs(60);
 /// Interval between checks whether a missing topic exists again.
 const LOOK_FOR_TOPIC_PERIOD: Duration = Duration::from_secs(1);
 
@@ -82,14 +82,6 @@ impl Kind for Fetch {
 
 /// A fetch with the topic's id and the leader epoch.
 type RoutedFetch = (PlannedFetch, TopicId, i32);
-/// The starting positions that a group has for partitions.
-struct Committed {
-    /// Topic ids by name.
-    topics: BTreeMap<Arc<str>, TopicId>,
-    offsets: BTreeMap<TopicPartition, OffsetAndMetadata>,
-    /// Partitions that were added after the group began, with a time before their first record.
-    added: BTreeMap<TopicPartition, i64>,
-}
 type CommittedAnswer = (Vec<(TopicPartition, u64)>, Result<Committed>);
 type LookupAnswer = (TopicPartition, u64, Result<(TopicId, i64)>);
 type Refreshed = (Vec<String>, Result<()>);
@@ -101,74 +93,6 @@ fn split(mut wants: Vec<RoutedFetch>) -> impl Iterator<Item = Vec<RoutedFetch>> 
         let group = std::mem::replace(&mut wants, rest);
         (!group.is_empty()).then_some(group)
     })
-}
-
-/// Looks up the offsets that the group has committed. The topic ids are read first. If a topic is created
-/// again in the meantime, the next fetch notices that its id has changed, and the partition starts anew.
-async fn committed(
-    inner: &Inner,
-    group: &str,
-    wanted: &[(TopicPartition, u64)],
-    reset: AutoOffsetReset,
-) -> Result<Committed> {
-    let mut topics = BTreeMap::new();
-    for (tp, _) in wanted {
-        if !topics.contains_key(&tp.topic) {
-            topics.insert(tp.topic.clone(), inner.topic(&tp.topic, false).await?.id);
-        }
-    }
-    let partitions: Vec<_> = wanted.iter().map(|(tp, _)| tp.clone()).collect();
-    let offsets = inner.fetch_offsets(group, &partitions).await?;
-    let missing: Vec<_> = partitions.into_iter().filter(|tp| !offsets.contains_key(tp)).collect();
-    let added = match reset {
-        AutoOffsetReset::Latest if !missing.is_empty() => added_since(inner, group, &missing).await?,
-        _ => BTreeMap::new(),
-    };
-    Ok(Committed { topics, offsets, added })
-}
-
-/// Returns those of `missing` that were added to their topic after the group began to read it, with a time
-/// before their first record. `Latest` was chosen before they existed, so their records are new to the group.
-///
-/// Partitions are only ever added behind the others, so this looks for commits below. A partition below another
-/// one with a commit existed already, and the group has left it out. One behind all commits may have existed, too:
-/// the time keeps the consumer from reading such a partition from the start of its log. It is that of the oldest
-/// commit, because other members may have committed again since the partition was added.
-async fn added_since(
-    inner: &Inner,
-    group: &str,
-    missing: &[TopicPartition],
-) -> Result<BTreeMap<TopicPartition, i64>> {
-    let topics: BTreeSet<&Arc<str>> = missing.iter().map(|tp| &tp.topic).collect();
-    let all = |topic: &Arc<str>| {
-        let topic = topic.clone();
-        (0..inner.partitions_of(&topic)).map(move |partition| TopicPartition::new(topic.clone(), partition))
-    };
-    let all: Vec<_> = topics.into_iter().flat_map(all).collect();
-    // By topic: the last partition with a commit, and the time of the oldest commit.
-    let mut known: BTreeMap<Arc<str>, (i32, i64)> = BTreeMap::new();
-    for (tp, commit) in inner.fetch_commits(group, &all).await? {
-        let (partition, time) = known.entry(tp.topic).or_insert((tp.partition, commit.commit_time_ms));
-        *partition = tp.partition.max(*partition);
-        *time = commit.commit_time_ms.min(*time);
-    }
-    let since = |tp: &TopicPartition| {
-        let (last, time) = known.get(&tp.topic).filter(|(_, time)| *time > 0)?;
-        let before = time.saturating_sub(i64::from(millis(CLOCK_DIFFERENCE)));
-        (tp.partition > *last).then(|| (tp.clone(), before.max(0)))
-    };
-    Ok(missing.iter().filter_map(since).collect())
-}
-
-/// Returns the offset that `spec` refers to, and the id of the topic in which it was looked up.
-async fn look_up(inner: &Inner, tp: &TopicPartition, spec: OffsetSpec) -> Result<(TopicId, i64)> {
-    let topic = inner.topic(&tp.topic, false).await?.id;
-    let offset = match inner.list_offset(tp, spec).await?.offset {
-        Some(offset) => offset,
-        // There is no record at or after the timestamp: start at the end.
-        None => inner.list_offset(tp, OffsetSpec::Latest).await?.offset.unwrap_or(0),
-    };
-    Ok((topic, offset))
 }
 
 pub(super) struct Fetcher {
