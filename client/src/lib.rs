@@ -16,14 +16,14 @@ mod login;
 mod metadata;
 #[cfg(test)]
 mod mock;
-#[cfg(test)]
-mod old_names_tests;
 mod producer;
 mod read;
 pub mod schemas;
 mod scram;
 mod settings;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod tls;
 mod types;
 

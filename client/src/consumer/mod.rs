@@ -412,8 +412,6 @@ impl Stream for Consumer {
 }
 
 #[cfg(test)]
-mod group_tests;
-#[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;

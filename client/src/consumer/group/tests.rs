@@ -1,8 +1,8 @@
 //! Consumers with a group, and topics that are deleted and created again, against a broker in memory.
 
-use super::*;
 use crate::ErrorCode;
 use crate::client::ClientBuilder;
+use crate::consumer::*;
 use crate::mock::{Broker, Fault};
 use crate::types::OffsetSpec;
 use async_trait::async_trait;

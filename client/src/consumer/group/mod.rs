@@ -394,3 +394,6 @@ impl Driver {
 pub(super) async fn execute_for_test(shared: &Arc<Shared>, steps: Vec<Step>) {
     Driver::new(shared.clone(), RebalanceProtocol::Cooperative).execute(steps).await;
 }
+
+#[cfg(test)]
+mod tests;
