@@ -4,7 +4,7 @@
 use crate::membership::lifecycle::identity::Twin;
 use std::io;
 use std::sync::Arc;
-use strandline_core::consumer_group::ConsumerGroupError;
+use strandline_core::group::consumer::ConsumerGroupError;
 use strandline_core::group::GroupError;
 use strandline_metadata::{AclOperation, Rejection, ResourceType};
 use strandline_record::{BrokerId, InvalidRecord, LeaderEpoch, Offset};

@@ -14,7 +14,6 @@
 
 pub mod access;
 pub mod clock;
-pub mod consumer_group;
 pub mod controller;
 pub mod disk;
 pub mod group;

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::consumer_group::assignor::{Assignee, AssignmentInput, Assignor};
+use strandline_core::group::consumer::assignor::{Assignee, AssignmentInput, Assignor};
 use strandline_metadata::Partitions;
 use strandline_metadata::command::tp;
 use strandline_record::{TopicId, TopicPartition};

@@ -9,7 +9,7 @@ use crate::consumer_world::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::consumer_group::*;
+use strandline_core::group::consumer::*;
 use strandline_core::group::{ProposalFailure, ReplyId};
 use strandline_metadata::{
     Command, CommitMember, CommittedOffset, ConsumerGroup, ConsumerMember, Partitions, Response,

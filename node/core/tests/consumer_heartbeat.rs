@@ -2,7 +2,7 @@
 
 use crate::consumer_world::*;
 use std::sync::Arc;
-use strandline_core::consumer_group::*;
+use strandline_core::group::consumer::*;
 use strandline_core::group::ProposalFailure;
 use strandline_metadata::{Partitions, Rejection, Response};
 

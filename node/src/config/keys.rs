@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline_core::access::SaslMechanism;
 use strandline_core::access::principal::MappingRules;
-use strandline_core::consumer_group::assignor::Assignor;
+use strandline_core::group::consumer::assignor::Assignor;
 use strandline_record::BrokerId;
 use uuid::Uuid;
 

@@ -6,7 +6,7 @@ use super::address::{FormCluster, HostPort, list};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_core::consumer_group::assignor::Assignor;
+use strandline_core::group::consumer::assignor::Assignor;
 use strandline_record::BrokerId;
 use uuid::Uuid;
 

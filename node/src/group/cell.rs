@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use strandline_core::consumer_group::{self, ConsumerGroupLimits, ConsumerGroupState, HeartbeatResult};
+use strandline_core::group::consumer::{self as consumer_group, ConsumerGroupLimits, ConsumerGroupState, HeartbeatResult};
 use strandline_core::group::{
     Answer, Effect, GroupLimits, GroupState, Now, ProposalFailure, ProposalId, ReplyId,
 };

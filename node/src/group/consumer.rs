@@ -6,7 +6,7 @@ use crate::error::ServeError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_core::consumer_group::{
+use strandline_core::group::consumer::{
     ConsumerGroupDescription, ConsumerGroupError, ConsumerGroupPhase, HeartbeatAnswer, HeartbeatRequest,
     HeartbeatResult, JOIN_EPOCH,
 };

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_core::consumer_group::{
+use strandline_core::group::consumer::{
     ClassicJoin, ClassicMember, ConsumerGroupError, ConsumerGroupState, migration,
 };
 use strandline_core::group::{

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strandline_core::consumer_group::ConsumerGroupLimits;
+use strandline_core::group::consumer::ConsumerGroupLimits;
 use strandline_core::group::{
     Answer, Effect, GroupDescription, GroupError, GroupLimits, GroupPhase, GroupState, JoinAnswer,
     JoinRequest, Now, ReplyId, SyncAnswer, SyncRequest, coordinator_for,

@@ -6,7 +6,7 @@ use super::cell::Coordinated;
 use crate::context::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::sync::Arc;
-use strandline_core::consumer_group::ConsumerGroupError;
+use strandline_core::group::consumer::ConsumerGroupError;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Command, CommittedOffset, GroupEpoch, Rejection};
 use strandline_record::{Generation, PartitionId, TopicId, TopicPartition};

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::consumer_group::*;
+use strandline_core::group::consumer::*;
 use strandline_core::group::{Now, ProposalFailure, ProposalId, ReplyId};
 use strandline_metadata::command::tp;
 use strandline_metadata::{

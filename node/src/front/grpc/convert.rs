@@ -3,7 +3,7 @@
 
 use crate::context::Context;
 use crate::error::ServeError;
-use strandline_core::consumer_group::ConsumerGroupError;
+use strandline_core::group::consumer::ConsumerGroupError;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Image, Rejection};
 use strandline_record::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};

@@ -4,7 +4,7 @@
 use super::api::Code;
 use crate::error::ServeError;
 use kafka_protocol::error::ResponseError::{self, *};
-use strandline_core::consumer_group::ConsumerGroupError;
+use strandline_core::group::consumer::ConsumerGroupError;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Rejection, ResourceType};
 

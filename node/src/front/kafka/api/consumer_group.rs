@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
-use strandline_core::consumer_group::{
+use strandline_core::group::consumer::{
     ConsumerGroupDescription, ConsumerGroupLimits, ConsumerGroupPhase, HeartbeatRequest, JOIN_EPOCH,
     LEAVE_TEMPORARILY_EPOCH, matching,
 };
