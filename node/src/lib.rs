@@ -22,7 +22,6 @@ pub use env::descriptors;
 pub use error::{RunError, ServeError};
 #[doc(hidden)]
 pub use front::fuzzing;
-pub use health::report::without_secrets;
 pub use health::{inspect, metrics};
 pub use membership::recover;
 pub use net::ServedIo;

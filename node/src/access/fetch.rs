@@ -1,6 +1,6 @@
 //! One GET request by https, for the keys of the identity provider.
 
-use crate::context::Context;
+use super::Access;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper::{Request, StatusCode, Uri, header};
@@ -22,12 +22,12 @@ const MAX_AUTHORITIES_BYTES: u64 = 16 << 20;
 const HTTPS: u16 = 443;
 
 /// Fetches a document of at most `max_bytes`. Does not follow redirects.
-pub async fn get(context: &Arc<Context>, url: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
+pub async fn get(access: &Access, url: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
     let uri: Uri = url.parse().map_err(|_| "it is not a URL".to_owned())?;
     let host = uri.host().ok_or("the URL has no host")?.to_owned();
     let name = host.trim_matches(['[', ']']).to_owned();
     let name = ServerName::try_from(name).map_err(|_| format!("{host} is not a host name"))?;
-    let roots = authorities(context).await?;
+    let roots = authorities(access).await?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -35,7 +35,7 @@ pub async fn get(context: &Arc<Context>, url: &str, max_bytes: usize) -> Result<
         .with_root_certificates(roots)
         .with_no_client_auth();
     let address = format!("{host}:{}", uri.port_u16().unwrap_or(HTTPS));
-    let connected = context.env.connect()(address.clone()).await;
+    let connected = access.env.connect()(address.clone()).await;
     let plain = connected.map_err(|error| format!("cannot connect to {address}: {error}"))?;
     let encrypted = TlsConnector::from(Arc::new(config)).connect(name, plain).await;
     let encrypted = encrypted.map_err(|error| format!("TLS with {address} failed: {error}"))?;
@@ -72,9 +72,9 @@ pub async fn get(context: &Arc<Context>, url: &str, max_bytes: usize) -> Result<
 }
 
 /// Reads the authorities that the system trusts, and those of `tls.ca.file`.
-async fn authorities(context: &Arc<Context>) -> Result<RootCertStore, String> {
-    let disk = context.env.disk();
-    let own = context.config.tls_ca_file.clone();
+async fn authorities(access: &Access) -> Result<RootCertStore, String> {
+    let disk = access.env.disk();
+    let own = access.config.tls_ca_file.clone();
     let read = move || {
         let mut roots = RootCertStore::empty();
         let system = AUTHORITIES
@@ -87,7 +87,7 @@ async fn authorities(context: &Arc<Context>) -> Result<RootCertStore, String> {
         }
         roots
     };
-    let roots = context.reads.run(read).await.ok_or("this node is shutting down")?;
+    let roots = access.reads.run(read).await.ok_or("this node is shutting down")?;
     if roots.is_empty() {
         return Err(
             "this system has no certificates of public authorities; install the package ca-certificates"

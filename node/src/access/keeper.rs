@@ -1,19 +1,21 @@
 //! Keeps what logins need current: the cluster's secret, the first password of super users, and the keys that
 //! verify tokens.
 
+use super::Access;
 use crate::config::TlsListener;
-use crate::context::{Context, PROPOSE_DEADLINE};
+use crate::env::metadata::PROPOSE_DEADLINE;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::access::CLUSTER_SECRET;
 use strandline_metadata::{Command, CredentialChange, MetadataVersion, ScramCredential, ScramMechanism};
+use tokio_util::sync::CancellationToken;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops. Does nothing in a cluster without logins and rules, unless its gRPC listener uses TLS:
 /// the next step is to demand logins, one node after another, and then all gateways need the secret.
-pub async fn keep(context: Arc<Context>) {
-    let (access, config) = (&context.access, &context.config);
+pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
+    let config = &access.config;
     let has_logins = access.login_required()
         || access.rules_apply()
         || config.super_user_password_file.is_some()
@@ -24,41 +26,40 @@ pub async fn keep(context: Arc<Context>) {
     }
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut images = context.raft.images();
+    let mut images = access.metadata.images();
     let mut reported = None;
     loop {
         // The secret is needed as soon as the cluster exists, so changes of the metadata count, too.
-        let waits_for_secret = super::login::cluster_secret(&context.image()).is_none();
+        let waits_for_secret = super::login::cluster_secret(&access.metadata.image()).is_none();
         let is_due = tokio::select! {
             biased;
-            () = context.stopping.cancelled() => return,
+            () = stopping.cancelled() => return,
             _ = interval.tick() => true,
             _ = images.changed(), if waits_for_secret => false,
         };
-        agree_on_secret(&context).await;
+        agree_on_secret(&access).await;
         if !is_due {
             continue;
         }
-        let problem = access.read_first_password(&context).await.err();
+        let problem = access.read_first_password().await.err();
         if problem != reported {
             if let Some(problem) = &problem {
                 tracing::error!("{problem}; the users in super.users cannot log in with it");
             }
             reported = problem;
         }
-        access.keys.refresh(&context).await;
-        access.audit.flush(context.now_ms());
+        access.keys.refresh(&access).await;
+        access.audit.flush(access.clock.now_ms());
     }
 }
 
 /// Proposes a secret if the cluster has none. The first one that is agreed on stays.
-async fn agree_on_secret(context: &Arc<Context>) {
-    let image = context.image();
+async fn agree_on_secret(access: &Access) {
+    let image = access.metadata.image();
     let can_have_one = image.cluster_id.is_some() && image.metadata_version >= MetadataVersion::V3;
     if !can_have_one || super::login::cluster_secret(&image).is_some() {
         return;
     }
-    let access = &context.access;
     let credential = ScramCredential {
         salt: access.random::<16>()[..].into(),
         iterations: strandline_metadata::access::MIN_SCRAM_ITERATIONS,
@@ -71,7 +72,7 @@ async fn agree_on_secret(context: &Arc<Context>) {
         credential: Some(credential),
     };
     let command = Command::AlterCredentials { changes: vec![change] };
-    if let Err(error) = context.propose(command, PROPOSE_DEADLINE).await {
+    if let Err(error) = access.metadata.propose(command, PROPOSE_DEADLINE).await {
         tracing::debug!(%error, "the cluster has no secret for its nodes yet");
     }
 }

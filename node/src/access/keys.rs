@@ -3,10 +3,8 @@
 //! They are read again every [`REFRESH`], and when a token names a key that is not known yet, at most once
 //! per [`AT_MOST_EVERY`]. If that fails, the old ones stay in use.
 
-use super::LoginError;
-use crate::config::NodeConfig;
-use crate::context::Context;
-use crate::health::report::without_secrets;
+use super::{Access, LoginError};
+use crate::config::without_secrets;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, KeyAlgorithm, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use parking_lot::Mutex;
@@ -22,9 +20,8 @@ const MAX_BYTES: u64 = 1 << 20;
 /// Time for an answer of the identity provider.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Keys {
-    source: Option<String>,
     known: Mutex<Known>,
     /// One reader at a time; the others wait for its result.
     reading: tokio::sync::Mutex<()>,
@@ -62,25 +59,17 @@ fn choose(keys: &[Jwk], id: Option<&str>) -> Option<Jwk> {
 }
 
 impl Keys {
-    pub fn new(config: &NodeConfig) -> Self {
-        Keys {
-            source: config.sasl_oauthbearer_jwks_endpoint_url.clone(),
-            known: Mutex::default(),
-            reading: tokio::sync::Mutex::default(),
-        }
-    }
-
     /// Returns the key that verifies a token.
     pub async fn find(
         &self,
-        context: &Arc<Context>,
+        access: &Access,
         id: Option<&str>,
         algorithm: Algorithm,
     ) -> Result<DecodingKey, LoginError> {
         let find = || choose(&self.known.lock().keys, id);
         let mut found = find();
         if found.is_none() {
-            self.read_if_older(context, AT_MOST_EVERY).await;
+            self.read_if_older(access, AT_MOST_EVERY).await;
             found = find();
         }
         let Some(found) = found else {
@@ -101,18 +90,18 @@ impl Keys {
     }
 
     /// Reads the keys again if they are old.
-    pub async fn refresh(&self, context: &Arc<Context>) {
+    pub async fn refresh(&self, access: &Access) {
         let has_keys = !self.known.lock().keys.is_empty();
-        self.read_if_older(context, if has_keys { REFRESH } else { AT_MOST_EVERY }).await;
+        self.read_if_older(access, if has_keys { REFRESH } else { AT_MOST_EVERY }).await;
     }
 
-    async fn read_if_older(&self, context: &Arc<Context>, age: Duration) {
-        let Some(source) = &self.source else { return };
+    async fn read_if_older(&self, access: &Access, age: Duration) {
+        let Some(source) = &access.config.sasl_oauthbearer_jwks_endpoint_url else { return };
         let _reading = self.reading.lock().await;
         if self.known.lock().read_at.is_some_and(|at| at.elapsed() < age) {
             return;
         }
-        let read = tokio::time::timeout(DEADLINE, read(context, source)).await;
+        let read = tokio::time::timeout(DEADLINE, read(access, source)).await;
         let read = read.unwrap_or_else(|_| Err(format!("no answer within {} s", DEADLINE.as_secs())));
         let mut known = self.known.lock();
         known.read_at = Some(Instant::now());
@@ -133,11 +122,11 @@ impl Keys {
     }
 }
 
-async fn read(context: &Arc<Context>, source: &str) -> Result<Vec<u8>, String> {
+async fn read(access: &Access, source: &str) -> Result<Vec<u8>, String> {
     if source.starts_with("https://") {
-        return super::fetch::get(context, source, MAX_BYTES as usize).await;
+        return super::fetch::get(access, source, MAX_BYTES as usize).await;
     }
-    let (disk, path) = (context.env.disk(), source.strip_prefix("file://").unwrap_or(source).to_owned());
-    let read = context.reads.run(move || disk.read_file(Path::new(&path), MAX_BYTES)).await;
+    let (disk, path) = (access.env.disk(), source.strip_prefix("file://").unwrap_or(source).to_owned());
+    let read = access.reads.run(move || disk.read_file(Path::new(&path), MAX_BYTES)).await;
     read.ok_or("this node is shutting down")?.map_err(|error| error.to_string())
 }

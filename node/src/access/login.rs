@@ -12,7 +12,6 @@
 //!   `super.user.password.file`, so that the first administrator can add the others.
 
 use super::{Access, Credentials, Door, Identity, LoginError, Secret};
-use crate::context::Context;
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use rand::Rng;
@@ -218,18 +217,15 @@ impl Access {
         host: &str,
         door: Door,
     ) -> Result<(Identity, Option<Proven>), LoginError> {
-        let Some(context) = self.context.upgrade() else {
-            return Err(LoginError::Unavailable("this node is shutting down".to_owned()));
-        };
         match credentials {
             Credentials::Password { user, password } => {
                 let claimed = Identity::user(&user, host).at(door);
-                match self.verify_password(&context, &claimed.host, &user, password).await {
+                match self.verify_password(&claimed.host, &user, password).await {
                     Ok(proven) => Ok((claimed, Some(proven))),
                     Err(error) => Err(self.refuse(&claimed, error).await),
                 }
             }
-            Credentials::Token(token) => match self.verify_token(&context, &token, host).await {
+            Credentials::Token(token) => match self.verify_token(&token, host).await {
                 Ok(identity) => Ok((identity.at(door), None)),
                 Err(error) => Err(self.refuse(&Identity::anonymous(host).at(door), error).await),
             },
@@ -239,7 +235,7 @@ impl Access {
     /// Audits and delays a failed login. Returns the same error.
     pub async fn refuse(&self, claimed: &Identity, error: LoginError) -> LoginError {
         if !error.may_retry() {
-            let now_ms = self.now_ms();
+            let now_ms = self.clock.now_ms();
             self.audit.login(claimed, Some(&error), now_ms);
             tokio::time::sleep(self.logins.failed(&claimed.host, now_ms)).await;
         }
@@ -248,18 +244,17 @@ impl Access {
 
     /// Audits a successful login on a connection.
     pub fn logged_in(&self, who: &Identity) {
-        self.audit.login(who, None, self.now_ms());
+        self.audit.login(who, None, self.clock.now_ms());
     }
 
     /// Refuses a login whose address has failed too often. [`Access::prove`] does so by itself.
     pub fn admit(&self, host: &str) -> Result<(), LoginError> {
-        self.logins.admit(host, self.now_ms())
+        self.logins.admit(host, self.clock.now_ms())
     }
 
     /// Whether a user still has the password with which it logged in.
     pub fn is_current(&self, user: &str, proven: &Proven) -> bool {
-        let credentials =
-            self.context.upgrade().and_then(|context| self.credentials_of(&context.image(), user));
+        let credentials = self.credentials_of(&self.metadata.image(), user);
         credentials.is_some_and(|known| proven.is_among(&known))
     }
 
@@ -282,32 +277,26 @@ impl Access {
     }
 
     /// Returns the credential that the password belongs to.
-    async fn verify_password(
-        &self,
-        context: &Arc<Context>,
-        host: &str,
-        user: &str,
-        password: Secret,
-    ) -> Result<Proven, LoginError> {
+    async fn verify_password(&self, host: &str, user: &str, password: Secret) -> Result<Proven, LoginError> {
         if user.len() > MAX_ACCESS_NAME_BYTES || password.expose().len() > MAX_PASSWORD_BYTES {
             return Err(LoginError::Failed);
         }
         let digest = self.logins.digest(user, password.expose());
-        let known = self.credentials_of(&context.image(), user);
+        let known = self.credentials_of(&self.metadata.image(), user);
         if let Some(proven) = known.as_ref().and_then(|known| self.logins.remembered(&digest, known)) {
             return Ok(proven);
         }
         let Ok(_waiting) = self.logins.waiting.try_acquire() else {
             return Err(LoginError::Busy(FIRST_DELAY));
         };
-        let mut proven = self.compare(context, host, user, &password, known.as_deref()).await?;
+        let mut proven = self.compare(host, user, &password, known.as_deref()).await?;
         if proven.is_none() {
-            if !self.read_newest(context).await {
+            if !self.read_newest().await {
                 return Err(not_newest());
             }
-            let newest = self.credentials_of(&context.image(), user);
+            let newest = self.credentials_of(&self.metadata.image(), user);
             if newest.is_some() && newest != known {
-                proven = self.compare(context, host, user, &password, newest.as_deref()).await?;
+                proven = self.compare(host, user, &password, newest.as_deref()).await?;
             }
         }
         let proven = proven.ok_or(LoginError::Failed)?;
@@ -317,7 +306,7 @@ impl Access {
 
     /// Waits until this node has the newest metadata, at most for twice [`NEWEST_METADATA`]. Logins share the look
     /// for it, which involves a majority of nodes: after a restart all clients log in at once.
-    async fn read_newest(&self, context: &Arc<Context>) -> bool {
+    async fn read_newest(&self) -> bool {
         let arrived = Instant::now();
         // The read has a time limit of its own. Otherwise logins that have waited long would all give up theirs.
         let waiting = tokio::time::timeout(NEWEST_METADATA, self.logins.looked_at.lock());
@@ -326,7 +315,7 @@ impl Access {
             return true;
         }
         let began = Instant::now();
-        let read = tokio::time::timeout(NEWEST_METADATA, context.linearize()).await;
+        let read = tokio::time::timeout(NEWEST_METADATA, self.metadata.linearize()).await;
         let is_newest = read.is_ok_and(|read| read.is_ok());
         if is_newest {
             *looked_at = Some(began);
@@ -339,13 +328,12 @@ impl Access {
     /// made up: an unknown user takes as long.
     async fn compare(
         &self,
-        context: &Arc<Context>,
         host: &str,
         user: &str,
         password: &Secret,
         known: Option<&UserCredentials>,
     ) -> Result<Option<Proven>, LoginError> {
-        let image = context.image();
+        let image = self.metadata.image();
         let candidates = ScramMechanism::ALL.map(|mechanism| {
             let credential = known.and_then(|known| known.get(&mechanism).cloned());
             let credential = credential.unwrap_or_else(|| self.made_up(&image, mechanism, user));
@@ -362,7 +350,7 @@ impl Access {
             };
             candidates.into_iter().find(is_proven)
         };
-        let compared = context.reads.run(verify).await;
+        let compared = self.reads.run(verify).await;
         compared.ok_or_else(|| LoginError::Unavailable("this node is shutting down".to_owned()))
     }
 
@@ -377,16 +365,13 @@ impl Access {
 
     /// Begins a SCRAM exchange for a user, who may not exist.
     pub async fn begin_scram(&self, mechanism: ScramMechanism, user: &str) -> Result<ScramLogin, LoginError> {
-        let Some(context) = self.context.upgrade() else {
-            return Err(LoginError::Unavailable("this node is shutting down".to_owned()));
-        };
         // Always, and not only for users that seem to be unknown: otherwise a new password would not count at
         // once, and the time of the answer would tell which users exist.
-        let if_wrong = match self.read_newest(&context).await {
+        let if_wrong = match self.read_newest().await {
             true => LoginError::Failed,
             false => not_newest(),
         };
-        let image = context.image();
+        let image = self.metadata.image();
         let known = self.credentials_of(&image, user);
         let known = known.and_then(|known| known.get(&mechanism).cloned());
         let credential = known.unwrap_or_else(|| self.made_up(&image, mechanism, user));
@@ -395,11 +380,10 @@ impl Access {
     }
 
     /// Reads the first password of super users, if its file has changed.
-    pub(super) async fn read_first_password(&self, context: &Arc<Context>) -> Result<(), String> {
-        let Some(path) = context.config.super_user_password_file.clone() else { return Ok(()) };
-        let (disk, file) = (context.env.disk(), path.clone());
-        let read =
-            context.reads.run(move || disk.read_file(Path::new(&file), MAX_PASSWORD_BYTES as u64)).await;
+    pub(super) async fn read_first_password(&self) -> Result<(), String> {
+        let Some(path) = self.config.super_user_password_file.clone() else { return Ok(()) };
+        let (disk, file) = (self.env.disk(), path.clone());
+        let read = self.reads.run(move || disk.read_file(Path::new(&file), MAX_PASSWORD_BYTES as u64)).await;
         let read = read.ok_or("this node is shutting down")?;
         let text = read.map_err(|error| format!("cannot read super.user.password.file {path}: {error}"))?;
         let text = String::from_utf8(text).map_err(|_| format!("{path} is not text"))?;
@@ -419,7 +403,7 @@ impl Access {
             };
             ScramMechanism::ALL.map(of).into()
         };
-        if let Some(credentials) = context.reads.run(derive).await {
+        if let Some(credentials) = self.reads.run(derive).await {
             let credentials = Arc::new(credentials);
             let mut first = self.logins.first_password.lock();
             *first = Some(FirstPassword { digest, credentials });

@@ -25,8 +25,10 @@ pub use login::{Proven, ScramLogin};
 pub use rights::Rights;
 
 use crate::config::{ClientAuthentication, NodeConfig};
-use crate::context::Context;
 use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::disk_reads::DiskReads;
+use crate::env::metadata::Metadata;
 use audit::Audit;
 use keys::Keys;
 use login::Logins;
@@ -34,23 +36,18 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use strandline_core::access::authorize::{Client, Operations, Rules};
-use strandline_core::access::principal::MappingRules;
 use strandline_metadata::{AclOperation, Command, ResourceType};
 
 /// Logins and rights at one node.
-#[derive(Debug)]
 pub struct Access {
-    /// The node that this belongs to.
-    context: Weak<Context>,
-    authentication: ClientAuthentication,
-    /// Whether the rules apply.
-    authorizer: bool,
-    /// `allow.everyone.if.no.acl.found`.
-    open: bool,
+    config: Arc<NodeConfig>,
+    env: Arc<dyn Env>,
+    reads: Arc<DiskReads>,
+    metadata: Metadata,
+    clock: Arc<Clock>,
     super_users: BTreeSet<Arc<str>>,
-    certificate_names: MappingRules,
     indexed: Mutex<Indexed>,
     /// For nonces and secrets; seeded with 256 random bits.
     rng: Mutex<StdRng>,
@@ -68,31 +65,38 @@ struct Indexed {
 }
 
 impl Access {
-    pub fn new(config: &NodeConfig, env: &dyn Env, context: Weak<Context>) -> Self {
-        let mut rng = StdRng::from_seed(env.secret_seed());
+    pub fn new(
+        config: &Arc<NodeConfig>,
+        env: &Arc<dyn Env>,
+        reads: &Arc<DiskReads>,
+        metadata: &Metadata,
+        clock: &Arc<Clock>,
+        secret_seed: [u8; 32],
+    ) -> Self {
+        let mut rng = StdRng::from_seed(secret_seed);
         Access {
-            context,
-            authentication: config.client_authentication,
-            authorizer: config.authorizer_enable,
-            open: config.allow_everyone_if_no_acl_found,
+            config: config.clone(),
+            env: env.clone(),
+            reads: reads.clone(),
+            metadata: metadata.clone(),
+            clock: clock.clone(),
             super_users: config.super_users.0.iter().cloned().collect(),
-            certificate_names: config.ssl_principal_mapping_rules.clone(),
             indexed: Mutex::default(),
             audit: Audit::new(config.audit_log),
             logins: Logins::new(&mut rng),
-            keys: Keys::new(config),
+            keys: Keys::default(),
             rng: Mutex::new(rng),
         }
     }
 
     /// Whether clients must log in (key `client.authentication`).
     pub fn login_required(&self) -> bool {
-        self.authentication == ClientAuthentication::Required
+        self.config.client_authentication == ClientAuthentication::Required
     }
 
     /// Whether the access rules apply (key `authorizer.enable`).
     pub fn rules_apply(&self) -> bool {
-        self.authorizer
+        self.config.authorizer_enable
     }
 
     /// Whether this may happen. True for everybody while `authorizer.enable` is false. Writes the audit line.
@@ -143,7 +147,7 @@ impl Access {
     }
 
     fn may_do_everything(&self, who: &Identity) -> bool {
-        !self.authorizer || who.is_node || self.is_super(&who.principal)
+        !self.rules_apply() || who.is_node || self.is_super(&who.principal)
     }
 
     /// Whether no rule holds for this principal (`super.users`).
@@ -161,29 +165,28 @@ impl Access {
         allowed: bool,
     ) {
         if self.is_audited(who) {
-            self.audit.decided(who, asked, operation, resource, allowed, self.now_ms());
+            self.audit.decided(who, asked, operation, resource, allowed, self.clock.now_ms());
         }
     }
 
     /// Writes audit lines about the users and rules that a client's command has changed.
     pub fn audit_changes(&self, who: &Identity, request: &str, command: &Command) {
         if self.is_audited(who) {
-            self.audit.changed(who, request, command, self.now_ms());
+            self.audit.changed(who, request, command, self.clock.now_ms());
         }
     }
 
     /// Without logins and rules there is nothing to audit: everybody is anonymous and may do everything.
     fn is_audited(&self, who: &Identity) -> bool {
-        !who.is_node && (self.authorizer || self.login_required())
+        !who.is_node && (self.rules_apply() || self.login_required())
     }
 
     /// Returns the current rules. They are arranged again after a change of the metadata.
     fn rules(&self) -> Arc<Rules> {
-        let Some(context) = self.context.upgrade() else { return Arc::default() };
-        let image = context.image();
+        let image = self.metadata.image();
         let mut indexed = self.indexed.lock();
         if indexed.changed_at.is_none_or(|at| at < image.access_changed_at) {
-            let rules = Arc::new(Rules::new(image.acls.iter(), self.open));
+            let rules = Arc::new(Rules::new(image.acls.iter(), self.config.allow_everyone_if_no_acl_found));
             *indexed = Indexed { changed_at: Some(image.access_changed_at), rules };
         }
         indexed.rules.clone()
@@ -192,14 +195,10 @@ impl Access {
     /// Maps the subject of a verified client certificate to an identity (`ssl.principal.mapping.rules`). A
     /// subject that no rule matches is anonymous.
     pub fn certificate_identity(&self, subject: &str, host: &str) -> Identity {
-        match self.certificate_names.apply(subject) {
+        match self.config.ssl_principal_mapping_rules.apply(subject) {
             Some(user) => Identity::user(&user, host),
             None => Identity::anonymous(host),
         }
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.context.upgrade().map_or(0, |context| context.now_ms())
     }
 
     /// Random bytes that nobody can guess.

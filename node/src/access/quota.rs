@@ -4,14 +4,13 @@
 //! takes more than the bucket contains is in debt, and its next request waits until the debt is paid:
 //!
 //! * A Kafka client is told the time with the response, and its connection is not read for as long.
-//! * A request of gRPC waits before it is processed ([`Quotas::paid`]). New connections do not help.
+//! * A request of gRPC waits before it is processed. New connections do not help.
 //! * For its HTTP callers, a gateway counts bytes and waits through gRPC (`CountTraffic`).
 //!
 //! The quota is selected in Kafka's order: user and client id, user and any client id, user, any user and
 //! client id, any user and any client id, any user, client id, any client id. Clients that have not logged in
 //! are the user `User:ANONYMOUS`.
 
-use crate::context::Context;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +19,6 @@ use strandline_metadata::Image;
 use strandline_metadata::quotas::{
     CONSUMER_BYTE_RATE, MAX_NAME_BYTES, PRODUCER_BYTE_RATE, QuotaEntity, QuotaName,
 };
-use tokio::time::Instant;
 
 /// Direction of record bytes. Each has a quota of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,41 +140,12 @@ impl Quotas {
     }
 
     /// Time until a client has paid for its earlier requests.
-    fn debt(&self, image: &Image, traffic: Traffic, client: Client<'_>, now_ms: u64) -> Duration {
+    pub fn debt(&self, image: &Image, traffic: Traffic, client: Client<'_>, now_ms: u64) -> Duration {
         let Some((key, rate)) = applies(image, traffic, client) else { return Duration::ZERO };
         self.buckets.lock().all.get_mut(&key).map_or(Duration::ZERO, |bucket| {
             bucket.refill(rate, now_ms);
             bucket.debt()
         })
-    }
-
-    /// Waits until a client of gRPC has paid for its earlier requests, at most for `limit`. Returns the time
-    /// waited.
-    pub async fn paid(
-        &self,
-        context: &Context,
-        traffic: Traffic,
-        client: Client<'_>,
-        limit: Duration,
-    ) -> Duration {
-        let began = Instant::now();
-        let mut waited = Duration::ZERO;
-        // Requests that wait at the same time continue one after the other, each adding to the debt.
-        loop {
-            let debt = self.debt(&context.image(), traffic, client, context.now_ms());
-            let wait = debt.min(limit.saturating_sub(waited));
-            if wait.is_zero() {
-                break;
-            }
-            tokio::time::sleep(wait).await;
-            waited = began.elapsed();
-        }
-        let meters = &context.meters.grpc;
-        match traffic {
-            Traffic::Produced => meters.produce.throttle(waited),
-            Traffic::Consumed => meters.fetch.throttle(waited),
-        }
-        waited
     }
 }
 

@@ -1,8 +1,7 @@
 //! The rights of one connection, remembered until the rules change. Produce and Fetch ask for the same few
 //! topics thousands of times a second.
 
-use super::{Asked, Identity, Resource};
-use crate::context::Context;
+use super::{Access, Asked, Identity, Resource};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,21 +34,21 @@ impl Rights {
     }
 
     /// Whether the client may write records to a topic. Audited once for each topic, until the rules change.
-    pub fn may_write(&self, context: &Context, topic: &str) -> bool {
-        self.of_topic(context, topic, AclOperation::Write)
+    pub fn may_write(&self, access: &Access, topic: &str) -> bool {
+        self.of_topic(access, topic, AclOperation::Write)
     }
 
     /// Whether the client may read records of a topic. Audited like writing.
-    pub fn may_read(&self, context: &Context, topic: &str) -> bool {
-        self.of_topic(context, topic, AclOperation::Read)
+    pub fn may_read(&self, access: &Access, topic: &str) -> bool {
+        self.of_topic(access, topic, AclOperation::Read)
     }
 
-    fn of_topic(&self, context: &Context, topic: &str, operation: AclOperation) -> bool {
-        if !context.access.rules_apply() {
+    fn of_topic(&self, access: &Access, topic: &str, operation: AclOperation) -> bool {
+        if !access.rules_apply() {
             return true;
         }
         let place = usize::from(operation == AclOperation::Write);
-        let changed_at = context.image().access_changed_at;
+        let changed_at = access.metadata.image().access_changed_at;
         {
             let mut known = self.known.lock();
             if known.changed_at != changed_at {
@@ -60,9 +59,9 @@ impl Rights {
             }
         }
         let asked = Asked::by(if operation == AclOperation::Write { "Produce" } else { "Fetch" });
-        let allowed = context.access.allows(&self.identity, asked, operation, Resource::Topic(topic));
+        let allowed = access.allows(&self.identity, asked, operation, Resource::Topic(topic));
         // A client can make up any number of long names.
-        if context.image().topic_by_name(topic).is_none() {
+        if access.metadata.image().topic_by_name(topic).is_none() {
             return allowed;
         }
         let mut known = self.known.lock();

@@ -7,11 +7,9 @@
 
 use super::login::cluster_secret;
 use super::{Access, Identity, LoginError, Secret};
-use crate::context::Context;
 use aws_lc_rs::hmac;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::{Map, Value};
-use std::sync::Arc;
 use strandline_core::access::scram;
 use strandline_metadata::access::MAX_ACCESS_NAME_BYTES;
 use strandline_record::BrokerId;
@@ -77,30 +75,24 @@ impl Access {
     /// A short-lived token with which the gateway inside a node calls any node of its cluster as
     /// [`Identity::node`]. `None` while the cluster has no secret for it ([`super::keep`]).
     pub fn internal_token(&self) -> Option<Secret> {
-        let context = self.context.upgrade()?;
-        let secret = cluster_secret(&context.image())?;
-        let claim = format!("{NODE_TOKEN}{}.{}", context.id, context.wall_clock_ms() + NODE_TOKEN_MS);
+        let secret = cluster_secret(&self.metadata.image())?;
+        let claim = format!("{NODE_TOKEN}{}.{}", self.config.node_id, self.clock.wall_ms() + NODE_TOKEN_MS);
         Some(Secret::new(format!("{claim}.{}", scram::encode(sign(&secret, &claim).as_ref()))))
     }
 
-    pub(super) async fn verify_token(
-        &self,
-        context: &Arc<Context>,
-        token: &Secret,
-        host: &str,
-    ) -> Result<Identity, LoginError> {
+    pub(super) async fn verify_token(&self, token: &Secret, host: &str) -> Result<Identity, LoginError> {
         let text = token.expose();
         if text.len() > MAX_TOKEN_BYTES {
             return Err(wrong(format!("the token has more than {MAX_TOKEN_BYTES} bytes")));
         }
         match text.starts_with(NODE_TOKEN) {
-            true => self.verify_node_token(context, text, host),
-            false => self.verify_jwt(context, text, host).await,
+            true => self.verify_node_token(text, host),
+            false => self.verify_jwt(text, host).await,
         }
     }
 
-    fn verify_node_token(&self, context: &Context, token: &str, host: &str) -> Result<Identity, LoginError> {
-        let Some(secret) = cluster_secret(&context.image()) else {
+    fn verify_node_token(&self, token: &str, host: &str) -> Result<Identity, LoginError> {
+        let Some(secret) = cluster_secret(&self.metadata.image()) else {
             return Err(LoginError::Unavailable(
                 "this node does not know the cluster's secret yet".to_owned(),
             ));
@@ -112,19 +104,14 @@ impl Access {
             Some((BrokerId(id.parse().ok()?), expires.parse::<i64>().ok()?))
         };
         let (id, expires_at_ms) = read().ok_or_else(|| wrong("the token of a node is not valid"))?;
-        if expires_at_ms < context.wall_clock_ms() {
+        if expires_at_ms < self.clock.wall_ms() {
             return Err(wrong("the token of a node has expired; are the clocks of the nodes right?"));
         }
         Ok(Identity { expires_at_ms: Some(expires_at_ms), ..Identity::node(id, host) })
     }
 
-    async fn verify_jwt(
-        &self,
-        context: &Arc<Context>,
-        token: &str,
-        host: &str,
-    ) -> Result<Identity, LoginError> {
-        let config = &context.config;
+    async fn verify_jwt(&self, token: &str, host: &str) -> Result<Identity, LoginError> {
+        let config = &self.config;
         let (Some(issuer), Some(audience)) =
             (&config.sasl_oauthbearer_expected_issuer, &config.sasl_oauthbearer_expected_audience)
         else {
@@ -137,7 +124,7 @@ impl Access {
         if !is_asymmetric(header.alg) {
             return Err(wrong(format!("tokens signed with {:?} are not accepted", header.alg)));
         }
-        let key = self.keys.find(context, header.kid.as_deref(), header.alg).await?;
+        let key = self.keys.find(self, header.kid.as_deref(), header.alg).await?;
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[issuer]);
         validation.set_audience(&audience.split(',').map(str::trim).collect::<Vec<_>>());
@@ -159,7 +146,7 @@ impl Access {
             })?;
         let read = Claims::read(&claims.claims, &config.sasl_oauthbearer_sub_claim_name);
         let Claims { user, expires_at_ms, valid_from_ms } = read.map_err(wrong)?;
-        let now_ms = context.wall_clock_ms();
+        let now_ms = self.clock.wall_ms();
         let expired_for = now_ms.saturating_sub(expires_at_ms);
         if expired_for >= CLOCK_SKEW_MS {
             let seconds = expired_for / 1000;

@@ -33,7 +33,7 @@ mod value;
 pub use address::{FormCluster, HostPort};
 pub use docs::{markdown, sample_toml};
 pub use keys::{KEYS, Key, NodeConfig, key};
-pub use security::{AuditLog, ClientAuthentication, Principals, TopicRights};
+pub use security::{AuditLog, ClientAuthentication, Principals, TopicRights, without_secrets};
 pub use source::{ConfigError, ConfigFile, Loaded, Origin, Problem, Sources, load, suggest};
 pub use strandline_core::access::principal::COMMON_NAME;
 /// The keys of topics that have an effect.

@@ -132,6 +132,23 @@ pub(super) fn check(config: &NodeConfig, mut refuse: impl FnMut(&'static str, St
     }
 }
 
+/// Hides the values of keys for secrets, and the user and password in addresses of other services.
+pub fn without_secrets(key: &str, value: &str) -> String {
+    let names_a_secret = ["password", "secret", "token"].iter().any(|word| key.contains(word));
+    if (names_a_secret && !key.ends_with(".file")) || value.to_ascii_lowercase().contains("password") {
+        return "(hidden)".to_owned();
+    }
+    let Some((scheme, rest)) = value.split_once("://") else { return value.to_owned() };
+    // A password may contain every character that ends another part of an address, so the last @ counts.
+    let (is_hidden, rest) = rest.rfind('@').map_or((false, rest), |at| (true, &rest[at..]));
+    // The name of a parameter may be written with escapes, and then be that of a password.
+    let (address, parameters) = rest.split_once('?').unwrap_or((rest, ""));
+    let is_escaped = |parameter: &str| parameter.split('=').next().is_some_and(|name| name.contains('%'));
+    let shown =
+        if parameters.split('&').any(is_escaped) { format!("{address}?(hidden)") } else { rest.to_owned() };
+    format!("{scheme}://{}{shown}", if is_hidden { "(hidden)" } else { "" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,5 +176,31 @@ mod tests {
         assert_eq!(parse("User:admin; User:CN=ops,O=acme;"), Ok(2));
         assert!(parse("admin").is_err());
         assert!(parse("User:").is_err());
+    }
+
+    #[test]
+    fn no_form_of_a_connection_string_shows_its_password() {
+        for (value, shown) in [
+            ("postgres://me:s3cret@db/events", "postgres://(hidden)@db/events"),
+            ("postgres://me:s3cret/x@db/events", "postgres://(hidden)@db/events"),
+            ("postgres://me:@s3cret@db:5432/events", "postgres://(hidden)@db:5432/events"),
+            ("postgres://me:a:s3cret@[::1]:5432/events", "postgres://(hidden)@[::1]:5432/events"),
+            (
+                "postgres://me:a?s3cret@one,two/events?sslmode=require",
+                "postgres://(hidden)@one,two/events?sslmode=require",
+            ),
+            ("postgres://me:a%40s3cret#@db", "postgres://(hidden)@db"),
+            ("postgres://me:a://s3cret@db", "postgres://(hidden)@db"),
+            ("postgres://db/events?user=me&password=s3cret", "(hidden)"),
+            ("postgres://db/events?pass%77ord=s3cret", "postgres://db/events?(hidden)"),
+            ("postgres://db/events?sslkey=/a.key&sslpassword=s3cret", "(hidden)"),
+            ("postgres:host=db user=me password='s3 cret'", "(hidden)"),
+            ("host=db PASSWORD = s3cret", "(hidden)"),
+            ("postgres://db/events", "postgres://db/events"),
+            ("postgres:host=db dbname=events", "postgres:host=db dbname=events"),
+            ("sqlite:/data/a@b/events", "sqlite:/data/a@b/events"),
+        ] {
+            assert_eq!(without_secrets("ingest.store", value), shown);
+        }
     }
 }

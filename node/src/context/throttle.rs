@@ -14,6 +14,19 @@ const BURST: Duration = Duration::from_millis(100);
 /// Longest pause, after which the limit is looked at again.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
+/// Limits for copying partitions to new replicas.
+#[derive(Debug)]
+pub struct CopyLimits {
+    pub sending: Throttle,
+    pub receiving: Throttle,
+}
+
+impl CopyLimits {
+    pub fn new(bytes_per_second: u64) -> Self {
+        CopyLimits { sending: Throttle::new(bytes_per_second), receiving: Throttle::new(bytes_per_second) }
+    }
+}
+
 /// Limits the bytes per second. Spending is never refused: a large batch leads to a longer pause after it.
 #[derive(Debug)]
 pub struct Throttle {

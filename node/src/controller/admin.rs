@@ -65,7 +65,7 @@ impl Controller {
 
     async fn create(&self, new: NewTopic, may_grow: bool) -> Result<Created, ServeError> {
         // An older image could lack a live broker, or still contain a topic that was deleted.
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let config = &self.context.config;
         let chosen = new.assignments.as_deref();
         let partitions = match chosen {
@@ -153,7 +153,7 @@ impl Controller {
     }
 
     pub async fn delete_topic(&self, name: &str) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let id = self.topic(&image, name)?.id;
         self.propose_and_wait(Command::DeleteTopic { id }).await
@@ -167,7 +167,7 @@ impl Controller {
         chosen: Option<Vec<Vec<BrokerId>>>,
         validate_only: bool,
     ) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let topic = self.topic(&image, name)?;
         let more = total.checked_sub(topic.partitions).unwrap_or(0);
@@ -216,7 +216,7 @@ impl Controller {
         unset: Vec<String>,
         validate_only: bool,
     ) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let known = self.topic(&image, name)?;
         let topic = known.id;
@@ -267,7 +267,7 @@ impl Controller {
         tp: TopicPartition,
         target: Option<Vec<BrokerId>>,
     ) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let command = match target {
             Some(target) => {
@@ -295,7 +295,7 @@ impl Controller {
     }
 
     pub async fn allocate_producer_ids(&self, count: u32) -> Result<i64, ServeError> {
-        match self.context.propose(Command::AllocateProducerIds { count }, DEADLINE).await? {
+        match self.context.metadata.propose(Command::AllocateProducerIds { count }, DEADLINE).await? {
             Response::ProducerIds { first, .. } => Ok(first),
             other => Err(ServeError::ProposalUnknown(format!("unexpected answer {other:?}"))),
         }
@@ -317,7 +317,7 @@ impl Controller {
 
     /// Proposes a command, and waits until this node's own image shows the change.
     pub(super) async fn propose_and_wait(&self, command: Command) -> Result<(), ServeError> {
-        self.context.propose(command, DEADLINE).await?;
+        self.context.metadata.propose(command, DEADLINE).await?;
         self.wait_for_own_change().await;
         Ok(())
     }
@@ -325,7 +325,7 @@ impl Controller {
     /// Waits until this node shows the change, for clients that ask it next. The change has been made either
     /// way.
     pub(super) async fn wait_for_own_change(&self) {
-        if let Err(error) = self.context.linearize().await {
+        if let Err(error) = self.context.metadata.linearize().await {
             tracing::debug!(%error, "this node may not show the change that it has just made yet");
         }
     }
@@ -334,13 +334,13 @@ impl Controller {
 
     /// Removes a node that is gone for good and holds no replicas any more.
     pub async fn unregister(&self, id: BrokerId) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         self.propose_and_wait(Command::UnregisterBroker { id }).await
     }
 
     /// Marks a node as leaving: its replicas move away, and it no longer becomes a leader.
     pub async fn begin_removal(&self, id: BrokerId) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let Some(broker) = image.broker(id) else {
             // Only the last step of an interrupted removal is left.
@@ -379,7 +379,7 @@ impl Controller {
                 tokio::time::sleep(DRAIN_LOOK).await;
                 continue;
             }
-            self.context.linearize().await?;
+            self.context.metadata.linearize().await?;
             let image = self.context.image();
             let Some(broker) = image.broker(id) else {
                 unregistered = true;
@@ -405,7 +405,7 @@ impl Controller {
             // Both in one step: otherwise a broker that still sends heartbeats would be unfenced in between.
             let fence = Command::FenceBroker { id, epoch: broker.epoch };
             let both = Command::Batch(vec![fence, Command::UnregisterBroker { id }]);
-            match self.context.propose(both, DEADLINE).await? {
+            match self.context.metadata.propose(both, DEADLINE).await? {
                 Response::Batch(answers) => {
                     if let Some(Response::Rejected(rejection)) = answers.into_iter().nth(1) {
                         return Err(ServeError::Rejected(rejection));

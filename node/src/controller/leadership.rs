@@ -28,7 +28,7 @@ impl Controller {
     /// Moves the leadership of a partition to an in-sync replica; `None`: to the preferred one. The new leader
     /// becomes the preferred one, otherwise it would lose the leadership again within seconds.
     pub async fn elect(&self, tp: TopicPartition, to: Option<BrokerId>) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let partition = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
         let to = to.unwrap_or(partition.replicas[0]);
@@ -39,7 +39,7 @@ impl Controller {
             ))));
         }
         let elect = Command::ElectLeader { tp, kind: Election::To(to) };
-        let elected = self.context.propose(elect, DEADLINE).await?;
+        let elected = self.context.metadata.propose(elect, DEADLINE).await?;
         // While replicas move, new ones must stay at the end of the list.
         let moves = partition.reassignment.is_some() || image.new_replicas.contains_key(&tp);
         if let Response::Partition(now) = elected
@@ -49,7 +49,7 @@ impl Controller {
             let others = now.replicas.iter().copied().filter(|id| *id != to);
             let replicas = [to].into_iter().chain(others).collect();
             let prefer = Command::SetReplicas { tp, partition_epoch: now.partition_epoch, replicas };
-            self.context.propose(prefer, DEADLINE).await?;
+            self.context.metadata.propose(prefer, DEADLINE).await?;
         }
         self.wait_for_own_change().await;
         Ok(())
@@ -64,7 +64,7 @@ impl Controller {
 
     /// Returns what an unclean election of this partition could choose, the most complete log first.
     pub async fn unclean_choices(&self, tp: TopicPartition) -> Result<Vec<UncleanChoice>, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let partition = leaderless(&image, tp)?;
         if image.metadata_version < MetadataVersion::V2 {
@@ -99,7 +99,7 @@ impl Controller {
 
     /// Elects a living replica although records may be lost: `to`, or the one with the most complete log.
     pub async fn elect_unclean(&self, tp: TopicPartition, to: Option<BrokerId>) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let partition = leaderless(&image, tp)?;
         if image.metadata_version < MetadataVersion::V2 {
@@ -150,7 +150,7 @@ impl Controller {
     /// ends.
     async fn force_any_election(&self, image: &Image, tp: TopicPartition) -> Result<(), ServeError> {
         let order = unclean_election_command(image, tp).ok_or(ServeError::UnknownPartition)?;
-        match self.context.propose(order, DEADLINE).await? {
+        match self.context.metadata.propose(order, DEADLINE).await? {
             Response::Batch(answers) => match answers.into_iter().nth(1) {
                 Some(Response::Rejected(rejection)) => Err(ServeError::Rejected(rejection)),
                 _ => {

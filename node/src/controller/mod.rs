@@ -241,7 +241,7 @@ impl Controller {
                     clocks.record(broker, beat.wall_clock_ms, now_ms);
                     clocks.time_ms(|id| image.broker(id).is_some(), image.brokers.size(), now_ms)
                 };
-                let disk = crate::health::disk::reported(&beat);
+                let disk = crate::context::disk::reported(&beat);
                 let others_flush_p99_micros = core.report_disk(broker, disk);
                 core.report_room(broker, beat.disk_room_bytes);
                 let beat = Heartbeat {
@@ -321,6 +321,7 @@ impl Controller {
                 Effect::Propose(command) => {
                     tracing::debug!(?command, "the controller proposes");
                     context
+                        .metadata
                         .propose_as_leader(command, PROPOSE_DEADLINE)
                         .await
                         .map(|_| ())

@@ -52,7 +52,7 @@ impl Controller {
         replicas: u32,
         dry_run: bool,
     ) -> Result<Vec<Move>, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         needs_version_3(&image, "changing the number of replicas")?;
         let known = image.topic_by_name(topic).ok_or_else(|| ServeError::UnknownTopic(topic.to_owned()))?;
@@ -79,7 +79,7 @@ impl Controller {
 
     /// Sets whether a node is cordoned. A cordoned node keeps its replicas and gets no new ones.
     pub async fn cordon(&self, id: BrokerId, cordoned: bool) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         needs_version_3(&self.context.image(), "cordoning a node")?;
         self.propose_all(vec![Command::SetCordoned { id, cordoned }]).await
     }
@@ -87,7 +87,7 @@ impl Controller {
     /// Moves the leadership away from a node, and with `replicas` the replicas as well. The node stays
     /// registered. [`Controller::undrain`] ends it. Returns the moves of replicas.
     pub async fn drain(&self, id: BrokerId, replicas: bool, dry_run: bool) -> Result<Vec<Move>, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let others = || image.brokers.values().filter(|b| b.id != id && !b.fenced && !b.draining);
         let command = match replicas {
@@ -137,7 +137,7 @@ impl Controller {
 
     /// Ends [`Controller::drain`]: the node leads again and takes new replicas. Moves under way go on.
     pub async fn undrain(&self, id: BrokerId) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let mut commands = vec![Command::SetDraining { id, draining: false }];
         if self.context.image().metadata_version >= MetadataVersion::V3 {
             commands.push(Command::SetStandby { id, standby: false });
@@ -159,7 +159,7 @@ impl Controller {
     /// Spreads replicas and preferred leaders by load, disk and rack. Only moves whose gain is worth the
     /// copying are made.
     pub async fn rebalance(&self, dry_run: bool) -> Result<Vec<Move>, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let disks = self.disks(&image).await;
         let fitness = fitness_of(&image, &disks, &self.sizes(&image).await);
@@ -238,7 +238,7 @@ impl Controller {
     /// restoring replicas and draining nodes: these end with [`Controller::set_replication`] and
     /// [`Controller::undrain`].
     pub async fn cancel_moves(&self, topic: Option<&str>) -> Result<usize, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let only = match topic {
             Some(name) => {
@@ -285,7 +285,7 @@ impl Controller {
     async fn propose_in_batches(&self, commands: Vec<Command>) -> Result<Vec<Response>, ServeError> {
         let mut answers = Vec::with_capacity(commands.len());
         for batch in commands.chunks(BATCH) {
-            match self.context.propose(Command::Batch(batch.to_vec()), DEADLINE).await? {
+            match self.context.metadata.propose(Command::Batch(batch.to_vec()), DEADLINE).await? {
                 Response::Batch(of_batch) => answers.extend(of_batch),
                 other => return Err(ServeError::ProposalUnknown(format!("unexpected answer {other:?}"))),
             }

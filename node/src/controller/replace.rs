@@ -33,7 +33,7 @@ impl Controller {
         with: Option<BrokerId>,
         dry_run: bool,
     ) -> Result<Vec<Move>, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let all: Vec<BrokerId> = std::iter::once(old).chain(also.iter().copied()).collect();
         match with {
             _ if with.is_some() && !also.is_empty() => {
@@ -75,16 +75,16 @@ impl Controller {
         let commands: Vec<Command> = changes.chain(marks).collect();
         for batch in commands.chunks(BATCH) {
             // A topic that was deleted meanwhile needs no move.
-            self.context.propose(Command::Batch(batch.to_vec()), DEADLINE).await?;
+            self.context.metadata.propose(Command::Batch(batch.to_vec()), DEADLINE).await?;
         }
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         Ok(moves)
     }
 
     /// Lets a node stay that is being drained or replaced: the moves away from it are cancelled.
     pub async fn keep(&self, id: BrokerId) -> Result<(), ServeError> {
         self.undrain(id).await?;
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let leaves = |target: &Vec<BrokerId>| !target.contains(&id);
         // A person has ordered these for another reason.
@@ -101,7 +101,7 @@ impl Controller {
             .map(|(tp, partition)| reassignment::cancel(&image, *tp, partition))
             .collect();
         for batch in cancelled.chunks(BATCH) {
-            self.context.propose(Command::Batch(batch.to_vec()), DEADLINE).await?;
+            self.context.metadata.propose(Command::Batch(batch.to_vec()), DEADLINE).await?;
         }
         Ok(())
     }

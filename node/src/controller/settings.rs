@@ -10,7 +10,8 @@
 //! reads them from its copy of the metadata.
 
 use crate::config::{self, NodeConfig};
-use crate::context::{Context, PROPOSE_DEADLINE};
+use crate::context::Context;
+use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -180,7 +181,7 @@ pub async fn alter(
             .map_err(|reason| ServeError::Rejected(Rejection::InvalidConfig { key: key.clone(), reason }))?;
     }
     // In an older image, a key that was just set through another node would have nothing to remove.
-    context.linearize().await?;
+    context.metadata.linearize().await?;
     let image = context.image();
     let is_changed = |key: &Arc<str>| image.node_configs.get(&node).is_some_and(|all| all.contains_key(key));
     let unset: BTreeSet<Arc<str>> = unset.into_iter().map(Arc::<str>::from).filter(is_changed).collect();
@@ -202,13 +203,13 @@ pub async fn alter(
     }
     let set = set.into_iter().map(|(key, value)| (Arc::from(key), Arc::from(value))).collect();
     let command = Command::AlterNodeConfigs { node, set, unset };
-    let done = context.propose(command.clone(), PROPOSE_DEADLINE).await;
+    let done = context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
     if !matches!(done, Err(ServeError::Rejected(_))) {
         audit(&command);
     }
     done?;
     // So that this node shows the change to the same client. The change is made even if this fails.
-    if let Err(error) = context.linearize().await {
+    if let Err(error) = context.metadata.linearize().await {
         tracing::debug!(%error, "this node may not show a changed setting yet");
     }
     Ok(())

@@ -2,8 +2,8 @@
 //! controller has the same facts from heartbeats.
 
 use super::{Controller, log_ends, operations};
+use crate::context::disk::size;
 use crate::error::ServeError;
-use crate::health::disk::size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl Controller {
 impl Controller {
     /// Refuses the removal of a node if no disk has room for its replicas. One that has begun goes on.
     pub async fn check_removal(&self, id: BrokerId) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         if image.broker(id).is_none_or(|broker| broker.draining) {
             return Ok(());

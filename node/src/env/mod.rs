@@ -2,12 +2,13 @@
 //! The product runs on [`RealEnv`]; the simulation passes another implementation to the same [`crate::run()`].
 //! Monotonic time comes from tokio, which a simulation controls anyway.
 
+pub(crate) mod clock;
 pub mod descriptors;
 pub(crate) mod disk_reads;
 pub(crate) mod hang_up;
+pub(crate) mod metadata;
 pub(crate) mod pool;
 
-use crate::env::hang_up;
 use futures::future::BoxFuture;
 use std::fmt::Debug;
 use std::io;

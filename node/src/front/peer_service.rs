@@ -2,8 +2,7 @@
 
 use crate::context::Context;
 use crate::controller::{Controller, SessionEvent, log_ends};
-use crate::error::RunError;
-use crate::membership::lifecycle::identity::Place;
+use crate::error::{Place, RunError};
 use crate::partition::broker::Broker;
 use futures::Stream;
 use prost::Message;
@@ -59,7 +58,7 @@ impl PeerService {
     async fn admit(&self, request: &JoinRequest) -> Result<Admission, Refusal> {
         let context = self.context();
         // Which directory an id belongs to must not be answered from old metadata.
-        context.linearize().await.map_err(|error| Refusal::Retry(error.to_string()))?;
+        context.metadata.linearize().await.map_err(|error| Refusal::Retry(error.to_string()))?;
         let term = context.raft.metrics().term;
         let image = context.image();
         let Some(cluster_id) = image.cluster_id else {
@@ -233,7 +232,7 @@ impl Peer for PeerService {
         let context = self.context();
         let request = request.into_inner();
         if request.confirm {
-            context.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            context.metadata.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
         }
         Ok(Response::new(self.answer_probe(BrokerId(request.broker_id))?))
     }

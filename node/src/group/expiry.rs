@@ -72,7 +72,7 @@ impl Groups {
         let Some(command) = watch.due(image, now_ms, interval, retention) else { return };
         let context = self.context.clone();
         tokio::spawn(async move {
-            if let Err(error) = context.propose(command, PROPOSE_DEADLINE).await {
+            if let Err(error) = context.metadata.propose(command, PROPOSE_DEADLINE).await {
                 tracing::debug!(%error, "cannot check committed offsets for expiry; trying again later");
             }
         });

@@ -10,23 +10,19 @@
 //!
 //! Nothing here waits for the disk on a thread of the runtime: a request for the health returns the last one.
 
-use crate::config::NodeConfig;
 use crate::context::Context;
+use crate::context::disk::space;
 use crate::env::disk_reads::DiskReads;
 use crate::env::hang_up;
-use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strandline_core::controller::ReportedDisk;
-use strandline_core::disk::{DiskHealth, DiskLimits, DiskMonitor, DiskSample};
+use strandline_core::disk::{DiskHealth, DiskSample};
 use strandline_metrics::Reading;
+use strandline_storage::Store;
 use strandline_storage::disk::{Disk, LENGTHY_FACTOR, ReadFailure, StallAlarm};
-use strandline_storage::{Store, StoreSpace};
-use strandline_wire::peer::SessionBeat;
-use strandline_wire::v1::{self, DiskReport};
 use tokio::time::Instant;
 
 /// Interval between two samples.
@@ -39,186 +35,6 @@ const INTERVALS: usize = 6;
 const PULSE_LOST: Duration = Duration::from_secs(2);
 /// Time for which a failed read counts against the disk.
 const READ_FAILURE_COUNTS: Duration = Duration::from_secs(60);
-
-/// The observed disk of a node.
-#[derive(Debug)]
-pub struct NodeDisk {
-    observed: Mutex<Observed>,
-    stalled: AtomicBool,
-    /// Time of the last sample by the disk's clock, in milliseconds.
-    pulse: Arc<AtomicU64>,
-    /// Size of `orphaned/` at the last count.
-    orphaned_bytes: AtomicU64,
-}
-
-#[derive(Debug)]
-struct Observed {
-    monitor: DiskMonitor,
-    sample: DiskSample,
-    /// Operation that does not return or has failed, in words.
-    detail: String,
-    flush_p99_us: u64,
-    others_p99_us: u64,
-}
-
-impl NodeDisk {
-    /// Begins with what the store has measured when it was opened.
-    pub fn new(config: &NodeConfig, store: &Store) -> Self {
-        let limits = DiskLimits {
-            headroom_bytes: config.disk_leader_headroom_bytes,
-            slow_us: config.disk_slow.as_micros() as u64,
-            stall_ms: config.disk_stall.as_millis() as u64,
-        };
-        let sample = space(store.space(), 0);
-        let monitor = DiskMonitor::new(limits, sample, 0);
-        let (flush_p99_us, others_p99_us) = (0, 0);
-        let observed = Observed { monitor, sample, detail: String::new(), flush_p99_us, others_p99_us };
-        NodeDisk {
-            observed: Mutex::new(observed),
-            stalled: AtomicBool::new(false),
-            pulse: Arc::default(),
-            orphaned_bytes: AtomicU64::new(0),
-        }
-    }
-
-    pub fn health(&self) -> DiskHealth {
-        self.observed.lock().monitor.health()
-    }
-
-    /// Whether the disk does not answer right now. Unlike the health it is over at once.
-    pub fn is_stalled(&self) -> bool {
-        self.stalled.load(Ordering::Relaxed)
-    }
-
-    /// Space that new replicas may take up.
-    pub fn room_bytes(&self) -> u64 {
-        let observed = self.observed.lock();
-        observed.monitor.room_bytes(&observed.sample)
-    }
-
-    /// Adds the disk's state to a heartbeat.
-    pub fn describe(&self, beat: &mut SessionBeat) {
-        let observed = self.observed.lock();
-        let health = observed.monitor.health();
-        // Controllers of the first release know only this.
-        beat.disk_full = health >= DiskHealth::Full;
-        beat.disk_health = to_wire(health).into();
-        beat.flush_p99_micros = observed.flush_p99_us;
-        beat.disk_room_bytes = Some(observed.monitor.room_bytes(&observed.sample));
-    }
-
-    /// Notes how long syncs take on the other nodes, as the controller says.
-    pub fn compare(&self, others_p99_us: u64) {
-        self.observed.lock().others_p99_us = others_p99_us;
-    }
-}
-
-fn to_wire(health: DiskHealth) -> v1::DiskHealth {
-    match health {
-        DiskHealth::Healthy => v1::DiskHealth::DiskHealthy,
-        DiskHealth::NearlyFull => v1::DiskHealth::DiskNearlyFull,
-        DiskHealth::Slow => v1::DiskHealth::DiskSlow,
-        DiskHealth::Full => v1::DiskHealth::DiskFull,
-        DiskHealth::Stalled => v1::DiskHealth::DiskStalled,
-    }
-}
-
-/// Reads the disk's state from a heartbeat.
-pub fn reported(beat: &SessionBeat) -> ReportedDisk {
-    let health = match v1::DiskHealth::try_from(beat.disk_health) {
-        Ok(v1::DiskHealth::DiskHealthy) => DiskHealth::Healthy,
-        Ok(v1::DiskHealth::DiskNearlyFull) => DiskHealth::NearlyFull,
-        Ok(v1::DiskHealth::DiskFull) => DiskHealth::Full,
-        Ok(v1::DiskHealth::DiskStalled) => DiskHealth::Stalled,
-        // A newer release may know more that is wrong with a disk.
-        Ok(v1::DiskHealth::DiskSlow) | Err(_) => DiskHealth::Slow,
-    };
-    ReportedDisk {
-        health,
-        flush_p99_us: beat.flush_p99_micros,
-        replicas_without_keys: beat.replicas_without_keys,
-    }
-}
-
-/// The state of this node's disk, for people and metrics. Asks the disk nothing.
-pub fn report(context: &Context) -> DiskReport {
-    let observed = context.disk.observed.lock();
-    let health = observed.monitor.health();
-    DiskReport {
-        path: context.config.data_dir.display().to_string(),
-        health: to_wire(health).into(),
-        total_bytes: observed.sample.total_bytes,
-        free_bytes: observed.sample.free_bytes,
-        reason: observed.reason(&context.config),
-        flush_p99_micros: observed.flush_p99_us,
-        orphaned_bytes: context.disk.orphaned_bytes.load(Ordering::Relaxed),
-    }
-}
-
-fn space(space: StoreSpace, refused_before: u64) -> DiskSample {
-    // Before the first measurement nothing is known that speaks against the disk.
-    let measured = space.total_bytes > 0;
-    DiskSample {
-        total_bytes: space.total_bytes,
-        free_bytes: if measured { space.free_bytes } else { u64::MAX },
-        reserved_bytes: space.reserved_bytes,
-        refused: space.refused > refused_before,
-        ..DiskSample::default()
-    }
-}
-
-/// A size for people.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let unit = (0..UNITS.len()).rev().find(|unit| bytes >> (10 * unit) > 0).unwrap_or(0);
-    match unit {
-        0 => format!("{bytes} B"),
-        _ => format!("{:.1} {}", bytes as f64 / (1_u64 << (10 * unit)) as f64, UNITS[unit]),
-    }
-}
-
-impl Observed {
-    /// Says what is wrong, with the values and the configuration key that decides, then what to do.
-    fn reason(&self, config: &NodeConfig) -> String {
-        let (path, sample) = (config.data_dir.display(), &self.sample);
-        let free = format!("{} of {} are free", size(sample.free_bytes), size(sample.total_bytes));
-        match self.monitor.health() {
-            DiskHealth::Healthy => String::new(),
-            DiskHealth::NearlyFull => format!(
-                "the disk with {path} is nearly full: {free}, and other nodes lead in place of this one below {} \
-                 (disk.reserved.bytes and disk.leader.headroom.bytes); free space, shorten the retention of topics, \
-                 or move replicas away with `strandline cluster rebalance`",
-                size(self.monitor.leads_above_bytes(sample))
-            ),
-            DiskHealth::Full if sample.free_bytes > sample.reserved_bytes => format!(
-                "writes to the disk with {path} found no space a moment ago, although {free}; if that stays so, check \
-                 inodes (`df -i`) and quotas"
-            ),
-            DiskHealth::Full => format!(
-                "the disk with {path} is full: {free}, and the node refuses records below {} (disk.reserved.bytes); \
-                 free space, shorten the retention of topics, or move replicas away with `strandline cluster rebalance`",
-                size(sample.reserved_bytes)
-            ),
-            DiskHealth::Slow if !self.detail.is_empty() => {
-                format!("reads from the disk with {path} fail: {}; replace the disk", self.detail)
-            }
-            DiskHealth::Slow => format!(
-                "the disk with {path} is slow: one sync in a hundred takes {} ms or more, on the other nodes {} ms \
-                 (disk.slow.ms is {}); check the device and what else uses it",
-                self.flush_p99_us / 1000,
-                self.others_p99_us / 1000,
-                config.disk_slow.as_millis()
-            ),
-            DiskHealth::Stalled => format!(
-                "the disk with {path} does not answer: {} (disk.stall.ms is {}); the process ends after {} s \
-                 (disk.hang.timeout.ms); check the device and the kernel's log (dmesg)",
-                if self.detail.is_empty() { "it hung a moment ago" } else { self.detail.as_str() },
-                config.disk_stall.as_millis(),
-                config.disk_hang_timeout.as_secs_f64()
-            ),
-        }
-    }
-}
 
 /// Times of the syncs in the last intervals.
 #[derive(Debug, Default)]
@@ -459,7 +275,7 @@ fn tell(context: &Context, health: DiskHealth) {
         (DiskHealth::Stalled, "disk:stalled"),
     ] {
         if kind == health {
-            context.problems.set_unlisted(key, report(context).reason);
+            context.problems.set_unlisted(key, context.disk.report(&context.config).reason);
         } else {
             context.problems.clear(key);
         }
@@ -471,6 +287,7 @@ mod tests {
     use super::*;
     use futures::future::FutureExt;
     use futures::stream::{FuturesUnordered, StreamExt};
+    use parking_lot::Mutex;
     use std::sync::mpsc;
     use strandline_metrics::{Histogram, LATENCY};
     use strandline_storage::disk::{DiskCondition, SimDisk};
@@ -542,10 +359,5 @@ mod tests {
         assert_eq!(measurement.lasted(), Duration::from_secs(5));
         drop(statvfs);
         measurement.done.await;
-    }
-
-    #[test]
-    fn sizes_are_readable() {
-        assert_eq!([size(0), size(1023), size(1536), size(5 << 40)], ["0 B", "1023 B", "1.5 KiB", "5.0 TiB"]);
     }
 }

@@ -8,8 +8,9 @@ use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use std::sync::Arc;
 use strandline_metadata::Image;
-use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
+use strandline_record::{BrokerEpoch, BrokerId, Offset, TopicPartition};
 
+pub use crate::partition::{PartitionOffsets, ReplicaRole};
 pub use strandline_raft::Metrics as RaftMetrics;
 
 /// Handle to a running node, from [`crate::run_observed`]. Holding it keeps the node's memory alive, but not
@@ -18,34 +19,6 @@ pub use strandline_raft::Metrics as RaftMetrics;
 pub struct Inspect {
     context: Arc<Context>,
     broker: Arc<Broker>,
-}
-
-/// Role of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaRole {
-    Idle,
-    Leader { epoch: LeaderEpoch },
-    Follower { leader: BrokerId, epoch: LeaderEpoch },
-}
-
-/// Role and offsets of one replica. `log_start ≤ high_watermark ≤ log_end` and `flushed_end ≤ log_end` hold
-/// in each role.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionOffsets {
-    pub tp: TopicPartition,
-    pub role: ReplicaRole,
-    /// First offset kept.
-    pub log_start: Offset,
-    /// Next offset to be written.
-    pub log_end: Offset,
-    /// Records below are durable on this replica, as far as the topic's flush mode promises.
-    pub flushed_end: Offset,
-    /// Records below are visible to consumers, as far as this replica knows.
-    pub high_watermark: Offset,
-    /// On the leader: the committed in-sync replicas and those of a pending change. Empty otherwise.
-    pub maximal_isr: Vec<BrokerId>,
-    /// Whether the log is marked as damaged from some offset on.
-    pub damaged: bool,
 }
 
 impl Inspect {

@@ -7,9 +7,8 @@
 //! just joined, does not take itself for removed because it asked a node that lags behind.
 
 use crate::context::Context;
-use crate::error::RunError;
+use crate::error::{Claim, Place, RunError};
 use crate::membership::lifecycle;
-use crate::membership::lifecycle::identity::{Claim, Place, Twin};
 use crate::membership::session::Session;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -68,7 +67,7 @@ async fn wait_until_told(context: &Arc<Context>, session: &Session) -> RunError 
             }
             Some(Dismissal::Replaced(other)) => {
                 let claim = if context.broker_epoch().is_some() { Claim::TookOver } else { Claim::RanLater };
-                return RunError::Twin(Box::new(Twin::new(context, claim, other)));
+                return RunError::Twin(Box::new(context.twin(claim, other)));
             }
             Some(Dismissal::Outdated(error)) => return error,
             None => pause = (pause * 2).min(ASK_AGAIN_MAX),

@@ -166,7 +166,7 @@ impl Session {
 
 /// Compares the node's clock with the cluster's, and logs a difference with its consequences.
 fn compare_clock(context: &Context, cluster_ms: Option<i64>) {
-    match context.compare_clock(cluster_ms) {
+    match context.clock.compare(cluster_ms, &context.store) {
         None => {}
         Some(ClockNotice::Agrees) => tracing::info!("the clock of this node agrees with the cluster again"),
         Some(ClockNotice::Off { by_ms }) => tracing::error!(

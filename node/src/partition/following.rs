@@ -222,7 +222,7 @@ impl Partition {
                 NextFetch::None
             }
             Action::Append { base } => {
-                let now_ms = self.context.wall_clock_ms();
+                let now_ms = self.context.clock.wall_ms();
                 let ages =
                     data.key_ends.iter().copied().zip(data.key_ages_ms.iter().copied()).collect::<Vec<_>>();
                 let appended = self.log.append_copied(batches, now_ms, &ages);

@@ -15,7 +15,6 @@
 
 pub mod broker;
 mod damage;
-pub mod dedup;
 mod delete_records;
 mod feed;
 mod flush;
@@ -36,6 +35,7 @@ mod wait;
 
 pub use following::NextFetch;
 pub use metrics::{LeaderMetrics, PartitionMetrics};
+pub use offsets::{PartitionOffsets, ReplicaRole};
 pub use produce::{Acks, Completion, ProduceCall, ProduceResult, Produced};
 pub use read::{Fetched, ReadRequest};
 pub use schema_ids::CatchUp;
@@ -387,7 +387,7 @@ impl Partition {
     fn propose(&self, command: Command) {
         let Some(partition) = self.this.upgrade() else { return };
         tokio::spawn(async move {
-            let answer = partition.context.propose(command, ALTER_DEADLINE).await;
+            let answer = partition.context.metadata.propose(command, ALTER_DEADLINE).await;
             let now_ms = partition.context.now_ms();
             let mut deferred = DeferredActions::default();
             {
@@ -534,7 +534,7 @@ impl Partition {
 
     /// Reads further idempotency keys from the log. Returns whether there may be more.
     pub async fn read_keys(&self, max_bytes: usize) -> bool {
-        let now_ms = self.context.wall_clock_ms();
+        let now_ms = self.context.clock.wall_ms();
         match self.on_reader(move |log| log.catch_up_dedup(max_bytes, now_ms)).await {
             Ok(done) => !done,
             Err(error) => {

@@ -2,10 +2,37 @@
 
 use super::{Partition, RoleState};
 use crate::error::ServeError;
-use crate::health::inspect::{PartitionOffsets, ReplicaRole};
 use bytes::Bytes;
 use strandline_core::controller::LogEnd;
-use strandline_record::{LeaderEpoch, Offset};
+use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+
+/// Role of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaRole {
+    Idle,
+    Leader { epoch: LeaderEpoch },
+    Follower { leader: BrokerId, epoch: LeaderEpoch },
+}
+
+/// Role and offsets of one replica. `log_start ≤ high_watermark ≤ log_end` and `flushed_end ≤ log_end` hold
+/// in each role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionOffsets {
+    pub tp: TopicPartition,
+    pub role: ReplicaRole,
+    /// First offset kept.
+    pub log_start: Offset,
+    /// Next offset to be written.
+    pub log_end: Offset,
+    /// Records below are durable on this replica, as far as the topic's flush mode promises.
+    pub flushed_end: Offset,
+    /// Records below are visible to consumers, as far as this replica knows.
+    pub high_watermark: Offset,
+    /// On the leader: the committed in-sync replicas and those of a pending change. Empty otherwise.
+    pub maximal_isr: Vec<BrokerId>,
+    /// Whether the log is marked as damaged from some offset on.
+    pub damaged: bool,
+}
 
 impl Partition {
     pub fn offsets(&self) -> PartitionOffsets {

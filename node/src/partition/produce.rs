@@ -109,7 +109,7 @@ impl Partition {
         })?;
         let epoch = leading.core.epoch();
         let log_start = leading.core.log_start();
-        let now_ms = self.context.wall_clock_ms();
+        let now_ms = self.context.clock.wall_ms();
         match checked.and_then(|checked| self.log.append_checked(checked, epoch, now_ms)) {
             // Every record was a duplicate: the answer waits until the first copies are durable.
             Ok(appended) if !appended.written => {

@@ -148,7 +148,7 @@ impl Partition {
         };
         let ages = match &read {
             Ok(batches) if !batches.is_empty() => {
-                self.log.key_ages(outstanding.from, end, self.context.wall_clock_ms())
+                self.log.key_ages(outstanding.from, end, self.context.clock.wall_ms())
             }
             _ => Vec::new(),
         };

@@ -47,7 +47,7 @@ impl Partition {
         leading.core.check_produce(Acks::All).map_err(refused)?;
         let epoch = leading.core.epoch();
         let log_start = leading.core.log_start();
-        let now_ms = self.context.wall_clock_ms();
+        let now_ms = self.context.clock.wall_ms();
         let appended = checked
             .and_then(|checked| self.log.append_backup(checked, epoch, now_ms))
             .map_err(|error| self.append_error(error))?;

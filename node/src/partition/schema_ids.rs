@@ -62,8 +62,7 @@ impl Partition {
             return (checked, Some(error));
         }
         // Boxed, so that the usual request does not carry this future.
-        let reading =
-            Box::pin(tokio::time::timeout(CATCH_UP_DEADLINE, self.context.registry.catch_up(&self.context)));
+        let reading = Box::pin(tokio::time::timeout(CATCH_UP_DEADLINE, self.context.registry.catch_up()));
         let caught_up = reading.await.ok().and_then(Result::ok).ok_or_else(|| {
             let why = "a schema id is unknown here, and this node cannot ask for the latest schemas; nothing was \
                 appended, try again";

@@ -31,8 +31,11 @@ pub use read::{Entry, ReadRequest, Selector};
 pub use register::Registration;
 pub use settings::key;
 
-use crate::access::Identity;
-use crate::context::{Context, PROPOSE_DEADLINE};
+use crate::access::{Access, Identity};
+use crate::config::NodeConfig;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::metadata::{Metadata, PROPOSE_DEADLINE};
 use crate::env::pool::{Pool, Threads};
 use crate::error::ServeError;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,6 +46,7 @@ use strandline_metadata::{Command, Delta, Image, MetadataVersion, Rejection, Res
 use strandline_metrics::Counter;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 /// Time for a majority to confirm that this node's image is current. It outlasts an election.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(3);
@@ -58,8 +62,13 @@ const REQUEST_BYTES: usize = 16 << 10;
 const QUEUES: usize = 32;
 
 /// The part of the registry that each node has for itself.
-#[derive(Debug)]
 pub struct Registry {
+    config: Arc<NodeConfig>,
+    env: Arc<dyn Env>,
+    access: Arc<Access>,
+    metadata: Metadata,
+    clock: Arc<Clock>,
+    stopping: CancellationToken,
     /// Number of reads of Raft's index that have begun.
     reads_begun: AtomicU64,
     /// Number of the last read that succeeded. The task that reads holds the lock.
@@ -75,9 +84,22 @@ pub struct Registry {
     pub incompatible: Counter,
 }
 
-impl Default for Registry {
-    fn default() -> Self {
+impl Registry {
+    pub fn new(
+        config: &Arc<NodeConfig>,
+        env: &Arc<dyn Env>,
+        access: &Arc<Access>,
+        metadata: &Metadata,
+        clock: &Arc<Clock>,
+        stopping: &CancellationToken,
+    ) -> Self {
         Registry {
+            config: config.clone(),
+            env: env.clone(),
+            access: access.clone(),
+            metadata: metadata.clone(),
+            clock: clock.clone(),
+            stopping: stopping.clone(),
             reads_begun: AtomicU64::new(0),
             last_read: Mutex::new(0),
             workers: OnceLock::new(),
@@ -88,21 +110,19 @@ impl Default for Registry {
             incompatible: Counter::new(),
         }
     }
-}
 
-impl Registry {
-    /// Like [`Context::linearize`], but concurrent callers share one read of Raft's index.
+    /// Like [`Metadata::linearize`], but concurrent callers share one read of Raft's index.
     ///
     /// # Errors
     /// [`ServeError::ClusterNotReady`] if no majority confirms the index within 3 s.
-    pub async fn catch_up(&self, context: &Context) -> Result<(), ServeError> {
+    pub async fn catch_up(&self) -> Result<(), ServeError> {
         // A read that is under way may have got its index before a change that the caller knows of.
         let begun_before = self.reads_begun.load(Ordering::SeqCst);
         let reading = async {
             let mut last_read = self.last_read.lock().await;
             if *last_read <= begun_before {
                 let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
-                context.linearize().await?;
+                self.metadata.linearize().await?;
                 *last_read = number;
             }
             Ok(())
@@ -121,7 +141,7 @@ impl Registry {
 
 /// One request to the registry.
 pub struct Call<'a> {
-    pub context: &'a Context,
+    pub registry: &'a Registry,
     /// `None` if everybody may do everything.
     pub identity: Option<Identity>,
     /// Name of the request, for the audit log.
@@ -161,8 +181,8 @@ fn too_slow() -> RegistryError {
 impl<'a> Call<'a> {
     /// Returns an image with every change that was acknowledged before this call.
     async fn current(&self) -> Result<Arc<Image>, RegistryError> {
-        self.context.registry.catch_up(self.context).await?;
-        let image = self.context.image();
+        self.registry.catch_up().await?;
+        let image = self.registry.metadata.image();
         if image.metadata_version < MetadataVersion::V5 {
             return Err(Code::NotPermitted.because(format!(
                 "the schema registry needs metadata version {}, and this cluster uses {}: run `strandline cluster \
@@ -177,7 +197,7 @@ impl<'a> Call<'a> {
     /// Reserves memory for a request with a schema of this size.
     fn admit(&self, bytes: usize) -> Result<SemaphorePermit<'a>, RegistryError> {
         let bytes = bytes.clamp(REQUEST_BYTES, PENDING_BYTES) as u32;
-        self.context.registry.pending.try_acquire_many(bytes).map_err(|_| RegistryError::Busy)
+        self.registry.pending.try_acquire_many(bytes).map_err(|_| RegistryError::Busy)
     }
 
     /// Runs `work` on a thread for blocking work.
@@ -186,13 +206,13 @@ impl<'a> Call<'a> {
         image: &Arc<Image>,
         work: impl FnOnce(&Job) -> Result<T, RegistryError> + Send + 'static,
     ) -> Result<T, RegistryError> {
-        let registry = &self.context.registry;
-        let workers = registry.workers.get_or_init(|| Pool::new(&*self.context.env.workers(), WORKERS));
+        let registry = self.registry;
+        let workers = registry.workers.get_or_init(|| Pool::new(&*self.registry.env.workers(), WORKERS));
         let waiting = Waiting(Arc::default());
         let job = Job { image: image.clone(), parsed: registry.parsed.clone(), abandoned: waiting.0.clone() };
         match timeout(WORK_DEADLINE, workers.run(move || work(&job))).await {
             Ok(Some(result)) => result,
-            Ok(None) if self.context.stopping.is_cancelled() => Err(ServeError::ShuttingDown.into()),
+            Ok(None) if self.registry.stopping.is_cancelled() => Err(ServeError::ShuttingDown.into()),
             Ok(None) => {
                 Err(Code::InvalidSchema.because("this node failed to process the schema; see its log"))
             }
@@ -201,13 +221,13 @@ impl<'a> Call<'a> {
     }
 
     fn attempts(&self) -> Attempts<'a> {
-        Attempts { context: self.context, deadline: Instant::now() + PROPOSE_DEADLINE, turn: None }
+        Attempts { registry: self.registry, deadline: Instant::now() + PROPOSE_DEADLINE, turn: None }
     }
 }
 
 /// The proposals of one change, which is judged again whenever another one came first.
 struct Attempts<'a> {
-    context: &'a Context,
+    registry: &'a Registry,
     deadline: Instant,
     turn: Option<MutexGuard<'a, ()>>,
 }
@@ -224,7 +244,7 @@ impl Attempts<'_> {
                 .because(format!("'{scope}' changes too often, so this request had no effect; try again"))
         };
         let left = self.deadline.checked_duration_since(Instant::now()).ok_or_else(crowded)?;
-        match self.context.propose(command, left).await {
+        match self.registry.metadata.propose(command, left).await {
             Err(ServeError::Rejected(Rejection::Outdated { .. })) => {}
             other => return Ok(Some(other?)),
         }
@@ -232,7 +252,7 @@ impl Attempts<'_> {
         if self.turn.is_none() {
             let sum =
                 scope.name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
-            let turn = timeout_at(self.deadline, self.context.registry.queues[sum % QUEUES].lock()).await;
+            let turn = timeout_at(self.deadline, self.registry.queues[sum % QUEUES].lock()).await;
             self.turn = Some(turn.map_err(|_| crowded())?);
         }
         Ok(None)

@@ -132,11 +132,11 @@ impl Call<'_> {
             .await
             .ok()
             .and_then(Result::ok)
-            .unwrap_or_else(|| self.context.image())
+            .unwrap_or_else(|| self.registry.metadata.image())
     }
 
     async fn read_id(&self, id: u32, hint: &str) -> Result<(Arc<Image>, Place), RegistryError> {
-        let image = self.context.image();
+        let image = self.registry.metadata.image();
         let subject = settings::resolve(&image.registry, hint);
         if let Some(place) = self.holder_in(&image.registry, &subject, id) {
             return Ok((image, place));
@@ -195,7 +195,7 @@ impl Call<'_> {
                 image.registry.schemas_of_guid(parsed).find_map(|key| self.holder(&image.registry, key));
             place.map(|place| (image, place))
         };
-        match find(self.context.image()) {
+        match find(self.registry.metadata.image()) {
             Some(found) => Ok(found),
             None => find(self.current().await?).ok_or_else(|| unknown_guid(guid)),
         }
@@ -211,7 +211,7 @@ impl Call<'_> {
             let subject = settings::resolve(&image.registry, name);
             deleted && number.is_some_and(|number| image.registry.version(&subject, number).is_some())
         };
-        let image = match is_known(&self.context.image()) {
+        let image = match is_known(&self.registry.metadata.image()) {
             true => self.current_if_possible().await,
             false => self.current().await?,
         };

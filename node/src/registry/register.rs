@@ -53,7 +53,7 @@ impl Call<'_> {
     pub async fn register(&self, request: Registration) -> Result<(Entry, bool), RegistryError> {
         let _admitted = self.admit(request.content.checked_size()?)?;
         let request = Arc::new(request);
-        let meters = &self.context.registry;
+        let meters = self.registry;
         let mut attempts = self.attempts();
         loop {
             let image = self.current().await?;
@@ -65,7 +65,7 @@ impl Call<'_> {
                 None => self.may(AclOperation::Write, &subject, "")?,
             }
             let references = self.references(&image.registry, &subject, &request.content).await?;
-            let limits = (self.context.wall_clock_ms(), self.context.config.registry_max_bytes);
+            let limits = (self.registry.clock.wall_ms(), self.registry.config.registry_max_bytes);
             let (asked, target) = (request.clone(), subject.clone());
             let plan = self.work(&image, move |job| plan(job, &target, &asked, references, limits)).await;
             if matches!(plan, Err(RegistryError::Refused(Code::Incompatible, _))) {

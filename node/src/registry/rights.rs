@@ -16,7 +16,7 @@ impl Call<'_> {
     /// Whether the caller has a right on a subject, by a rule for it or for its topic. Nothing is audited.
     pub(super) fn sees(&self, operation: AclOperation, subject: &Subject) -> bool {
         let Some(who) = &self.identity else { return true };
-        let (access, rights) = (&self.context.access, self.context.config.registry_topic_rights);
+        let (access, rights) = (&self.registry.access, self.registry.config.registry_topic_rights);
         let topic = ["-key", "-value"].into_iter().find_map(|suffix| subject.name.strip_suffix(suffix));
         let operations = match topic.filter(|_| subject.in_default_context() && rights != TopicRights::None) {
             Some(topic) => {
@@ -54,7 +54,7 @@ impl Call<'_> {
     }
 
     pub(super) fn sees_cluster(&self, operation: AclOperation) -> bool {
-        self.identity.as_ref().is_none_or(|who| self.context.access.sees(who, operation, Resource::Cluster))
+        self.identity.as_ref().is_none_or(|who| self.registry.access.sees(who, operation, Resource::Cluster))
     }
 
     /// Whether the caller may read settings and mode of a subject or context.
@@ -114,7 +114,7 @@ impl Call<'_> {
         let Some(who) = &self.identity else { return Ok(()) };
         let name = scope.to_string();
         let resource = if scope.is_context() { Resource::Cluster } else { Resource::Subject(&name) };
-        self.context.access.audit(who, Asked { request: self.name, change }, operation, resource, allowed);
+        self.registry.access.audit(who, Asked { request: self.name, change }, operation, resource, allowed);
         let principal = who.principal.clone();
         match allowed {
             true => Ok(()),

@@ -114,13 +114,13 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
         }
         let now_ms = context.now_ms();
         context.store.set_uptime(Duration::from_millis(now_ms));
-        context.store.set_time(context.known_time_ms());
+        context.store.set_time(context.clock.known_ms());
         // While the disk is full, only retention and a check of the free space make it writable again.
         let full = context.store.is_full();
         if full || now_ms.saturating_sub(retained_at) >= retention_every {
             retained_at = now_ms;
             let (store, roles, clock_ms) =
-                (context.store.clone(), broker.clone(), context.trusted_clock_ms());
+                (context.store.clone(), broker.clone(), context.clock.trusted_ms());
             let leads = move |tp| roles.partition(tp).is_some_and(|partition| partition.leads());
             let deletions = read_until_stopped(&context, move || store.maintain(clock_ms, leads)).await;
             for deletion in deletions.into_iter().flatten() {
@@ -143,7 +143,7 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
             if look {
                 cleaned_at = now_ms;
             }
-            context.store.compact(context.wall_clock_ms(), cleaner_bytes, look);
+            context.store.compact(context.clock.wall_ms(), cleaner_bytes, look);
         }
         let store = context.store.clone();
         let changed = read_until_stopped(&context, move || store.examine_doubts()).await;

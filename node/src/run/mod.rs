@@ -7,7 +7,8 @@
 //!                  Kafka listener (refuses connections until registered)
 //! ```
 
-pub mod background;
+mod background;
+mod dedup;
 
 use crate::access;
 use crate::config::{NodeConfig, TlsListener};
@@ -33,8 +34,6 @@ use crate::net;
 use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
 use crate::partition::broker::Broker;
-use crate::partition::dedup;
-use crate::run::background;
 use futures::future::BoxFuture;
 use std::future::Future;
 use std::io;
@@ -151,7 +150,7 @@ async fn run_node(
         "gRPC listener",
         serve_grpc(&context, &broker, &groups, &controller, grpc_listener),
     );
-    spawn_critical(&tasks, &context, "logins", access::keep(context.clone()));
+    spawn_critical(&tasks, &context, "logins", access::keep(context.access.clone(), stopping.clone()));
     spawn_critical(&tasks, &context, "settings", settings::follow(context.clone()));
     if let Some(listener) = kafka_listener {
         let front = KafkaFront::new(broker.clone(), groups.clone(), controller.clone());

@@ -76,7 +76,7 @@ pub fn ingest_config(
         "sqlite" => ingest.store = Some(StoreLocation::Sqlite(directory.join("ingest.sqlite"))),
         text => {
             let refuse = |why: String| {
-                let shown = strandline_node::without_secrets("ingest.store", text);
+                let shown = strandline_node::config::without_secrets("ingest.store", text);
                 Failure::usage(format_args!("ingest.store {shown}: {why}"))
             };
             ingest.store = Some(text.parse().map_err(refuse)?);

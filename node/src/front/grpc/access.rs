@@ -5,7 +5,8 @@ use super::produce::MAX_THROTTLE;
 use super::{Answer, convert};
 use crate::access::quota::{self, Traffic};
 use crate::access::{Asked, Door, Identity, Resource};
-use crate::context::{Context, PROPOSE_DEADLINE};
+use crate::context::Context;
+use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ impl AccessFront {
 
     /// Returns the newest metadata.
     async fn image(&self) -> Result<Arc<Image>, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         Ok(self.context.image())
     }
 
@@ -65,7 +66,7 @@ impl AccessFront {
 
     /// Proposes a change of users or rules. The audit log says what was changed, also if the outcome is unknown.
     async fn propose(&self, caller: &Caller, command: Command) -> Result<(), ServeError> {
-        let done = self.context.propose(command.clone(), PROPOSE_DEADLINE).await.map(drop);
+        let done = self.context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await.map(drop);
         if !matches!(done, Err(ServeError::Rejected(_))) {
             caller.audit_changes(&command);
         }
@@ -396,7 +397,7 @@ impl Access for AccessFront {
         if has_quota {
             let bytes = usize::try_from(request.bytes).unwrap_or(usize::MAX);
             context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms());
-            context.quotas.paid(context, traffic, client, MAX_THROTTLE).await;
+            front::wait_for_quota(context, traffic, client, MAX_THROTTLE).await;
         }
         Ok(Response::new(CountTrafficResponse { error: None, has_quota }))
     }

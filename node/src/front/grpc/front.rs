@@ -352,7 +352,7 @@ impl Caller {
     /// waited.
     pub async fn paid(&self, traffic: Traffic, limit: Duration) -> Duration {
         let Some((context, client)) = self.limited() else { return Duration::ZERO };
-        context.quotas.paid(context, traffic, client, limit).await
+        wait_for_quota(context, traffic, client, limit).await
     }
 
     /// Counts record bytes for the client's quota. Returns the time for which its next request will wait.
@@ -416,6 +416,34 @@ impl Caller {
 /// once, with a new token.
 pub fn login_ended() -> Status {
     Status::unavailable("the login of this stream has expired; open the stream again with a new token")
+}
+
+/// Waits until a client has paid for its earlier requests, at most for `limit`. Returns the time
+/// waited.
+pub async fn wait_for_quota(
+    context: &Context,
+    traffic: Traffic,
+    client: quota::Client<'_>,
+    limit: Duration,
+) -> Duration {
+    let began = tokio::time::Instant::now();
+    let mut waited = Duration::ZERO;
+    // Requests that wait at the same time continue one after the other, each adding to the debt.
+    loop {
+        let debt = context.quotas.debt(&context.image(), traffic, client, context.now_ms());
+        let wait = debt.min(limit.saturating_sub(waited));
+        if wait.is_zero() {
+            break;
+        }
+        tokio::time::sleep(wait).await;
+        waited = began.elapsed();
+    }
+    let meters = &context.meters.grpc;
+    match traffic {
+        Traffic::Produced => meters.produce.throttle(waited),
+        Traffic::Consumed => meters.fetch.throttle(waited),
+    }
+    waited
 }
 
 #[cfg(test)]

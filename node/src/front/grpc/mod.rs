@@ -75,7 +75,7 @@ impl GrpcFront {
         let versions = versions.map_err(|why| ServeError::Rejected(Rejection::Invalid(why)))?;
         if !dry_run && versions.possible > versions.used {
             let command = Command::SetMetadataVersion { version: versions.possible };
-            self.context().propose(command, UPGRADE_DEADLINE).await?;
+            self.context().metadata.propose(command, UPGRADE_DEADLINE).await?;
             tracing::info!(version = %versions.possible, "the cluster uses a new metadata version");
         }
         Ok(versions)
@@ -124,7 +124,7 @@ impl GrpcFront {
 
     /// Brings this node's image up to date. Returns `false` if no majority confirms it in time.
     async fn is_current(&self) -> bool {
-        let confirmed = tokio::time::timeout(CONFIRM_DEADLINE, self.context().linearize()).await;
+        let confirmed = tokio::time::timeout(CONFIRM_DEADLINE, self.context().metadata.linearize()).await;
         matches!(confirmed, Ok(Ok(())))
     }
 

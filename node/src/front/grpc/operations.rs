@@ -51,7 +51,7 @@ impl OperationsFront {
     /// Looks up a partition in metadata that is as new as the request.
     async fn partition(&self, topic: &str, partition: i32) -> Result<TopicPartition, ServeError> {
         self.ready()?;
-        self.context().linearize().await?;
+        self.context().metadata.linearize().await?;
         let image = self.context().image();
         let found = image.topic_by_name(topic).ok_or_else(|| ServeError::UnknownTopic(topic.to_owned()))?;
         match (0..found.partitions).contains(&partition) {
@@ -265,7 +265,7 @@ impl Operations for OperationsFront {
         let node = BrokerId(request.into_inner().node_id);
         // An older image could show a node as empty that has got replicas since.
         let newest = match self.ready() {
-            Ok(_) => self.context().linearize().await,
+            Ok(_) => self.context().metadata.linearize().await,
             Err(error) => Err(error),
         };
         if let Err(error) = self.wire(newest) {
@@ -282,7 +282,7 @@ impl Operations for OperationsFront {
     }
 
     async fn list_settings(&self, _: Request<ListSettingsRequest>) -> Answer<ListSettingsResponse> {
-        if let Err(error) = self.wire(self.context().linearize().await) {
+        if let Err(error) = self.wire(self.context().metadata.linearize().await) {
             return Ok(Response::new(ListSettingsResponse { error, settings: Vec::new() }));
         }
         let image = self.context().image();

@@ -89,7 +89,7 @@ impl RegistryFront {
     ) -> Result<Call<'a>, Failure> {
         let (context, access) = (&*self.context, &self.context.access);
         let Some(behind) = behind else {
-            return Ok(Call { context, identity: caller.identity().cloned(), name });
+            return Ok(Call { registry: &context.registry, identity: caller.identity().cloned(), name });
         };
         let of_gateway = |error| Failure { error: convert::error(context, &error), registry_code: 0 };
         caller.may(AclOperation::ClusterAction, Resource::Cluster).map_err(of_gateway)?;
@@ -101,10 +101,10 @@ impl RegistryFront {
         }
         let name = if behind.request.is_empty() { name } else { &behind.request };
         if !access.login_required() && !access.rules_apply() {
-            return Ok(Call { context, identity: None, name });
+            return Ok(Call { registry: &context.registry, identity: None, name });
         }
         match gateway_caller(context, &behind.authorization, &behind.host).await {
-            Ok(Ok(identity)) => Ok(Call { context, identity: Some(identity), name }),
+            Ok(Ok(identity)) => Ok(Call { registry: &context.registry, identity: Some(identity), name }),
             Ok(Err(why)) => Err(self.refusal(ErrorCode::AccessDenied, UNAUTHENTICATED, why)),
             Err(error) => Err(self.failure(error.into())),
         }

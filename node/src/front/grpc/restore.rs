@@ -57,7 +57,7 @@ impl GrpcFront {
     }
 
     pub(super) async fn list_quotas(&self) -> Answer<v1::DescribeQuotasResponse> {
-        if let Err(error) = self.context().linearize().await {
+        if let Err(error) = self.context().metadata.linearize().await {
             return Ok(Response::new(v1::DescribeQuotasResponse {
                 error: self.error(&error),
                 quotas: Vec::new(),

@@ -288,7 +288,7 @@ impl Login {
         }
         let config = &self.context.config;
         let longest = Some(config.connections_max_reauth).filter(|longest| !longest.is_zero());
-        let token = identity.expires_at_ms.map(|at| at.saturating_sub(self.context.wall_clock_ms()));
+        let token = identity.expires_at_ms.map(|at| at.saturating_sub(self.context.clock.wall_ms()));
         let token = token.map(|left| Duration::from_millis(u64::try_from(left).unwrap_or(0)));
         let lifetime = longest.into_iter().chain(token).min();
         // A token may be valid for longer than the clock can count.

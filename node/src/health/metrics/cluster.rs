@@ -3,7 +3,6 @@
 use super::table::*;
 use crate::context::Context;
 use crate::net::strangers;
-use crate::net::tls::certificate_reports;
 use crate::partition::broker::Broker;
 use crate::partition::{LeaderMetrics, PartitionMetrics};
 use std::collections::BTreeMap;
@@ -34,13 +33,13 @@ fn node(context: &Context, broker: &Broker, page: &mut Page) {
     page.add(&REGISTERED, &[], context.broker_epoch().is_some());
     page.add(&PROBLEMS, &[], context.problems.texts().len());
     page.add(&OPEN_TO_STRANGERS, &[], strangers::is_open(&context.config));
-    for certificate in certificate_reports(context) {
+    for certificate in context.tls.reports() {
         page.add(&CERTIFICATE_EXPIRES, &[&certificate.listener], certificate.expires_at_ms as f64 / 1000.0);
     }
-    if let Some(ahead_ms) = context.clock_ahead_ms() {
+    if let Some(ahead_ms) = context.clock.ahead_ms() {
         page.add(&CLOCK_AHEAD, &[], ahead_ms as f64 / 1000.0);
     }
-    page.add(&CLOCK_TRUSTED, &[], context.trusted_clock_ms().is_some());
+    page.add(&CLOCK_TRUSTED, &[], context.clock.trusted_ms().is_some());
     let image = context.image();
     let fenced = image.brokers.iter().filter(|(_, broker)| broker.fenced).count();
     page.add(&BROKERS, &[&"fenced"], fenced);

@@ -20,7 +20,7 @@ pub(super) fn gather(context: &Context, page: &mut Page) {
     if let Some(free) = reading.free_bytes {
         page.add(&FREE_BYTES, &[], free);
     }
-    let disk = crate::health::disk::report(context);
+    let disk = context.disk.report(&context.config);
     let health = disk.health();
     for (known, name) in HEALTH {
         page.add(&DISK_HEALTH, &[name], health == *known);

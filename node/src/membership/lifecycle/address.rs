@@ -1,8 +1,8 @@
 //! A member that has moved to another address.
 
 use super::ASK_AGAIN_MAX;
-use super::identity::{Claim, Place, Twin};
 use crate::context::Context;
+use crate::error::{Claim, Place};
 use crate::membership::removal;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ async fn report(context: &Arc<Context>, mine: &str) {
         }
         if !reply.taken_by_endpoint.is_empty() {
             let other = Place { host: reply.taken_by_host, address: reply.taken_by_endpoint };
-            context.identity.give_way(Twin::new(context, Claim::Runs, other));
+            context.identity.give_way(context.twin(Claim::Runs, other));
             return;
         }
     }

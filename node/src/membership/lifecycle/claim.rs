@@ -6,10 +6,9 @@
 //! milliseconds. If a voter is silent, a majority is enough after a fraction of a second. A process that did not
 //! answer here, because it was frozen or cut off, finds itself replaced later (`registration`).
 
-use super::identity::{Claim, Place, Twin};
 use super::{ASK_AGAIN_MAX, PROBE_DEADLINE};
 use crate::context::Context;
-use crate::error::RunError;
+use crate::error::{Claim, Place, RunError};
 use crate::membership::removal;
 use crate::net::peers::ProbeError;
 use futures::StreamExt;
@@ -81,7 +80,7 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
                 Contact::Other(_) => Claim::Runs,
                 Contact::Gone | Contact::Silent => Claim::RanLater,
             };
-            return Err(RunError::Twin(Box::new(Twin::new(context, claim, other))));
+            return Err(RunError::Twin(Box::new(context.twin(claim, other))));
         }
         Verdict::Ask(other) => wait_until_gone(context, &other).await?,
     }
@@ -314,7 +313,7 @@ async fn wait_until_gone(context: &Arc<Context>, other: &Place) -> Result<(), Ru
         match contact(context, other).await {
             Contact::Gone => return Ok(()),
             Contact::Other(other) => {
-                return Err(RunError::Twin(Box::new(Twin::new(context, Claim::Runs, other))));
+                return Err(RunError::Twin(Box::new(context.twin(Claim::Runs, other))));
             }
             Contact::Silent => {}
         }
@@ -329,7 +328,7 @@ async fn wait_until_gone(context: &Arc<Context>, other: &Place) -> Result<(), Ru
         match newest {
             Some(reply) if reply.asker_fenced || reply.asker_endpoint != other.address => return Ok(()),
             Some(_) if Instant::now() >= until => {
-                return Err(RunError::Twin(Box::new(Twin::new(context, Claim::Runs, other.clone()))));
+                return Err(RunError::Twin(Box::new(context.twin(Claim::Runs, other.clone()))));
             }
             Some(_) => {}
             // Without a majority nobody is served, and nobody can say more.

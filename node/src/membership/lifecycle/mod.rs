@@ -14,7 +14,7 @@
 //!                  joins that
 //! ```
 //!
-//! * `claim`, `identity`, `log_ends`: is another process this node, or another copy of its directory newer?
+//! * `claim`, `standing`: is another process this node, or another copy of its directory newer?
 //! * `forming`, `joining`: the two ways into a cluster;
 //! * `registration`: this process as the current incarnation of its node, until another one takes its place;
 //! * `address`: a member that has moved.
@@ -33,14 +33,12 @@
 mod address;
 mod claim;
 mod forming;
-pub mod identity;
 mod joining;
-mod log_ends;
 mod registration;
+mod standing;
 
 pub use address::report_address;
 pub use claim::older_copy;
-pub use log_ends::DurableLogEnds;
 pub use registration::{holds_registration, register, wait_until_replaced};
 
 use crate::context::Context;
@@ -184,7 +182,7 @@ pub async fn cluster_identity(context: &Arc<Context>) -> Result<Uuid, RunError> 
                 now_ms: context.env.wall_clock_ms(),
                 metadata_version: context.raft.common_metadata_version().await,
             };
-            match context.propose(command, FORM_DEADLINE).await {
+            match context.metadata.propose(command, FORM_DEADLINE).await {
                 Ok(_) | Err(ServeError::Rejected(Rejection::AlreadyFormed)) => {}
                 Err(error) => tracing::debug!(%error, "cannot form the cluster yet"),
             }

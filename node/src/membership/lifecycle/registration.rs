@@ -1,10 +1,10 @@
 //! The registration of this process as its node, and what ends it: another process that takes the node's
 //! place.
 
-use super::identity::{Claim, Standing, Twin, standing_of};
+use super::standing::{Standing, standing_of};
 use super::{ASK_AGAIN, ASK_AGAIN_MAX, claim};
 use crate::context::Context;
-use crate::error::{RunError, ServeError};
+use crate::error::{Claim, RunError, ServeError, Twin};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,7 +87,7 @@ async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option
         clean_epoch: context.store.clean_epoch(),
         process,
     };
-    let epoch = match context.propose(command, REGISTER_DEADLINE).await {
+    let epoch = match context.metadata.propose(command, REGISTER_DEADLINE).await {
         Ok(Response::Registered { epoch }) => epoch,
         Ok(other) => {
             return Err(RunError::Raft(format!("unexpected answer to a registration: {other:?}")));
@@ -106,7 +106,7 @@ async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option
             return Ok(None);
         }
     };
-    let applied = context.image_at(epoch.0, APPLIED_DEADLINE).await;
+    let applied = context.metadata.image_at(epoch.0, APPLIED_DEADLINE).await;
     applied.map_err(|error| RunError::Raft(error.to_string()))?;
     context.set_broker_epoch(epoch);
     context.problems.clear(claim::RECOVERED);
@@ -152,7 +152,7 @@ pub async fn wait_until_replaced(context: &Arc<Context>) -> Twin {
         match standing {
             Standing::Taken { by, served: true } => {
                 let claim = if context.broker_epoch().is_some() { Claim::TookOver } else { Claim::RanLater };
-                return Twin::new(context, claim, by);
+                return context.twin(claim, by);
             }
             Standing::Taken { .. } if since.elapsed() < TAKE_BACK_AFTER => continue,
             _ => {}

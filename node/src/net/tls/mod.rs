@@ -17,7 +17,7 @@ mod watch;
 pub use dial::TLS_FAILED;
 pub use explain::Cause;
 pub use handshakes::{Failed, Handshakes, ListenerTls, Ready};
-pub use watch::{certificate_reports, watch};
+pub use watch::watch;
 
 use crate::config::{NodeConfig, TlsClientAuth, TlsListener};
 use crate::env::Env;

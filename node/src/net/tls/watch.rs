@@ -125,22 +125,23 @@ fn report_failures(context: &Context, tls: &NodeTls, known: &mut BTreeSet<String
     *known = failing;
 }
 
-/// Returns the certificate of each listener that uses TLS.
-pub fn certificate_reports(context: &Context) -> Vec<CertificateReport> {
-    let tls = &context.tls;
-    let facts = |listener: &TlsListener| match listener {
-        TlsListener::Peer => tls.peers.as_ref().map(|peers| peers.facts()),
-        _ => tls.clients.as_ref().map(|clients| clients.facts()),
-    };
-    let report = |listener: &TlsListener| {
-        let facts = facts(listener)?;
-        Some(CertificateReport {
-            listener: listener.name().to_owned(),
-            subject: facts.subject.to_string(),
-            expires_at_ms: facts.valid_until_ms,
-        })
-    };
-    tls.listeners.iter().filter_map(report).collect()
+impl NodeTls {
+    /// Returns the certificate of each listener that uses TLS.
+    pub(crate) fn reports(&self) -> Vec<CertificateReport> {
+        let facts = |listener: &TlsListener| match listener {
+            TlsListener::Peer => self.peers.as_ref().map(|peers| peers.facts()),
+            _ => self.clients.as_ref().map(|clients| clients.facts()),
+        };
+        let report = |listener: &TlsListener| {
+            let facts = facts(listener)?;
+            Some(CertificateReport {
+                listener: listener.name().to_owned(),
+                subject: facts.subject.to_string(),
+                expires_at_ms: facts.valid_until_ms,
+            })
+        };
+        self.listeners.iter().filter_map(report).collect()
+    }
 }
 
 #[cfg(test)]

@@ -18,14 +18,12 @@ mod fetcher;
 mod frame;
 mod server;
 mod session;
-mod throttle;
 mod turns;
 
 pub use fetcher::{Fetcher, Fetchers};
 pub use frame::PREFACE;
 pub use server::serve;
 pub use session::ReplicaSession;
-pub use throttle::Throttle;
 
 use std::time::Duration;
 use strandline_metadata::Image;
@@ -33,19 +31,6 @@ use strandline_record::{BrokerId, TopicPartition};
 
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const SILENCE: Duration = Duration::from_secs(6);
-
-/// Limits for copying partitions to new replicas.
-#[derive(Debug)]
-pub struct CopyLimits {
-    pub sending: Throttle,
-    pub receiving: Throttle,
-}
-
-impl CopyLimits {
-    pub fn new(bytes_per_second: u64) -> Self {
-        CopyLimits { sending: Throttle::new(bytes_per_second), receiving: Throttle::new(bytes_per_second) }
-    }
-}
 
 /// Whether this broker's replica is new: it copies the partition and has not been in sync yet.
 pub fn copies(image: &Image, tp: TopicPartition, id: BrokerId) -> bool {

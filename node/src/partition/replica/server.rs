@@ -4,8 +4,9 @@
 use super::frame::{Frame, FrameReader, FrameWriter, Limits};
 use super::session::{MAX_MESSAGE_BYTES, ReplicaSession};
 use super::turns::Turns;
-use super::{KEEP_ALIVE, SILENCE, Throttle};
+use super::{KEEP_ALIVE, SILENCE};
 use crate::context::Context;
+use crate::context::throttle::Throttle;
 use crate::partition::broker::Broker;
 use bytes::Bytes;
 use prost::Message;

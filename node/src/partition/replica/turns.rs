@@ -1,6 +1,6 @@
 //! Order in which the partitions of one stream are served.
 
-use super::Throttle;
+use crate::context::throttle::Throttle;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use strandline_record::TopicPartition;

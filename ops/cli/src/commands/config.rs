@@ -9,11 +9,11 @@ use crate::output::Output;
 use crate::table::table;
 use serde_json::json;
 use std::sync::Arc;
+use strandline_node::NodeTls;
 use strandline_node::config::{
-    KEYS, Key, TOPIC_KEYS, TopicKey, markdown, sample_toml, suggest, topic_markdown,
+    KEYS, Key, TOPIC_KEYS, TopicKey, markdown, sample_toml, suggest, topic_markdown, without_secrets,
 };
 use strandline_node::env::{Env, RealEnv};
-use strandline_node::{NodeTls, without_secrets};
 
 /// List configuration keys, metrics and commands, print a sample file, check a configuration
 #[derive(Debug, clap::Subcommand)]

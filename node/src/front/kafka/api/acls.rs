@@ -5,7 +5,7 @@
 use super::cluster::refused;
 use super::{Code, NONE, text};
 use crate::access::{CLUSTER_NAME, Resource};
-use crate::context::PROPOSE_DEADLINE;
+use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use kafka_protocol::error::ResponseError::{InvalidRequest, SecurityDisabled, UnsupportedVersion};
@@ -135,7 +135,7 @@ fn may(call: &Call, operation: AclOperation) -> Result<(), Failure> {
 
 /// Returns the newest metadata, in which users and rules can be changed: they are part of it from version 3 on.
 pub async fn writable(call: &Call) -> Result<Arc<Image>, Failure> {
-    call.context().linearize().await.map_err(|error| refused(&error))?;
+    call.context().metadata.linearize().await.map_err(|error| refused(&error))?;
     let image = call.context().image();
     match image.metadata_version >= MetadataVersion::V3 {
         true => Ok(image),
@@ -150,12 +150,12 @@ pub async fn writable(call: &Call) -> Result<Arc<Image>, Failure> {
 /// Proposes a change, and waits until this node shows it.
 pub async fn change(call: &Call, command: Command) -> Result<(), ServeError> {
     let context = call.context();
-    let done = context.propose(command.clone(), PROPOSE_DEADLINE).await;
+    let done = context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
     if !matches!(done, Err(ServeError::Rejected(_))) {
         context.access.audit_changes(call.rights.identity(), call.name(), &command);
     }
     done?;
-    if let Err(error) = context.linearize().await {
+    if let Err(error) = context.metadata.linearize().await {
         tracing::debug!(%error, "this node may not show the change that it has just made yet");
     }
     Ok(())

@@ -4,6 +4,7 @@
 use super::cluster::refused;
 use super::{Code, NONE, text, wire_id};
 use crate::access::Resource;
+use crate::config::without_secrets;
 use crate::config::{
     ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener, TopicValue, ValueSource, topic_values,
 };
@@ -12,7 +13,6 @@ use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::front::kafka::versions::METADATA_VERSION;
-use crate::health::report::without_secrets;
 use kafka_protocol::error::ResponseError::{InvalidRequest, UnsupportedVersion};
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Altered;
 use kafka_protocol::messages::describe_configs_response::{

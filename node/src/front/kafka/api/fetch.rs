@@ -12,7 +12,7 @@ use crate::front::kafka::session::{
     Ask, FetchPosition, Key, NO_SESSION, Outcome, SentOffsets, SessionFetch, TopicKey,
 };
 use crate::front::spans;
-use crate::health::inspect::PartitionOffsets;
+use crate::partition::PartitionOffsets;
 use crate::partition::{FetchWaiter, Fetched, ReadRequest};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -267,7 +267,7 @@ async fn read_one(
         (TopicKey::Id(_), Ok(tp)) => image.topics.get(&tp.topic).map(|topic| &topic.name),
         (TopicKey::Id(_), Err(_)) => None,
     };
-    if name.is_some_and(|name| !call.rights.may_read(call.context(), name)) {
+    if name.is_some_and(|name| !call.rights.may_read(&call.context().access, name)) {
         return Err(failed(TopicAuthorizationFailed.code()));
     }
     let tp = found.map_err(failed)?;
@@ -405,7 +405,7 @@ fn encode(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::inspect::ReplicaRole;
+    use crate::partition::ReplicaRole;
 
     #[test]
     fn an_unavailable_offset_is_an_empty_result() {

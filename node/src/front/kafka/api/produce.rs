@@ -118,7 +118,7 @@ async fn begin(
     for topic in request.topic_data {
         let known = topic_of(&image, &topic.name, topic.topic_id);
         let name = known.map_or(&**topic.name, |topic| &*topic.name);
-        let may_write = name.is_empty() || call.rights.may_write(call.context(), name);
+        let may_write = name.is_empty() || call.rights.may_write(&call.context().access, name);
         for data in topic.partition_data {
             let records = data.records.unwrap_or_default();
             let checked = match (refused, known) {

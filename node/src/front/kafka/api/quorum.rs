@@ -62,7 +62,7 @@ pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQ
         let response = DescribeQuorumResponse::default().with_error_code(NotLeaderOrFollower.code());
         return if call.version >= 2 { response.with_error_message(Some(why)) } else { response };
     };
-    let now_ms = context.wall_clock_ms();
+    let now_ms = context.clock.wall_ms();
     let state = |id: &u64| {
         let known = members.iter().find(|member| member.node_id == *id);
         let log_end = known.and_then(|member| member.log_end);

@@ -1,0 +1,73 @@
+//! The clocks of a node: monotonic time, and the wall clock as `core::clock` checks it against the cluster's time.
+
+use super::Env;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use strandline_core::clock::{ClockNotice, NodeClock};
+use strandline_storage::Store;
+use tokio::time::Instant;
+
+pub struct Clock {
+    env: Arc<dyn Env>,
+    state: Mutex<NodeClock>,
+    started: Instant,
+}
+
+impl Clock {
+    pub fn new(env: Arc<dyn Env>, store: &Store) -> Self {
+        Clock { env, state: Mutex::new(NodeClock::after(store.newest_append_ms())), started: Instant::now() }
+    }
+
+    /// Monotonic time in milliseconds. Every decision about time-outs uses it.
+    pub fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    /// Time in milliseconds since 1970, to stamp records and commits with: this node's wall clock, or the
+    /// cluster's time while the two disagree.
+    pub fn wall_ms(&self) -> i64 {
+        self.state.lock().time_ms(self.env.wall_clock_ms(), self.now_ms())
+    }
+
+    /// The time with which the store dates appends. `None` while it may be wrong: until the cluster has agreed on
+    /// a time after a start, and for a while after that has jumped.
+    pub fn known_ms(&self) -> Option<i64> {
+        self.state.lock().known_ms(self.env.wall_clock_ms(), self.now_ms())
+    }
+
+    /// The wall clock, if retention may delete records by it. `None` while it does not agree with the
+    /// cluster's time.
+    pub fn trusted_ms(&self) -> Option<i64> {
+        self.state.lock().trusted_ms(self.env.wall_clock_ms(), self.now_ms())
+    }
+
+    /// Difference between this node's wall clock and the cluster's time, positive if it is ahead. `None`
+    /// while unknown.
+    pub fn ahead_ms(&self) -> Option<i64> {
+        self.state.lock().ahead_ms(self.env.wall_clock_ms(), self.now_ms())
+    }
+
+    /// Compares the wall clock with the cluster's time, as received from the controller (`None`: there is
+    /// none), and tells the store if the time is unknown or has jumped.
+    pub fn compare(&self, cluster_ms: Option<i64>, store: &Store) -> Option<ClockNotice> {
+        let (wall_ms, now_ms) = (self.env.wall_clock_ms(), self.now_ms());
+        let (was_known, notice) = {
+            let mut clock = self.state.lock();
+            let was_known = clock.known_ms(wall_ms, now_ms).is_some();
+            let notice = clock.update(cluster_ms, wall_ms, now_ms);
+            if clock.known_ms(wall_ms, now_ms).is_none() {
+                // Under the lock, so that no append is dated with the time to which the clocks have jumped.
+                store.set_time(None);
+            }
+            (was_known, notice)
+        };
+        // While the time was unknown, nothing was dated by these clocks.
+        if let Some(ClockNotice::Jumped { by_ms }) = notice
+            && by_ms > 0
+            && was_known
+        {
+            store.clocks_set_forward(by_ms);
+        }
+        notice
+    }
+}

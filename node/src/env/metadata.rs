@@ -1,0 +1,76 @@
+//! The cluster's metadata as a node uses it: reads of the image, and proposals. Raft's errors become [`ServeError`]s
+//! here.
+
+use crate::error::ServeError;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_metadata::{Command, Image, Response};
+use strandline_raft::{ImageReceiver, ProposeError, RaftHandle};
+
+/// Time for which a proposal is retried when the caller gives no deadline.
+pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Handle to the metadata. Cheap to clone.
+#[derive(Clone)]
+pub struct Metadata(pub RaftHandle);
+
+impl Metadata {
+    /// The newest image that this node has applied.
+    pub fn image(&self) -> Arc<Image> {
+        self.0.image()
+    }
+
+    /// Subscribes to new images.
+    pub fn images(&self) -> ImageReceiver {
+        self.0.images()
+    }
+
+    /// Proposes a command and waits until it has been applied.
+    pub async fn propose(&self, command: Command, deadline: Duration) -> Result<Response, ServeError> {
+        outcome(self.0.propose(command, deadline).await)
+    }
+
+    /// Proposes a decision of this node's controller, which no later leader may get.
+    pub async fn propose_as_leader(
+        &self,
+        command: Command,
+        deadline: Duration,
+    ) -> Result<Response, ServeError> {
+        outcome(self.0.propose_as_leader(command, deadline).await)
+    }
+
+    /// Waits until this node's image contains every metadata change that any node has acknowledged before
+    /// this call.
+    pub async fn linearize(&self) -> Result<(), ServeError> {
+        // Boxed, because callers nest deeply, and the compiler limits the depth of a future's type.
+        let read = Box::pin(self.0.ensure_linearizable(PROPOSE_DEADLINE)).await;
+        read.map(|_| ()).map_err(|error| ServeError::ClusterNotReady(error.to_string()))
+    }
+
+    /// Waits until this node's image contains everything up to Raft index `index`, so that a client sees its
+    /// own change when it asks this node next.
+    pub async fn image_at(&self, index: u64, deadline: Duration) -> Result<Arc<Image>, ServeError> {
+        let mut images = self.images();
+        let wait = async {
+            loop {
+                let image = self.image();
+                if image.index >= index {
+                    return image;
+                }
+                images.changed().await;
+            }
+        };
+        tokio::time::timeout(deadline, wait).await.map_err(|_| {
+            ServeError::ClusterNotReady("this node has not received the latest metadata yet".to_owned())
+        })
+    }
+}
+
+fn outcome(proposed: Result<Response, ProposeError>) -> Result<Response, ServeError> {
+    match proposed {
+        Ok(Response::Rejected(rejection)) => Err(ServeError::Rejected(rejection)),
+        Ok(response) => Ok(response),
+        Err(ProposeError::NotSent(why)) => Err(ServeError::ClusterNotReady(why)),
+        Err(ProposeError::Unknown(why)) => Err(ServeError::ProposalUnknown(why)),
+    }
+}
