@@ -1,10 +1,8 @@
 //! Errors of requests and of the node itself. The fronts translate [`ServeError`] into the codes of their
 //! protocol, each in one exhaustive match; nothing here knows a wire type.
 
-use crate::membership::lifecycle::identity::Twin;
-use std::io;
 use std::sync::Arc;
-use strandline_core::group::consumer::ConsumerGroupError;
+use std::{fmt, io};
 use strandline_core::group::GroupError;
 use strandline_metadata::{AclOperation, Rejection, ResourceType};
 use strandline_record::{BrokerId, InvalidRecord, LeaderEpoch, Offset};
@@ -137,9 +135,6 @@ pub enum ServeError {
     NotCoordinator(Option<BrokerId>),
     #[error("{0}")]
     Group(GroupError),
-    /// Error of a group that uses the consumer protocol (KIP-848).
-    #[error("{0}")]
-    ConsumerGroup(ConsumerGroupError),
 }
 
 /// Reason why a node did not start or had to stop.
@@ -187,6 +182,73 @@ fn in_use_hint(error: &io::Error) -> &'static str {
     }
 }
 
+/// Place of a process, for messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    /// Name of the machine; empty if unknown.
+    pub host: String,
+    /// Address of the peer listener.
+    pub address: String,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.as_str() {
+            "" => f.write_str(&self.address),
+            host => write!(f, "host {host} ({})", self.address),
+        }
+    }
+}
+
+/// Relation of another process with this node's identity to this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// It was running when this process started.
+    Runs,
+    /// It has run since this copy of the data directory was made.
+    RanLater,
+    /// It started while this process ran, and has taken its place.
+    TookOver,
+}
+
+/// Two processes with the identity of one node. The one that this is reported to ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Twin {
+    pub id: BrokerId,
+    pub claim: Claim,
+    pub other: Place,
+    pub own: Place,
+    pub data_dir: String,
+}
+
+impl fmt::Display for Twin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Twin { id, claim, other, own, data_dir } = self;
+        match claim {
+            Claim::Runs => write!(
+                f,
+                "node {id} already runs on {other}. The data directory {data_dir} on {own} is a copy of that \
+                 node's, so this process ends. To move the node here, stop the other process, copy its data \
+                 directory again, and start it here. To add a node, use a new --node-id, an empty data \
+                 directory and --join"
+            ),
+            Claim::RanLater => write!(
+                f,
+                "node {id} has moved to {other}. The data directory {data_dir} on {own} is an older copy, \
+                 which lacks what the node has acknowledged since, so this process ends. Start the node on \
+                 {other}. If that machine is lost, run `strandline cluster replace-node {id}` and start this \
+                 node with an empty data directory"
+            ),
+            Claim::TookOver => write!(
+                f,
+                "node {id} was started on {other} and has taken the place of this process on {own}, which \
+                 ends. The data directory {data_dir} is the older copy now. Do not start it again: if the \
+                 node is to run here, stop it on {other} and copy its data directory back"
+            ),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -197,5 +259,17 @@ mod tests {
         assert!(of_group.contains("`strandline acl add --user ann --group 'g' --allow read`"), "{of_group}");
         let odd = denied(r"User:Doe\, Jane", AclOperation::Delete, ResourceType::Group, "ann's");
         assert!(odd.contains(r"--user 'Doe\, Jane' --group 'ann'\''s' --allow delete`"), "{odd}");
+    }
+
+    #[test]
+    fn a_message_names_both_processes_and_says_what_to_do() {
+        let place = |host: &str, address: &str| Place { host: host.into(), address: address.into() };
+        for claim in [Claim::Runs, Claim::RanLater, Claim::TookOver] {
+            let (other, own) = (place("alpha", "10.0.0.1:7170"), place("beta", "10.0.0.9:7170"));
+            let text = Twin { id: BrokerId(2), claim, other, own, data_dir: "/data".into() }.to_string();
+            for part in ["node 2", "host alpha (10.0.0.1:7170)", "host beta (10.0.0.9:7170)", "/data"] {
+                assert!(text.contains(part), "{part} in {text}");
+            }
+        }
     }
 }

@@ -2,8 +2,7 @@
 //! (times arrive as `now_ms`, monotonic milliseconds), random source, file, socket or `await` here.
 //!
 //! * `partition`: one replica as leader or follower, and which of the two it should be;
-//! * `group`: consumer groups of the classic protocol, at their coordinator;
-//! * `consumer_group`: groups of the new consumer protocol (KIP-848);
+//! * `group`: consumer groups of both protocols, at their coordinator;
 //! * `controller`: sessions, fencing, placement, reassignment, voters (runs on the Raft leader);
 //! * `clock`: whether a node's wall clock agrees with the others;
 //! * `disk`: whether a node's disk is well enough to lead;

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
-use strandline_core::group::{ProposalFailure, ReplyId};
+use strandline_core::group::*;
 use strandline_metadata::{
     Command, CommitMember, CommittedOffset, ConsumerGroup, ConsumerMember, Partitions, Response,
 };
@@ -239,15 +239,13 @@ impl Chaos {
                     client.pending = Some(assignment);
                 }
             }
-            Err(ConsumerGroupError::NotCoordinator) => {
+            Err(GroupError::NotCoordinator) => {
                 client.at = 1 - client.at;
                 client.full = true;
             }
-            Err(ConsumerGroupError::FencedMemberEpoch | ConsumerGroupError::UnknownMemberId) => {
-                client.drop_all()
-            }
-            Err(ConsumerGroupError::UnreleasedInstanceId) => client.full = true,
-            Err(ConsumerGroupError::FencedInstanceId) => client.restart(),
+            Err(GroupError::FencedMemberEpoch | GroupError::UnknownMemberId) => client.drop_all(),
+            Err(GroupError::UnreleasedInstanceId) => client.full = true,
+            Err(GroupError::FencedInstanceId) => client.restart(),
             Err(other) => panic!("{other:?}"),
         }
     }

@@ -3,7 +3,7 @@
 use crate::consumer_world::*;
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
-use strandline_core::group::GroupError;
+use strandline_core::group::*;
 use strandline_metadata::{Command, Group, GroupMember, Partitions, Response};
 use strandline_record::Generation;
 
@@ -31,9 +31,7 @@ impl World {
     /// Joins and syncs. Returns the generation and the partitions that may be consumed in it.
     fn rejoined(&mut self, join: ClassicJoin) -> (i32, Partitions) {
         let (member, now) = (join.member_id.clone(), self.now());
-        let reply = strandline_core::group::ReplyId(
-            1_000_000 + self.proposed as u64 * 100 + self.answers.len() as u64,
-        );
+        let reply = ReplyId(1_000_000 + self.proposed as u64 * 100 + self.answers.len() as u64);
         let effects = self.coordinators[0].classic_join(join, reply, &self.image, now);
         self.carry_out(0, effects);
         self.settle();
@@ -145,9 +143,9 @@ fn a_restarted_static_classic_member_gets_its_place_back() {
     assert_eq!(world.rejoined(named("after")).1, set("a", &[0, 1]));
     let fenced = world.coordinators[0].classic_heartbeat("before", Some("i"), Generation(1), now);
     assert_eq!(fenced, Err(GroupError::FencedInstanceId));
-    let reply = strandline_core::group::ReplyId(1);
+    let reply = ReplyId(1);
     let back = ClassicJoin { is_new: false, ..named("before") };
     let effects = world.coordinators[0].classic_join(back, reply, &world.image, now);
-    let fenced = Effect::Reply { id: reply, answer: Err(ConsumerGroupError::FencedInstanceId) };
+    let fenced = Effect::Reply { id: reply, answer: Err(GroupError::FencedInstanceId) };
     assert_eq!(effects, [fenced], "it must not replace its successor");
 }

@@ -3,7 +3,7 @@
 use crate::consumer_world::*;
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
-use strandline_core::group::ProposalFailure;
+use strandline_core::group::*;
 use strandline_metadata::{Partitions, Rejection, Response};
 
 fn none() -> Partitions {
@@ -85,10 +85,10 @@ fn a_commit_at_another_epoch_is_stale() {
         world.coordinators[0].commit_check(&member.into(), epoch).map(|_| ())
     };
     assert_eq!(check(&world, "m1", epoch), Ok(()));
-    assert_eq!(check(&world, "m1", epoch + 1), Err(ConsumerGroupError::StaleMemberEpoch));
-    assert_eq!(check(&world, "z", epoch), Err(ConsumerGroupError::UnknownMemberId));
+    assert_eq!(check(&world, "m1", epoch + 1), Err(GroupError::StaleMemberEpoch));
+    assert_eq!(check(&world, "z", epoch), Err(GroupError::UnknownMemberId));
     let simple = world.coordinators[0].commit_check(&"".into(), None);
-    assert_eq!(simple, Err(ConsumerGroupError::UnknownMemberId), "only an empty group takes those");
+    assert_eq!(simple, Err(GroupError::UnknownMemberId), "only an empty group takes those");
 }
 
 #[test]
@@ -100,13 +100,9 @@ fn a_member_whose_answer_was_lost_may_ask_at_its_previous_epoch() {
     let lost = world.exchange(owning("m1", 1, set("a", &[0, 1])));
     assert_eq!(lost.0, 2);
     assert_eq!(world.exchange(owning("m1", 1, set("a", &[0, 1]))), (2, Some(set("a", &[0, 1]))));
-    assert_eq!(
-        world.refused(plain("m1", 1)),
-        ConsumerGroupError::FencedMemberEpoch,
-        "it must say what it has"
-    );
+    assert_eq!(world.refused(plain("m1", 1)), GroupError::FencedMemberEpoch, "it must say what it has");
     let too_much = owning("m1", 1, set("a", &[0, 1, 2]));
-    assert_eq!(world.refused(too_much), ConsumerGroupError::FencedMemberEpoch);
+    assert_eq!(world.refused(too_much), GroupError::FencedMemberEpoch);
 }
 
 #[test]
@@ -115,13 +111,9 @@ fn a_member_with_an_invalid_epoch_is_fenced_and_may_join_again() {
     let epoch = world.epoch_of("m1");
     let other = world.agreed().unwrap().members["m1"].previous_epoch.0 + 1;
     assert!(other < epoch);
-    assert_eq!(world.refused(owning("m1", other, none())), ConsumerGroupError::FencedMemberEpoch);
-    assert_eq!(world.refused(plain("z", 1)), ConsumerGroupError::UnknownMemberId);
-    assert_eq!(
-        world.refused(plain("m1", epoch + 1)),
-        ConsumerGroupError::NotCoordinator,
-        "our image is behind"
-    );
+    assert_eq!(world.refused(owning("m1", other, none())), GroupError::FencedMemberEpoch);
+    assert_eq!(world.refused(plain("z", 1)), GroupError::UnknownMemberId);
+    assert_eq!(world.refused(plain("m1", epoch + 1)), GroupError::NotCoordinator, "our image is behind");
     let before = world.summary();
     let again = world.exchange(join("m1", &["a"]));
     assert_eq!(again, (epoch, Some(world.assigned("m1"))), "the same target, at once");
@@ -141,7 +133,7 @@ fn a_repeated_join_after_a_lost_answer_is_the_same_member() {
 fn the_partitions_of_a_leaving_member_go_to_the_others() {
     let mut world = World::stable(&[("a", 4)], &["m1", "m2"]);
     assert_eq!(world.exchange(plain("m1", LEAVE_EPOCH)), (LEAVE_EPOCH, None));
-    assert_eq!(world.refused(plain("m1", LEAVE_EPOCH)), ConsumerGroupError::UnknownMemberId);
+    assert_eq!(world.refused(plain("m1", LEAVE_EPOCH)), GroupError::UnknownMemberId);
     let epoch = world.epoch_of("m2");
     assert_eq!(world.exchange(plain("m2", epoch)), (epoch + 1, Some(set("a", &[0, 1, 2, 3]))));
     world.exchange(plain("m2", LEAVE_EPOCH));
@@ -163,7 +155,7 @@ fn a_silent_member_is_removed_after_its_session() {
     world.settle();
     let epoch = world.epoch_of("m1");
     assert_eq!(world.exchange(plain("m1", epoch)), (epoch + 1, Some(set("a", &[0, 1]))));
-    assert_eq!(world.refused(plain("m2", epoch)), ConsumerGroupError::UnknownMemberId);
+    assert_eq!(world.refused(plain("m2", epoch)), GroupError::UnknownMemberId);
 }
 
 #[test]
@@ -180,7 +172,7 @@ fn a_member_that_does_not_revoke_in_time_is_removed_even_if_it_sends_heartbeats(
     assert_eq!(world.exchange(plain("m1", 1)), (1, None));
     world.advance(1);
     world.settle();
-    assert_eq!(world.refused(plain("m1", 1)), ConsumerGroupError::UnknownMemberId);
+    assert_eq!(world.refused(plain("m1", 1)), GroupError::UnknownMemberId);
     assert_eq!(world.exchange(plain("m2", 2)), (3, Some(set("a", &[0, 1]))));
 }
 
@@ -191,17 +183,17 @@ fn a_static_member_comes_back_to_its_partitions_without_a_rebalance() {
     world.exchange(join("m2", &["a"]));
     world.converge();
     let (epoch, had) = (world.agreed().unwrap().epoch, world.assigned("m1"));
-    assert_eq!(world.refused(join_static("m3", "i1", &["a"])), ConsumerGroupError::UnreleasedInstanceId);
+    assert_eq!(world.refused(join_static("m3", "i1", &["a"])), GroupError::UnreleasedInstanceId);
     let leave = HeartbeatRequest { instance_id: Some("i1".into()), ..plain("m1", LEAVE_TEMPORARILY_EPOCH) };
     assert_eq!(world.exchange(leave), (LEAVE_TEMPORARILY_EPOCH, None));
     assert!(world.summary().contains("m1@2 a[0,1] away"), "{}", world.summary());
-    assert_eq!(world.refused(owning("m1", 2, none())), ConsumerGroupError::FencedMemberEpoch);
+    assert_eq!(world.refused(owning("m1", 2, none())), GroupError::FencedMemberEpoch);
     world.exchange(plain("m2", world.epoch_of("m2")));
     assert_eq!(world.exchange(join_static("m3", "i1", &["a"])), (epoch.0, Some(had)));
     assert_eq!(world.agreed().unwrap().epoch, epoch, "nobody else notices");
-    assert_eq!(world.refused(plain("m1", 2)), ConsumerGroupError::UnknownMemberId);
+    assert_eq!(world.refused(plain("m1", 2)), GroupError::UnknownMemberId);
     let old = HeartbeatRequest { instance_id: Some("i1".into()), ..plain("m1", 2) };
-    assert_eq!(world.refused(old), ConsumerGroupError::FencedInstanceId);
+    assert_eq!(world.refused(old), GroupError::FencedInstanceId);
 }
 
 #[test]
@@ -300,10 +292,10 @@ fn a_regular_expression_subscribes_to_every_topic_whose_whole_name_matches() {
     assert_eq!(world.exchange(no_longer).1, Some(none().into_iter_of(&["cherry-apple"])));
     for bad in ["(", "a)|(b", "(?x)a #"] {
         let refused = world.refused(HeartbeatRequest { member_id: "m2".into(), ..with(bad) });
-        assert!(matches!(refused, ConsumerGroupError::InvalidRegularExpression(_)), "{bad}: {refused:?}");
+        assert!(matches!(refused, GroupError::InvalidRegularExpression(_)), "{bad}: {refused:?}");
     }
     let long = world.refused(HeartbeatRequest { member_id: "m2".into(), ..with(&"a".repeat(5_000)) });
-    assert!(matches!(long, ConsumerGroupError::InvalidRegularExpression(_)));
+    assert!(matches!(long, GroupError::InvalidRegularExpression(_)));
 }
 
 trait OfTopics {
@@ -329,7 +321,7 @@ fn the_assignor_that_most_members_ask_for_is_used() {
     };
     assert!(matches!(
         world.refused(with("m1", "sticky")),
-        ConsumerGroupError::UnsupportedAssignor(offered) if offered == "uniform, range"
+        GroupError::UnsupportedAssignor(offered) if offered == "uniform, range"
     ));
     world.exchange(with("m1", "range"));
     world.exchange(join("m2", &["a", "b"]));
@@ -361,7 +353,7 @@ fn invalid_requests_are_refused() {
     ];
     for request in bad {
         let refused = world.refused(request.clone());
-        assert!(matches!(refused, ConsumerGroupError::InvalidRequest(_)), "{request:?}: {refused:?}");
+        assert!(matches!(refused, GroupError::InvalidRequest(_)), "{request:?}: {refused:?}");
     }
     assert_eq!((world.proposed, world.agreed()), (0, None));
 }
@@ -373,7 +365,7 @@ fn a_member_cannot_take_the_place_of_another_static_member() {
     world.exchange(named(join("m2", &["a"])));
     world.exchange(named(plain("m2", LEAVE_TEMPORARILY_EPOCH)));
     let refused = world.refused(named(join("m1", &["a"])));
-    assert!(matches!(refused, ConsumerGroupError::InvalidRequest(_)), "{refused:?}");
+    assert!(matches!(refused, GroupError::InvalidRequest(_)), "{refused:?}");
     assert_eq!(world.agreed().unwrap().members.len(), 2);
     assert_eq!(world.exchange(named(join("m3", &["a"]))).0, world.epoch_of("m3"), "a new member can");
 }
@@ -386,7 +378,7 @@ fn a_full_group_refuses_further_members() {
     world.adopt();
     world.exchange(join("m1", &["a"]));
     world.exchange(join("m2", &["a"]));
-    assert_eq!(world.refused(join("m3", &["a"])), ConsumerGroupError::GroupMaxSizeReached);
+    assert_eq!(world.refused(join("m3", &["a"])), GroupError::GroupMaxSizeReached);
     assert_eq!(world.exchange(join("m2", &["a"])).0, 2, "a member may join again");
 }
 
@@ -447,7 +439,7 @@ fn of_two_coordinators_one_decides_and_the_other_refuses_its_requests() {
     assert_eq!(world.proposals.len(), 2);
     world.settle();
     assert_eq!(world.take(here).unwrap().unwrap().epoch, 2);
-    assert_eq!(world.take(there).unwrap(), Err(ConsumerGroupError::NotCoordinator));
+    assert_eq!(world.take(there).unwrap(), Err(GroupError::NotCoordinator));
     assert_eq!(world.agreed().unwrap().members.len(), 2);
 }
 
@@ -474,7 +466,7 @@ fn an_old_request_does_not_give_up_partitions_assigned_later() {
     world.show(0);
     world.settle();
     world.take(given_up).unwrap().unwrap();
-    assert_eq!(world.take(repeated).unwrap(), Err(ConsumerGroupError::NotCoordinator));
+    assert_eq!(world.take(repeated).unwrap(), Err(GroupError::NotCoordinator));
     world.take(joining).unwrap().unwrap();
     let group = world.agreed().unwrap();
     assert!(
@@ -492,14 +484,14 @@ fn a_permanent_rejection_is_reported_to_the_member() {
     let reply = world.beat(0, join("m1", &["a"]));
     let id = world.proposals.remove(0).id;
     world.fail(0, id, ProposalFailure::Rejected(Rejection::OtherGroupProtocol));
-    assert_eq!(world.take(reply).unwrap(), Err(ConsumerGroupError::OtherProtocol));
+    assert_eq!(world.take(reply).unwrap(), Err(GroupError::OtherProtocol));
     let reply = world.beat(0, join("m1", &["a"]));
     let id = world.proposals.remove(0).id;
     world.fail(0, id, ProposalFailure::Rejected(Rejection::NotFormed));
-    assert_eq!(world.take(reply).unwrap(), Err(ConsumerGroupError::Refused(Rejection::NotFormed)));
+    assert_eq!(world.take(reply).unwrap(), Err(GroupError::Refused(Rejection::NotFormed)));
     let reply = world.beat(0, join("m1", &["a"]));
     let state = world.coordinators.remove(0);
     for effect in state.unload() {
-        assert_eq!(effect, Effect::Reply { id: reply, answer: Err(ConsumerGroupError::NotCoordinator) });
+        assert_eq!(effect, Effect::Reply { id: reply, answer: Err(GroupError::NotCoordinator) });
     }
 }

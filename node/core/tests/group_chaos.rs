@@ -9,6 +9,7 @@ use crate::group_world::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline_core::group::classic::*;
 use strandline_core::group::*;
 use strandline_metadata::{Command, CommitMember, CommittedOffset, Group, Response, command::tp};
 use strandline_record::{Generation, Offset, TopicId};

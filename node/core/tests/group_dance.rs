@@ -1,6 +1,7 @@
 //! Joining, syncing, heartbeats, commits, leaving and expiry at one coordinator.
 
 use crate::group_world::*;
+use strandline_core::group::classic::*;
 use strandline_core::group::*;
 use strandline_metadata::{Command, Rejection, Response};
 use strandline_record::Generation;
@@ -222,13 +223,13 @@ fn the_last_member_to_leave_makes_an_empty_generation_in_which_anyone_may_commit
     let (mut w, _) = World::stable(1);
     assert_eq!(w.commit(None), rejected(Rejection::GroupNotEmpty));
     let now = w.now();
-    assert_eq!(w.coordinators[0].check_empty(), Err(GroupPhase::Stable));
+    assert_eq!(w.describe(0).phase, GroupPhase::Stable);
     assert_eq!(w.leave(0, "m1"), Ok(()));
     w.settle();
     assert_eq!(w.summary(0), "Empty 2: ");
     assert!(w.coordinators[0].is_idle());
     assert_eq!(w.coordinators[0].next_deadline(), None);
-    assert_eq!(w.coordinators[0].check_empty(), Ok(()));
+    assert_eq!(w.describe(0).phase, GroupPhase::Empty);
     for member in ["", "somebody"] {
         assert_eq!(w.coordinators[0].commit_check(&member.into(), None, None, now), Ok(None));
     }
@@ -319,7 +320,7 @@ fn requests_beyond_the_limits_are_refused() {
         let reply = w.join(at, request);
         w.take(reply)
     };
-    let refused = |error| Some(Answer::Error(error));
+    let refused = |error| Some(Err(error));
     let short = JoinRequest { session_timeout_ms: 5_999, ..dynamic("") };
     let limits = GroupError::InvalidSessionTimeout { min_ms: 6_000, max_ms: 1_800_000 };
     assert_eq!(join(&mut w, short), refused(limits.clone()));

@@ -2,6 +2,7 @@
 //! rebalance (hazards 28, 29).
 
 use crate::group_world::*;
+use strandline_core::group::classic::*;
 use strandline_core::group::*;
 use strandline_metadata::{Command, Rejection, Response};
 use strandline_record::Generation;

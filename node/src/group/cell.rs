@@ -1,16 +1,17 @@
 //! State of one group, of either protocol, and the requests that wait for it.
 
 use super::{Groups, coordinator};
-use crate::context::PROPOSE_DEADLINE;
+use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use strandline_core::group::consumer::{self as consumer_group, ConsumerGroupLimits, ConsumerGroupState, HeartbeatResult};
-use strandline_core::group::{
-    Answer, Effect, GroupLimits, GroupState, Now, ProposalFailure, ProposalId, ReplyId,
+use strandline_core::group::classic::{Answer, GroupLimits, GroupState};
+use strandline_core::group::consumer::{
+    ConsumerGroupLimits, ConsumerGroupState, HeartbeatAnswer, HeartbeatResult,
 };
+use strandline_core::group::{Effect, GroupError, Now, ProposalFailure, ProposalId, ReplyId};
 use strandline_metadata::{Command, Image};
 use strandline_record::BrokerId;
 use tokio::sync::oneshot;
@@ -42,13 +43,13 @@ pub(super) enum Coordinated {
 }
 
 pub(super) enum Waiter {
-    Classic(oneshot::Sender<Answer>),
+    Classic(oneshot::Sender<Result<Answer, GroupError>>),
     Consumer(oneshot::Sender<HeartbeatResult>),
 }
 
 pub(super) enum Effects {
-    Classic(Vec<Effect>),
-    Consumer(Vec<consumer_group::Effect>),
+    Classic(Vec<Effect<Answer>>),
+    Consumer(Vec<Effect<HeartbeatAnswer>>),
 }
 
 #[derive(Clone, Debug)]
@@ -171,33 +172,34 @@ impl Groups {
     }
 
     pub(super) fn carry_out(self: &Arc<Self>, cell: &Arc<Cell>, state: &mut CellState, effects: Effects) {
-        // A waiting client may be gone.
         match effects {
-            Effects::Classic(effects) => {
-                for effect in effects {
-                    match effect {
-                        Effect::Reply { id, answer } => {
-                            if let Some(Waiter::Classic(waiting)) = state.waiting.remove(&id) {
-                                let _ = waiting.send(answer);
-                            }
-                        }
-                        Effect::Propose { id, command } => self.propose(cell, state, id, command),
+            Effects::Classic(effects) => self.carry_out_each(cell, state, effects, |waiter| match waiter {
+                Waiter::Classic(sender) => Some(sender),
+                Waiter::Consumer(_) => None,
+            }),
+            Effects::Consumer(effects) => self.carry_out_each(cell, state, effects, |waiter| match waiter {
+                Waiter::Consumer(sender) => Some(sender),
+                Waiter::Classic(_) => None,
+            }),
+        }
+    }
+
+    fn carry_out_each<A>(
+        self: &Arc<Self>,
+        cell: &Arc<Cell>,
+        state: &mut CellState,
+        effects: Vec<Effect<A>>,
+        sender: impl Fn(Waiter) -> Option<oneshot::Sender<Result<A, GroupError>>>,
+    ) {
+        for effect in effects {
+            match effect {
+                Effect::Reply { id, answer } => {
+                    // A waiting client may be gone.
+                    if let Some(waiting) = state.waiting.remove(&id).and_then(&sender) {
+                        let _ = waiting.send(answer);
                     }
                 }
-            }
-            Effects::Consumer(effects) => {
-                for effect in effects {
-                    match effect {
-                        consumer_group::Effect::Reply { id, answer } => {
-                            if let Some(Waiter::Consumer(waiting)) = state.waiting.remove(&id) {
-                                let _ = waiting.send(answer);
-                            }
-                        }
-                        consumer_group::Effect::Propose { id, command } => {
-                            self.propose(cell, state, id, command)
-                        }
-                    }
-                }
+                Effect::Propose { id, command } => self.propose(cell, state, id, command),
             }
         }
     }
@@ -206,7 +208,7 @@ impl Groups {
     fn propose(self: &Arc<Self>, cell: &Arc<Cell>, state: &CellState, id: ProposalId, command: Command) {
         let (groups, cell, incarnation) = (self.clone(), cell.clone(), state.incarnation);
         tokio::spawn(async move {
-            let failure = match groups.context.propose(command, PROPOSE_DEADLINE).await {
+            let failure = match groups.context.metadata.propose(command, PROPOSE_DEADLINE).await {
                 Ok(_) => return,
                 Err(ServeError::Rejected(rejection)) => ProposalFailure::Rejected(rejection),
                 Err(_) => ProposalFailure::Unknown,

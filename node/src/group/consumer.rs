@@ -1,16 +1,16 @@
 //! Groups of the consumer protocol (KIP-848): heartbeats and descriptions.
 
+use super::Groups;
 use super::cell::{Coordinated, Effects, Waiter};
-use super::{GRACE, Groups};
 use crate::error::ServeError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use strandline_core::group::classic::{GroupDescription, MemberDescription};
 use strandline_core::group::consumer::{
-    ConsumerGroupDescription, ConsumerGroupError, ConsumerGroupPhase, HeartbeatAnswer, HeartbeatRequest,
-    HeartbeatResult, JOIN_EPOCH,
+    ConsumerGroupDescription, HeartbeatAnswer, HeartbeatRequest, HeartbeatResult, JOIN_EPOCH,
 };
-use strandline_core::group::{GroupDescription, GroupError, GroupPhase, MemberDescription, ReplyId};
+use strandline_core::group::{GroupError, GroupPhase, ReplyId};
 use strandline_metadata::{ConsumerMember, Image, Partitions};
 use strandline_record::Generation;
 use strandline_wire::assign::{Assignment, Subscription};
@@ -22,7 +22,7 @@ pub(super) const HEARTBEAT_WAIT: Duration = Duration::from_secs(10);
 
 impl Groups {
     /// Handles ConsumerGroupHeartbeat. The first member that joins with the consumer protocol converts a
-    /// classic group; that fails with [`ConsumerGroupError::OtherProtocol`] if the group distributes anything
+    /// classic group; that fails with [`GroupError::OtherProtocol`] if the group distributes anything
     /// other than partitions.
     pub async fn consumer_heartbeat(
         self: &Arc<Self>,
@@ -33,20 +33,10 @@ impl Groups {
             self.migrate(group).await?;
         }
         let answer = self.ask_consumer_group(group, request)?;
-        let answer = tokio::select! {
-            biased;
-            answer = tokio::time::timeout(HEARTBEAT_WAIT + GRACE, answer) => answer,
-            () = self.context.stopping.cancelled() => return Err(ServeError::ShuttingDown),
-        };
-        match answer {
-            Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err(ConsumerGroupError::NotCoordinator)) | Err(_)) => Err(self.moved(group)),
-            Ok(Ok(Err(error))) => Err(ServeError::ConsumerGroup(error)),
-            // The change may be committed, now or later: the member repeats its full heartbeat.
-            Err(_) => {
-                Err(ServeError::ClusterNotReady("the change of the group is not committed yet".to_owned()))
-            }
-        }
+        // The change may be committed, now or later: the member repeats its full heartbeat.
+        let timed_out =
+            || ServeError::ClusterNotReady("the change of the group is not committed yet".to_owned());
+        self.await_answer(group, answer, HEARTBEAT_WAIT, timed_out).await
     }
 
     fn ask_consumer_group(
@@ -63,7 +53,7 @@ impl Groups {
                     (true, _) => {}
                     (false, JOIN_EPOCH) => return Err(protocol_changing()),
                     // The member was away for so long that the group has changed its protocol since.
-                    (false, _) => return Err(ServeError::ConsumerGroup(ConsumerGroupError::UnknownMemberId)),
+                    (false, _) => return Err(ServeError::Group(GroupError::UnknownMemberId)),
                 }
                 let next = Coordinated::consumer(&group.into(), &image, &self.limits, now);
                 self.replace(cell, state, next);
@@ -87,7 +77,7 @@ impl Groups {
     ) -> Result<Option<ConsumerGroupDescription>, ServeError> {
         self.on_cell(group, |_, state, _| match &state.group {
             Some(Coordinated::Consumer(state)) => {
-                Some(state.describe()).filter(|d| d.phase != ConsumerGroupPhase::Dead)
+                Some(state.describe()).filter(|d| d.phase != GroupPhase::Dead)
             }
             _ => None,
         })
@@ -105,15 +95,6 @@ pub(super) fn protocol_changing() -> ServeError {
     ServeError::ClusterNotReady("the last change of the group is not committed yet".to_owned())
 }
 
-pub(super) fn phase_of(phase: ConsumerGroupPhase) -> GroupPhase {
-    match phase {
-        ConsumerGroupPhase::Empty => GroupPhase::Empty,
-        ConsumerGroupPhase::Reconciling => GroupPhase::Reconciling,
-        ConsumerGroupPhase::Stable => GroupPhase::Stable,
-        ConsumerGroupPhase::Dead => GroupPhase::Dead,
-    }
-}
-
 /// Describes the group in the terms of a classic group, for clients that know no others: the group epoch as
 /// its generation, the assignor as its protocol, and members in Kafka's consumer protocol encoding.
 pub(super) fn as_classic(description: ConsumerGroupDescription, image: &Image) -> GroupDescription {
@@ -126,7 +107,7 @@ pub(super) fn as_classic(description: ConsumerGroupDescription, image: &Image) -
         assignment: assignment_bytes(&member.assigned, image),
     };
     GroupDescription {
-        phase: phase_of(description.phase),
+        phase: description.phase,
         generation: Generation(description.epoch.0),
         protocol_type: "consumer".into(),
         protocol: if description.members.is_empty() { "".into() } else { description.assignor.name().into() },

@@ -7,19 +7,18 @@
 
 use super::cell::{Coordinated, Effects, Waiter};
 use super::consumer::{HEARTBEAT_WAIT, assignment_bytes, protocol_changing};
-use super::{GRACE, Groups, coordinator};
-use crate::context::PROPOSE_DEADLINE;
+use super::{Groups, coordinator};
+use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use strandline_core::group::classic::{JoinAnswer, JoinRequest, SyncAnswer, SyncRequest};
 use strandline_core::group::consumer::{
-    ClassicJoin, ClassicMember, ConsumerGroupError, ConsumerGroupState, migration,
+    ClassicJoin, ClassicMember, ConsumerGroupState, HeartbeatAnswer, migration,
 };
-use strandline_core::group::{
-    GroupError, GroupPhase, JoinAnswer, JoinRequest, Now, ReplyId, SyncAnswer, SyncRequest,
-};
+use strandline_core::group::{Effect, GroupError, GroupPhase, Now, ReplyId};
 use strandline_metadata::{Group, GroupMember, Image, Partitions, Response};
 use strandline_record::{Generation, PartitionId, TopicPartition};
 use strandline_wire::assign::{Assignment, Subscription};
@@ -29,7 +28,7 @@ use tokio::sync::oneshot;
 const CONSUMER: &str = "consumer";
 /// Time within which a committed change must show in this node's groups. After it, the client has to retry.
 const APPLY_DEADLINE: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Groups {
     /// Converts a classic group with members to the consumer protocol, if that is possible.
@@ -41,8 +40,7 @@ impl Groups {
         if coordinator(&image, group) != Some(self.context.id) {
             return Ok(()); // The request itself is referred to the coordinator.
         }
-        let members = read_members(classic, &image)
-            .ok_or(ServeError::ConsumerGroup(ConsumerGroupError::OtherProtocol))?;
+        let members = read_members(classic, &image).ok_or(ServeError::Group(GroupError::OtherProtocol))?;
         let is_stable = self.on_cell(group, |_, state, _| match &state.group {
             Some(Coordinated::Classic(state)) => state.kafka_phase() == GroupPhase::Stable,
             _ => true,
@@ -51,15 +49,15 @@ impl Groups {
             return Err(protocol_changing()); // The group's members are about to receive their assignments.
         }
         let command = migration(&group.into(), classic, members, self.now().wall_ms)
-            .ok_or(ServeError::ConsumerGroup(ConsumerGroupError::OtherProtocol))?;
-        match self.context.propose(command, PROPOSE_DEADLINE).await? {
+            .ok_or(ServeError::Group(GroupError::OtherProtocol))?;
+        match self.context.metadata.propose(command, PROPOSE_DEADLINE).await? {
             Response::Batch(answers) if !answers.iter().any(|a| matches!(a, Response::Rejected(_))) => {}
             _ => return Err(protocol_changing()), // The group has changed in the meantime.
         }
         tracing::info!(group, "the group switched to the consumer protocol and keeps its classic members");
         let seen = async {
             while self.on_cell(group, |_, state, _| matches!(&state.group, Some(Coordinated::Classic(_))))? {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         };
@@ -71,7 +69,7 @@ impl Groups {
     fn with_consumers<T>(
         self: &Arc<Self>,
         group: &str,
-        decide: impl FnOnce(&mut ConsumerGroupState, &Image, Now) -> (T, Effects),
+        decide: impl FnOnce(&mut ConsumerGroupState, &Image, Now) -> (T, Vec<Effect<HeartbeatAnswer>>),
     ) -> Result<Option<T>, ServeError> {
         self.on_cell(group, |cell, state, now| {
             let image = self.image_here()?;
@@ -80,7 +78,7 @@ impl Groups {
                 return Ok(None);
             }
             let (value, effects) = decide(consumers, &image, now);
-            self.carry_out(cell, state, effects);
+            self.carry_out(cell, state, Effects::Consumer(effects));
             Ok(Some(value))
         })?
     }
@@ -91,7 +89,7 @@ impl Groups {
         group: &str,
         request: JoinRequest,
     ) -> Result<Result<JoinAnswer, JoinRequest>, ServeError> {
-        if self.with_consumers(group, |_, _, _| ((), Effects::Consumer(Vec::new())))?.is_none() {
+        if self.with_consumers(group, |_, _, _| ((), Vec::new()))?.is_none() {
             return Ok(Err(request));
         }
         let refused = |error| Err(ServeError::Group(error));
@@ -132,26 +130,19 @@ impl Groups {
             Ok(())
         })?;
         asked?;
-        let answer = tokio::select! {
-            biased;
-            answer = tokio::time::timeout(HEARTBEAT_WAIT + GRACE, rx) => answer,
-            () = self.context.stopping.cancelled() => return Err(ServeError::ShuttingDown),
-        };
-        match answer {
-            Ok(Ok(Ok(answer))) => Ok(Ok(JoinAnswer {
-                generation: Generation(answer.epoch),
-                protocol_type: request.protocol_type,
-                protocol,
-                // The broker assigns the partitions, so no member leads.
-                leader: "".into(),
-                member_id: answer.member_id,
-                members: Vec::new(),
-                skip_assignment: false,
-            })),
-            Ok(Ok(Err(ConsumerGroupError::NotCoordinator)) | Err(_)) => Err(self.moved(group)),
-            Ok(Ok(Err(error))) => refused(as_classic_error(error)),
-            Err(_) => refused(GroupError::RebalanceInProgress),
-        }
+        let timed_out = || ServeError::Group(GroupError::RebalanceInProgress);
+        let answer =
+            self.await_answer(group, rx, HEARTBEAT_WAIT, timed_out).await.map_err(as_classic_error)?;
+        Ok(Ok(JoinAnswer {
+            generation: Generation(answer.epoch),
+            protocol_type: request.protocol_type,
+            protocol,
+            // The broker assigns the partitions, so no member leads.
+            leader: "".into(),
+            member_id: answer.member_id,
+            members: Vec::new(),
+            skip_assignment: false,
+        }))
     }
 
     /// Handles SyncGroup in a group of the consumer protocol. Returns `None` for any other group.
@@ -164,7 +155,7 @@ impl Groups {
         let synced = self.with_consumers(group, |consumers, image, now| {
             let assigned = consumers.classic_sync(&request.member_id, instance, request.generation, now);
             let assigned = assigned.map(|assigned| assignment_bytes(&assigned, image));
-            (assigned, Effects::Consumer(Vec::new()))
+            (assigned, Vec::new())
         })?;
         let Some(synced) = synced else { return Ok(None) };
         let assignment = synced.map_err(|error| self.refused(group, error))?;
@@ -184,7 +175,7 @@ impl Groups {
         generation: Generation,
     ) -> Result<Option<()>, ServeError> {
         let beat = self.with_consumers(group, |consumers, _, now| {
-            (consumers.classic_heartbeat(member, instance, generation, now), Effects::Consumer(Vec::new()))
+            (consumers.classic_heartbeat(member, instance, generation, now), Vec::new())
         })?;
         beat.transpose().map_err(|error| self.refused(group, error))
     }
@@ -198,8 +189,8 @@ impl Groups {
     ) -> Result<Option<()>, ServeError> {
         let left = self.with_consumers(group, |consumers, image, now| {
             match consumers.classic_leave(member, instance, image, now) {
-                Ok(effects) => (Ok(()), Effects::Consumer(effects)),
-                Err(error) => (Err(error), Effects::Consumer(Vec::new())),
+                Ok(effects) => (Ok(()), effects),
+                Err(error) => (Err(error), Vec::new()),
             }
         })?;
         left.transpose().map_err(|error| self.refused(group, error))
@@ -207,24 +198,17 @@ impl Groups {
 }
 
 /// Translates an error for a client of the classic protocol.
-fn as_classic_error(error: ConsumerGroupError) -> GroupError {
-    match error {
-        ConsumerGroupError::NotCoordinator => GroupError::NotCoordinator,
-        ConsumerGroupError::UnknownMemberId => GroupError::UnknownMemberId,
+fn as_classic_error(error: ServeError) -> ServeError {
+    let ServeError::Group(error) = error else { return error };
+    ServeError::Group(match error {
         // The group changed while the member joined, so it has to join again.
-        ConsumerGroupError::FencedMemberEpoch | ConsumerGroupError::StaleMemberEpoch => {
-            GroupError::RebalanceInProgress
-        }
-        ConsumerGroupError::FencedInstanceId | ConsumerGroupError::UnreleasedInstanceId => {
-            GroupError::FencedInstanceId
-        }
-        ConsumerGroupError::GroupMaxSizeReached => GroupError::GroupMaxSizeReached,
-        ConsumerGroupError::InvalidRequest(why) => GroupError::InvalidRequest(why),
-        ConsumerGroupError::UnsupportedAssignor(_)
-        | ConsumerGroupError::InvalidRegularExpression(_)
-        | ConsumerGroupError::OtherProtocol => GroupError::InconsistentGroupProtocol,
-        ConsumerGroupError::Refused(rejection) => GroupError::Refused(rejection),
-    }
+        GroupError::FencedMemberEpoch | GroupError::StaleMemberEpoch => GroupError::RebalanceInProgress,
+        GroupError::UnreleasedInstanceId => GroupError::FencedInstanceId,
+        GroupError::UnsupportedAssignor(_)
+        | GroupError::InvalidRegularExpression(_)
+        | GroupError::OtherProtocol => GroupError::InconsistentGroupProtocol,
+        error => error,
+    })
 }
 
 /// Reads every member's subscription and assignment. Returns `None` if one of them is unreadable, or if an

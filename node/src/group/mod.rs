@@ -1,5 +1,4 @@
-//! Coordination of consumer groups on this node: connects clients and Raft with the deciding `core::group`
-//! (classic protocol) and `core::consumer_group` (KIP-848).
+//! Coordination of consumer groups on this node: connects clients and Raft with the deciding `core::group`.
 //!
 //! A cell holds one group's state, of either protocol, while this node coordinates it. Requests lock the
 //! cell, let the core decide, and carry out the effects: answers to waiting members, and proposals to Raft.
@@ -25,13 +24,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strandline_core::group::consumer::ConsumerGroupLimits;
-use strandline_core::group::{
-    Answer, Effect, GroupDescription, GroupError, GroupLimits, GroupPhase, GroupState, JoinAnswer,
-    JoinRequest, Now, ReplyId, SyncAnswer, SyncRequest, coordinator_for,
+use strandline_core::group::classic::{
+    Answer, GroupDescription, GroupLimits, GroupState, JoinAnswer, JoinRequest, SyncAnswer, SyncRequest,
 };
+use strandline_core::group::consumer::{ConsumerGroupLimits, phase_of};
+use strandline_core::group::{Effect, GroupError, GroupPhase, Now, ReplyId, coordinator_for};
 use strandline_metadata::machine::check_group_id;
-use strandline_metadata::{ConsumerGroup, Delta, Group, Image};
+use strandline_metadata::{Delta, Group, Image};
 use strandline_record::{BrokerId, Generation};
 use tokio::sync::oneshot;
 
@@ -85,7 +84,7 @@ impl Groups {
     }
 
     fn now(&self) -> Now {
-        Now { mono_ms: self.context.now_ms(), wall_ms: self.context.wall_clock_ms() }
+        Now { mono_ms: self.context.now_ms(), wall_ms: self.context.clock.wall_ms() }
     }
 
     /// Returns the group's cell, if this node coordinates it.
@@ -115,7 +114,7 @@ impl Groups {
     fn with<T>(
         self: &Arc<Self>,
         group: &str,
-        decide: impl FnOnce(&mut GroupState, Now) -> (T, Vec<Effect>),
+        decide: impl FnOnce(&mut GroupState, Now) -> (T, Vec<Effect<Answer>>),
     ) -> Result<T, ServeError> {
         self.on_cell(group, |cell, state, now| {
             let Some(Coordinated::Classic(classic)) = state.group.as_mut() else {
@@ -272,7 +271,6 @@ impl Groups {
             self.wait_for(group, wait, true, |state, reply, now| state.join(request, reply, now)).await?;
         match answer {
             Answer::Join(answer) => Ok(answer),
-            Answer::Error(error) => Err(self.refused(group, error)),
             Answer::Sync(_) => unreachable!("a join is answered as a join"),
         }
     }
@@ -286,7 +284,6 @@ impl Groups {
             self.wait_for(group, wait, false, |state, reply, now| state.sync(request, reply, now)).await?;
         match answer {
             Answer::Sync(answer) => Ok(answer),
-            Answer::Error(error) => Err(self.refused(group, error)),
             Answer::Join(_) => unreachable!("a sync is answered as a sync"),
         }
     }
@@ -305,7 +302,7 @@ impl Groups {
         group: &str,
         wait: Duration,
         joins: bool,
-        request: impl FnOnce(&mut GroupState, ReplyId, Now) -> Vec<Effect>,
+        request: impl FnOnce(&mut GroupState, ReplyId, Now) -> Vec<Effect<Answer>>,
     ) -> Result<Answer, ServeError> {
         let reply = ReplyId(self.next_reply.fetch_add(1, Ordering::Relaxed));
         let (tx, rx) = oneshot::channel();
@@ -323,20 +320,25 @@ impl Groups {
             Ok(cell.clone())
         })??;
         // If the client goes away, this future is dropped, and the guard informs the group.
-        let guard = Abandon { groups: self.clone(), cell, reply };
+        let _guard = Abandon { groups: self.clone(), cell, reply };
+        self.await_answer(group, rx, wait, || ServeError::Group(GroupError::RebalanceInProgress)).await
+    }
+
+    /// Waits for the answer to a request. The result is `timed_out` if none comes within `wait` and [`GRACE`].
+    async fn await_answer<A>(
+        &self,
+        group: &str,
+        answer: oneshot::Receiver<Result<A, GroupError>>,
+        wait: Duration,
+        timed_out: fn() -> ServeError,
+    ) -> Result<A, ServeError> {
         let answer = tokio::select! {
             biased;
-            answer = tokio::time::timeout(wait + GRACE, rx) => answer,
-            // Nothing was committed for this member: it can ask the next coordinator, or this node after its
-            // restart.
+            answer = tokio::time::timeout(wait + GRACE, answer) => answer.map_err(|_| timed_out())?,
+            // The member can ask the next coordinator, or this node after its restart.
             () = self.context.stopping.cancelled() => return Err(ServeError::ShuttingDown),
         };
-        drop(guard);
-        match answer {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) => Err(self.moved(group)),
-            Err(_) => Err(ServeError::Group(GroupError::RebalanceInProgress)),
-        }
+        answer.unwrap_or(Err(GroupError::NotCoordinator)).map_err(|error| self.refused(group, error))
     }
 
     pub fn heartbeat(
@@ -402,7 +404,7 @@ impl Groups {
             listed.insert(name.clone(), (agreed_phase(group), group.protocol_type.clone()));
         }
         for (name, group) in image.consumer_groups.iter() {
-            listed.insert(name.clone(), (agreed_consumer_phase(group), "consumer".into()));
+            listed.insert(name.clone(), (phase_of(group), "consumer".into()));
         }
         listed.into_iter().map(|(name, (phase, kind))| (name, phase, kind)).collect()
     }
@@ -413,14 +415,6 @@ fn agreed_phase(group: &Group) -> GroupPhase {
         (true, _) => GroupPhase::Empty,
         (false, true) => GroupPhase::Stable,
         (false, false) => GroupPhase::CompletingRebalance,
-    }
-}
-
-fn agreed_consumer_phase(group: &ConsumerGroup) -> GroupPhase {
-    match (group.members.is_empty(), group.is_stable()) {
-        (true, _) => GroupPhase::Empty,
-        (false, true) => GroupPhase::Stable,
-        (false, false) => GroupPhase::Reconciling,
     }
 }
 

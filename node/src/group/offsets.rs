@@ -3,10 +3,9 @@
 
 use super::Groups;
 use super::cell::Coordinated;
-use crate::context::PROPOSE_DEADLINE;
+use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::sync::Arc;
-use strandline_core::group::consumer::ConsumerGroupError;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Command, CommittedOffset, GroupEpoch, Rejection};
 use strandline_record::{Generation, PartitionId, TopicId, TopicPartition};
@@ -16,13 +15,11 @@ const MAX_OFFSETS: usize = 10_000;
 const MAX_METADATA: usize = 4096;
 
 /// Error of a commit with an outdated epoch, in the member's own protocol.
-fn stale(error: ConsumerGroupError, is_classic: bool) -> ServeError {
-    match error {
-        ConsumerGroupError::StaleMemberEpoch if is_classic => {
-            ServeError::Group(GroupError::IllegalGeneration)
-        }
-        error => ServeError::ConsumerGroup(error),
-    }
+fn stale(error: GroupError, is_classic: bool) -> ServeError {
+    ServeError::Group(match error {
+        GroupError::StaleMemberEpoch if is_classic => GroupError::IllegalGeneration,
+        error => error,
+    })
 }
 
 impl Groups {
@@ -63,7 +60,8 @@ impl Groups {
             return Ok(());
         }
         let command = Command::CommitOffsets { group: group.into(), member, offsets };
-        self.context.propose(command, PROPOSE_DEADLINE).await.map(|_| ()).map_err(|error| match error {
+        let proposed = self.context.metadata.propose(command, PROPOSE_DEADLINE).await;
+        proposed.map(|_| ()).map_err(|error| match error {
             ServeError::Rejected(Rejection::IllegalGeneration { .. } | Rejection::StaleGeneration(_)) => {
                 ServeError::Group(GroupError::IllegalGeneration)
             }
@@ -71,7 +69,7 @@ impl Groups {
                 ServeError::Group(GroupError::RebalanceInProgress)
             }
             ServeError::Rejected(Rejection::StaleMemberEpoch { .. }) => {
-                stale(ConsumerGroupError::StaleMemberEpoch, is_classic)
+                stale(GroupError::StaleMemberEpoch, is_classic)
             }
             ServeError::Rejected(Rejection::UnknownMember) => ServeError::Group(GroupError::UnknownMemberId),
             other => other,
@@ -84,7 +82,7 @@ impl Groups {
         group: &str,
         wanted: Option<Vec<TopicPartition>>,
     ) -> Result<Vec<(TopicPartition, CommittedOffset)>, ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let image = self.context.image();
         let group: Arc<str> = group.into();
         Ok(match wanted {
@@ -111,9 +109,9 @@ impl Groups {
         let image = self.context.image();
         let Some(group) = image.consumer_groups.get(group) else { return Ok(()) };
         match group.members.get(member) {
-            None => Err(ServeError::ConsumerGroup(ConsumerGroupError::UnknownMemberId)),
+            None => Err(ServeError::Group(GroupError::UnknownMemberId)),
             Some(member) if member.away || member.epoch.0 != epoch => {
-                Err(stale(ConsumerGroupError::StaleMemberEpoch, member.is_classic()))
+                Err(stale(GroupError::StaleMemberEpoch, member.is_classic()))
             }
             Some(_) => Ok(()),
         }
@@ -122,8 +120,9 @@ impl Groups {
     /// Deletes a group without members, with its offsets.
     pub async fn delete(self: &Arc<Self>, group: &str) -> Result<(), ServeError> {
         // Makes commits that were answered before this known here, so that none of them counts as newer.
-        self.context.linearize().await?;
-        self.context.propose(Command::DeleteGroup { group: group.into() }, PROPOSE_DEADLINE).await.map(|_| ())
+        self.context.metadata.linearize().await?;
+        let command = Command::DeleteGroup { group: group.into() };
+        self.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(|_| ())
     }
 
     pub async fn delete_offsets(
@@ -131,8 +130,8 @@ impl Groups {
         group: &str,
         partitions: Vec<TopicPartition>,
     ) -> Result<(), ServeError> {
-        self.context.linearize().await?;
+        self.context.metadata.linearize().await?;
         let command = Command::DeleteOffsets { group: group.into(), partitions };
-        self.context.propose(command, PROPOSE_DEADLINE).await.map(|_| ())
+        self.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(|_| ())
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
-use strandline_core::group::{Now, ProposalFailure, ProposalId, ReplyId};
+use strandline_core::group::*;
 use strandline_metadata::command::tp;
 use strandline_metadata::{
     Command, CommitMember, CommittedOffset, ConsumerGroup, Delta, Image, Partitions, Response, Topic, machine,
@@ -191,7 +191,7 @@ impl World {
         (answer.epoch, answer.assignment)
     }
 
-    pub fn refused(&mut self, request: HeartbeatRequest) -> ConsumerGroupError {
+    pub fn refused(&mut self, request: HeartbeatRequest) -> GroupError {
         self.ask(request).unwrap_err()
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline_core::group::classic::*;
 use strandline_core::group::*;
 use strandline_metadata::command::tp;
 use strandline_metadata::{Command, CommittedOffset, Delta, Group, Image, Rejection, Response, machine};

@@ -3,7 +3,6 @@
 
 use crate::context::Context;
 use crate::error::ServeError;
-use strandline_core::group::consumer::ConsumerGroupError;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Image, Rejection};
 use strandline_record::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
@@ -86,7 +85,6 @@ fn code(error: &ServeError) -> ErrorCode {
         ServeError::Rejected(rejection) => rejection_code(rejection),
         ServeError::NotCoordinator(_) | ServeError::NotController(_) => ErrorCode::NotCoordinator,
         ServeError::Group(error) => group_code(error),
-        ServeError::ConsumerGroup(error) => consumer_group_code(error),
     }
 }
 
@@ -128,38 +126,26 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
     }
 }
 
+/// The SDK does not create groups of the consumer protocol, but may commit for a member of one, or name one by
+/// mistake.
 fn group_code(error: &GroupError) -> ErrorCode {
     match error {
         GroupError::NotCoordinator => ErrorCode::NotCoordinator,
         GroupError::MemberIdRequired { .. } => ErrorCode::MemberIdRequired,
         GroupError::UnknownMemberId => ErrorCode::UnknownMemberId,
-        GroupError::IllegalGeneration => ErrorCode::IllegalGeneration,
-        GroupError::FencedInstanceId => ErrorCode::FencedInstanceId,
-        GroupError::RebalanceInProgress => ErrorCode::RebalanceInProgress,
-        GroupError::InconsistentGroupProtocol => ErrorCode::InconsistentGroupProtocol,
-        GroupError::InvalidSessionTimeout { .. } => ErrorCode::InvalidSessionTimeout,
-        GroupError::GroupMaxSizeReached => ErrorCode::Throttled,
-        GroupError::InvalidRequest(_) => ErrorCode::InvalidRequest,
-        GroupError::Refused(rejection) => rejection_code(rejection),
-    }
-}
-
-/// The SDK does not create such groups, but may commit for a member of one, or name one by mistake.
-fn consumer_group_code(error: &ConsumerGroupError) -> ErrorCode {
-    match error {
-        ConsumerGroupError::NotCoordinator => ErrorCode::NotCoordinator,
-        ConsumerGroupError::UnknownMemberId => ErrorCode::UnknownMemberId,
-        ConsumerGroupError::FencedMemberEpoch | ConsumerGroupError::StaleMemberEpoch => {
+        GroupError::IllegalGeneration | GroupError::FencedMemberEpoch | GroupError::StaleMemberEpoch => {
             ErrorCode::IllegalGeneration
         }
-        ConsumerGroupError::FencedInstanceId | ConsumerGroupError::UnreleasedInstanceId => {
-            ErrorCode::FencedInstanceId
+        GroupError::FencedInstanceId | GroupError::UnreleasedInstanceId => ErrorCode::FencedInstanceId,
+        GroupError::RebalanceInProgress => ErrorCode::RebalanceInProgress,
+        GroupError::InconsistentGroupProtocol | GroupError::OtherProtocol => {
+            ErrorCode::InconsistentGroupProtocol
         }
-        ConsumerGroupError::OtherProtocol => ErrorCode::InconsistentGroupProtocol,
-        ConsumerGroupError::GroupMaxSizeReached => ErrorCode::Throttled,
-        ConsumerGroupError::UnsupportedAssignor(_)
-        | ConsumerGroupError::InvalidRegularExpression(_)
-        | ConsumerGroupError::InvalidRequest(_) => ErrorCode::InvalidRequest,
-        ConsumerGroupError::Refused(rejection) => rejection_code(rejection),
+        GroupError::InvalidSessionTimeout { .. } => ErrorCode::InvalidSessionTimeout,
+        GroupError::GroupMaxSizeReached => ErrorCode::Throttled,
+        GroupError::InvalidRequest(_)
+        | GroupError::UnsupportedAssignor(_)
+        | GroupError::InvalidRegularExpression(_) => ErrorCode::InvalidRequest,
+        GroupError::Refused(rejection) => rejection_code(rejection),
     }
 }

@@ -6,7 +6,8 @@ use crate::access::Resource;
 use crate::error::ServeError;
 use crate::net::Remote;
 use std::sync::Arc;
-use strandline_core::group::{GroupError, GroupPhase, JoinRequest, SyncRequest};
+use strandline_core::group::classic::{JoinRequest, SyncRequest};
+use strandline_core::group::{GroupError, GroupPhase};
 use strandline_metadata::{AclOperation, CommittedOffset as Agreed, Rejection};
 use strandline_record::{Generation, LeaderEpoch, Offset, PartitionId, TopicPartition};
 use strandline_wire::v1::*;
@@ -159,7 +160,7 @@ impl GrpcFront {
             return Ok(Response::new(OffsetCommitResponse { error, partitions: Vec::new() }));
         }
         let image = self.context().image();
-        let commit_time_ms = self.context().wall_clock_ms();
+        let commit_time_ms = self.context().clock.wall_ms();
         let (mut known, mut results) = (Vec::new(), Vec::new());
         for wanted in request.partitions {
             let found = self
@@ -237,7 +238,7 @@ impl GrpcFront {
     }
 
     pub(super) async fn list(&self, caller: &Caller) -> Answer<ListGroupsResponse> {
-        if let Err(error) = self.context().linearize().await {
+        if let Err(error) = self.context().metadata.linearize().await {
             return Ok(Response::new(ListGroupsResponse { error: self.error(&error), groups: Vec::new() }));
         }
         let all = caller.sees(AclOperation::Describe, Resource::Cluster);
@@ -252,7 +253,7 @@ impl GrpcFront {
 
     pub(super) async fn describe(&self, group: &str, caller: &Caller) -> Answer<DescribeGroupResponse> {
         let described = match caller.group(group) {
-            Ok(()) => self.context().linearize().await.and_then(|()| self.groups.describe(group)),
+            Ok(()) => self.context().metadata.linearize().await.and_then(|()| self.groups.describe(group)),
             Err(error) => Err(error),
         };
         // Kafka's "Dead": no members and no committed state. The usual cause is a mistyped name.

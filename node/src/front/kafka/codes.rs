@@ -4,7 +4,6 @@
 use super::api::Code;
 use crate::error::ServeError;
 use kafka_protocol::error::ResponseError::{self, *};
-use strandline_core::group::consumer::ConsumerGroupError;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Rejection, ResourceType};
 
@@ -49,7 +48,6 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::NotCoordinator(_) => NotCoordinator,
         ServeError::NotController(_) => NotController,
         ServeError::Group(error) => of_group(error),
-        ServeError::ConsumerGroup(error) => of_consumer_group(error),
     }
 }
 
@@ -136,24 +134,13 @@ fn of_group(error: &GroupError) -> ResponseError {
         GroupError::GroupMaxSizeReached => GroupMaxSizeReached,
         GroupError::InvalidRequest(_) => InvalidRequest,
         GroupError::Refused(rejection) => of_rejection(rejection),
-    }
-}
-
-fn of_consumer_group(error: &ConsumerGroupError) -> ResponseError {
-    match error {
-        ConsumerGroupError::NotCoordinator => NotCoordinator,
-        ConsumerGroupError::UnknownMemberId => UnknownMemberId,
-        ConsumerGroupError::FencedMemberEpoch => FencedMemberEpoch,
-        ConsumerGroupError::StaleMemberEpoch => StaleMemberEpoch,
-        ConsumerGroupError::FencedInstanceId => FencedInstanceId,
-        ConsumerGroupError::UnreleasedInstanceId => UnreleasedInstanceId,
-        ConsumerGroupError::UnsupportedAssignor(_) => UnsupportedAssignor,
-        ConsumerGroupError::InvalidRegularExpression(_) => InvalidRegularExpression,
-        ConsumerGroupError::GroupMaxSizeReached => GroupMaxSizeReached,
-        ConsumerGroupError::InvalidRequest(_) => InvalidRequest,
+        GroupError::FencedMemberEpoch => FencedMemberEpoch,
+        GroupError::StaleMemberEpoch => StaleMemberEpoch,
+        GroupError::UnreleasedInstanceId => UnreleasedInstanceId,
+        GroupError::UnsupportedAssignor(_) => UnsupportedAssignor,
+        GroupError::InvalidRegularExpression(_) => InvalidRegularExpression,
         // The group distributes other things than partitions and cannot migrate.
-        ConsumerGroupError::OtherProtocol => GroupIdNotFound,
-        ConsumerGroupError::Refused(rejection) => of_rejection(rejection),
+        GroupError::OtherProtocol => GroupIdNotFound,
     }
 }
 

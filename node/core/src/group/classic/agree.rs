@@ -3,6 +3,7 @@
 
 use super::state::{GroupState, PendingAssignment, Phase, Replacement};
 use super::types::*;
+use crate::group::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::{Command, Group, GroupMember, Rejection};
@@ -11,7 +12,7 @@ use strandline_record::Generation;
 impl GroupState {
     /// Handles the group's state in a new image (`None`: it does not exist). Must be called in image order,
     /// whenever the delta names the group; intermediate images may be skipped.
-    pub fn image(&mut self, group: Option<&Arc<Group>>, now: Now) -> Vec<Effect> {
+    pub fn image(&mut self, group: Option<&Arc<Group>>, now: Now) -> Vec<Effect<Answer>> {
         if self.agreed.as_ref() == group {
             return Vec::new();
         }
@@ -30,7 +31,12 @@ impl GroupState {
 
     /// A proposal failed, or its outcome is unknown. It is sent again after a pause, unless the image shows
     /// the outcome by then.
-    pub fn proposal_failed(&mut self, id: ProposalId, failure: ProposalFailure, now: Now) -> Vec<Effect> {
+    pub fn proposal_failed(
+        &mut self,
+        id: ProposalId,
+        failure: ProposalFailure,
+        now: Now,
+    ) -> Vec<Effect<Answer>> {
         let retry = self.retry_at(now);
         let mut final_answer = match failure {
             ProposalFailure::Rejected(rejection) if !is_shown_by_image(&rejection) => Some(rejection),
@@ -84,7 +90,7 @@ impl GroupState {
     }
 
     fn send_generation(&mut self, next: Arc<Group>, now: Now) {
-        let proposal = self.propose(Command::PutGeneration {
+        let proposal = self.outbox.propose(Command::PutGeneration {
             group: self.name.clone(),
             expected: self.agreed.as_ref().map(|g| g.generation),
             next: (*next).clone(),
@@ -93,7 +99,7 @@ impl GroupState {
     }
 
     pub(super) fn propose_assignment(&mut self, assignments: BTreeMap<Arc<str>, Arc<[u8]>>, now: Now) {
-        let proposal = self.propose(Command::PutAssignment {
+        let proposal = self.outbox.propose(Command::PutAssignment {
             group: self.name.clone(),
             generation: self.generation(),
             assignments: assignments.clone(),
@@ -141,7 +147,7 @@ impl GroupState {
         }
         for (id, wait) in answers {
             let answer = self.join_answer(&id, wait, None);
-            self.reply(wait.reply, answer);
+            self.outbox.reply(wait.reply, answer);
         }
         // Members have joined or left since the proposal.
         let changed = !self.members.keys().eq(group.members.keys())
@@ -175,7 +181,7 @@ impl GroupState {
             for (id, reply) in waiting {
                 self.members.get_mut(&id).expect("listed above").extend_session(now);
                 let answer = self.sync_answer(&id);
-                self.reply(reply, answer);
+                self.outbox.reply(reply, answer);
             }
         }
     }
@@ -197,7 +203,7 @@ impl GroupState {
             self.propose_replacement(successor.clone(), to, info, wait, now);
         } else if let Some(wait) = wait {
             let answer = self.join_answer(&to, wait, Some(from));
-            self.reply(wait.reply, answer);
+            self.outbox.reply(wait.reply, answer);
         }
     }
 

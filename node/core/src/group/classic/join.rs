@@ -2,15 +2,16 @@
 
 use super::state::{GroupState, InitialDelay, JoinWait, Member, Phase, Replacement, metadata_for};
 use super::types::*;
+use crate::group::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::{Command, Group, GroupMember};
 
 impl GroupState {
     /// Handles JoinGroup. The answer may come with a later event, once the next generation is agreed.
-    pub fn join(&mut self, request: JoinRequest, reply: ReplyId, now: Now) -> Vec<Effect> {
+    pub fn join(&mut self, request: JoinRequest, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
         if let Err(error) = self.try_join(request, reply, now) {
-            self.refuse(reply, error);
+            self.outbox.refuse(reply, error);
         }
         self.finish()
     }
@@ -164,14 +165,14 @@ impl GroupState {
                 *sync_deadline = Some(sync_deadline.map_or(own, |d| d.max(own)));
             }
             let answer = self.join_answer(&id, wait, None);
-            self.reply(wait.reply, answer);
+            self.outbox.reply(wait.reply, answer);
         }
     }
 
     /// A static member comes back without its member id, for example after a restart (KIP-345).
     fn replace_static(&mut self, old: Arc<str>, to: Arc<str>, info: GroupMember, wait: JoinWait, now: Now) {
         if let Some(Replacement { wait: Some(earlier), .. }) = self.replacing.remove(&old) {
-            self.refuse(earlier.reply, GroupError::FencedInstanceId);
+            self.outbox.refuse(earlier.reply, GroupError::FencedInstanceId);
         }
         let quiet = match (&self.phase, &self.agreed) {
             (Phase::Stable { .. }, Some(agreed)) => {
@@ -198,7 +199,7 @@ impl GroupState {
         wait: Option<JoinWait>,
         now: Now,
     ) {
-        let proposal = self.propose(Command::ReplaceMember {
+        let proposal = self.outbox.propose(Command::ReplaceMember {
             group: self.name.clone(),
             generation: self.generation(),
             from: from.clone(),
@@ -215,7 +216,7 @@ impl GroupState {
         member.joined = true;
         let earlier = member.join.replace(wait);
         if let Some(earlier) = earlier {
-            self.refuse(earlier.reply, GroupError::RebalanceInProgress);
+            self.outbox.refuse(earlier.reply, GroupError::RebalanceInProgress);
         }
     }
 
@@ -248,7 +249,7 @@ impl GroupState {
             }
         }
         for reply in refused {
-            self.refuse(reply, GroupError::RebalanceInProgress);
+            self.outbox.refuse(reply, GroupError::RebalanceInProgress);
         }
         let whole = now.mono_ms + self.rebalance_timeout_ms();
         let delay = u64::from(self.limits.initial_rebalance_delay_ms);

@@ -2,6 +2,7 @@
 
 use super::state::{GroupState, Phase};
 use super::types::*;
+use crate::group::*;
 use std::sync::Arc;
 use strandline_metadata::CommitMember;
 use strandline_record::Generation;
@@ -34,7 +35,7 @@ impl GroupState {
         member_id: &Arc<str>,
         instance_id: Option<&str>,
         now: Now,
-    ) -> (Result<(), GroupError>, Vec<Effect>) {
+    ) -> (Result<(), GroupError>, Vec<Effect<Answer>>) {
         let result = self.try_leave(member_id, instance_id, now);
         (result, self.finish())
     }
@@ -100,7 +101,7 @@ impl GroupState {
     }
 
     /// The client that waited for this answer has disconnected. Its session time-out starts now.
-    pub fn abandon(&mut self, reply: ReplyId, now: Now) -> Vec<Effect> {
+    pub fn abandon(&mut self, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
         for replacement in self.replacing.values_mut() {
             replacement.wait = replacement.wait.filter(|w| w.reply != reply);
         }
@@ -122,7 +123,7 @@ impl GroupState {
     }
 
     /// Handles deadlines. Due at [`Self::next_deadline`]; an earlier or later call does no harm.
-    pub fn tick(&mut self, now: Now) -> Vec<Effect> {
+    pub fn tick(&mut self, now: Now) -> Vec<Effect<Answer>> {
         if self.next_deadline().is_none_or(|deadline| deadline > now.mono_ms) {
             return Vec::new();
         }

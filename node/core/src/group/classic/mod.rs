@@ -1,8 +1,4 @@
-//! Consumer groups of Kafka's classic protocol: the coordinator's decisions, as a pure state machine.
-//!
-//! One [`GroupState`] lives at the broker that [`coordinator_for`] returns. Events go in (requests, the
-//! agreed image, time), and [`Effect`]s come out (answers, commands to propose). There is no clock: each
-//! event carries its time as [`Now`].
+//! The coordinator of a group of Kafka's classic protocol: [`GroupState`].
 //!
 //! ```text
 //!              first join                all joined, or deadline

@@ -7,9 +7,10 @@
 //!   (`replacing`).
 
 use super::types::*;
+use crate::group::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_metadata::{Command, Group, GroupMember};
+use strandline_metadata::{Group, GroupMember};
 use strandline_record::Generation;
 
 /// The coordinator's state of one classic group.
@@ -35,8 +36,7 @@ pub struct GroupState {
     /// The leader's assignments, proposed with `PutAssignment` (Completing only).
     pub(super) pending_assignment: Option<PendingAssignment>,
     next_member_seq: u64,
-    next_proposal: u64,
-    effects: Vec<Effect>,
+    pub(super) outbox: Outbox<Answer>,
     /// Time of the next deadline, or earlier.
     deadline: Option<u64>,
 }
@@ -139,17 +139,12 @@ impl GroupState {
             replacing: BTreeMap::new(),
             pending_assignment: None,
             next_member_seq: 0,
-            next_proposal: 0,
-            effects: Vec::new(),
+            outbox: Outbox::new(),
             deadline: None,
         };
         state.adopt_agreed(agreed, now);
         state.recompute_deadline();
         state
-    }
-
-    pub fn name(&self) -> &Arc<str> {
-        &self.name
     }
 
     /// Time (`Now::mono_ms`) at which [`Self::tick`] is due. It may be early, never late.
@@ -165,17 +160,9 @@ impl GroupState {
 
     /// This broker is no longer the coordinator: refuses all waiting requests, so that the clients look for
     /// the new one.
-    pub fn unload(mut self) -> Vec<Effect> {
+    pub fn unload(mut self) -> Vec<Effect<Answer>> {
         self.refuse_all(&GroupError::NotCoordinator);
-        std::mem::take(&mut self.effects)
-    }
-
-    /// Whether the group may be deleted, or its offsets set without a member; `apply` decides.
-    pub fn check_empty(&self) -> Result<(), GroupPhase> {
-        match self.kafka_phase() {
-            GroupPhase::Empty | GroupPhase::Dead => Ok(()),
-            other => Err(other),
-        }
+        self.outbox.take()
     }
 
     pub fn kafka_phase(&self) -> GroupPhase {
@@ -280,7 +267,7 @@ impl GroupState {
     /// Removes a member and refuses its waiting requests. The caller starts the rebalance.
     pub(super) fn remove_member(&mut self, id: &Arc<str>, error: GroupError) {
         if let Some(Replacement { wait: Some(wait), .. }) = self.replacing.remove(id) {
-            self.refuse(wait.reply, error.clone());
+            self.outbox.refuse(wait.reply, error.clone());
         }
         let Some(member) = self.members.remove(id) else { return };
         if let Some(instance) = &member.info.instance_id {
@@ -309,7 +296,7 @@ impl GroupState {
 
     fn refuse_waits(&mut self, member: &Member, error: &GroupError) {
         for reply in member.join.map(|w| w.reply).into_iter().chain(member.sync) {
-            self.refuse(reply, error.clone());
+            self.outbox.refuse(reply, error.clone());
         }
     }
 
@@ -322,7 +309,7 @@ impl GroupState {
         }
         replies.extend(self.replacing.values_mut().filter_map(|r| r.wait.take()).map(|w| w.reply));
         for reply in replies {
-            self.refuse(reply, error.clone());
+            self.outbox.refuse(reply, error.clone());
         }
     }
 
@@ -348,30 +335,15 @@ impl GroupState {
         self.members.values().map(|m| u64::from(m.info.rebalance_timeout_ms)).max().unwrap_or(0)
     }
 
-    pub(super) fn reply(&mut self, id: ReplyId, answer: Answer) {
-        self.effects.push(Effect::Reply { id, answer });
-    }
-
-    pub(super) fn refuse(&mut self, id: ReplyId, error: GroupError) {
-        self.reply(id, Answer::Error(error));
-    }
-
-    pub(super) fn propose(&mut self, command: Command) -> ProposalId {
-        let id = ProposalId(self.next_proposal);
-        self.next_proposal += 1;
-        self.effects.push(Effect::Propose { id, command });
-        id
-    }
-
     pub(super) fn retry_at(&self, now: Now) -> u64 {
         now.mono_ms + u64::from(self.limits.propose_retry_ms)
     }
 
     /// Completes the handling of an event and returns its effects.
-    pub(super) fn finish(&mut self) -> Vec<Effect> {
+    pub(super) fn finish(&mut self) -> Vec<Effect<Answer>> {
         self.recompute_deadline();
         self.check_invariants();
-        std::mem::take(&mut self.effects)
+        self.outbox.take()
     }
 
     fn check_invariants(&self) {

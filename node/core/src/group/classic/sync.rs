@@ -2,14 +2,15 @@
 
 use super::state::{GroupState, Phase};
 use super::types::*;
+use crate::group::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl GroupState {
     /// Handles SyncGroup, which is answered once the generation's assignments are agreed.
-    pub fn sync(&mut self, request: SyncRequest, reply: ReplyId, now: Now) -> Vec<Effect> {
+    pub fn sync(&mut self, request: SyncRequest, reply: ReplyId, now: Now) -> Vec<Effect<Answer>> {
         if let Err(error) = self.try_sync(request, reply, now) {
-            self.refuse(reply, error);
+            self.outbox.refuse(reply, error);
         }
         self.finish()
     }
@@ -44,12 +45,12 @@ impl GroupState {
         member.synced = true;
         if agreed.assigned {
             let answer = self.sync_answer(&id);
-            self.reply(reply, answer);
+            self.outbox.reply(reply, answer);
             return Ok(());
         }
         let earlier = member.sync.replace(reply);
         if let Some(earlier) = earlier {
-            self.refuse(earlier, GroupError::RebalanceInProgress);
+            self.outbox.refuse(earlier, GroupError::RebalanceInProgress);
         }
         if assigns {
             // Assignments for unknown members are dropped; members without one get an empty assignment.

@@ -1,26 +1,8 @@
-//! Input and output of a group's coordinator.
+//! Input and output of the coordinator of a classic group.
 
+use crate::group::GroupPhase;
 use std::sync::Arc;
-use strandline_metadata::{Command, Rejection};
 use strandline_record::Generation;
-
-/// Identifies the request that an answer belongs to. The caller chooses it; it is unique among unanswered
-/// requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ReplyId(pub u64);
-
-/// Identifies a proposal of one [`super::GroupState`], so that its failure can be reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ProposalId(pub u64);
-
-/// The time of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
-    /// Monotonic time; all time-outs are measured with it.
-    pub mono_ms: u64,
-    /// Wall-clock time, for display only (`Group::changed_at_ms`).
-    pub wall_ms: i64,
-}
 
 /// Limits and time-outs for classic groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,86 +120,6 @@ pub struct SyncAnswer {
 pub enum Answer {
     Join(JoinAnswer),
     Sync(SyncAnswer),
-    Error(GroupError),
-}
-
-/// Work for the coordinator's task after an event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    Reply {
-        id: ReplyId,
-        answer: Answer,
-    },
-    /// Propose the command to Raft. Success shows in the image; report any other outcome with
-    /// [`super::GroupState::proposal_failed`].
-    Propose {
-        id: ProposalId,
-        command: Command,
-    },
-}
-
-/// Outcome of a proposal that did not succeed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ProposalFailure {
-    /// `apply` refused it.
-    Rejected(Rejection),
-    /// There was no answer or no leader: the command may have been applied, or may still be.
-    Unknown,
-}
-
-/// Reason for refusing a group request; the protocol front ends choose the wire codes.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum GroupError {
-    /// Retriable: find the coordinator and ask again.
-    #[error("this broker is not the group's coordinator; find the coordinator and retry")]
-    NotCoordinator,
-    #[error("join again with member id {member_id}")]
-    MemberIdRequired { member_id: Arc<str> },
-    #[error("unknown member; join again")]
-    UnknownMemberId,
-    #[error("the generation is not current; join again")]
-    IllegalGeneration,
-    #[error("another member now uses this group.instance.id")]
-    FencedInstanceId,
-    #[error("the group is rebalancing; join again")]
-    RebalanceInProgress,
-    #[error("the member supports no protocol that all other members support")]
-    InconsistentGroupProtocol,
-    #[error("the session timeout must be between {min_ms} and {max_ms} ms")]
-    InvalidSessionTimeout { min_ms: u32, max_ms: u32 },
-    #[error("the group has reached its maximum size")]
-    GroupMaxSizeReached,
-    #[error("invalid request: {0}")]
-    InvalidRequest(&'static str),
-    /// `apply` rejected the command for a reason that a retry does not change.
-    #[error("refused: {0}")]
-    Refused(Rejection),
-}
-
-/// State of a group, under Kafka's names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupPhase {
-    Empty,
-    PreparingRebalance,
-    CompletingRebalance,
-    /// Only in groups of the consumer protocol (KIP-848): some member has not reached its target assignment.
-    Reconciling,
-    Stable,
-    /// The group does not exist: it was never agreed, or was deleted.
-    Dead,
-}
-
-impl GroupPhase {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Empty => "Empty",
-            Self::PreparingRebalance => "PreparingRebalance",
-            Self::CompletingRebalance => "CompletingRebalance",
-            Self::Reconciling => "Reconciling",
-            Self::Stable => "Stable",
-            Self::Dead => "Dead",
-        }
-    }
 }
 
 /// State of a group for DescribeGroups.

@@ -3,6 +3,7 @@
 use super::reconcile;
 use super::subscription::{compile, preferred_assignor, resolve};
 use super::types::*;
+use crate::group::GroupError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::consumer_group::CLASSIC;
@@ -32,7 +33,7 @@ impl Draft {
         &mut self,
         request: &HeartbeatRequest,
         limits: &ConsumerGroupLimits,
-    ) -> Result<(), ConsumerGroupError> {
+    ) -> Result<(), GroupError> {
         match request.epoch {
             JOIN_EPOCH => self.join(request, limits),
             LEAVE_EPOCH => {
@@ -49,11 +50,7 @@ impl Draft {
         }
     }
 
-    fn join(
-        &mut self,
-        request: &HeartbeatRequest,
-        limits: &ConsumerGroupLimits,
-    ) -> Result<(), ConsumerGroupError> {
+    fn join(&mut self, request: &HeartbeatRequest, limits: &ConsumerGroupLimits) -> Result<(), GroupError> {
         let before = match &request.instance_id {
             Some(instance) => member_of_instance(&self.group, instance),
             None => self.group.members.get_key_value(&request.member_id),
@@ -63,15 +60,15 @@ impl Draft {
             && **id != *request.member_id
             && !member.away
         {
-            return Err(ConsumerGroupError::UnreleasedInstanceId);
+            return Err(GroupError::UnreleasedInstanceId);
         }
         if request.instance_id.is_some() && same_id.is_some_and(|m| m.instance_id != request.instance_id) {
-            return Err(ConsumerGroupError::InvalidRequest(
+            return Err(GroupError::InvalidRequest(
                 "the member is known with another group.instance.id, or without one",
             ));
         }
         if before.is_none() && self.group.members.len() >= limits.max_members {
-            return Err(ConsumerGroupError::GroupMaxSizeReached);
+            return Err(GroupError::GroupMaxSizeReached);
         }
         let was = before.map(|(id, _)| id.clone());
         // A joining member has given up all its partitions.
@@ -97,10 +94,10 @@ impl Draft {
         Ok(())
     }
 
-    fn leave_temporarily(&mut self, request: &HeartbeatRequest) -> Result<(), ConsumerGroupError> {
+    fn leave_temporarily(&mut self, request: &HeartbeatRequest) -> Result<(), GroupError> {
         let (id, member) = find_member(&self.group, request)?;
         if member.instance_id.is_none() {
-            return Err(ConsumerGroupError::InvalidRequest(
+            return Err(GroupError::InvalidRequest(
                 "leaving temporarily (member epoch -2) requires a group.instance.id",
             ));
         }
@@ -114,19 +111,19 @@ impl Draft {
         id: Arc<str>,
         next: Arc<ConsumerMember>,
         limits: &ConsumerGroupLimits,
-    ) -> Result<(), ConsumerGroupError> {
+    ) -> Result<(), GroupError> {
         let before = self.group.members.get(&id);
         if before.is_some_and(|before| Arc::ptr_eq(before, &next)) {
             return Ok(());
         }
         let size = bytes_of(&id, &next);
         if size > limits.max_member_bytes {
-            return Err(ConsumerGroupError::InvalidRequest("the member's subscription is too large"));
+            return Err(GroupError::InvalidRequest("the member's subscription is too large"));
         }
         let others: usize =
             self.group.members.iter().filter(|(other, _)| **other != id).map(|(id, m)| bytes_of(id, m)).sum();
         if others + size > limits.max_group_bytes {
-            return Err(ConsumerGroupError::GroupMaxSizeReached);
+            return Err(GroupError::GroupMaxSizeReached);
         }
         self.retarget |= before.is_some_and(|before| !same_subscription(before, &next));
         self.group.members.insert(id, next);
@@ -224,8 +221,8 @@ pub fn same_content(a: &ConsumerGroup, b: &ConsumerGroup) -> bool {
 }
 
 /// Checks that do not depend on the group.
-pub fn check(request: &HeartbeatRequest, limits: &ConsumerGroupLimits) -> Result<(), ConsumerGroupError> {
-    let invalid = |why| Err(ConsumerGroupError::InvalidRequest(why));
+pub fn check(request: &HeartbeatRequest, limits: &ConsumerGroupLimits) -> Result<(), GroupError> {
+    let invalid = |why| Err(GroupError::InvalidRequest(why));
     if request.member_id.is_empty() {
         return invalid("the member id is empty");
     }
@@ -257,11 +254,11 @@ pub fn check(request: &HeartbeatRequest, limits: &ConsumerGroupLimits) -> Result
         && !limits.assignors.iter().any(|assignor| assignor.name() == &**name)
     {
         let offered: Vec<_> = limits.assignors.iter().map(|a| a.name()).collect();
-        return Err(ConsumerGroupError::UnsupportedAssignor(offered.join(", ")));
+        return Err(GroupError::UnsupportedAssignor(offered.join(", ")));
     }
     match &request.regex {
         Some(pattern) if pattern.len() > limits.max_regex_bytes => {
-            Err(ConsumerGroupError::InvalidRegularExpression("the pattern is too long".to_owned()))
+            Err(GroupError::InvalidRegularExpression("the pattern is too long".to_owned()))
         }
         _ => Ok(()),
     }
@@ -271,11 +268,11 @@ pub fn check(request: &HeartbeatRequest, limits: &ConsumerGroupLimits) -> Result
 pub fn check_epoch<'a>(
     group: &'a ConsumerGroup,
     request: &HeartbeatRequest,
-) -> Result<&'a Arc<ConsumerMember>, ConsumerGroupError> {
+) -> Result<&'a Arc<ConsumerMember>, GroupError> {
     let (_, member) = find_member(group, request)?;
     if request.epoch > member.epoch.0 && !member.away {
         // The member knows a later epoch: this broker's image is behind.
-        return Err(ConsumerGroupError::NotCoordinator);
+        return Err(GroupError::NotCoordinator);
     }
     let current = request.epoch == member.epoch.0;
     // The answer with the current epoch may have been lost. Then the member's partitions must be among its
@@ -283,7 +280,7 @@ pub fn check_epoch<'a>(
     let previous = request.epoch == member.previous_epoch.0
         && request.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
     if member.away || !(current || previous) {
-        return Err(ConsumerGroupError::FencedMemberEpoch);
+        return Err(GroupError::FencedMemberEpoch);
     }
     Ok(member)
 }
@@ -291,16 +288,12 @@ pub fn check_epoch<'a>(
 fn find_member<'a>(
     group: &'a ConsumerGroup,
     request: &HeartbeatRequest,
-) -> Result<(&'a Arc<str>, &'a Arc<ConsumerMember>), ConsumerGroupError> {
+) -> Result<(&'a Arc<str>, &'a Arc<ConsumerMember>), GroupError> {
     if let Some(instance) = &request.instance_id {
-        let (id, member) = member_of_instance(group, instance).ok_or(ConsumerGroupError::UnknownMemberId)?;
-        return if **id == *request.member_id {
-            Ok((id, member))
-        } else {
-            Err(ConsumerGroupError::FencedInstanceId)
-        };
+        let (id, member) = member_of_instance(group, instance).ok_or(GroupError::UnknownMemberId)?;
+        return if **id == *request.member_id { Ok((id, member)) } else { Err(GroupError::FencedInstanceId) };
     }
-    group.members.get_key_value(&request.member_id).ok_or(ConsumerGroupError::UnknownMemberId)
+    group.members.get_key_value(&request.member_id).ok_or(GroupError::UnknownMemberId)
 }
 
 fn member_of_instance<'a>(
@@ -334,7 +327,7 @@ pub fn updated(
     member: &Arc<ConsumerMember>,
     request: &HeartbeatRequest,
     limits: &ConsumerGroupLimits,
-) -> Result<Arc<ConsumerMember>, ConsumerGroupError> {
+) -> Result<Arc<ConsumerMember>, GroupError> {
     let mut next = ConsumerMember::clone(member);
     if let Some(rack) = &request.rack {
         next.rack = Some(rack.clone());

@@ -1,7 +1,4 @@
-//! Groups of the new consumer protocol (KIP-848): the coordinator's decisions, as a pure state machine.
-//!
-//! One [`ConsumerGroupState`] lives at the broker that [`crate::group::coordinator_for`] returns. Events go
-//! in (heartbeats, the agreed image, topics, time), and [`Effect`]s come out (answers, commands to propose).
+//! The coordinator of a group of the consumer protocol (KIP-848): [`ConsumerGroupState`].
 //!
 //! ```text
 //!   heartbeat ──► changes nothing: answered at once, nothing proposed
@@ -51,6 +48,6 @@ mod state;
 mod subscription;
 mod types;
 
-pub use state::{ClassicJoin, ClassicMember, ConsumerGroupState, migration};
+pub use state::{ClassicJoin, ClassicMember, ConsumerGroupState, migration, phase_of};
 pub use subscription::matching;
 pub use types::*;

@@ -1,8 +1,8 @@
 //! Resolution of the members' subscriptions to existing topics.
 
 use super::assignor::{Assignee, AssignmentInput, Assignor};
-use super::types::ConsumerGroupError;
-use crate::group::Fnv1a;
+use crate::group::GroupError;
+use crate::group::placement::Fnv1a;
 use regex::{Regex, RegexBuilder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,12 +15,12 @@ const REGEX_SIZE_LIMIT: usize = 1 << 20;
 /// Compiles a subscription pattern, which must match the whole name of a topic. The syntax is RE2's as far as
 /// the `regex` crate shares it (neither has back-references or look-around), and matching takes time linear
 /// in the name.
-pub fn compile(pattern: &str) -> Result<Regex, ConsumerGroupError> {
+pub fn compile(pattern: &str) -> Result<Regex, GroupError> {
     let build = |pattern: &str| {
         RegexBuilder::new(pattern)
             .size_limit(REGEX_SIZE_LIMIT)
             .build()
-            .map_err(|e| ConsumerGroupError::InvalidRegularExpression(e.to_string()))
+            .map_err(|e| GroupError::InvalidRegularExpression(e.to_string()))
     };
     // First without brackets: `a)|(b` would be valid inside them.
     build(pattern)?;

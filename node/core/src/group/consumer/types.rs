@@ -1,10 +1,10 @@
 //! Input and output of the coordinator of a group of the consumer protocol.
 
 use super::assignor::Assignor;
-use crate::group::{ProposalId, ReplyId};
+use crate::group::{GroupError, GroupPhase};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use strandline_metadata::{Command, GroupEpoch, Partitions, Rejection};
+use strandline_metadata::{GroupEpoch, Partitions};
 
 /// Member epoch in `ConsumerGroupHeartbeat` of a member that joins, or joins again without any partitions.
 pub const JOIN_EPOCH: i32 = 0;
@@ -97,85 +97,12 @@ pub struct HeartbeatAnswer {
     pub assignment: Option<Partitions>,
 }
 
-pub type HeartbeatResult = Result<HeartbeatAnswer, ConsumerGroupError>;
-
-/// Work for the coordinator's task after an event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    Reply {
-        id: ReplyId,
-        answer: HeartbeatResult,
-    },
-    /// Propose the command to Raft. Success shows in the image; report any other outcome with
-    /// [`super::ConsumerGroupState::proposal_failed`].
-    Propose {
-        id: ProposalId,
-        command: Command,
-    },
-}
-
-/// Reason for refusing a request; the protocol front ends choose the wire codes.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConsumerGroupError {
-    /// Retriable: find the coordinator and ask again.
-    #[error("this broker is not the group's coordinator; find the coordinator and retry")]
-    NotCoordinator,
-    #[error("unknown member; join again")]
-    UnknownMemberId,
-    /// The member must give up all its partitions and join again.
-    #[error("the member epoch is not current; join again without partitions")]
-    FencedMemberEpoch,
-    /// Only for commits: retry with the epoch from the next heartbeat.
-    #[error("the member epoch is not current")]
-    StaleMemberEpoch,
-    #[error("another member now uses this group.instance.id")]
-    FencedInstanceId,
-    #[error("the member with this group.instance.id has not left")]
-    UnreleasedInstanceId,
-    #[error("unsupported assignor; supported are: {0}")]
-    UnsupportedAssignor(String),
-    #[error("invalid regular expression: {0}")]
-    InvalidRegularExpression(String),
-    #[error("the group has reached its maximum size")]
-    GroupMaxSizeReached,
-    #[error("invalid request: {0}")]
-    InvalidRequest(&'static str),
-    #[error(
-        "the group has members of the classic protocol, and cannot switch while they are there: they are not consumers, \
-         or their assignor keeps data of its own in the assignments, as cooperative-sticky of librdkafka does"
-    )]
-    OtherProtocol,
-    /// `apply` rejected the command for a reason that a retry does not change.
-    #[error("refused: {0}")]
-    Refused(Rejection),
-}
-
-/// State of a group, under Kafka's names. (Kafka's `Assigning` does not occur: a target assignment is agreed
-/// together with the group epoch that requires it.)
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConsumerGroupPhase {
-    Empty,
-    Reconciling,
-    Stable,
-    /// The group does not exist: it was never agreed, or was deleted.
-    Dead,
-}
-
-impl ConsumerGroupPhase {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Empty => "Empty",
-            Self::Reconciling => "Reconciling",
-            Self::Stable => "Stable",
-            Self::Dead => "Dead",
-        }
-    }
-}
+pub type HeartbeatResult = Result<HeartbeatAnswer, GroupError>;
 
 /// The agreed state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerGroupDescription {
-    pub phase: ConsumerGroupPhase,
+    pub phase: GroupPhase,
     pub epoch: GroupEpoch,
     /// The group epoch for which the target assignment was computed.
     pub target_epoch: GroupEpoch,

@@ -49,7 +49,7 @@ type Checked = (i32, Option<Code>);
 pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let on_group = call.may(Read, Resource::Group(&request.group_id));
     let image = call.context().image();
-    let commit_time_ms = call.context().wall_clock_ms();
+    let commit_time_ms = call.context().clock.wall_ms();
     let mut known = Vec::new();
     let mut checked: Vec<(TopicName, Vec<Checked>)> = Vec::new();
     for topic in &request.topics {

@@ -17,9 +17,10 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
+use strandline_core::group::GroupPhase;
 use strandline_core::group::consumer::{
-    ConsumerGroupDescription, ConsumerGroupLimits, ConsumerGroupPhase, HeartbeatRequest, JOIN_EPOCH,
-    LEAVE_TEMPORARILY_EPOCH, matching,
+    ConsumerGroupDescription, ConsumerGroupLimits, HeartbeatRequest, JOIN_EPOCH, LEAVE_TEMPORARILY_EPOCH,
+    matching,
 };
 use strandline_metadata::AclOperation::{Describe, Read};
 use strandline_metadata::{ConsumerMember, Image, Partitions};
@@ -133,7 +134,7 @@ fn hide_topics(call: &Call, beat: &mut HeartbeatRequest) {
 }
 
 pub async fn describe(call: &Call, request: ConsumerGroupDescribeRequest) -> ConsumerGroupDescribeResponse {
-    let current = call.context().linearize().await;
+    let current = call.context().metadata.linearize().await;
     let image = call.context().image();
     let asked = request.include_authorized_operations;
     let groups = request.group_ids.into_iter().map(|group| {
@@ -177,7 +178,7 @@ fn not_described(group: GroupId, code: i16, message: &str) -> DescribedGroup {
         .with_group_id(group)
         .with_error_code(code)
         .with_error_message(Some(text(message)))
-        .with_group_state(text(ConsumerGroupPhase::Dead.as_str()))
+        .with_group_state(text(GroupPhase::Dead.as_str()))
         .with_authorized_operations(NO_OPERATIONS)
 }
 

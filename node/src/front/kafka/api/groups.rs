@@ -26,7 +26,8 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
-use strandline_core::group::{GroupError, GroupPhase, JoinRequest, SyncRequest};
+use strandline_core::group::classic::{JoinRequest, SyncRequest};
+use strandline_core::group::{GroupError, GroupPhase};
 use strandline_metadata::AclOperation::{Delete, Describe, Read};
 use strandline_metadata::Rejection;
 use strandline_record::Generation;
@@ -237,7 +238,7 @@ pub fn leave(call: &Call, request: LeaveGroupRequest) -> LeaveGroupResponse {
 }
 
 pub async fn describe(call: &Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
-    let current = call.context().linearize().await;
+    let current = call.context().metadata.linearize().await;
     let asked = request.include_authorized_operations;
     let groups = request.groups.into_iter().map(|group| {
         let allowed = call.may(Describe, Resource::Group(&group));
@@ -298,7 +299,7 @@ fn described(call: &Call, group: GroupId) -> DescribedGroup {
 
 /// Lists the groups that this node coordinates. Clients ask every broker and merge the responses.
 pub async fn list(call: &Call, request: &ListGroupsRequest) -> ListGroupsResponse {
-    if let Err(error) = call.context().linearize().await {
+    if let Err(error) = call.context().metadata.linearize().await {
         return ListGroupsResponse::default().with_error_code(group_code(&error));
     }
     let wanted = |filter: &[StrBytes], value: &str| {

@@ -6,7 +6,6 @@
 //! can continue.
 
 use super::*;
-use crate::group::GroupError;
 use std::collections::BTreeSet;
 use strandline_metadata::consumer_group::CLASSIC;
 use strandline_metadata::{ConsumerGroupChange, Group, Partitions};
@@ -104,12 +103,12 @@ impl ConsumerGroupState {
         reply: ReplyId,
         image: &Image,
         now: Now,
-    ) -> Vec<Effect> {
+    ) -> Vec<Effect<HeartbeatAnswer>> {
         let holder = join.instance_id.as_deref().and_then(|instance| self.member_of_instance(instance));
         let other = holder.filter(|(id, _)| *id != join.member_id);
         if other.is_some() && !join.is_new {
             // The member was replaced, and must not replace its successor.
-            self.reply(reply, Err(ConsumerGroupError::FencedInstanceId));
+            self.outbox.refuse(reply, GroupError::FencedInstanceId);
             return self.finish();
         }
         // A restarted static member has not left the group before it joins again.
@@ -120,7 +119,7 @@ impl ConsumerGroupState {
                 ..empty_request(join.instance_id.clone())
             };
             if let Err(error) = self.try_heartbeat(gone, NO_REPLY, image, now) {
-                self.reply(reply, Err(error));
+                self.outbox.refuse(reply, error);
                 return self.finish();
             }
         }
@@ -187,7 +186,7 @@ impl ConsumerGroupState {
         instance: Option<&str>,
         image: &Image,
         now: Now,
-    ) -> Result<Vec<Effect>, GroupError> {
+    ) -> Result<Vec<Effect<HeartbeatAnswer>>, GroupError> {
         let member_id = match instance.filter(|_| member_id.is_empty()) {
             Some(instance) => self.member_of_instance(instance).ok_or(GroupError::UnknownMemberId)?.0,
             None => member_id.clone(),

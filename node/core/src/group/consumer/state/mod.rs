@@ -11,7 +11,7 @@ pub use classic::{ClassicJoin, ClassicMember, migration};
 use super::draft::{self, Draft};
 use super::subscription::preferred_assignor;
 use super::types::*;
-use crate::group::{Now, ProposalFailure, ProposalId, ReplyId};
+use crate::group::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::{
@@ -31,8 +31,7 @@ pub struct ConsumerGroupState {
     proposed: Option<PendingProposal>,
     /// Whether topics may have changed since the target was computed.
     needs_topic_check: bool,
-    next_proposal: u64,
-    effects: Vec<Effect>,
+    outbox: Outbox<HeartbeatAnswer>,
     /// Time of the next deadline, or earlier.
     deadline: Option<u64>,
 }
@@ -85,17 +84,12 @@ impl ConsumerGroupState {
             queue: Vec::new(),
             proposed: None,
             needs_topic_check: false,
-            next_proposal: 0,
-            effects: Vec::new(),
+            outbox: Outbox::new(),
             deadline: None,
         };
         state.adopt_agreed(agreed, now);
         state.recompute_deadline();
         state
-    }
-
-    pub fn name(&self) -> &Arc<str> {
-        &self.name
     }
 
     /// Time (`Now::mono_ms`) at which [`Self::tick`] is due. It may be early, never late.
@@ -111,9 +105,9 @@ impl ConsumerGroupState {
 
     /// This broker is no longer the coordinator: refuses all waiting requests, so that the clients look for
     /// the new one.
-    pub fn unload(mut self) -> Vec<Effect> {
-        self.refuse_all(&ConsumerGroupError::NotCoordinator);
-        self.effects
+    pub fn unload(mut self) -> Vec<Effect<HeartbeatAnswer>> {
+        self.refuse_all(&GroupError::NotCoordinator);
+        self.outbox.take()
     }
 
     /// Handles ConsumerGroupHeartbeat. The answer may come with a later event, once the state on which it
@@ -124,10 +118,9 @@ impl ConsumerGroupState {
         reply: ReplyId,
         image: &Image,
         now: Now,
-    ) -> Vec<Effect> {
-        match self.try_heartbeat(request, reply, image, now) {
-            Ok(()) => {}
-            Err(error) => self.reply(reply, Err(error)),
+    ) -> Vec<Effect<HeartbeatAnswer>> {
+        if let Err(error) = self.try_heartbeat(request, reply, image, now) {
+            self.outbox.refuse(reply, error);
         }
         self.finish()
     }
@@ -138,7 +131,7 @@ impl ConsumerGroupState {
         reply: ReplyId,
         image: &Image,
         now: Now,
-    ) -> Result<(), ConsumerGroupError> {
+    ) -> Result<(), GroupError> {
         draft::check(&request, &self.limits)?;
         let seen = self.member(&request.member_id).cloned();
         let waiting = WaitingHeartbeat { reply, request, seen };
@@ -150,10 +143,10 @@ impl ConsumerGroupState {
         if let Some(at) = self.queue.iter().position(|w| w.request.member_id == request.member_id) {
             // The client gave up its earlier request and sent another.
             let earlier = self.queue.remove(at);
-            self.reply(earlier.reply, Err(ConsumerGroupError::NotCoordinator));
+            self.outbox.refuse(earlier.reply, GroupError::NotCoordinator);
         }
         if self.queue.len() >= self.limits.max_members {
-            return Err(ConsumerGroupError::GroupMaxSizeReached);
+            return Err(GroupError::GroupMaxSizeReached);
         }
         self.queue.push(waiting);
         self.propose_next(image, now);
@@ -173,7 +166,12 @@ impl ConsumerGroupState {
 
     /// Handles the group's state in a new image (`None`: it does not exist). Must be called in image order,
     /// whenever the delta names the group; intermediate images may be skipped.
-    pub fn image(&mut self, group: Option<&Arc<ConsumerGroup>>, image: &Image, now: Now) -> Vec<Effect> {
+    pub fn image(
+        &mut self,
+        group: Option<&Arc<ConsumerGroup>>,
+        image: &Image,
+        now: Now,
+    ) -> Vec<Effect<HeartbeatAnswer>> {
         if self.agreed.as_ref() == group {
             return Vec::new();
         }
@@ -186,7 +184,7 @@ impl ConsumerGroupState {
         } else {
             // Another coordinator made a change. The partitions that members reported here belong to another
             // state of the group.
-            self.refuse_all(&ConsumerGroupError::NotCoordinator);
+            self.refuse_all(&GroupError::NotCoordinator);
             self.adopt_agreed(group.cloned(), now);
         }
         self.propose_next(image, now);
@@ -194,7 +192,7 @@ impl ConsumerGroupState {
     }
 
     /// Topics were created or deleted, or got more partitions.
-    pub fn topics_changed(&mut self, image: &Image, now: Now) -> Vec<Effect> {
+    pub fn topics_changed(&mut self, image: &Image, now: Now) -> Vec<Effect<HeartbeatAnswer>> {
         self.needs_topic_check = !self.sessions.is_empty() || self.proposed.is_some();
         self.propose_next(image, now);
         self.finish()
@@ -202,17 +200,22 @@ impl ConsumerGroupState {
 
     /// A proposal failed, or its outcome is unknown. It is sent again after a pause, unless the image shows
     /// the outcome by then.
-    pub fn proposal_failed(&mut self, id: ProposalId, failure: ProposalFailure, now: Now) -> Vec<Effect> {
+    pub fn proposal_failed(
+        &mut self,
+        id: ProposalId,
+        failure: ProposalFailure,
+        now: Now,
+    ) -> Vec<Effect<HeartbeatAnswer>> {
         let retry_at = self.retry_at(now);
         let Some(proposed) = self.proposed.as_mut().filter(|p| p.id == id) else { return Vec::new() };
         proposed.retry_at = retry_at;
         let error = match failure {
-            ProposalFailure::Rejected(Rejection::OtherGroupProtocol) => ConsumerGroupError::OtherProtocol,
+            ProposalFailure::Rejected(Rejection::OtherGroupProtocol) => GroupError::OtherProtocol,
             // The agreed state has changed: the image will show how.
             ProposalFailure::Rejected(Rejection::StaleGroupVersion(_)) | ProposalFailure::Unknown => {
                 return self.finish();
             }
-            ProposalFailure::Rejected(rejection) => ConsumerGroupError::Refused(rejection),
+            ProposalFailure::Rejected(rejection) => GroupError::Refused(rejection),
         };
         self.refuse_all(&error);
         self.needs_topic_check = !self.sessions.is_empty();
@@ -226,12 +229,16 @@ impl ConsumerGroupState {
     }
 
     /// Handles deadlines. Due at [`Self::next_deadline`]; an earlier or later call does no harm.
-    pub fn tick(&mut self, image: &Image, now: Now) -> Vec<Effect> {
+    pub fn tick(&mut self, image: &Image, now: Now) -> Vec<Effect<HeartbeatAnswer>> {
         if self.deadline.is_none_or(|deadline| deadline > now.mono_ms) {
             return Vec::new();
         }
-        match &self.proposed {
-            Some(proposed) if proposed.retry_at <= now.mono_ms => self.send(now),
+        let retry_at = self.retry_at(now);
+        match &mut self.proposed {
+            Some(proposed) if proposed.retry_at <= now.mono_ms => {
+                proposed.id = self.outbox.propose(proposed.command.clone());
+                proposed.retry_at = retry_at;
+            }
             Some(_) => {}
             None => self.propose_next(image, now),
         }
@@ -245,26 +252,17 @@ impl ConsumerGroupState {
         &self,
         member_id: &Arc<str>,
         epoch: Option<GroupEpoch>,
-    ) -> Result<Option<CommitMember>, ConsumerGroupError> {
+    ) -> Result<Option<CommitMember>, GroupError> {
         let Some(epoch) = epoch else {
             let is_empty = self.sessions.is_empty();
-            return if is_empty { Ok(None) } else { Err(ConsumerGroupError::UnknownMemberId) };
+            return if is_empty { Ok(None) } else { Err(GroupError::UnknownMemberId) };
         };
         match self.member(member_id) {
-            None => Err(ConsumerGroupError::UnknownMemberId),
-            Some(member) if member.epoch != epoch || member.away => Err(ConsumerGroupError::StaleMemberEpoch),
+            None => Err(GroupError::UnknownMemberId),
+            Some(member) if member.epoch != epoch || member.away => Err(GroupError::StaleMemberEpoch),
             Some(_) => {
                 Ok(Some(CommitMember { generation: Generation(epoch.0), member_id: member_id.clone() }))
             }
-        }
-    }
-
-    pub fn phase(&self) -> ConsumerGroupPhase {
-        match &self.agreed {
-            None => ConsumerGroupPhase::Dead,
-            Some(group) if group.members.is_empty() => ConsumerGroupPhase::Empty,
-            Some(group) if group.is_stable() => ConsumerGroupPhase::Stable,
-            Some(_) => ConsumerGroupPhase::Reconciling,
         }
     }
 
@@ -272,7 +270,7 @@ impl ConsumerGroupState {
         let empty = ConsumerGroup::empty();
         let group = self.agreed.as_deref().unwrap_or(&empty);
         ConsumerGroupDescription {
-            phase: self.phase(),
+            phase: self.agreed.as_deref().map_or(GroupPhase::Dead, phase_of),
             epoch: group.epoch,
             target_epoch: group.target_epoch,
             assignor: preferred_assignor(group, &self.limits.assignors),
@@ -298,14 +296,14 @@ impl ConsumerGroupState {
             let current = same_assignment_state(w.seen.as_ref(), self.member(&w.request.member_id));
             let taken = match current || w.request.epoch < JOIN_EPOCH {
                 true => draft.add_request(&w.request, &self.limits),
-                false => Err(ConsumerGroupError::NotCoordinator),
+                false => Err(GroupError::NotCoordinator),
             };
             match taken {
                 Ok(()) => {
                     asked.insert(w.request.member_id.clone(), w.request.owned.clone());
                     waiting.push(w);
                 }
-                Err(error) => self.reply(w.reply, Err(error)),
+                Err(error) => self.outbox.refuse(w.reply, error),
             }
         }
         if draft.retarget || std::mem::take(&mut self.needs_topic_check) {
@@ -320,18 +318,8 @@ impl ConsumerGroupState {
         };
         let expected = self.agreed.as_ref().map(|group| group.version);
         let command = Command::AlterConsumerGroup { group: self.name.clone(), expected, change };
-        let id = ProposalId(self.next_proposal);
-        self.proposed = Some(PendingProposal { next: draft.group, command, id, retry_at: 0, waiting });
-        self.send(now);
-    }
-
-    fn send(&mut self, now: Now) {
-        let retry_at = self.retry_at(now);
-        let proposed = self.proposed.as_mut().expect("there is something to send");
-        proposed.id = ProposalId(self.next_proposal);
-        proposed.retry_at = retry_at;
-        self.next_proposal += 1;
-        self.effects.push(Effect::Propose { id: proposed.id, command: proposed.command.clone() });
+        let (id, retry_at) = (self.outbox.propose(command.clone()), self.retry_at(now));
+        self.proposed = Some(PendingProposal { next: draft.group, command, id, retry_at, waiting });
     }
 
     /// Members with an expired deadline that have no waiting request.
@@ -354,13 +342,12 @@ impl ConsumerGroupState {
         let member_id = request.member_id.clone();
         if request.epoch < JOIN_EPOCH {
             let epoch = request.epoch;
-            return self.reply(
-                reply,
-                Ok(HeartbeatAnswer { member_id, epoch, heartbeat_interval_ms, assignment: None }),
-            );
+            return self
+                .outbox
+                .reply(reply, HeartbeatAnswer { member_id, epoch, heartbeat_interval_ms, assignment: None });
         }
         let Some(member) = self.member(&member_id).cloned() else {
-            return self.reply(reply, Err(ConsumerGroupError::UnknownMemberId));
+            return self.outbox.refuse(reply, GroupError::UnknownMemberId);
         };
         let session = self.sessions.get_mut(&member_id).expect("agreed members have sessions");
         let last_sent = session.last_sent.replace(member.clone());
@@ -369,9 +356,9 @@ impl ConsumerGroupState {
             && request.epoch != member.epoch.0;
         let news = last_sent.is_none_or(|last_sent| last_sent.assigned != member.assigned);
         let assignment = (request.is_full() || news || repeat).then(|| member.assigned.clone());
-        self.reply(
+        self.outbox.reply(
             reply,
-            Ok(HeartbeatAnswer { member_id, epoch: member.epoch.0, heartbeat_interval_ms, assignment }),
+            HeartbeatAnswer { member_id, epoch: member.epoch.0, heartbeat_interval_ms, assignment },
         );
     }
 
@@ -407,15 +394,11 @@ impl ConsumerGroupState {
         self.agreed = agreed;
     }
 
-    fn refuse_all(&mut self, error: &ConsumerGroupError) {
+    fn refuse_all(&mut self, error: &GroupError) {
         let proposed = self.proposed.take().map(|p| p.waiting).unwrap_or_default();
         for waiting in proposed.into_iter().chain(std::mem::take(&mut self.queue)) {
-            self.reply(waiting.reply, Err(error.clone()));
+            self.outbox.refuse(waiting.reply, error.clone());
         }
-    }
-
-    fn reply(&mut self, id: ReplyId, answer: HeartbeatResult) {
-        self.effects.push(Effect::Reply { id, answer });
     }
 
     fn retry_at(&self, now: Now) -> u64 {
@@ -423,12 +406,12 @@ impl ConsumerGroupState {
     }
 
     /// Completes the handling of an event and returns its effects.
-    fn finish(&mut self) -> Vec<Effect> {
+    fn finish(&mut self) -> Vec<Effect<HeartbeatAnswer>> {
         self.recompute_deadline();
         assert!(self.queue.is_empty() || self.proposed.is_some(), "requests wait only for a proposal");
         let members = self.agreed.as_ref().map_or(0, |group| group.members.len());
         assert_eq!(self.sessions.len(), members, "agreed members have sessions");
-        std::mem::take(&mut self.effects)
+        self.outbox.take()
     }
 
     fn recompute_deadline(&mut self) {
@@ -441,6 +424,15 @@ impl ConsumerGroupState {
                 limits.flatten().min()
             }
         };
+    }
+}
+
+/// The phase of an agreed group.
+pub fn phase_of(group: &ConsumerGroup) -> GroupPhase {
+    match (group.members.is_empty(), group.is_stable()) {
+        (true, _) => GroupPhase::Empty,
+        (false, true) => GroupPhase::Stable,
+        (false, false) => GroupPhase::Reconciling,
     }
 }
 
