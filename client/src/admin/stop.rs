@@ -1,4 +1,4 @@
-//! What the stop of a node would interrupt: [`Admin::can_stop`].
+//! The check whether a node can be stopped safely: [`Admin::can_stop`].
 
 use super::Admin;
 use super::cluster::ClusterStatus;
@@ -14,7 +14,7 @@ const COUNTS: usize = 3;
 /// `min.insync.replicas` of a topic without a value of its own. Another default of the nodes becomes the topic's own.
 const DEFAULT_MINIMUM: usize = 2;
 
-/// What the stop of a node would interrupt. Returned by [`Admin::can_stop`].
+/// The consequences of stopping a node. Returned by [`Admin::can_stop`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StopCheck {
@@ -137,8 +137,7 @@ fn presumed_minimum(topic: &TopicDescription, partition: &PartitionDescription) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::Broker;
-    use crate::types::TopicId;
+    use crate::mock::fixtures::{self, topic};
 
     const ALL: [u64; 3] = [1, 2, 3];
 
@@ -147,50 +146,9 @@ mod tests {
     }
 
     fn status(running: &[u64]) -> ClusterStatus {
-        let broker = |id: u64| Broker {
-            id,
-            grpc: String::new(),
-            peer: String::new(),
-            kafka: String::new(),
-            http: String::new(),
-            rack: String::new(),
-            fenced: !running.contains(&id),
-            draining: false,
-            epoch: id,
-        };
-        ClusterStatus {
-            cluster_id: String::new(),
-            node_id: 1,
-            version: String::new(),
-            raft_leader: Some(1),
-            raft_term: 1,
-            raft_last_index: 1,
-            raft_applied_index: 1,
-            voters: vec![1, 2, 3],
-            learners: Vec::new(),
-            brokers: (1..=3).map(broker).collect(),
-            topics: 1,
-            partitions: 1,
-            under_replicated: 0,
-            leaderless: 0,
-            leaders: Vec::new(),
-            confirmed: true,
-        }
-    }
-
-    fn topic(replicas: &[u64], isr: &[u64]) -> TopicDescription {
-        let partition = PartitionDescription {
-            partition: 0,
-            leader: isr.first().copied(),
-            leader_epoch: 1,
-            partition_epoch: 1,
-            replicas: replicas.to_vec(),
-            isr: isr.to_vec(),
-            elr: Vec::new(),
-            reassignment: Vec::new(),
-        };
-        let id = TopicId(uuid::Uuid::nil());
-        TopicDescription { name: "t".into(), id, partitions: vec![partition], configs: BTreeMap::new() }
+        let mut status = fixtures::status();
+        status.brokers.iter_mut().for_each(|broker| broker.fenced = !running.contains(&broker.id));
+        status
     }
 
     #[test]

@@ -2,28 +2,18 @@ use super::examine::{all, nodes};
 use super::facts::Facts;
 use super::groups::{GroupFacts, Waiting, examine};
 use super::*;
-use crate::admin::cluster::{ClusterStatus, MetadataVersions};
+use crate::admin::cluster::MetadataVersions;
 use crate::admin::nodes::{CertificateReport, DiskHealth, DiskReport, NodeReport};
 use crate::admin::replicas::ReplicaMove;
-use crate::metadata::{Broker, PartitionDescription, TopicDescription};
-use crate::types::{TopicId, TopicPartition};
+use crate::metadata::TopicDescription;
+use crate::mock::fixtures;
+use crate::types::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NOW_MS: i64 = 1_800_000_000_000;
 const DAY_MS: i64 = 86_400_000;
 
 fn healthy() -> Facts {
-    let broker = |id: u64| Broker {
-        id,
-        grpc: format!("h{id}:7070"),
-        peer: format!("h{id}:7170"),
-        kafka: String::new(),
-        http: String::new(),
-        rack: String::new(),
-        fenced: false,
-        draining: false,
-        epoch: id,
-    };
     let report = || NodeReport {
         version: "1.0.0".to_owned(),
         metadata_version_max: 3,
@@ -54,42 +44,14 @@ fn healthy() -> Facts {
         report: Some(report()),
         unreachable: String::new(),
     };
-    let partition = PartitionDescription {
-        partition: 0,
-        leader: Some(1),
-        leader_epoch: 1,
-        partition_epoch: 1,
-        replicas: vec![1, 2, 3],
-        isr: vec![1, 2, 3],
-        elr: Vec::new(),
-        reassignment: Vec::new(),
-    };
     Facts {
-        status: ClusterStatus {
-            cluster_id: "c".to_owned(),
-            node_id: 1,
-            version: "1.0.0".to_owned(),
-            raft_leader: Some(1),
-            raft_term: 1,
-            raft_last_index: 1,
-            raft_applied_index: 1,
-            voters: vec![1, 2, 3],
-            learners: Vec::new(),
-            brokers: (1..=3).map(broker).collect(),
-            topics: 1,
-            partitions: 1,
-            under_replicated: 0,
-            leaderless: 0,
-            leaders: Vec::new(),
-            confirmed: true,
-        },
+        status: fixtures::status(),
         versions: Some(MetadataVersions { used: 3, possible: 3 }),
         nodes: (1..=3).map(node).collect(),
         topics: vec![TopicDescription {
             name: "orders".into(),
-            id: TopicId(uuid::Uuid::nil()),
-            partitions: vec![partition],
             configs: BTreeMap::from([("min.insync.replicas".to_owned(), "2".to_owned())]),
+            ..fixtures::topic(&[1, 2, 3], &[1, 2, 3])
         }],
         intended: BTreeMap::from([("orders".to_owned(), vec![3])]),
         needed: BTreeMap::new(),

@@ -1,6 +1,7 @@
 //! A cluster of one broker in memory, for tests of how the client reacts to answers. It coordinates one
 //! member of one group. Of each log it keeps only the end; the value of each record is its offset.
 
+pub(crate) mod fixtures;
 mod service;
 
 use self::service::Service;

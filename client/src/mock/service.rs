@@ -44,6 +44,19 @@ macro_rules! calls {
 
 pub(super) struct Service(pub(super) Arc<Broker>);
 
+impl Service {
+    /// Spawns `serve` as the task that answers a stream of requests.
+    fn stream<Q, A: Send + 'static, F: Future<Output = Option<()>> + Send + 'static>(
+        &self,
+        request: Request<Q>,
+        serve: impl FnOnce(Arc<Broker>, Q, mpsc::Sender<Result<A, Status>>) -> F,
+    ) -> Answer<'static, Answers<A>> {
+        let (sender, answers) = mpsc::channel(64);
+        tokio::spawn(serve(self.0.clone(), request.into_inner(), sender));
+        Box::pin(async { Ok(Response::new(ReceiverStream::new(answers))) })
+    }
+}
+
 impl Strandline for Service {
     type ProduceStream = Answers<ProduceResponse>;
     type FetchStream = Answers<FetchResponse>;
@@ -182,23 +195,16 @@ impl Strandline for Service {
         'a: 'b,
         Self: 'b,
     {
-        let broker = self.0.clone();
-        Box::pin(async move {
-            let (sender, answers) = mpsc::channel(64);
-            let mut requests = request.into_inner();
-            tokio::spawn(async move {
-                while let Some(Ok(request)) = requests.next().await {
-                    broker.fault("produce").await;
-                    let answer = broker.state.lock().produce(&request);
-                    broker.changed.notify_waiters();
-                    if sender.send(Ok(answer)).await.is_err() {
-                        return;
-                    }
-                    let throttle = broker.state.lock().throttle;
-                    tokio::time::sleep(throttle).await;
-                }
-            });
-            Ok(Response::new(ReceiverStream::new(answers)))
+        self.stream(request, |broker, mut requests, sender| async move {
+            loop {
+                let request = requests.next().await?.ok()?;
+                broker.fault("produce").await;
+                let answer = broker.state.lock().produce(&request);
+                broker.changed.notify_waiters();
+                sender.send(Ok(answer)).await.ok()?;
+                let throttle = broker.state.lock().throttle;
+                tokio::time::sleep(throttle).await;
+            }
         })
     }
 
@@ -210,24 +216,17 @@ impl Strandline for Service {
         'a: 'b,
         Self: 'b,
     {
-        let broker = self.0.clone();
-        Box::pin(async move {
-            let (sender, answers) = mpsc::channel(64);
-            let mut requests = request.into_inner();
-            tokio::spawn(async move {
-                while let Some(Ok(request)) = requests.next().await {
-                    let mut answer = broker.state.lock().fetch(&request);
-                    if answer.partitions.is_empty() {
-                        let wait = Duration::from_millis(u64::from(request.max_wait_ms).min(20));
-                        let _ = tokio::time::timeout(wait, broker.changed.notified()).await;
-                        answer = broker.state.lock().fetch(&request);
-                    }
-                    if sender.send(Ok(answer)).await.is_err() {
-                        return;
-                    }
+        self.stream(request, |broker, mut requests, sender| async move {
+            loop {
+                let request = requests.next().await?.ok()?;
+                let mut answer = broker.state.lock().fetch(&request);
+                if answer.partitions.is_empty() {
+                    let wait = Duration::from_millis(u64::from(request.max_wait_ms).min(20));
+                    let _ = tokio::time::timeout(wait, broker.changed.notified()).await;
+                    answer = broker.state.lock().fetch(&request);
                 }
-            });
-            Ok(Response::new(ReceiverStream::new(answers)))
+                sender.send(Ok(answer)).await.ok()?;
+            }
         })
     }
 }

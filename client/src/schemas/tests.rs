@@ -1,12 +1,10 @@
 use super::*;
-use crate::connection::Io;
+use crate::ErrorCode;
 use crate::inner::Task;
-use crate::{Connector, ErrorCode};
+use crate::mock::fixtures::serve;
 use parking_lot::Mutex;
 use strandline_wire::v1::registry_server::{Registry, RegistryServer};
-use tokio::io::DuplexStream;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 type Reply<T> = std::result::Result<Response<T>, Status>;
@@ -78,29 +76,8 @@ impl Registry for Node {
     }
 }
 
-/// Starts the nodes in memory. The port of each is its position, from 1 on.
 fn start(nodes: &[Node]) -> (Client, Vec<Task>) {
-    let (mut listeners, mut servers) = (Vec::new(), Vec::new());
-    for node in nodes {
-        let (accept, incoming) = mpsc::channel::<std::io::Result<DuplexStream>>(16);
-        let server = tonic::transport::Server::builder().add_service(RegistryServer::new(node.clone()));
-        listeners.push(accept);
-        servers.push(Task::spawn(async move {
-            let _ = server.serve_with_incoming(ReceiverStream::new(incoming)).await;
-        }));
-    }
-    let connector: Connector = Arc::new(move |address| {
-        let port: usize = address.rsplit_once(':').unwrap().1.parse().unwrap();
-        let accept = listeners[port - 1].clone();
-        Box::pin(async move {
-            let (near, far) = tokio::io::duplex(1 << 16);
-            accept.send(Ok(far)).await.map_err(|_| std::io::Error::other("the node has stopped"))?;
-            Ok(Box::new(near) as Box<dyn Io>)
-        })
-    });
-    let addresses: Vec<String> = (1..=nodes.len()).map(|port| format!("node:{port}")).collect();
-    let client = Client::builder().bootstrap(addresses.join(",")).connector(connector).seed(1);
-    (client.build().unwrap(), servers)
+    serve(nodes.iter().map(|node| Server::builder().add_service(RegistryServer::new(node.clone()))))
 }
 
 #[tokio::test(start_paused = true)]

@@ -69,8 +69,10 @@ pub trait Assignor: Send + Sync {
     /// Returns Kafka's name for the assignor, which is the protocol name in JoinGroup.
     fn name(&self) -> &'static str;
 
-    /// Returns which partitions a member has to release before it joins again.
-    fn protocol(&self) -> RebalanceProtocol;
+    /// Returns which partitions a member has to release before it joins again: by default all, as in Kafka.
+    fn protocol(&self) -> RebalanceProtocol {
+        RebalanceProtocol::Eager
+    }
 
     /// Returns the user data for the subscription of a member that holds an assignment of `generation`.
     fn subscription_user_data(&self, generation: Option<i32>) -> Option<Vec<u8>> {

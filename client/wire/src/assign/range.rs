@@ -13,10 +13,6 @@ impl Assignor for Range {
         "range"
     }
 
-    fn protocol(&self) -> RebalanceProtocol {
-        RebalanceProtocol::Eager
-    }
-
     fn assign(
         &self,
         partitions_per_topic: &BTreeMap<String, i32>,

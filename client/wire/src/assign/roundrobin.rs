@@ -12,10 +12,6 @@ impl Assignor for RoundRobin {
         "roundrobin"
     }
 
-    fn protocol(&self) -> RebalanceProtocol {
-        RebalanceProtocol::Eager
-    }
-
     fn assign(
         &self,
         partitions_per_topic: &BTreeMap<String, i32>,
