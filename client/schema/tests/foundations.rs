@@ -1,4 +1,4 @@
-//! What the three formats share: the JSON tree, the framing of payloads, and the identity of a schema.
+//! The parts that the three formats share: the JSON tree, the framing of payloads, and the identity of a schema.
 
 use strandline_schema::identity::{Identity, Reference};
 use strandline_schema::json::{Json, Options};

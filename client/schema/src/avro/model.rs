@@ -153,7 +153,7 @@ pub(super) struct Fixed {
     pub size: usize,
 }
 
-/// What records, enums and fixed types have in common.
+/// The attributes that records, enums and fixed types share.
 pub(super) struct Named {
     pub name: Name,
     pub doc: Option<String>,

@@ -7,7 +7,7 @@ use super::Json;
 /// The default limit of nested arrays and objects.
 pub const MAX_DEPTH: usize = 128;
 
-/// What the parser accepts. It always skips a byte order mark at the start.
+/// Options of the parser. It always skips a byte order mark at the start.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
     /// The limit of nested arrays and objects. Parsing, printing and dropping recurse that deep.
@@ -34,7 +34,7 @@ pub struct JsonError {
     pub line: usize,
     /// The character within the line, from 1.
     pub column: usize,
-    /// What is wrong there.
+    /// Description of the error.
     pub cause: String,
 }
 

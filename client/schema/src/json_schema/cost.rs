@@ -35,7 +35,7 @@ pub(super) fn size(value: &Value) -> usize {
     }
 }
 
-/// What a subschema checks itself, without the subschemas in it.
+/// The checks of one subschema, without those of the subschemas in it.
 #[derive(Clone, Default)]
 pub(super) struct Checks {
     /// Steps for the lists in the subschema, whatever the value is.

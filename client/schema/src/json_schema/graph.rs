@@ -78,7 +78,7 @@ pub(super) enum Step {
     Items,
 }
 
-/// What a node demands of a value.
+/// A node's constraints on a value.
 #[derive(Default)]
 pub(super) enum Shape {
     /// `true`, or no keyword that restricts.

@@ -18,7 +18,7 @@ use prost_reflect::{
 use super::decode::{Form, MAX_DEPTH, is_null_type, packed_type};
 use crate::json::{Json, Options};
 
-/// What a descriptor finds only by going through all its fields. With it, the work is linear in the JSON.
+/// Indexes that replace scans of all fields of a descriptor. With them, the work is linear in the JSON.
 pub(super) struct Lookups {
     /// The required fields, by the full name of their message.
     required: BTreeMap<String, Vec<FieldDescriptor>>,
@@ -84,7 +84,7 @@ fn mismatch(expected: impl std::fmt::Display, found: &Json) -> Refusal {
     format!("expected {expected}, found {found}").into()
 }
 
-/// What the encoding needs to know of a field or an extension.
+/// The properties of a field or an extension that the encoding needs.
 struct Slot {
     number: u32,
     kind: Kind,

@@ -22,7 +22,7 @@ const ADDED_TO_OPEN_OBJECT: &str = "the reader adds a property to an open object
 const REQUIRED_WITHOUT_DEFAULT: &str =
     "the reader requires a property that the writer may omit; make it optional or give it a default";
 
-/// What applies to a property or item that has no schema of its own.
+/// The rule for a property or item without its own schema.
 #[derive(Clone, Copy)]
 enum Content {
     Open,
