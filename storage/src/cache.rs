@@ -180,10 +180,9 @@ pub fn enforce_budget(budget: &Arc<CacheBudget>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LogConfig;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_at, open_store, partition};
-    use strandline_record::LeaderEpoch;
+    use strandline_record::{LeaderEpoch, LogConfig};
 
     #[test]
     fn the_eviction_order_stays_bounded_when_batches_leave_the_cache_early() {

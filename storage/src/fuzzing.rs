@@ -12,7 +12,7 @@
 
 use crate::checkpoint::Manifest;
 use crate::compaction::{BatchAction, Filter, KeyMap, Rules};
-use crate::config::{CompactionConfig, LogConfig, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::{BlockBuffer, Disk, SimDisk};
 use crate::journal::format::Place;
 use crate::journal::{Entry, Op, format};
@@ -25,8 +25,9 @@ use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
 use strandline_record::{
-    BatchBuilder, BatchError, BatchHeader, BrokerId, Compression, DecodeLimits, LeaderEpoch, Offset,
-    PartitionId, Record, TopicId, TopicPartition, crc32c, decode_batch, decode_verified_batch,
+    BatchBuilder, BatchError, BatchHeader, BrokerId, CompactionConfig, Compression, DecodeLimits,
+    LeaderEpoch, LogConfig, Offset, PartitionId, Record, TopicId, TopicPartition, crc32c, decode_batch,
+    decode_verified_batch,
 };
 use uuid::Uuid;
 
@@ -258,7 +259,12 @@ pub fn compaction(data: &[u8]) {
 /// contradicts itself.
 pub fn batch_path(data: &[u8]) {
     let limits = DecodeLimits { max_decompressed_bytes: 1 << 20 };
-    let compaction = Some(CompactionConfig::default());
+    let compaction = Some(CompactionConfig {
+        min_lag_ms: 0,
+        max_lag_ms: i64::MAX,
+        delete_retention_ms: 86_400_000,
+        min_dirty_ppm: 500_000,
+    });
     let (plain, compacted) = (LogConfig::default(), LogConfig { compaction, ..LogConfig::default() });
     let open = |disk: &SimDisk| {
         let config = StoreConfig { journal_file_bytes: 64 << 10, ..StoreConfig::new(BrokerId(1), DIRECTORY) };

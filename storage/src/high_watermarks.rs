@@ -175,10 +175,9 @@ fn decode_block(block: &[u8]) -> Option<Vec<(TopicPartition, KnownHighWatermark)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LogConfig;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition};
-    use strandline_record::FlushMode;
+    use strandline_record::{FlushMode, LogConfig};
 
     fn at(epoch: i32, offset: i64) -> KnownHighWatermark {
         KnownHighWatermark { epoch: LeaderEpoch(epoch), offset: Offset(offset) }

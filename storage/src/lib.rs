@@ -51,7 +51,7 @@ mod volumes;
 pub mod worker;
 
 pub use compaction::CompactionStats;
-pub use config::{CommitMode, CompactionConfig, DedupConfig, LogConfig, StoreConfig};
+pub use config::{CommitMode, StoreConfig};
 pub use dedup::{DedupStats, DuplicateRecord};
 pub use deletion::{Deletion, RecordSpan, RetentionRule};
 pub use error::{AppendError, BindError, LogError, OpenError, ReadError};
@@ -67,5 +67,5 @@ pub use recovery::{DamagedLog, RecoveryReport};
 pub use retention::{DamageReport, ScrubCursor};
 pub use space::{DiskState, StoreSpace};
 pub use store::Store;
-pub use strandline_record::{DedupKey, FlushMode};
+pub use strandline_record::{CompactionConfig, DedupConfig, DedupKey, FlushMode, LogConfig};
 pub use time::TIME_UNKNOWN;

@@ -79,10 +79,9 @@ pub fn read_next(number: u64) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::checkpoint;
-    use crate::config::LogConfig;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition};
-    use strandline_record::{LeaderEpoch, Offset};
+    use strandline_record::{LeaderEpoch, LogConfig, Offset};
 
     #[test]
     fn both_kinds_go_on_behind_their_first_ranges() {

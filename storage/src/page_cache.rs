@@ -97,12 +97,11 @@ impl KeptPages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LogConfig;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition as tp};
     use crate::store::Store;
     use std::sync::Arc;
-    use strandline_record::LeaderEpoch;
+    use strandline_record::{LeaderEpoch, LogConfig};
 
     fn store() -> Arc<Store> {
         open_store(&SimDisk::new(1)).0

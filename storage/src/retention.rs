@@ -269,14 +269,14 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use crate::checkpoint;
-    use crate::config::{LogConfig, StoreConfig};
+    use crate::config::StoreConfig;
     use crate::disk::{Disk, PatientReads, SimDisk};
     use crate::log::testing::batch_at;
     use crate::store::Store;
     use crate::worker::ManualHost;
     use std::path::Path;
     use std::sync::Arc;
-    use strandline_record::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+    use strandline_record::{BrokerId, LeaderEpoch, LogConfig, Offset, PartitionId, TopicId, TopicPartition};
     use uuid::Uuid;
 
     #[test]

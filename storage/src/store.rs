@@ -2,7 +2,7 @@
 
 use crate::checkpoint::{self, CheckpointWorker, Kind};
 use crate::compaction::CompactionWorker;
-use crate::config::{LogConfig, StoreConfig};
+use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::error::{BindError, OpenError};
 use crate::journal::{JournalWriter, Op, SegmentSync, WriteBack};
@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_record::{BrokerEpoch, FlushMode, Offset, TopicPartition};
+use strandline_record::{BrokerEpoch, FlushMode, LogConfig, Offset, TopicPartition};
 use uuid::Uuid;
 
 /// A node's storage. The workers of the host it was opened with write to its files, so stop and drop that

@@ -408,7 +408,12 @@ fn records_are_compacted_after_the_minimum_and_before_the_maximum_lag() {
     let mut it = keyed();
     rounds(&mut it, 0..5, 20);
     let log = it.log();
-    let compaction = CompactionConfig { min_lag_ms: 100, min_dirty_ppm: 0, ..CompactionConfig::default() };
+    let compaction = CompactionConfig {
+        min_lag_ms: 100,
+        max_lag_ms: i64::MAX,
+        delete_retention_ms: 86_400_000,
+        min_dirty_ppm: 0,
+    };
     let lagging = LogConfig { compaction: Some(compaction), ..config() };
     let compacted_at = |it: &Keyed, config: &LogConfig, now| {
         log.set_config(config.clone());

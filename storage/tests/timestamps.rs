@@ -243,7 +243,12 @@ fn replayed_records_are_not_dated_before_those_of_the_checkpoint() {
 fn a_clock_that_was_ahead_does_not_stop_compaction() {
     let node = Node::open(&SimDisk::new(1));
     let hour = 3_600_000;
-    let compaction = Some(CompactionConfig { min_lag_ms: hour, ..CompactionConfig::default() });
+    let compaction = Some(CompactionConfig {
+        min_lag_ms: hour,
+        max_lag_ms: i64::MAX,
+        delete_retention_ms: hour,
+        min_dirty_ppm: 500_000,
+    });
     let log = node.store.open_log(tp(0), &LogConfig { compaction, ..log_config() }).unwrap();
     for _ in 0..4 {
         log.append_as_leader(&batch(1, 1, 2500), LeaderEpoch(1), NOW + 1000 * hour).unwrap();

@@ -40,6 +40,6 @@ pub use strandline_core::access::principal::COMMON_NAME;
 pub use strandline_metadata::configs::{ConfigKey as TopicKey, TOPIC_CONFIGS as TOPIC_KEYS};
 pub use tls::{DEFAULT_NODE_NAME, NodeNames, TlsClientAuth, TlsListener};
 pub use topic_docs::topic_markdown;
-pub use topics::{STORED_ONLY, TopicValue, ValueSource, default_of, topic_value, topic_values};
+pub use topics::{STORED_ONLY, TopicValue, ValueSource, topic_value, topic_values};
 pub use validate::Violation;
 pub use value::{FlushMode, LogFormat, TimestampType};

@@ -1,6 +1,5 @@
 //! The page of topic keys, written from their table.
 
-use super::topics::default_of;
 use std::fmt::Write;
 use strandline_metadata::MetadataVersion;
 use strandline_metadata::configs::{ConfigKey, ConfigKind, STORED_CONFIGS, TOPIC_CONFIGS};
@@ -9,7 +8,7 @@ use strandline_metadata::configs::{ConfigKey, ConfigKind, STORED_CONFIGS, TOPIC_
 pub fn topic_markdown() -> String {
     let mut page = String::from(
         "# Topic configuration\n\n\
-         <!-- Written by `cargo xtask fix` from the table in raft/metadata/src/configs/mod.rs. Change it there. -->\n\n\
+         <!-- Written by `cargo xtask fix` from the table in raft/metadata/src/configs/table.rs. Change it there. -->\n\n\
          Each topic can have its own values:\n\n\
          ```console skip=needs a topic `orders`\n\
          $ strandline topic create orders --config retention.ms=7d --config cleanup.policy=compact,delete\n\
@@ -39,8 +38,9 @@ pub fn topic_markdown() -> String {
 /// Type, default and the node's key in one line.
 fn facts(key: &ConfigKey) -> String {
     let mut facts = format!("{} · default `{}`", kind(key), key.default);
-    if let Some(node) = default_of(key.name) {
-        write!(facts, ", or [`{}`](configuration.md) of the node", node.name).expect("writing to a string");
+    if key.node_default.is_some() {
+        write!(facts, ", or [`{}`](configuration.md) of the node", key.broker_key)
+            .expect("writing to a string");
     }
     if key.since > MetadataVersion::V1 {
         write!(facts, " · needs metadata version {}", key.since).expect("writing to a string");

@@ -1,12 +1,12 @@
 //! Topic keys on this node: parsing of values, the value in force, and the node's defaults.
 
-use super::keys::{Key, NodeConfig, key};
+use super::keys::{NodeConfig, key};
 use super::value::{ConfigValue, Unit};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::configs::{self, ConfigKey, ConfigKind, STORED_CONFIGS, TOPIC_CONFIGS};
+use strandline_metadata::configs::{self, ConfigKey, ConfigKind, NodeDefault, STORED_CONFIGS, TOPIC_CONFIGS};
 use strandline_metadata::{TopicConfigs, TopicSettings};
 
 /// First words in the documentation of a value that is stored but has no effect.
@@ -65,8 +65,8 @@ pub fn topic_values(
 ) -> Vec<TopicValue> {
     let in_force = |key: &'static ConfigKey| {
         let agreed = set.get(key.name).filter(|_| inherited.is_some_and(|keys| keys.contains(key.name)));
-        let node = agreed.or_else(|| defaults.get(key.name)).zip(default_of(key.name));
-        let node = node.map(|(value, node)| (node.name, value.clone()));
+        let node = agreed.or_else(|| defaults.get(key.name)).filter(|_| key.node_default.is_some());
+        let node = node.map(|value| (key.broker_key, value.clone()));
         let own = set.get(key.name).filter(|_| agreed.is_none());
         let (value, source) = match (own, &node) {
             (Some(value), _) => (value.clone(), ValueSource::Topic),
@@ -86,7 +86,7 @@ impl NodeConfig {
     /// This node's defaults for topic keys, as far as they differ from the built-in ones. They apply to every
     /// topic that does not set the key itself, on the replicas of this node.
     pub fn topic_defaults(&self) -> TopicConfigs {
-        self.changed_defaults(LOCAL_DEFAULTS)
+        self.changed_defaults(NodeDefault::Local)
     }
 
     /// Defaults for keys whose value all nodes must agree on. A topic with `replication` replicas gets them
@@ -94,43 +94,21 @@ impl NodeConfig {
     pub fn agreed_topic_defaults(&self, replication: u32) -> TopicConfigs {
         let mut lowered = self.clone();
         lowered.min_insync_replicas = self.min_insync_replicas.min(replication.max(1));
-        let mut changed = lowered.changed_defaults(AGREED_DEFAULTS);
+        let mut changed = lowered.changed_defaults(NodeDefault::Agreed);
         if lowered.min_insync_replicas == replication.min(NodeConfig::default().min_insync_replicas) {
             changed.remove(configs::MIN_INSYNC_REPLICAS);
         }
         changed
     }
 
-    fn changed_defaults(&self, keys: &[(&str, &str)]) -> TopicConfigs {
-        let own = keys.iter().map(|(node, topic)| (*topic, key(node).expect("a key of the table").get(self)));
-        let changed =
-            own.filter(|(topic, value)| configs::effective(&TopicConfigs::new(), topic) != Some(value));
-        changed.map(|(topic, value)| (topic.into(), value.into())).collect()
+    fn changed_defaults(&self, scope: NodeDefault) -> TopicConfigs {
+        let changed = |row: &ConfigKey| {
+            let value = key(row.broker_key).expect("a key of the node").get(self);
+            (value != row.default).then(|| (row.name.into(), value.into()))
+        };
+        TOPIC_CONFIGS.iter().filter(|row| row.node_default == Some(scope)).filter_map(changed).collect()
     }
 }
-
-/// Returns the node's key that is the default of a topic's key.
-pub fn default_of(topic_key: &str) -> Option<&'static Key> {
-    let (node_key, _) =
-        LOCAL_DEFAULTS.iter().chain(AGREED_DEFAULTS).find(|(_, topic)| *topic == topic_key)?;
-    key(node_key)
-}
-
-/// Keys of a node, and the topic keys for which they are the default. Each node uses its own values, as in
-/// Kafka.
-const LOCAL_DEFAULTS: &[(&str, &str)] = &[
-    ("log.flush.interval.ms", configs::FLUSH_MS),
-    ("log.segment.bytes", configs::SEGMENT_BYTES),
-    ("log.roll.ms", configs::SEGMENT_MS),
-    ("log.retention.ms", configs::RETENTION_MS),
-    ("log.retention.bytes", configs::RETENTION_BYTES),
-    ("message.max.bytes", configs::MAX_MESSAGE_BYTES),
-    ("log.message.timestamp.type", configs::MESSAGE_TIMESTAMP_TYPE),
-];
-
-/// Likewise, for keys on which elections and acknowledgements depend: every node must see the same value.
-const AGREED_DEFAULTS: &[(&str, &str)] =
-    &[("min.insync.replicas", configs::MIN_INSYNC_REPLICAS), ("log.flush.mode", configs::FLUSH)];
 
 #[cfg(test)]
 mod tests {
@@ -179,9 +157,8 @@ mod tests {
 
     #[test]
     fn defaults_of_a_node_match_the_built_in_defaults_of_topics() {
-        for (node_key, topic_key) in LOCAL_DEFAULTS.iter().chain(AGREED_DEFAULTS) {
-            let builtin = configs::find(topic_key).expect("a topic key").default;
-            assert_eq!(key(node_key).unwrap().default().as_deref(), Some(builtin), "{node_key}");
+        for row in TOPIC_CONFIGS.iter().filter(|row| row.node_default.is_some()) {
+            assert_eq!(key(row.broker_key).unwrap().default().as_deref(), Some(row.default), "{}", row.name);
         }
     }
 

@@ -88,7 +88,8 @@ impl Partition {
     /// intact by then stays. A follower empties a compacted log instead: beyond the damage there may have been tombstones
     /// that the other replicas have removed since.
     pub(super) fn repair(&self, state: &mut State, follows: bool) {
-        let empties = follows && state.settings.compaction.is_some() && self.log.examine_damage().is_some();
+        let empties =
+            follows && state.settings.log.compaction.is_some() && self.log.examine_damage().is_some();
         let repaired = match empties {
             true => self.log.reset_to(Offset::ZERO).map(|()| Offset::ZERO),
             false if follows => self.log.repair(),

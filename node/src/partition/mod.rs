@@ -30,7 +30,6 @@ pub mod replica;
 mod replicate;
 mod restore;
 mod schema_ids;
-mod settings;
 mod wait;
 
 pub use following::NextFetch;
@@ -49,7 +48,6 @@ use following::Following;
 use leading::Leading;
 use parking_lot::Mutex;
 use schema_ids::AcceptedIds;
-use settings::log_config;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -153,10 +151,10 @@ impl Partition {
         let settings = TopicSettings::with_defaults(&topic.configs, context.topic_defaults(), 1);
         let log = context
             .store
-            .open_log(tp, &log_config(&settings))
+            .open_log(tp, &settings.log)
             .map_err(|error| ServeError::NotOpened(error.to_string()))?;
         let damage = log.damaged().map(|_| Damage { found_in: None });
-        let deduplicates = AtomicBool::new(settings.dedup.is_some());
+        let deduplicates = AtomicBool::new(settings.log.dedup.is_some());
         let meters = context.meters.topic(&topic.name);
         let partition = Arc::new_cyclic(|this: &Weak<Partition>| Partition {
             tp,
@@ -345,8 +343,8 @@ impl Partition {
         let defaults = self.context.topic_defaults();
         let settings = TopicSettings::with_defaults(&topic.configs, defaults, agreed.target_replication());
         if settings != state.settings {
-            self.log.set_config(log_config(&settings));
-            self.deduplicates.store(settings.dedup.is_some(), Ordering::Relaxed);
+            self.log.set_config(settings.log.clone());
+            self.deduplicates.store(settings.log.dedup.is_some(), Ordering::Relaxed);
             state.settings = settings;
         }
         self.checks_schema_ids.store(schema_ids::checks_any(topic), Ordering::Relaxed);
@@ -444,7 +442,7 @@ impl Partition {
         let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
-            let compacted = state.settings.compaction.is_some();
+            let compacted = state.settings.log.compaction.is_some();
             let effects = match &mut state.role {
                 RoleState::Leader(leading) => {
                     leading.take_expired(now_ms, &mut deferred.done);

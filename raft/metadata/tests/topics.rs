@@ -4,13 +4,15 @@ use crate::common;
 use crate::common::{TOPIC, World, create_topic, id};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_metadata::configs::{
-    self, CompactionSettings, DedupKey, DedupSettings, FlushMode, TimestampType,
-};
+use std::time::Duration;
+use strandline_metadata::configs;
 use strandline_metadata::{
     Command, CommittedOffset, MetadataVersion, Rejection, Response, TopicSettings, command::tp, snapshot,
 };
-use strandline_record::{LeaderEpoch, Offset, PartitionEpoch, TopicId};
+use strandline_record::{
+    CompactionConfig, DedupConfig, DedupKey, FlushMode, LeaderEpoch, LogConfig, Offset, PartitionEpoch,
+    TimestampType, TopicId,
+};
 use uuid::Uuid;
 
 #[test]
@@ -211,23 +213,22 @@ fn every_default_is_a_value_that_its_key_accepts_and_the_table_is_sorted() {
 #[test]
 fn settings_combine_defaults_and_configured_values() {
     let defaults = TopicSettings::from_configs(&BTreeMap::new(), 3);
+    let log = LogConfig {
+        compaction: None,
+        dedup: None,
+        flush: FlushMode::Ack,
+        flush_interval: Duration::from_secs(1),
+        index_interval_bytes: 4096,
+        max_message_bytes: 1_048_588,
+        message_timestamp_type: TimestampType::CreateTime,
+        retention_bytes: None,
+        retention_ms: Some(604_800_000),
+        segment_bytes: 1 << 30,
+        segment_ms: 604_800_000,
+    };
     assert_eq!(
         defaults,
-        TopicSettings {
-            compaction: None,
-            dedup: None,
-            flush: FlushMode::Ack,
-            flush_ms: 1000,
-            index_interval_bytes: 4096,
-            max_message_bytes: 1_048_588,
-            timestamp_type: TimestampType::CreateTime,
-            min_insync_replicas: 2,
-            retention_bytes: None,
-            retention_ms: Some(604_800_000),
-            segment_bytes: 1 << 30,
-            segment_ms: 604_800_000,
-            unclean_leader_election: false,
-        }
+        TopicSettings { log, deletes: true, min_insync_replicas: 2, unclean_leader_election: false }
     );
     let set: BTreeMap<Arc<str>, Arc<str>> = [
         ("flush", "os"),
@@ -240,18 +241,16 @@ fn settings_combine_defaults_and_configured_values() {
     ]
     .map(|(k, v)| (k.into(), v.into()))
     .into();
-    assert_eq!(
-        TopicSettings::from_configs(&set, 3),
-        TopicSettings {
-            dedup: Some(DedupSettings { key: DedupKey::Header("id".into()), window_ms: 60_000 }),
-            flush: FlushMode::Os,
-            retention_ms: None,
-            retention_bytes: Some(5000),
-            timestamp_type: TimestampType::LogAppendTime,
-            unclean_leader_election: true,
-            ..defaults
-        }
-    );
+    let log = LogConfig {
+        dedup: Some(DedupConfig { key: DedupKey::Header("id".into()), window_ms: 60_000 }),
+        flush: FlushMode::Os,
+        retention_ms: None,
+        retention_bytes: Some(5000),
+        message_timestamp_type: TimestampType::LogAppendTime,
+        ..defaults.log.clone()
+    };
+    let expected = TopicSettings { log, unclean_leader_election: true, ..defaults };
+    assert_eq!(TopicSettings::from_configs(&set, 3), expected);
 }
 
 #[test]
@@ -260,7 +259,7 @@ fn keys_that_a_topic_does_not_set_use_the_nodes_defaults() {
         |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| (Arc::from(*k), Arc::from(*v))).collect();
     let defaults = configs(&[("retention.ms", "-1"), ("segment.ms", "5")]);
     let settings = TopicSettings::with_defaults(&configs(&[("segment.ms", "7")]), &defaults, 3);
-    assert_eq!((settings.retention_ms, settings.segment_ms), (None, 7));
+    assert_eq!((settings.log.retention_ms, settings.log.segment_ms), (None, 7));
 }
 
 #[test]
@@ -270,9 +269,9 @@ fn retention_applies_with_the_delete_policy_and_compaction_with_the_compact_poli
             [("cleanup.policy", policy), ("retention.bytes", "5000"), ("min.cleanable.dirty.ratio", "0.01")];
         TopicSettings::from_configs(&configs.map(|(k, v)| (k.into(), v.into())).into(), 3)
     };
-    let compaction = CompactionSettings {
+    let compaction = CompactionConfig {
         min_lag_ms: 0,
-        max_lag_ms: i64::MAX as u64,
+        max_lag_ms: i64::MAX,
         delete_retention_ms: 86_400_000,
         min_dirty_ppm: 10_000,
     };
@@ -280,9 +279,9 @@ fn retention_applies_with_the_delete_policy_and_compaction_with_the_compact_poli
         [("delete", false, true), ("compact", true, false), ("compact,delete", true, true)]
     {
         let settings = settings(policy);
-        assert_eq!(settings.compaction, compacts.then_some(compaction), "{policy}");
-        assert_eq!(settings.retention_bytes, deletes.then_some(5000), "{policy}");
-        assert_eq!(settings.retention_ms, deletes.then_some(604_800_000), "{policy}");
+        assert_eq!(settings.log.compaction, compacts.then_some(compaction), "{policy}");
+        assert_eq!(settings.log.retention_bytes, deletes.then_some(5000), "{policy}");
+        assert_eq!(settings.log.retention_ms, deletes.then_some(604_800_000), "{policy}");
     }
 }
 

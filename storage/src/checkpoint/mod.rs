@@ -417,10 +417,9 @@ impl Worker for CheckpointWorker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LogConfig;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition as tp};
-    use strandline_record::{FlushMode, LeaderEpoch};
+    use strandline_record::{FlushMode, LeaderEpoch, LogConfig};
 
     #[test]
     fn a_log_that_is_deleted_after_the_list_was_made_is_not_in_the_checkpoint() {

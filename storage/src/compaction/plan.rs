@@ -10,11 +10,10 @@
 //!
 //! Ages count from the append on this node, not from the producer's timestamps, as for retention (KIP-937).
 
-use crate::config::CompactionConfig;
 use crate::segment::Segment;
 use crate::time::age_ms;
 use std::ops::Range;
-use strandline_record::Offset;
+use strandline_record::{CompactionConfig, Offset};
 
 /// A log for which a pass is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +91,12 @@ mod tests {
     const HOUR: i64 = 3_600_000;
 
     fn config() -> CompactionConfig {
-        CompactionConfig { min_lag_ms: HOUR, max_lag_ms: 100 * HOUR, ..CompactionConfig::default() }
+        CompactionConfig {
+            min_lag_ms: HOUR,
+            max_lag_ms: 100 * HOUR,
+            delete_retention_ms: 24 * HOUR,
+            min_dirty_ppm: 500_000,
+        }
     }
 
     /// Segments of ten offsets each with these sizes, appended one per hour from hour 0 on; the last one is

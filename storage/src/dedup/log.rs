@@ -4,7 +4,7 @@
 use super::file::{self, Place};
 use super::index::Hash;
 use super::{Dedup, DedupStats, DuplicateRecord, KEYS_RESERVED_MAX, for_each_key};
-use crate::config::{DedupConfig, KEYED_DECOMPRESSED_MAX};
+use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::error::{AppendError, ReadError};
 use crate::log::{AppendOutcome, Inner, PartitionLog};
 use crate::shared::Shared;
@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use strandline_record::{
-    BatchBuilder, BatchHeader, DecodeLimits, InvalidRecord, Offset, batch_without_records,
+    BatchBuilder, BatchHeader, DecodeLimits, DedupConfig, InvalidRecord, Offset, batch_without_records,
     decode_verified_batch,
 };
 

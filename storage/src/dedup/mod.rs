@@ -29,7 +29,7 @@ mod log;
 mod rule;
 mod table;
 
-use crate::config::{DedupConfig, KEYED_DECOMPRESSED_MAX};
+use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
 use file::Place;
@@ -37,7 +37,7 @@ use index::{Hash, Index};
 use siphasher::sip128::SipHasher13;
 use std::sync::Arc;
 use strandline_record::{
-    BatchHeader, BatchIter, DecodeLimits, DedupKey, Offset, ScannedRecord, decode_verified_batch,
+    BatchHeader, BatchIter, DecodeLimits, DedupConfig, DedupKey, Offset, ScannedRecord, decode_verified_batch,
 };
 use uuid::Uuid;
 

@@ -7,12 +7,11 @@
 //! ```
 
 use super::{Dedup, KeyBudget};
-use crate::config::DedupConfig;
 use crate::log::Inner;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
 use std::sync::Arc;
-use strandline_record::{BatchHeader, Offset};
+use strandline_record::{BatchHeader, DedupConfig, Offset};
 use uuid::Uuid;
 
 /// The indexes of one log.

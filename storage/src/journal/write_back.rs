@@ -149,10 +149,9 @@ impl Worker for WriteBackWorker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LogConfig;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition};
-    use strandline_record::LeaderEpoch;
+    use strandline_record::{LeaderEpoch, LogConfig};
 
     fn backlog() -> Backlog {
         Backlog { allowance_bytes: ALLOWANCE_BYTES, ..Backlog::default() }

@@ -332,10 +332,9 @@ impl std::error::Error for Fatal {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::LogConfig;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition};
-    use strandline_record::{LeaderEpoch, Offset};
+    use strandline_record::{LeaderEpoch, LogConfig, Offset};
 
     /// Regression test: they waited for another append.
     #[test]

@@ -18,7 +18,6 @@ pub(crate) mod testing;
 mod truncate;
 
 use crate::cache::TailCache;
-use crate::config::LogConfig;
 use crate::dedup::DedupRule;
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, LogError, ReadError};
@@ -34,7 +33,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use strandline_record::{FlushMode, LeaderEpoch, Offset, TopicPartition};
+use strandline_record::{FlushMode, LeaderEpoch, LogConfig, Offset, TopicPartition};
 
 pub use append::{AppendOutcome, CheckedBatches};
 pub(crate) use doubt::Doubt;

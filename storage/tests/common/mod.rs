@@ -45,7 +45,12 @@ pub fn store_config() -> StoreConfig {
 }
 
 pub fn log_config() -> LogConfig {
-    LogConfig { segment_bytes: 3000, index_interval_bytes: 256, retention_ms: None, ..LogConfig::default() }
+    LogConfig {
+        segment_bytes: 3000,
+        segment_ms: 7 * 24 * 3_600_000,
+        index_interval_bytes: 256,
+        ..LogConfig::default()
+    }
 }
 
 /// Appends a batch of `count` records, and returns the offset of the first one.

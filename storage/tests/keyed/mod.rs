@@ -18,7 +18,7 @@ pub const TOMBSTONES_MS: i64 = 1000;
 pub fn config() -> LogConfig {
     let compaction = CompactionConfig {
         delete_retention_ms: TOMBSTONES_MS,
-        min_dirty_ppm: 0,
+        max_lag_ms: i64::MAX,
         ..CompactionConfig::default()
     };
     LogConfig { segment_bytes: 700, compaction: Some(compaction), ..log_config() }

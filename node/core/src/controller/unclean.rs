@@ -101,7 +101,7 @@ fn needed(image: &Image, tp: TopicPartition, partition: &Partition) -> Option<BT
     }
     let all_stopped = partition.isr.is_empty() && partition.elr.is_empty();
     let former = former_members(image, tp, partition);
-    (settings.flush != FlushMode::Ack && all_stopped && former.iter().all(alive)).then_some(former)
+    (settings.log.flush != FlushMode::Ack && all_stopped && former.iter().all(alive)).then_some(former)
 }
 
 impl Controller {

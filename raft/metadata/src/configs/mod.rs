@@ -6,6 +6,7 @@
 //! the two.
 
 mod schema_ids;
+mod table;
 
 use crate::image::TopicConfigs;
 use crate::rejection::Rejection;
@@ -13,32 +14,11 @@ use crate::version::MetadataVersion;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use strandline_record::{DedupKey, LogConfig};
 
-pub use schema_ids::{
-    KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SCHEMA_VALIDATION,
-    VALUE_SUBJECT_NAME_STRATEGY, checks_schema_ids,
-};
-pub use strandline_record::{DedupKey, FlushMode, TimestampType};
-
-pub const CLEANUP_POLICY: &str = "cleanup.policy";
-pub const COMPRESSION_TYPE: &str = "compression.type";
-pub const DEDUP_KEY: &str = "dedup.key";
-pub const DEDUP_WINDOW_MS: &str = "dedup.window.ms";
-pub const DELETE_RETENTION_MS: &str = "delete.retention.ms";
-pub const FLUSH: &str = "flush";
-pub const FLUSH_MS: &str = "flush.ms";
-pub const INDEX_INTERVAL_BYTES: &str = "index.interval.bytes";
-pub const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
-pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-pub const MESSAGE_TIMESTAMP_TYPE: &str = "message.timestamp.type";
-pub const MIN_CLEANABLE_DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
-pub const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
-pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
-pub const RETENTION_BYTES: &str = "retention.bytes";
-pub const RETENTION_MS: &str = "retention.ms";
-pub const SEGMENT_BYTES: &str = "segment.bytes";
-pub const SEGMENT_MS: &str = "segment.ms";
-pub const UNCLEAN_LEADER_ELECTION_ENABLE: &str = "unclean.leader.election.enable";
+pub use schema_ids::{SubjectNameStrategy, checks_schema_ids};
+pub use strandline_record::FlushMode;
+pub use table::*;
 
 /// Definition of one configuration key.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +30,27 @@ pub struct ConfigKey {
     pub kind: ConfigKind,
     pub default: &'static str,
     pub documentation: &'static str,
+    /// Whether Kafka's clients can append to the value and subtract from it.
+    pub is_list: bool,
+    /// The smallest number that Kafka accepts, if that is below the minimum of `kind`. Kafka's clients get the
+    /// minimum instead of an error.
+    pub kafka_min: Option<i64>,
+    /// The broker key that is this key's default. DescribeConfigs lists it as a synonym.
+    pub broker_key: &'static str,
+    /// Set if a node's configuration has `broker_key`.
+    pub node_default: Option<NodeDefault>,
+    /// Writes a valid value into the settings.
+    fill: fn(&mut TopicSettings, &str),
+}
+
+/// How a node's default applies to topics that do not set the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeDefault {
+    /// Each node uses its own value, as in Kafka.
+    Local,
+    /// The value is stored with the topic, because elections and acknowledgements depend on it and every node
+    /// must see the same one.
+    Agreed,
 }
 
 /// Type of a configuration value.
@@ -81,237 +82,6 @@ impl fmt::Display for ConfigKind {
         }
     }
 }
-
-/// Every key that has an effect, in alphabetical order.
-pub const TOPIC_CONFIGS: &[ConfigKey] = &[
-    ConfigKey {
-        name: CLEANUP_POLICY,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Choice(&["delete", "compact", "compact,delete", "delete,compact"]),
-        default: "delete",
-        documentation: "What happens to old segments. delete: removed once they exceed the retention time or \
-            size. compact: only the last record of each key is kept; records without a key are refused. \
-            Both can be combined.",
-    },
-    ConfigKey {
-        name: COMPRESSION_TYPE,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
-        default: "producer",
-        documentation: "Batches are stored as the producer compressed them. Values other than producer are \
-            stored without effect.",
-    },
-    schema_ids::validation(
-        KEY_SCHEMA_VALIDATION,
-        "Whether records are refused unless their key is null or has the id of a schema that is registered \
-            under the subject of confluent.key.subject.name.strategy. Only the id is checked, not the data.",
-    ),
-    schema_ids::strategy(
-        KEY_SUBJECT_NAME_STRATEGY,
-        "The subject of the keys' schemas. TopicNameStrategy: TOPIC-key. RecordNameStrategy: the full name \
-            of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
-    ),
-    schema_ids::validation(
-        VALUE_SCHEMA_VALIDATION,
-        "Whether records are refused unless their value is null or has the id of a schema that is registered \
-            under the subject of confluent.value.subject.name.strategy. Only the id is checked, not the data.",
-    ),
-    schema_ids::strategy(
-        VALUE_SUBJECT_NAME_STRATEGY,
-        "The subject of the values' schemas. TopicNameStrategy: TOPIC-value. RecordNameStrategy: the full \
-            name of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
-    ),
-    ConfigKey {
-        name: DEDUP_KEY,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::DedupKey,
-        default: "none",
-        documentation: "Which part of a record identifies duplicates. key: the record's key. header:NAME: \
-            the value of the first header with that name. A duplicate in the same partition within \
-            dedup.window.ms is not appended, and its sender gets the offset of the first record. Records \
-            without this part are always appended. Cannot be combined with compaction.",
-    },
-    ConfigKey {
-        name: DEDUP_WINDOW_MS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 1, max: i64::MAX },
-        default: "86400000",
-        documentation: "Time in milliseconds for which an idempotency key (dedup.key) is remembered after \
-            its record. Shorter if the record is removed earlier, or if there are more keys than the \
-            broker's dedup.max.keys; slightly longer after a restart.",
-    },
-    ConfigKey {
-        name: DELETE_RETENTION_MS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 0, max: i64::MAX },
-        default: "86400000",
-        documentation: "Time in milliseconds for which a tombstone (a record without a value) is kept after \
-            compaction has removed the records that it deletes. A consumer that reads everything within \
-            this time sees the deletion.",
-    },
-    ConfigKey {
-        name: FLUSH,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Choice(&["ack", "interval", "os"]),
-        default: "ack",
-        documentation: "When records are made durable. ack: before they are acknowledged, on every in-sync \
-            replica. interval: every flush.ms. os: when the operating system writes them. With interval and \
-            os, a power loss on all in-sync replicas at once can lose acknowledged records.",
-    },
-    ConfigKey {
-        name: FLUSH_MS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 1, max: i64::MAX },
-        default: "1000",
-        documentation: "Longest time in milliseconds for which a record stays unsynced with flush=interval.",
-    },
-    ConfigKey {
-        name: INDEX_INTERVAL_BYTES,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 512, max: i32::MAX as i64 },
-        default: "4096",
-        documentation: "Bytes of log between two entries of the offset index.",
-    },
-    ConfigKey {
-        name: MAX_COMPACTION_LAG_MS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 1, max: i64::MAX },
-        default: "9223372036854775807",
-        documentation: "Longest time in milliseconds for which a record waits for compaction, even if there \
-            is little to compact.",
-    },
-    ConfigKey {
-        name: MAX_MESSAGE_BYTES,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 1024, max: 60 << 20 },
-        default: "1048588",
-        documentation: "Largest accepted record batch in bytes, compressed and including its header. At most \
-            60 MiB, because requests are limited to 64 MiB.",
-    },
-    ConfigKey {
-        name: MESSAGE_TIMESTAMP_TYPE,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Choice(&["CreateTime", "LogAppendTime"]),
-        default: "CreateTime",
-        documentation: "Whether records keep the producer's timestamp (CreateTime) or get the leader's when \
-            appended (LogAppendTime).",
-    },
-    ConfigKey {
-        name: MIN_CLEANABLE_DIRTY_RATIO,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Ratio,
-        default: "0.5",
-        documentation: "A partition is compacted when more than this fraction of its closed segments has not \
-            been compacted yet. Lower values cost more disk work, higher values leave more superseded \
-            records.",
-    },
-    ConfigKey {
-        name: MIN_COMPACTION_LAG_MS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 0, max: i64::MAX },
-        default: "0",
-        documentation: "Time in milliseconds for which every record is kept, superseded or not.",
-    },
-    ConfigKey {
-        name: MIN_INSYNC_REPLICAS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 1, max: 1000 },
-        default: "2",
-        documentation: "In-sync replicas needed to accept and acknowledge writes with acks=all. Limited to \
-            the number of replicas, so it is 1 for a topic with one replica.",
-    },
-    ConfigKey {
-        name: RETENTION_BYTES,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: -1, max: i64::MAX },
-        default: "-1",
-        documentation: "The oldest segments are removed while the partition is larger than this many bytes; \
-            -1: no limit.",
-    },
-    ConfigKey {
-        name: RETENTION_MS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: -1, max: i64::MAX },
-        default: "604800000",
-        documentation: "Segments are removed when all their records are older than this many milliseconds; \
-            -1: never.",
-    },
-    ConfigKey {
-        name: SEGMENT_BYTES,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 4096, max: i32::MAX as i64 },
-        default: "1073741824",
-        documentation: "A segment is closed before it would exceed this many bytes.",
-    },
-    ConfigKey {
-        name: SEGMENT_MS,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Number { min: 1, max: i64::MAX },
-        default: "604800000",
-        documentation: "A segment is closed after this many milliseconds even if it is not full.",
-    },
-    ConfigKey {
-        name: UNCLEAN_LEADER_ELECTION_ENABLE,
-        since: MetadataVersion::V1,
-        kind: ConfigKind::Boolean,
-        default: "false",
-        documentation: "Whether a replica that may lack acknowledged records can become the leader when no \
-            other replica is left.",
-    },
-];
-
-const fn stored(name: &'static str, kind: ConfigKind, default: &'static str) -> ConfigKey {
-    stored_since(MetadataVersion::V2, name, kind, default)
-}
-
-const fn stored_since(
-    since: MetadataVersion,
-    name: &'static str,
-    kind: ConfigKind,
-    default: &'static str,
-) -> ConfigKey {
-    let documentation = "Stored without effect, for tools that set it.";
-    ConfigKey { name, since, kind, default, documentation }
-}
-
-const MS: ConfigKind = ConfigKind::Number { min: 0, max: i64::MAX };
-const FROM_MINUS_ONE: ConfigKind = ConfigKind::Number { min: -1, max: i64::MAX };
-
-/// Keys that Kafka has (or had until version 4) and that have no effect here, in alphabetical order.
-///
-/// Tiered storage cannot be enabled; Kafka brokers without it refuse that too.
-pub const STORED_CONFIGS: &[ConfigKey] = &[
-    stored("compression.gzip.level", ConfigKind::Number { min: -1, max: 9 }, "-1"),
-    stored("compression.lz4.level", ConfigKind::Number { min: 1, max: 17 }, "9"),
-    stored("compression.zstd.level", ConfigKind::Number { min: -131_072, max: 22 }, "3"),
-    stored_since(MetadataVersion::V4, "errors.deadletterqueue.group.enable", ConfigKind::Boolean, "false"),
-    stored("file.delete.delay.ms", MS, "60000"),
-    stored("flush.messages", ConfigKind::Number { min: 1, max: i64::MAX }, "9223372036854775807"),
-    stored("follower.replication.throttled.replicas", ConfigKind::Text, ""),
-    stored("leader.replication.throttled.replicas", ConfigKind::Text, ""),
-    stored("local.retention.bytes", ConfigKind::Number { min: -2, max: i64::MAX }, "-2"),
-    stored("local.retention.ms", ConfigKind::Number { min: -2, max: i64::MAX }, "-2"),
-    stored_since(
-        MetadataVersion::V4,
-        "max.decompressed.message.bytes",
-        ConfigKind::Number { min: 1, max: i32::MAX as i64 },
-        "2147483639",
-    ),
-    stored("message.downconversion.enable", ConfigKind::Boolean, "true"),
-    stored("message.format.version", ConfigKind::Text, "3.0-IV1"),
-    // Kafka 4 has an hour. No timestamp is refused here, and the default says so.
-    stored("message.timestamp.after.max.ms", MS, "9223372036854775807"),
-    stored("message.timestamp.before.max.ms", MS, "9223372036854775807"),
-    stored("message.timestamp.difference.max.ms", MS, "9223372036854775807"),
-    stored("preallocate", ConfigKind::Boolean, "false"),
-    stored_since(MetadataVersion::V4, "remote.copy.lag.bytes", FROM_MINUS_ONE, "-1"),
-    stored_since(MetadataVersion::V4, "remote.copy.lag.ms", FROM_MINUS_ONE, "0"),
-    stored("remote.log.copy.disable", ConfigKind::Boolean, "false"),
-    stored("remote.log.delete.on.disable", ConfigKind::Boolean, "false"),
-    stored("remote.storage.enable", ConfigKind::Choice(&["false"]), "false"),
-    stored("segment.index.bytes", ConfigKind::Number { min: 4, max: i32::MAX as i64 }, "10485760"),
-    stored("segment.jitter.ms", MS, "0"),
-];
 
 /// The first version that limits a topic's own `min.insync.replicas` to the number of replicas. Before, only the
 /// default is limited.
@@ -441,43 +211,14 @@ fn invalid(key: &str, reason: String) -> Rejection {
     Rejection::InvalidConfig { key: key.to_owned(), reason }
 }
 
-/// Compaction settings of a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactionSettings {
-    pub min_lag_ms: u64,
-    pub max_lag_ms: u64,
-    pub delete_retention_ms: u64,
-    /// `min.cleanable.dirty.ratio` in millionths.
-    pub min_dirty_ppm: u32,
-}
-
-/// Settings of a topic's idempotency keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DedupSettings {
-    pub key: DedupKey,
-    pub window_ms: u64,
-}
-
 /// The effective configuration of a topic's partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicSettings {
-    /// Set if `cleanup.policy` contains `compact`.
-    pub compaction: Option<CompactionSettings>,
-    /// Set if `dedup.key` is not `none`.
-    pub dedup: Option<DedupSettings>,
-    pub flush: FlushMode,
-    pub flush_ms: u64,
-    pub index_interval_bytes: u32,
-    pub max_message_bytes: u32,
-    pub timestamp_type: TimestampType,
+    pub log: LogConfig,
+    /// Whether `cleanup.policy` contains `delete`. Otherwise the log has no retention limits.
+    pub deletes: bool,
     /// The effective minimum, which is at most the number of replicas.
     pub min_insync_replicas: usize,
-    /// `None` if there is no limit, or if `cleanup.policy` does not contain `delete`.
-    pub retention_bytes: Option<u64>,
-    /// `None` if records are kept forever, or if `cleanup.policy` does not contain `delete`.
-    pub retention_ms: Option<u64>,
-    pub segment_bytes: u32,
-    pub segment_ms: u64,
     pub unclean_leader_election: bool,
 }
 
@@ -512,65 +253,19 @@ impl TopicSettings {
     /// # Panics
     /// If a value is invalid.
     pub fn with_defaults(configs: &TopicConfigs, defaults: &TopicConfigs, replication: usize) -> Self {
-        let values = Values { configs, defaults };
-        let min_insync = values.number(MIN_INSYNC_REPLICAS) as usize;
-        let policy = values.get(CLEANUP_POLICY);
-        let (deletes, compacts) = (policy.contains("delete"), policy.contains("compact"));
-        TopicSettings {
-            compaction: compacts.then(|| CompactionSettings {
-                min_lag_ms: values.number(MIN_COMPACTION_LAG_MS) as u64,
-                max_lag_ms: values.number(MAX_COMPACTION_LAG_MS) as u64,
-                delete_retention_ms: values.number(DELETE_RETENTION_MS) as u64,
-                min_dirty_ppm: millionths(values.get(MIN_CLEANABLE_DIRTY_RATIO))
-                    .expect("agreed values are valid"),
-            }),
-            dedup: dedup_key(values.get(DEDUP_KEY))
-                .map(|key| DedupSettings { key, window_ms: values.number(DEDUP_WINDOW_MS) as u64 }),
-            flush: match values.get(FLUSH) {
-                "ack" => FlushMode::Ack,
-                "interval" => FlushMode::Interval,
-                "os" => FlushMode::Os,
-                other => unreachable!("flush={other}"),
-            },
-            flush_ms: values.number(FLUSH_MS) as u64,
-            index_interval_bytes: values.number(INDEX_INTERVAL_BYTES) as u32,
-            max_message_bytes: values.number(MAX_MESSAGE_BYTES) as u32,
-            timestamp_type: match values.get(MESSAGE_TIMESTAMP_TYPE) {
-                "CreateTime" => TimestampType::CreateTime,
-                "LogAppendTime" => TimestampType::LogAppendTime,
-                other => unreachable!("message.timestamp.type={other}"),
-            },
-            min_insync_replicas: min_insync.min(replication.max(1)),
-            retention_bytes: u64::try_from(values.number(RETENTION_BYTES)).ok().filter(|_| deletes),
-            retention_ms: u64::try_from(values.number(RETENTION_MS)).ok().filter(|_| deletes),
-            segment_bytes: values.number(SEGMENT_BYTES) as u32,
-            segment_ms: values.number(SEGMENT_MS) as u64,
-            unclean_leader_election: values.get(UNCLEAN_LEADER_ELECTION_ENABLE) == "true",
+        let mut settings = Self::default();
+        for row in TOPIC_CONFIGS {
+            let value = configs.get(row.name).or_else(|| defaults.get(row.name));
+            (row.fill)(&mut settings, value.map_or(row.default, |value| value));
         }
+        settings.min_insync_replicas = settings.min_insync_replicas.min(replication.max(1));
+        settings
     }
 }
 
 /// The value of `key` for a topic, or its built-in default; `None` if there is no such key.
 pub fn effective<'a>(configs: &'a TopicConfigs, key: &str) -> Option<&'a str> {
     Some(configs.get(key).map_or(row(key)?.default, |value| value))
-}
-
-struct Values<'a> {
-    configs: &'a TopicConfigs,
-    defaults: &'a TopicConfigs,
-}
-
-impl<'a> Values<'a> {
-    fn get(&self, key: &str) -> &'a str {
-        match self.configs.get(key).or_else(|| self.defaults.get(key)) {
-            Some(value) => value,
-            None => row(key).expect("a key of the table").default,
-        }
-    }
-
-    fn number(&self, key: &str) -> i64 {
-        self.get(key).parse().expect("agreed values are valid")
-    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! The keys of topics that check schema ids, with Confluent's names and values.
 
-use super::{ConfigKey, ConfigKind, effective};
+use super::effective;
 use crate::image::TopicConfigs;
-use crate::version::MetadataVersion;
 use strandline_record::RecordPart;
 
 pub const KEY_SCHEMA_VALIDATION: &str = "confluent.key.schema.validation";
@@ -10,18 +9,10 @@ pub const KEY_SUBJECT_NAME_STRATEGY: &str = "confluent.key.subject.name.strategy
 pub const VALUE_SCHEMA_VALIDATION: &str = "confluent.value.schema.validation";
 pub const VALUE_SUBJECT_NAME_STRATEGY: &str = "confluent.value.subject.name.strategy";
 
-const TOPIC_NAME: &str = "io.confluent.kafka.serializers.subject.TopicNameStrategy";
+pub const TOPIC_NAME: &str = "io.confluent.kafka.serializers.subject.TopicNameStrategy";
 const RECORD_NAME: &str = "io.confluent.kafka.serializers.subject.RecordNameStrategy";
 const TOPIC_RECORD_NAME: &str = "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy";
-
-pub(super) const fn validation(name: &'static str, documentation: &'static str) -> ConfigKey {
-    ConfigKey { name, since: MetadataVersion::V5, kind: ConfigKind::Boolean, default: "false", documentation }
-}
-
-pub(super) const fn strategy(name: &'static str, documentation: &'static str) -> ConfigKey {
-    let kind = ConfigKind::Choice(&[TOPIC_NAME, RECORD_NAME, TOPIC_RECORD_NAME]);
-    ConfigKey { name, since: MetadataVersion::V5, kind, default: TOPIC_NAME, documentation }
-}
+pub const STRATEGIES: &[&str] = &[TOPIC_NAME, RECORD_NAME, TOPIC_RECORD_NAME];
 
 /// Whether a topic refuses records whose key or value has no registered schema id.
 pub fn checks_schema_ids(configs: &TopicConfigs, part: RecordPart) -> bool {

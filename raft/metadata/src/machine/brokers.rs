@@ -162,7 +162,7 @@ fn remove_from_isrs(image: &mut Image, id: BrokerId, lost_tail: bool, delta: &mu
         if partition.leader == Some(id) {
             election::elect(image, &mut partition);
         }
-        if lost_tail && settings.flush != FlushMode::Ack {
+        if lost_tail && settings.log.flush != FlushMode::Ack {
             partition.elr.remove(&id);
         }
         if partition != *before {

@@ -122,7 +122,8 @@ pub(super) fn recover(
     }
     let settings = settings(image, tp, &partition);
     let all_stopped = partition.isr.is_empty() && partition.elr.is_empty();
-    if !ordered && !settings.unclean_leader_election && (settings.flush == FlushMode::Ack || !all_stopped) {
+    if !ordered && !settings.unclean_leader_election && (settings.log.flush == FlushMode::Ack || !all_stopped)
+    {
         return Err(Rejection::InvalidConfig {
             key: configs::UNCLEAN_LEADER_ELECTION_ENABLE.to_owned(),
             reason: "the topic does not allow an unclean election".to_owned(),

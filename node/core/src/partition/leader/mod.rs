@@ -55,7 +55,7 @@ impl TopicRules {
         let agreed = |counted| TopicSettings::agreed(image.metadata_version, &topic.configs, counted);
         let counted = image.counted_replicas(tp, partition);
         let settings = agreed(counted);
-        let durability = match settings.flush {
+        let durability = match settings.log.flush {
             FlushMode::Ack => Durability::Flushed,
             FlushMode::Interval | FlushMode::Os => Durability::Appended,
         };

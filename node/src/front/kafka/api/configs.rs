@@ -26,9 +26,8 @@ use kafka_protocol::messages::{
     ListConfigResourcesResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::configs::{self, ConfigKind};
+use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
 use strandline_metadata::{AclOperation, Command, Rejection, Topic};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 
@@ -80,37 +79,6 @@ fn kafka_broker_values(config: &NodeConfig) -> [(&'static str, String, i8); 8] {
     ]
 }
 
-/// Returns the key of Kafka's brokers that is the default of a topic's key.
-fn broker_key_of(topic_key: &str) -> Cow<'_, str> {
-    match topic_key {
-        "file.delete.delay.ms" => "log.segment.delete.delay.ms".into(),
-        configs::FLUSH => "log.flush.mode".into(),
-        "flush.messages" => "log.flush.interval.messages".into(),
-        configs::FLUSH_MS => "log.flush.interval.ms".into(),
-        configs::MAX_MESSAGE_BYTES => "message.max.bytes".into(),
-        configs::MIN_CLEANABLE_DIRTY_RATIO => "log.cleaner.min.cleanable.ratio".into(),
-        configs::SEGMENT_MS => "log.roll.ms".into(),
-        "segment.index.bytes" => "log.index.size.max.bytes".into(),
-        "segment.jitter.ms" => "log.roll.jitter.ms".into(),
-        configs::DELETE_RETENTION_MS | configs::MAX_COMPACTION_LAG_MS | configs::MIN_COMPACTION_LAG_MS => {
-            format!("log.cleaner.{topic_key}").into()
-        }
-        configs::CLEANUP_POLICY
-        | configs::INDEX_INTERVAL_BYTES
-        | configs::RETENTION_BYTES
-        | configs::RETENTION_MS
-        | configs::SEGMENT_BYTES
-        | "preallocate" => format!("log.{topic_key}").into(),
-        _ if ["local.retention.", "message.timestamp.", "remote.copy."]
-            .iter()
-            .any(|p| topic_key.starts_with(p)) =>
-        {
-            format!("log.{topic_key}").into()
-        }
-        _ => topic_key.into(),
-    }
-}
-
 /// Types of values (KIP-569).
 const BOOLEAN: i8 = 1;
 const STRING: i8 = 2;
@@ -119,21 +87,16 @@ const LONG: i8 = 5;
 const DOUBLE: i8 = 6;
 const LIST: i8 = 7;
 
-fn wire_type(name: &str, kind: ConfigKind) -> i8 {
-    match kind {
+fn wire_type(key: &ConfigKey) -> i8 {
+    match key.kind {
+        _ if key.is_list => LIST,
         ConfigKind::Boolean => BOOLEAN,
         ConfigKind::Number { max, .. } if max <= i64::from(i32::MAX) => INT,
         ConfigKind::Number { .. } => LONG,
         ConfigKind::Ratio => DOUBLE,
-        ConfigKind::Choice(_) if name == configs::CLEANUP_POLICY => LIST,
         ConfigKind::Choice(["false"]) => BOOLEAN,
-        ConfigKind::Text if is_list(name) => LIST,
         ConfigKind::Choice(_) | ConfigKind::DedupKey | ConfigKind::Text => STRING,
     }
-}
-
-fn is_list(key: &str) -> bool {
-    key == configs::CLEANUP_POLICY || key.ends_with(".throttled.replicas")
 }
 
 pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
@@ -213,10 +176,10 @@ fn described(value: &TopicValue, detail: &Detail) -> DescribeConfigsResourceResu
         }
         result.synonyms.extend(node.as_ref().map(|(name, value)| synonym(name, value, STATIC_BROKER_CONFIG)));
         let default = if *source == ValueSource::BuiltIn { &value.value } else { key.default };
-        result.synonyms.push(synonym(&broker_key_of(key.name), default, DEFAULT_CONFIG));
+        result.synonyms.push(synonym(key.broker_key, default, DEFAULT_CONFIG));
     }
     if detail.types {
-        result.config_type = wire_type(key.name, key.kind);
+        result.config_type = wire_type(key);
     }
     result.documentation = detail.documentation.then(|| text(&value.documentation()));
     result
@@ -316,17 +279,10 @@ pub fn list_resources(call: &Call, request: &ListConfigResourcesRequest) -> List
 /// broker supports, the nearest supported number is stored, and shown to clients, instead of failing the
 /// request.
 pub fn supported_value(key: &str, value: &str) -> String {
-    let Ok(ConfigKind::Number { min, max }) = configs::find(key).map(|row| row.kind) else {
+    let Ok(&ConfigKey { kind: ConfigKind::Number { min, max }, kafka_min, .. }) = configs::find(key) else {
         return value.to_owned();
     };
-    let lowest = match key {
-        configs::RETENTION_BYTES => i64::MIN,
-        configs::FLUSH_MS
-        | configs::INDEX_INTERVAL_BYTES
-        | configs::MAX_MESSAGE_BYTES
-        | configs::SEGMENT_BYTES => 0,
-        _ => min,
-    };
+    let lowest = kafka_min.unwrap_or(min);
     let highest = if max <= i64::from(i32::MAX) { i64::from(i32::MAX) } else { max };
     match value.trim().parse::<i64>() {
         Ok(number) if (lowest..=highest).contains(&number) => number.clamp(min, max).to_string(),
@@ -500,7 +456,7 @@ fn changes(topic: &Topic, operations: &[Operation<'_>]) -> Result<Change, ServeE
             // An unknown key is never set, so there is nothing to delete.
             DELETE if configs::find(key).is_err() => {}
             DELETE => unset.push((*key).to_owned()),
-            APPEND | SUBTRACT if is_list(key) => {
+            APPEND | SUBTRACT if configs::find(key).is_ok_and(|row| row.is_list) => {
                 let now = configs::effective(&topic.configs, key).unwrap_or_default();
                 let list = edited(now, value()?, *operation == APPEND);
                 set.insert((*key).to_owned(), list);
@@ -562,7 +518,7 @@ mod tests {
 
     #[test]
     fn keys_have_the_same_types_as_in_kafka() {
-        let of = |name: &str| wire_type(name, configs::find(name).unwrap().kind);
+        let of = |name: &str| wire_type(configs::find(name).unwrap());
         assert_eq!(of("cleanup.policy"), LIST);
         assert_eq!(of("retention.ms"), LONG);
         assert_eq!(of("retention.bytes"), LONG);
