@@ -93,6 +93,9 @@ pub struct NodeReport {
     pub open_files_max: Option<u64>,
     /// Configuration values that differ from the defaults, without secrets.
     pub config: BTreeMap<String, String>,
+    /// Configuration keys that need the same value on all nodes. Empty if this node, or the one that passed
+    /// the report on, runs a release before 0.2.
+    pub same_everywhere: Vec<String>,
     /// Certificates of its listeners.
     pub certificates: Vec<CertificateReport>,
     /// Lasting problems in words, the most urgent first.
@@ -134,6 +137,7 @@ impl NodeReport {
             open_files: report.open_files,
             open_files_max: Some(report.open_files_max).filter(|max| *max > 0),
             config: report.config,
+            same_everywhere: report.same_everywhere,
             certificates: report.certificates.into_iter().map(certificate).collect(),
             problems: report.problems,
             open_to_strangers: report.open_to_strangers,
@@ -180,8 +184,13 @@ impl Admin {
     /// # Errors
     /// `REJECTED` if all nodes run a release without this call.
     pub async fn describe_nodes(&self) -> Result<Vec<NodeStatus>> {
+        self.describe_nodes_at(None).await
+    }
+
+    /// Like [`describe_nodes`](Self::describe_nodes). The node at `first` is asked before the others.
+    pub(crate) async fn describe_nodes_at(&self, first: Option<&str>) -> Result<Vec<NodeStatus>> {
         let answer = self
-            .operate("describe nodes".to_owned(), Effect::ReadOnly, |mut wire| {
+            .operate_at(first, "describe nodes".to_owned(), Effect::ReadOnly, |mut wire| {
                 Box::pin(async move { wire.describe_nodes(v1::DescribeNodesRequest {}).await })
             })
             .await?;

@@ -29,9 +29,20 @@ impl Admin {
         effect: Effect,
         call: impl Fn(Wire) -> CallFuture<T>,
     ) -> Result<T> {
+        self.operate_at(None, what, effect, call).await
+    }
+
+    /// Like [`operate`](Self::operate). The node at `first` is asked before the others.
+    pub(super) async fn operate_at<T: Answer>(
+        &self,
+        first: Option<&str>,
+        what: String,
+        effect: Effect,
+        call: impl Fn(Wire) -> CallFuture<T>,
+    ) -> Result<T> {
         let call =
             |channel| call(OperationsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES));
-        self.client.inner.call_service(what, effect, call).await
+        self.client.inner.call_service_at(first, what, effect, call).await
     }
 }
 

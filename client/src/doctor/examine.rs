@@ -1,4 +1,4 @@
-//! Finds what is wrong with nodes. Pure.
+//! Finds problems of nodes. Pure.
 
 use super::Finding;
 use super::facts::Facts;
@@ -16,40 +16,6 @@ const CLOCK_MS: i64 = 5_000;
 const EXPIRES_SOON_MS: i64 = 14 * 86_400_000;
 /// Percentage of the limit of open files at which it is reported.
 const FILES_PERCENT: u64 = 80;
-
-/// Beginnings of configuration keys that all nodes must agree on, because the behaviour would otherwise
-/// depend on the node that leads a partition or answers a request.
-pub(crate) const SAME_EVERYWHERE: &[&str] = &[
-    "allow.everyone.",
-    "authorizer.",
-    "auto.",
-    "broker.heartbeat.",
-    "broker.session.",
-    "client.authentication",
-    "cluster.id",
-    "connections.max.reauth.",
-    "default.",
-    "group.",
-    "leader.imbalance.",
-    "log.flush.",
-    "log.message.",
-    "log.retention.",
-    "log.roll.",
-    "log.segment.",
-    "message.",
-    "min.insync.",
-    "num.partitions",
-    "offsets.",
-    "raft.election.",
-    "raft.heartbeat.",
-    "replica.",
-    "sasl.",
-    "ssl.principal.mapping.rules",
-    "super.users",
-    "tls.client.auth",
-    "tls.listeners",
-    "upgrade.",
-];
 
 pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -385,7 +351,8 @@ fn differences(facts: &Facts, findings: &mut Vec<Finding>) {
     let mut keys: BTreeSet<&str> = BTreeSet::new();
     for (id, report) in reports(facts) {
         versions.entry(&report.version).or_default().push(id);
-        keys.extend(report.config.keys().map(String::as_str));
+        // Older nodes mark no keys. Their values are compared for the keys that any other node marks.
+        keys.extend(report.same_everywhere.iter().map(String::as_str));
     }
     if versions.len() > 1 {
         let by_version: Vec<String> =
@@ -409,7 +376,6 @@ fn differences(facts: &Facts, findings: &mut Vec<Finding>) {
             "When you are sure not to return to the previous release, run `strandline cluster upgrade`",
         );
     }
-    keys.retain(|key| SAME_EVERYWHERE.iter().any(|beginning| key.starts_with(beginning)));
     let differing: Vec<String> = keys.into_iter().filter_map(|key| difference(facts, key)).collect();
     if !differing.is_empty() {
         add(

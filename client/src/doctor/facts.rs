@@ -1,4 +1,4 @@
-//! Gathers what [`super::examine`] looks at.
+//! Gathers the facts for [`super::examine`].
 
 use super::groups::{self, GroupFacts};
 use crate::admin::Admin;
@@ -6,7 +6,7 @@ use crate::admin::cluster::{ClusterStatus, MetadataVersions};
 use crate::admin::nodes::NodeStatus;
 use crate::admin::replicas::MoveProgress;
 use crate::error::Result;
-use crate::metadata::TopicDescription;
+use crate::metadata::{Broker, TopicDescription};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -77,6 +77,33 @@ async fn minimums(admin: &Admin, topics: &[TopicDescription]) -> BTreeMap<String
     futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
+/// Asks one node of each release for reports that mark the keys that must agree. This is needed in a mixed
+/// cluster, because an older node drops the marks from the reports that it passes on.
+pub(super) async fn with_marked_keys(
+    admin: &Admin,
+    brokers: &[Broker],
+    nodes: &[NodeStatus],
+) -> Option<Vec<NodeStatus>> {
+    let version = |node: &NodeStatus| Some((node.report.as_ref()?.version.clone(), node.id));
+    let releases: BTreeMap<String, u64> = nodes.iter().filter_map(version).collect();
+    if releases.len() < 2 {
+        return None;
+    }
+    for broker in brokers.iter().filter(|broker| releases.values().any(|id| *id == broker.id)) {
+        let asked = tokio::time::timeout(PART_TIMEOUT, admin.describe_nodes_at(Some(&broker.grpc)));
+        if let Ok(Ok(nodes)) = asked.await
+            && marks_keys(&nodes)
+        {
+            return Some(nodes);
+        }
+    }
+    None
+}
+
+fn marks_keys(nodes: &[NodeStatus]) -> bool {
+    nodes.iter().flat_map(|node| &node.report).any(|report| !report.same_everywhere.is_empty())
+}
+
 pub(super) async fn gather(admin: &Admin) -> Result<Facts> {
     let mut status = admin.cluster_status().await?;
     for _ in 1..CONFIRMATIONS {
@@ -87,7 +114,7 @@ pub(super) async fn gather(admin: &Admin) -> Result<Facts> {
         status = admin.cluster_status().await?;
     }
     let skipped = parking_lot::Mutex::default();
-    let (nodes, topics, replication, moves, versions) = futures::join!(
+    let (mut nodes, topics, replication, moves, versions) = futures::join!(
         part("nodes", &skipped, admin.describe_nodes()),
         part("topics", &skipped, admin.list_topics()),
         part("intended replicas", &skipped, admin.replication(&[])),
@@ -97,6 +124,12 @@ pub(super) async fn gather(admin: &Admin) -> Result<Facts> {
             tokio::time::timeout(PART_TIMEOUT, admin.metadata_versions()).await.ok()?.ok()
         }
     );
+    if nodes.len() > 1 && !marks_keys(&nodes) {
+        match with_marked_keys(admin, &status.brokers, &nodes).await {
+            Some(marked) => nodes = marked,
+            None => skipped.lock().push("configuration: no node of release 0.2 or later answers".to_owned()),
+        }
+    }
     let needed = replication.iter().map(|(topic, known)| (topic.clone(), known.minimums.clone())).collect();
     let intended = replication.into_iter().map(|(topic, known)| (topic, known.intended)).collect();
     let minimums = minimums(admin, &topics).await;

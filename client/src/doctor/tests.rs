@@ -1,5 +1,5 @@
 use super::examine::{all, nodes};
-use super::facts::Facts;
+use super::facts::{Facts, with_marked_keys};
 use super::groups::{GroupFacts, Waiting, examine};
 use super::*;
 use crate::admin::cluster::MetadataVersions;
@@ -9,6 +9,7 @@ use crate::metadata::TopicDescription;
 use crate::mock::fixtures;
 use crate::types::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_wire::v1;
 
 const NOW_MS: i64 = 1_800_000_000_000;
 const DAY_MS: i64 = 86_400_000;
@@ -32,6 +33,7 @@ fn healthy() -> Facts {
         open_files: 100,
         open_files_max: Some(1024),
         config: BTreeMap::from([("node.id".to_owned(), "1".to_owned())]),
+        same_everywhere: Vec::new(),
         certificates: Vec::new(),
         problems: Vec::new(),
         open_to_strangers: false,
@@ -258,6 +260,8 @@ fn reports_of_nodes_are_compared() {
         report(facts, 1, |report| {
             report.wall_clock_ms += 75_000;
             report.version = "1.0.1".into();
+            // Only the newer node marks the key, and only an older one has changed it.
+            report.same_everywhere = vec!["log.retention.ms".into(), "num.partitions".into()];
             report.problems = vec!["node 1 does not answer".into()];
         });
         report(facts, 2, |report| {
@@ -289,6 +293,26 @@ fn reports_of_nodes_are_compared() {
         text("configuration-differs")
             .ends_with("log.retention.ms (the default on nodes 2 and 3, 1 on node 1)")
     );
+}
+
+#[tokio::test]
+async fn the_marks_that_an_older_node_drops_come_from_a_newer_one() {
+    let (broker, _server, client) = crate::mock::Broker::start();
+    let admin = client.build().unwrap().admin();
+    let answer = |same_everywhere| {
+        let report = Some(v1::NodeReport { same_everywhere, ..Default::default() });
+        v1::DescribeNodesResponse {
+            error: None,
+            nodes: vec![v1::NodeAnswer { report, ..Default::default() }],
+        }
+    };
+    broker.state.lock().nodes.extend([answer(Vec::new()), answer(vec!["num.partitions".to_owned()])]);
+    let mut facts = healthy();
+    facts.status.brokers.iter_mut().for_each(|broker| broker.grpc = "broker-1:7070".to_owned());
+    assert_eq!(with_marked_keys(&admin, &facts.status.brokers, &facts.nodes).await, None, "one release");
+    facts.nodes[0].report.as_mut().unwrap().version = "1.0.1".into();
+    let nodes = with_marked_keys(&admin, &facts.status.brokers, &facts.nodes).await.unwrap();
+    assert_eq!(nodes[0].report.as_ref().unwrap().same_everywhere, ["num.partitions"]);
 }
 
 #[test]

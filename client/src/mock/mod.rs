@@ -71,6 +71,8 @@ pub(crate) struct State {
     pub(crate) commit_step_ms: i64,
     /// Accepted calls that change something, and metadata requests, in order.
     pub(crate) calls: Vec<String>,
+    /// Answers to the next calls of `DescribeNodes`.
+    pub(crate) nodes: VecDeque<DescribeNodesResponse>,
     faults: BTreeMap<&'static str, VecDeque<Fault>>,
     generation: i32,
     member: Option<Member>,

@@ -233,7 +233,9 @@ impl Strandline for Service {
 
 impl Operations for Service {
     calls! {
-        describe_nodes: DescribeNodesRequest -> DescribeNodesResponse;
+        describe_nodes: DescribeNodesRequest -> DescribeNodesResponse = |state, _asked| {
+            state.nodes.pop_front().unwrap_or_default()
+        };
         set_replication: SetReplicationRequest -> MovesResponse;
         describe_replication: DescribeReplicationRequest -> DescribeReplicationResponse;
         rebalance: RebalanceRequest -> MovesResponse;

@@ -26,6 +26,9 @@ pub struct Key {
     pub example: &'static str,
     /// Whether the key must be set. Its default has no meaning then.
     pub required: bool,
+    /// Whether all nodes need the same value, because behaviour would otherwise depend on the node that leads
+    /// a partition or answers a request. `cluster doctor` compares these keys.
+    pub same_everywhere: bool,
     range: Option<(u64, u64)>,
     kind: fn(Unit) -> &'static str,
     allowed: fn(Unit) -> &'static str,
@@ -101,12 +104,16 @@ pub fn key(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
-macro_rules! is_required {
+/// Translates the word at the end of a row to `(required, same_everywhere)`.
+macro_rules! flags {
     () => {
-        false
+        (false, false)
     };
     (required) => {
-        true
+        (true, false)
+    };
+    (same_everywhere) => {
+        (false, true)
     };
 }
 
@@ -128,7 +135,7 @@ macro_rules! node_config {
             $(
                 #[doc = $first:literal] $(#[doc = $doc:literal])*
                 $field:ident: $ty:ty = $default:expr, $name:literal, $example:literal
-                $([$low:expr $(, $high:expr)?])? $($required:ident)?;
+                $([$low:expr $(, $high:expr)?])? $($flag:ident)?;
             )+
         }
     )+) => {
@@ -158,7 +165,8 @@ macro_rules! node_config {
                 section: $section,
                 documentation: concat!($first, $($doc,)*).trim_ascii(),
                 example: $example,
-                required: is_required!($($required)?),
+                required: flags!($($flag)?).0,
+                same_everywhere: flags!($($flag)?).1,
                 range: range!($($low $(, $high)?)?),
                 kind: <$ty as ConfigValue>::kind,
                 allowed: <$ty as ConfigValue>::allowed,
@@ -197,7 +205,7 @@ node_config! {
         broker_rack: Option<String> = None, "broker.rack", "zone-a";
         /// Id of the cluster that this node must belong to. When it is set, the node refuses to join another
         /// cluster, and refuses a data directory of another cluster.
-        cluster_id: Option<Uuid> = None, "cluster.id", "7d4ce5f4-6a3a-4f0b-9d2b-3b1f8f1f6c10";
+        cluster_id: Option<Uuid> = None, "cluster.id", "7d4ce5f4-6a3a-4f0b-9d2b-3b1f8f1f6c10" same_everywhere;
         /// Nodes that form a new cluster, each with its peer address. Give every node the same list. A node
         /// whose data directory already belongs to a cluster stays in that one.
         form_cluster: Option<FormCluster> = None, "form.cluster", "1=10.0.0.1:7170,2=10.0.0.2:7170,3=10.0.0.3:7170";
@@ -207,7 +215,7 @@ node_config! {
         /// Enables the features of a new release as soon as every node runs it. When false, `strandline
         /// cluster upgrade` enables them, and until then each node can return to the previous release.
         /// `strandline dev` sets it to true.
-        upgrade_automatic: bool = false, "upgrade.automatic", "true";
+        upgrade_automatic: bool = false, "upgrade.automatic", "true" same_everywhere;
     }
     "Listeners" {
         /// Address on which this node serves the SDK and the command line (gRPC).
@@ -240,7 +248,7 @@ node_config! {
     }
     "Security" {
         /// Listeners that use TLS. Clients of the others are not encrypted.
-        tls_listeners: Vec<TlsListener> = Vec::new(), "tls.listeners", "grpc,kafka,http,peer";
+        tls_listeners: Vec<TlsListener> = Vec::new(), "tls.listeners", "grpc,kafka,http,peer" same_everywhere;
         /// Certificate of this node, followed by those between it and the authority (PEM). A changed file is
         /// used for new connections within seconds; so are changed files of the other `tls.` keys.
         tls_certificate_file: Option<String> = None, "tls.certificate.file", "/etc/strandline/node.pem";
@@ -251,7 +259,7 @@ node_config! {
         /// Whether clients identify themselves with a certificate. It applies to the client listeners that
         /// use TLS. `requested`: they may. HTTP callers log in otherwise, and need a certificate only if this is
         /// `required` and `client.authentication` is not.
-        tls_client_auth: TlsClientAuth = TlsClientAuth::None, "tls.client.auth", "requested";
+        tls_client_auth: TlsClientAuth = TlsClientAuth::None, "tls.client.auth", "requested" same_everywhere;
         /// DNS names by which nodes recognise each other's certificates. No client may have a certificate with
         /// one of them. `strandline cert node` issues certificates with the default name.
         tls_peer_names: NodeNames = NodeNames::default(), "tls.peer.names", "*.nodes.example";
@@ -267,81 +275,81 @@ node_config! {
         tls_optional_listeners: Vec<TlsListener> = Vec::new(), "tls.optional.listeners", "grpc,kafka,http,peer";
         /// Whether clients must log in, on every listener. `none`: they may, and others are anonymous.
         /// `required`: with a user name and password, a token, or a client certificate.
-        client_authentication: ClientAuthentication = ClientAuthentication::None, "client.authentication", "required";
+        client_authentication: ClientAuthentication = ClientAuthentication::None, "client.authentication", "required" same_everywhere;
         /// SASL mechanisms that Kafka clients may use.
-        sasl_enabled_mechanisms: Vec<SaslMechanism> = SaslMechanism::ALL.to_vec(), "sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512";
+        sasl_enabled_mechanisms: Vec<SaslMechanism> = SaslMechanism::ALL.to_vec(), "sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512" same_everywhere;
         /// Enforces the access rules of `strandline acl` and `kafka-acls`. When false, every client may do
         /// everything.
-        authorizer_enable: bool = false, "authorizer.enable", "true";
+        authorizer_enable: bool = false, "authorizer.enable", "true" same_everywhere;
         /// Principals that may do everything, whatever the rules say. Separated by semicolons.
-        super_users: Principals = Principals::default(), "super.users", "User:admin;User:ops";
+        super_users: Principals = Principals::default(), "super.users", "User:admin;User:ops" same_everywhere;
         /// File with the password of those `super.users` that have none in the cluster. It allows the first
         /// login.
         super_user_password_file: Option<String> = None, "super.user.password.file", "/etc/strandline/admin.password";
         /// Allows an operation if no rule names its resource. When false, only what a rule allows is allowed.
-        allow_everyone_if_no_acl_found: bool = false, "allow.everyone.if.no.acl.found", "true";
+        allow_everyone_if_no_acl_found: bool = false, "allow.everyone.if.no.acl.found", "true" same_everywhere;
         /// Time after which a Kafka client must log in again on its connection. 0 never asks for it (KIP-368).
         /// Clients that do not are disconnected. A token's own end counts if it is earlier.
-        connections_max_reauth: Duration = ms(0), "connections.max.reauth.ms", "1h";
+        connections_max_reauth: Duration = ms(0), "connections.max.reauth.ms", "1h" same_everywhere;
         /// Keys that verify tokens (JWT): a JWKS file or an https URL. They apply to OAUTHBEARER and to
         /// `Bearer` logins. Without it, tokens are refused.
-        sasl_oauthbearer_jwks_endpoint_url: Option<String> = None, "sasl.oauthbearer.jwks.endpoint.url", "https://login.example/keys";
+        sasl_oauthbearer_jwks_endpoint_url: Option<String> = None, "sasl.oauthbearer.jwks.endpoint.url", "https://login.example/keys" same_everywhere;
         /// Issuer (`iss`) that a token must name.
-        sasl_oauthbearer_expected_issuer: Option<String> = None, "sasl.oauthbearer.expected.issuer", "https://login.example";
+        sasl_oauthbearer_expected_issuer: Option<String> = None, "sasl.oauthbearer.expected.issuer", "https://login.example" same_everywhere;
         /// Audience (`aud`) that a token must name. Of a comma-separated list, one is enough.
-        sasl_oauthbearer_expected_audience: Option<String> = None, "sasl.oauthbearer.expected.audience", "strandline";
+        sasl_oauthbearer_expected_audience: Option<String> = None, "sasl.oauthbearer.expected.audience", "strandline" same_everywhere;
         /// Claim of a token that names its user, such as `preferred_username` or `azp`. Users of the identity
         /// provider must not be able to choose its value.
-        sasl_oauthbearer_sub_claim_name: String = "sub".to_owned(), "sasl.oauthbearer.sub.claim.name", "preferred_username";
+        sasl_oauthbearer_sub_claim_name: String = "sub".to_owned(), "sasl.oauthbearer.sub.claim.name", "preferred_username" same_everywhere;
         /// Rules that turn the subject of a certificate into a user name, as in Kafka. `DEFAULT` is the whole
         /// subject. The rule in the example takes the common name, also one with a comma.
-        ssl_principal_mapping_rules: MappingRules = MappingRules::default(), "ssl.principal.mapping.rules", r"RULE:^CN=((?:[^,+\\]|\\.)+).*$/$1/,DEFAULT";
+        ssl_principal_mapping_rules: MappingRules = MappingRules::default(), "ssl.principal.mapping.rules", r"RULE:^CN=((?:[^,+\\]|\\.)+).*$/$1/,DEFAULT" same_everywhere;
         /// Decisions written to the log under the target `audit`. `denied`: refused requests, and changes
         /// that were made. `all`: every decision, once for each connection.
         audit_log: AuditLog = AuditLog::Denied, "audit.log", "all";
     }
     "Defaults of topics" {
         /// Partitions of a new topic when its creation does not name a number.
-        num_partitions: i32 = 1, "num.partitions", "12" [1, 10_000];
+        num_partitions: i32 = 1, "num.partitions", "12" [1, 10_000] same_everywhere;
         /// Replicas of a new topic when its creation does not name a number. A smaller cluster begins with
         /// one on each node, and adds the others when nodes join.
-        default_replication_factor: u32 = 3, "default.replication.factor", "3" [1, 15];
+        default_replication_factor: u32 = 3, "default.replication.factor", "3" [1, 15] same_everywhere;
         /// In-sync replicas that a write with acks=all needs, for new topics. Becomes the topic key
         /// `min.insync.replicas`; a topic with fewer replicas gets that number instead. Existing topics keep
         /// their value.
-        min_insync_replicas: u32 = 2, "min.insync.replicas", "2" [1, 15];
+        min_insync_replicas: u32 = 2, "min.insync.replicas", "2" [1, 15] same_everywhere;
         /// Durability that an acknowledgement requires, for new topics. `ack`: the replicas have synced the
         /// record to disk. `interval`, `os`: they have it in memory, so a power failure can lose acknowledged
         /// records. Becomes the topic key `flush`; existing topics keep their value.
-        log_flush_mode: FlushMode = FlushMode::Ack, "log.flush.mode", "ack";
+        log_flush_mode: FlushMode = FlushMode::Ack, "log.flush.mode", "ack" same_everywhere;
         /// Interval between syncs to disk for topics with `flush=interval`. The topic key `flush.ms`
         /// overrides it.
-        log_flush_interval: Duration = ms(1000), "log.flush.interval.ms", "1000" [1];
+        log_flush_interval: Duration = ms(1000), "log.flush.interval.ms", "1000" [1] same_everywhere;
         /// Size at which a log segment is closed and the next one begins. Retention deletes whole segments.
         /// The topic key `segment.bytes` overrides it.
-        log_segment_bytes: u64 = 1024 * MIB, "log.segment.bytes", "128MiB" [64 * KIB, 2047 * MIB];
+        log_segment_bytes: u64 = 1024 * MIB, "log.segment.bytes", "128MiB" [64 * KIB, 2047 * MIB] same_everywhere;
         /// Age at which a log segment is closed even if it is not full. The topic key `segment.ms` overrides
         /// it.
-        log_roll: Duration = ms(7 * DAY_MS), "log.roll.ms", "7d" [1000];
+        log_roll: Duration = ms(7 * DAY_MS), "log.roll.ms", "7d" [1000] same_everywhere;
         /// Time for which records are kept; -1 keeps them forever. The topic key `retention.ms` overrides it.
         /// Set the same value on every node.
-        log_retention: Option<Duration> = Some(ms(7 * DAY_MS)), "log.retention.ms", "30d";
+        log_retention: Option<Duration> = Some(ms(7 * DAY_MS)), "log.retention.ms", "30d" same_everywhere;
         /// Size per partition above which the oldest records are deleted; -1 is no limit. The topic key
         /// `retention.bytes` overrides it.
-        log_retention_bytes: Option<u64> = None, "log.retention.bytes", "10GiB";
+        log_retention_bytes: Option<u64> = None, "log.retention.bytes", "10GiB" same_everywhere;
         /// Largest record batch that a topic accepts. The topic key `max.message.bytes` overrides it.
-        message_max_bytes: u64 = MIB + 12, "message.max.bytes", "1048588" [KIB, 60 * MIB];
+        message_max_bytes: u64 = MIB + 12, "message.max.bytes", "1048588" [KIB, 60 * MIB] same_everywhere;
         /// Source of record timestamps: the producer or the leader's clock. `CreateTime` keeps the producer's
         /// timestamp, `LogAppendTime` replaces it. The topic key `message.timestamp.type` overrides it.
-        log_message_timestamp_type: TimestampType = TimestampType::CreateTime, "log.message.timestamp.type", "LogAppendTime";
+        log_message_timestamp_type: TimestampType = TimestampType::CreateTime, "log.message.timestamp.type", "LogAppendTime" same_everywhere;
         /// Creates a missing topic when a client that asks for this first uses it. Kafka producers ask for
         /// it, as do `strandline produce` and SDK producers with `auto_create_topics`. `strandline dev` sets
         /// it to true.
-        auto_create_topics_enable: bool = false, "auto.create.topics.enable", "true";
+        auto_create_topics_enable: bool = false, "auto.create.topics.enable", "true" same_everywhere;
     }
     "Storage" {
         /// Interval between retention checks.
-        log_retention_check_interval: Duration = ms(300_000), "log.retention.check.interval.ms", "300000" [10];
+        log_retention_check_interval: Duration = ms(300_000), "log.retention.check.interval.ms", "300000" [10] same_everywhere;
         /// Interval between searches for partitions that need compaction. Applies to topics with
         /// `cleanup.policy=compact`.
         log_cleaner_backoff: Duration = ms(15_000), "log.cleaner.backoff.ms", "15000" [10];
@@ -406,28 +414,28 @@ node_config! {
     "Replication and failover" {
         /// Silence after which the controller declares a broker dead. A process that ends is noticed sooner,
         /// because its connection closes.
-        broker_session_timeout: Duration = ms(3000), "broker.session.timeout.ms", "3000" [100];
+        broker_session_timeout: Duration = ms(3000), "broker.session.timeout.ms", "3000" [100] same_everywhere;
         /// Interval between heartbeats from a broker to the controller.
-        broker_heartbeat_interval: Duration = ms(500), "broker.heartbeat.interval.ms", "500" [10];
+        broker_heartbeat_interval: Duration = ms(500), "broker.heartbeat.interval.ms", "500" [10] same_everywhere;
         /// Time after which a follower that has not caught up leaves the in-sync replicas.
-        replica_lag_time_max: Duration = ms(10_000), "replica.lag.time.max.ms", "10000" [100];
+        replica_lag_time_max: Duration = ms(10_000), "replica.lag.time.max.ms", "10000" [100] same_everywhere;
         /// Time after which the replicas of an absent node are replaced on others. A node that comes back
         /// earlier keeps them. `cluster replace-node` and `cluster remove-node` do not wait.
-        replica_replace_after: Duration = ms(900_000), "replica.replace.after.ms", "900000" [1000];
+        replica_replace_after: Duration = ms(900_000), "replica.replace.after.ms", "900000" [1000] same_everywhere;
         /// Maximum rate at which this node copies partitions to new replicas. It applies to sending and to
         /// receiving; 0 is no limit. Replicas that are or were in sync catch up without a limit.
-        replica_copy_bytes_per_second: u64 = 32 * MIB, "replica.copy.bytes.per.second", "32MiB";
+        replica_copy_bytes_per_second: u64 = 32 * MIB, "replica.copy.bytes.per.second", "32MiB" same_everywhere;
         /// Returns leadership to the preferred (first) replica once it is in sync.
-        auto_leader_rebalance_enable: bool = true, "auto.leader.rebalance.enable", "true";
+        auto_leader_rebalance_enable: bool = true, "auto.leader.rebalance.enable", "true" same_everywhere;
         /// Interval between checks that preferred replicas lead their partitions.
-        leader_imbalance_check_interval: Duration = Duration::from_secs(10), "leader.imbalance.check.interval.seconds", "10" [1];
+        leader_imbalance_check_interval: Duration = Duration::from_secs(10), "leader.imbalance.check.interval.seconds", "10" [1] same_everywhere;
         /// Interval between heartbeats of the metadata (Raft) leader.
-        raft_heartbeat: Duration = ms(50), "raft.heartbeat.ms", "50" [5];
+        raft_heartbeat: Duration = ms(50), "raft.heartbeat.ms", "50" [5] same_everywhere;
         /// Shortest silence of the leader after which a voter starts an election. The timeout is chosen at
         /// random between this and `raft.election.max.ms`.
-        raft_election_min: Duration = ms(200), "raft.election.min.ms", "200" [10];
+        raft_election_min: Duration = ms(200), "raft.election.min.ms", "200" [10] same_everywhere;
         /// Longest silence of the leader after which a voter starts an election.
-        raft_election_max: Duration = ms(400), "raft.election.max.ms", "400" [20];
+        raft_election_max: Duration = ms(400), "raft.election.max.ms", "400" [20] same_everywhere;
         /// Metadata changes after which a snapshot is taken. A fifth of that number stays in the log, for
         /// nodes that were down briefly.
         raft_snapshot_entries: usize = 5000, "raft.snapshot.entries", "5000" [10, 1_000_000];
@@ -437,30 +445,30 @@ node_config! {
     }
     "Consumer groups" {
         /// Shortest session timeout that a group member may ask for.
-        group_min_session_timeout: Duration = ms(1000), "group.min.session.timeout.ms", "6000" [100];
+        group_min_session_timeout: Duration = ms(1000), "group.min.session.timeout.ms", "6000" [100] same_everywhere;
         /// Longest session timeout that a group member may ask for.
-        group_max_session_timeout: Duration = ms(1_800_000), "group.max.session.timeout.ms", "1800000" [100];
+        group_max_session_timeout: Duration = ms(1_800_000), "group.max.session.timeout.ms", "1800000" [100] same_everywhere;
         /// Time for which a new group waits for members before it assigns partitions. A member that joins
         /// meanwhile extends it, up to the rebalance timeout.
-        group_initial_rebalance_delay: Duration = ms(500), "group.initial.rebalance.delay.ms", "3000" [0, 300_000];
+        group_initial_rebalance_delay: Duration = ms(500), "group.initial.rebalance.delay.ms", "3000" [0, 300_000] same_everywhere;
         /// Maximum members per group.
-        group_max_size: usize = 1000, "group.max.size", "1000" [1, 100_000];
+        group_max_size: usize = 1000, "group.max.size", "1000" [1, 100_000] same_everywhere;
         /// Silence after which a group member is removed (consumer protocol, KIP-848).
-        group_consumer_session_timeout: Duration = ms(45_000), "group.consumer.session.timeout.ms", "45000" [100];
+        group_consumer_session_timeout: Duration = ms(45_000), "group.consumer.session.timeout.ms", "45000" [100] same_everywhere;
         /// Interval at which members send heartbeats (consumer protocol, KIP-848).
-        group_consumer_heartbeat_interval: Duration = ms(5000), "group.consumer.heartbeat.interval.ms", "5000" [100];
+        group_consumer_heartbeat_interval: Duration = ms(5000), "group.consumer.heartbeat.interval.ms", "5000" [100] same_everywhere;
         /// Maximum members per group (consumer protocol, KIP-848).
-        group_consumer_max_size: usize = 1000, "group.consumer.max.size", "1000" [1, 100_000];
+        group_consumer_max_size: usize = 1000, "group.consumer.max.size", "1000" [1, 100_000] same_everywhere;
         /// Assignors that members may choose (consumer protocol, KIP-848). The first one is the default.
-        group_consumer_assignors: Vec<Assignor> = Assignor::ALL.to_vec(), "group.consumer.assignors", "range,uniform";
+        group_consumer_assignors: Vec<Assignor> = Assignor::ALL.to_vec(), "group.consumer.assignors", "range,uniform" same_everywhere;
         /// Minutes for which committed offsets of an unused group are kept. They count from the last commit
         /// or from when the last member left, whichever is later; time in which no node runs does not count.
         /// Defaults to 10080 (7 days), except in a cluster that had committed offsets before they could
         /// expire: there they are kept forever. The metadata leader applies its own value, so set the same on
         /// every node.
-        offsets_retention_minutes: Option<NonZeroU32> = None, "offsets.retention.minutes", "43200";
+        offsets_retention_minutes: Option<NonZeroU32> = None, "offsets.retention.minutes", "43200" same_everywhere;
         /// Interval between checks for expired committed offsets.
-        offsets_retention_check_interval: Duration = ms(600_000), "offsets.retention.check.interval.ms", "600000" [1000, 3_600_000];
+        offsets_retention_check_interval: Duration = ms(600_000), "offsets.retention.check.interval.ms", "600000" [1000, 3_600_000] same_everywhere;
     }
     "HTTP gateway" {
         /// Topic of `POST /produce` and `GET /consume` when the request names none. It is created on first

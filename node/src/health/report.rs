@@ -21,6 +21,11 @@ pub fn own(context: &Context) -> NodeReport {
         open_files,
         open_files_max,
         config: differing(&context.config),
+        same_everywhere: KEYS
+            .iter()
+            .filter(|key| key.same_everywhere)
+            .map(|key| key.name.to_owned())
+            .collect(),
         certificates: context.tls.reports(),
         problems: context.problems.texts(),
         open_to_strangers: strangers::is_open(&context.config),
