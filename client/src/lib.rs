@@ -32,7 +32,9 @@ pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
 pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalProgress};
 pub use admin::groups::{CommittedOffset, GroupDescription, GroupListing, GroupMember};
 pub use admin::node_settings::NodeSetting;
-pub use admin::nodes::{CertificateReport, DiskHealth, DiskReport, DrainProgress, NodeReport, NodeStatus};
+pub use admin::nodes::{
+    CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, NodeReport, NodeStatus,
+};
 pub use admin::observe::NodeView;
 pub use admin::replicas::{MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};
 pub use admin::stop::StopCheck;

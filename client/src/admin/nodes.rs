@@ -163,6 +163,16 @@ pub struct NodeStatus {
     pub unreachable: String,
 }
 
+/// The current value of one of a node's metrics. Returned by [`Admin::node_figures`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Figure {
+    /// The value, in the unit that ends the name of the metric.
+    pub value: f64,
+    /// Help text of the metric.
+    pub help: String,
+}
+
 /// Replicas and leadership that a drained node still holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -189,11 +199,6 @@ impl Admin {
 
     /// Like [`describe_nodes`](Self::describe_nodes). The node at `first` is asked before the others.
     pub(crate) async fn describe_nodes_at(&self, first: Option<&str>) -> Result<Vec<NodeStatus>> {
-        let answer = self
-            .operate_at(first, "describe nodes".to_owned(), Effect::ReadOnly, |mut wire| {
-                Box::pin(async move { wire.describe_nodes(v1::DescribeNodesRequest {}).await })
-            })
-            .await?;
         let status = |node: v1::NodeAnswer| NodeStatus {
             id: node.node_id,
             cordoned: node.cordoned,
@@ -202,9 +207,32 @@ impl Admin {
             report: node.report.map(NodeReport::parse),
             unreachable: node.unreachable,
         };
-        let mut nodes: Vec<NodeStatus> = answer.nodes.into_iter().map(status).collect();
+        let mut nodes: Vec<NodeStatus> =
+            self.ask_nodes(first, false).await?.into_iter().map(status).collect();
         nodes.sort_by_key(|node| node.id);
         Ok(nodes)
+    }
+
+    /// Returns the counters and gauges without labels of every registered node, by node id and metric name.
+    /// A node has none if it does not answer, or if it or the node that is asked runs a release before 0.2.
+    ///
+    /// # Errors
+    /// `REJECTED` if all nodes run a release without [`describe_nodes`](Self::describe_nodes).
+    pub async fn node_figures(&self) -> Result<BTreeMap<u64, BTreeMap<String, Figure>>> {
+        let figure = |(name, v1::Figure { value, help })| (name, Figure { value, help });
+        let of_node = |node: v1::NodeAnswer| {
+            (node.node_id, node.report.unwrap_or_default().figures.into_iter().map(figure).collect())
+        };
+        Ok(self.ask_nodes(None, true).await?.into_iter().map(of_node).collect())
+    }
+
+    async fn ask_nodes(&self, first: Option<&str>, figures: bool) -> Result<Vec<v1::NodeAnswer>> {
+        let answer = self
+            .operate_at(first, "describe nodes".to_owned(), Effect::ReadOnly, |mut wire| {
+                Box::pin(async move { wire.describe_nodes(v1::DescribeNodesRequest { figures }).await })
+            })
+            .await?;
+        Ok(answer.nodes)
     }
 
     /// Keeps new replicas away from a node. It keeps those that it has.

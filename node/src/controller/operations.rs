@@ -188,8 +188,9 @@ impl Controller {
     /// The disks of the nodes that answer, with the space that new replicas may take up there if they tell it.
     pub(super) async fn disks(&self, image: &Image) -> BTreeMap<BrokerId, (DiskReport, Option<u64>)> {
         let asked = image.brokers.values().filter(|broker| !broker.fenced).map(|broker| async move {
-            let ask =
-                async { self.context.peers.client(&broker.endpoints.peer)?.report(ReportRequest {}).await };
+            let ask = async {
+                self.context.peers.client(&broker.endpoints.peer)?.report(ReportRequest::default()).await
+            };
             let reply = tokio::time::timeout(REPORT_DEADLINE, ask).await.ok()?.ok()?.into_inner();
             Some((broker.id, (NodeReport::decode(reply.report).ok()?.disk?, reply.disk_room_bytes)))
         });

@@ -257,8 +257,9 @@ impl Peer for PeerService {
         Ok(Response::new(log_ends::answer(&self.broker, request.get_ref())))
     }
 
-    async fn report(&self, _: Request<ReportRequest>) -> Result<Response<ReportReply>, Status> {
-        let report = crate::health::report::own(self.context()).encode_to_vec().into();
+    async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportReply>, Status> {
+        let report =
+            crate::health::report::own(&self.broker, request.get_ref().figures).encode_to_vec().into();
         let disk_room_bytes = Some(self.context().disk.room_bytes());
         Ok(Response::new(ReportReply { report, disk_room_bytes }))
     }

@@ -35,7 +35,7 @@ impl Inspect {
     /// The node's metrics, with at most `limit` series each for topics, partitions and groups. Does not keep
     /// the node alive.
     pub fn metrics(&self, limit: usize) -> crate::health::metrics::NodeMetrics {
-        crate::health::metrics::NodeMetrics::new(&self.context, &self.broker, limit)
+        crate::health::metrics::NodeMetrics::new(&self.broker, limit)
     }
 
     pub fn node(&self) -> BrokerId {

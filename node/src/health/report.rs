@@ -3,12 +3,14 @@
 use crate::config::{KEYS, NodeConfig, without_secrets};
 use crate::context::Context;
 use crate::net::strangers;
+use crate::partition::broker::Broker;
 use std::collections::BTreeMap;
 use strandline_raft::MemberProgress;
 use strandline_wire::v1::{MetadataMember, NodeReport};
 
-/// Returns the report of this node.
-pub fn own(context: &Context) -> NodeReport {
+/// Returns the report of this node. Figures are optional, because gathering them visits every partition.
+pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
+    let context: &Context = broker.context();
     let (open_files, open_files_max) = context.env.open_files().unwrap_or_default();
     NodeReport {
         node_id: context.id.0,
@@ -30,6 +32,7 @@ pub fn own(context: &Context) -> NodeReport {
         problems: context.problems.texts(),
         open_to_strangers: strangers::is_open(&context.config),
         metadata_members: metadata_members(context),
+        figures: if with_figures { super::metrics::figures(broker) } else { BTreeMap::new() },
     }
 }
 

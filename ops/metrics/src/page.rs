@@ -144,6 +144,19 @@ impl Page {
         self.0.iter().filter(|(_, family)| !family.series.is_empty()).map(|(name, _)| *name)
     }
 
+    /// Returns the counters and gauges without labels with their values, ordered by name.
+    pub fn figures(&self) -> impl Iterator<Item = (&'static Metric, f64)> {
+        self.0.values().filter(|family| family.metric.labels.is_empty()).filter_map(|family| {
+            let value = match family.series.first()?.1 {
+                Value::Integer(value) => value as f64,
+                Value::Signed(value) => value as f64,
+                Value::Number(value) => value,
+                Value::Histogram(_) => return None,
+            };
+            Some((family.metric, value))
+        })
+    }
+
     pub fn render(self, format: Format) -> String {
         let counters: Vec<&'static str> = self
             .0
@@ -289,6 +302,11 @@ mod tests {
         let page = page();
         let names: Vec<_> = page.names().collect();
         assert_eq!(names, [LAG.name, RECORDS.name, TOOK.name]);
+    }
+
+    #[test]
+    fn figures_are_the_numbers_without_labels() {
+        assert_eq!(page().figures().collect::<Vec<_>>(), [(&LAG, -1.0)]);
     }
 
     #[test]

@@ -111,8 +111,8 @@ fn intended(image: &Image, topic: &Topic) -> TopicReplication {
 }
 
 /// Asks a node for its report. The error says in words why there is none.
-async fn report_of(context: &Context, address: &str) -> Result<NodeReport, String> {
-    let ask = async { context.peers.client(address)?.report(ReportRequest {}).await };
+async fn report_of(context: &Context, address: &str, figures: bool) -> Result<NodeReport, String> {
+    let ask = async { context.peers.client(address)?.report(ReportRequest { figures }).await };
     match tokio::time::timeout(REPORT_DEADLINE, ask).await {
         Ok(Ok(reply)) => NodeReport::decode(reply.into_inner().report)
             .map_err(|error| format!("its report cannot be read: {error}")),
@@ -126,7 +126,8 @@ async fn report_of(context: &Context, address: &str) -> Result<NodeReport, Strin
 
 #[tonic::async_trait]
 impl Operations for OperationsFront {
-    async fn describe_nodes(&self, _: Request<DescribeNodesRequest>) -> Answer<DescribeNodesResponse> {
+    async fn describe_nodes(&self, request: Request<DescribeNodesRequest>) -> Answer<DescribeNodesResponse> {
+        let figures = request.get_ref().figures;
         let image = match self.wire(self.ready()) {
             Ok(image) => image,
             Err(error) => return Ok(Response::new(DescribeNodesResponse { error, nodes: Vec::new() })),
@@ -138,8 +139,8 @@ impl Operations for OperationsFront {
             let replacement_suspended = Settings::of(&image, broker.id).is_replacement_suspended();
             async move {
                 let report = match broker.id == context.id {
-                    true => Ok(report::own(context)),
-                    false => report_of(context, &broker.endpoints.peer).await,
+                    true => Ok(report::own(&self.broker, figures)),
+                    false => report_of(context, &broker.endpoints.peer, figures).await,
                 };
                 let unreachable = report.as_ref().err().cloned().unwrap_or_default();
                 NodeAnswer {

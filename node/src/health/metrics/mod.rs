@@ -1,4 +1,4 @@
-//! The metrics of a node, gathered when they are scraped.
+//! The metrics of a node, gathered when they are scraped and when a report asks for its figures.
 //!
 //! ```text
 //!  fronts, partitions ──► Meters (atomics in the Context) ─┐
@@ -20,37 +20,53 @@ mod table;
 pub use table::METRICS;
 
 use crate::context::Context;
+use crate::partition::PartitionMetrics;
 use crate::partition::broker::Broker;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
-use strandline_metrics::{Page, Source};
+use strandline_metrics::{Metric, Page, Source};
+use strandline_wire::v1::Figure;
 
 /// Metrics of one node. Empty once the node has ended.
 #[derive(Debug)]
 pub struct NodeMetrics {
-    context: Weak<Context>,
     broker: Weak<Broker>,
     /// Maximum series of each kind: topics, partitions, groups.
     limit: usize,
 }
 
 impl NodeMetrics {
-    pub(crate) fn new(context: &Arc<Context>, broker: &Arc<Broker>, limit: usize) -> Self {
-        NodeMetrics { context: Arc::downgrade(context), broker: Arc::downgrade(broker), limit }
+    pub(crate) fn new(broker: &Arc<Broker>, limit: usize) -> Self {
+        NodeMetrics { broker: Arc::downgrade(broker), limit }
     }
 }
 
 impl Source for NodeMetrics {
     fn gather(&self, page: &mut Page) {
-        let (Some(context), Some(broker)) = (self.context.upgrade(), self.broker.upgrade()) else { return };
-        let partitions: Vec<_> = {
-            let mut all: Vec<_> = broker.partitions().iter().map(|partition| partition.metrics()).collect();
-            all.sort_unstable_by(|a, b| (&a.topic, a.tp.partition).cmp(&(&b.topic, b.tp.partition)));
-            all
-        };
-        requests::gather(&context.meters, page);
-        cluster::gather(&context, &broker, &partitions, self.limit, page);
-        groups::gather(&context, &partitions, self.limit, page);
-        registry::gather(&context, page);
-        storage::gather(&context, page);
+        let Some(broker) = self.broker.upgrade() else { return };
+        let partitions = gather(&broker, self.limit, page);
+        groups::gather(broker.context(), &partitions, self.limit, page);
     }
+}
+
+/// Returns the counters and gauges without labels by name, for the node's report. The table bounds their number.
+pub(super) fn figures(broker: &Broker) -> BTreeMap<String, Figure> {
+    let mut page = Page::default();
+    gather(broker, 0, &mut page);
+    let figure =
+        |(metric, value): (&Metric, f64)| (metric.name.into(), Figure { value, help: metric.help.into() });
+    page.figures().map(figure).collect()
+}
+
+/// Gathers all metrics but those of groups, which have only labelled series and visit every committed offset.
+/// Returns the state of the partitions, sorted.
+fn gather(broker: &Broker, limit: usize, page: &mut Page) -> Vec<PartitionMetrics> {
+    let context: &Context = broker.context();
+    let mut partitions: Vec<_> = broker.partitions().iter().map(|partition| partition.metrics()).collect();
+    partitions.sort_unstable_by(|a, b| (&a.topic, a.tp.partition).cmp(&(&b.topic, b.tp.partition)));
+    requests::gather(&context.meters, page);
+    cluster::gather(context, broker, &partitions, limit, page);
+    registry::gather(context, page);
+    storage::gather(context, page);
+    partitions
 }
