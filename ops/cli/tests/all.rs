@@ -21,7 +21,7 @@ mod main_job;
 mod membership;
 mod metrics;
 mod operations;
-#[path = "../../../node/gateway/tests/postgres/mod.rs"]
+#[path = "../../../node/gateway/ingest/tests/postgres/mod.rs"]
 mod postgres;
 mod recover;
 mod registry;

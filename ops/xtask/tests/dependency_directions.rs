@@ -78,7 +78,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             "storage/src/disk/real.rs",
             "storage/src/disk/syncfs.rs",
             "raft/src/state_store/sled_store.rs",
-            "node/gateway/src/ingest/store/sqlite/mod.rs",
+            "node/gateway/ingest/src/store/sqlite/mod.rs",
             // Certificates, tokens and settings of the client.
             "client/src/settings.rs",
         ],
@@ -97,7 +97,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             // Pauses before a failed read is repeated.
             "storage/src/disk/real.rs",
             "raft/src/state_store/sled_store.rs",
-            "node/gateway/src/ingest/store/sqlite/worker.rs",
+            "node/gateway/ingest/src/store/sqlite/worker.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),
@@ -106,7 +106,7 @@ const SEAMS: &[(&str, &[&str])] = &[
         "thread::Builder",
         &[
             "storage/src/worker.rs",
-            "node/gateway/src/ingest/store/sqlite/worker.rs",
+            "node/gateway/ingest/src/store/sqlite/worker.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),
