@@ -1,6 +1,7 @@
 //! State that all requests share.
 
 use crate::config::{GatewayConfig, ServeError};
+use crate::extension::{GatewayExtension, RoutePolicy};
 use crate::http::access::{self, Access};
 use crate::http::admission::Admission;
 use crate::http::idempotency::IdempotencyCache;
@@ -8,12 +9,9 @@ use crate::http::instances::Instances;
 use crate::http::problem::Problem;
 use crate::http::readiness::Readiness;
 use crate::http::registry::KnownIds;
-use crate::ingest::{Ingest, SchemaRule};
 use crate::live::{Live, Meters};
 use crate::private_producers::PrivateProducers;
-use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
-use futures::future::BoxFuture;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +27,6 @@ pub struct App {
     pub config: GatewayConfig,
     /// Client of the cluster.
     pub client: Client,
-    /// The ingest pipeline, if it is enabled.
-    pub ingest: Option<Arc<Ingest>>,
     /// Producer for the records of all requests, which it gathers into batches. Waits for every in-sync
     /// replica.
     pub producer: Producer,
@@ -64,10 +60,18 @@ pub struct Host {
     /// Makes the span of a request a child of the trace context in its headers. Without it, each request
     /// starts a trace.
     pub adopt: Option<fn(&tracing::Span, &HeaderMap)>,
-    /// Additional routes.
+    /// Additional routes and background work.
     pub extensions: Vec<Arc<dyn GatewayExtension>>,
     /// The node in this process, if there is one.
     pub node: Option<Arc<dyn OwnNode>>,
+}
+
+impl Host {
+    /// Returns the policy of an extension's route.
+    pub(crate) fn policy(&self, method: &str, path: &str) -> Option<&'static RoutePolicy> {
+        let mut all = self.extensions.iter().flat_map(|extension| extension.policies());
+        all.find(|policy| policy.method == method && policy.path == path)
+    }
 }
 
 /// The node in the same process as a gateway.
@@ -84,56 +88,20 @@ pub trait OwnNode: Debug + Send + Sync {
 /// The state of every route.
 pub type AppState = Arc<App>;
 
-/// A set of routes, and the work behind them, that the gateway serves without knowing it
-/// ([`Host::extensions`]). Its requests pass the same admission, limits and metrics as the
-/// gateway's own.
-pub trait GatewayExtension: Debug + Send + Sync {
-    /// The routes. A path that the gateway or another extension has too panics at the start.
-    fn routes(&self) -> Router<AppState>;
-
-    /// The description of the routes, which becomes part of `/openapi.json` and `/docs`.
-    fn openapi(&self) -> utoipa::openapi::OpenApi;
-
-    /// Problem types that only these routes answer with, each with its status and meaning, for `/docs`.
-    fn problems(&self) -> &'static [(&'static str, &'static str)];
-
-    /// Ends the work that requests have started. Called when the gateway stops, which waits for a few
-    /// seconds.
-    fn close(&self) -> BoxFuture<'_, ()>;
-}
-
 /// Time for which a batch that is not full waits for records of other requests.
 const LINGER: Duration = Duration::from_millis(1);
 /// Maximum length of a topic name, as in Kafka.
 const MAX_TOPIC_NAME: usize = 249;
 
 impl App {
-    /// Creates a gateway on the current Tokio runtime. It does not contact the cluster yet, and events are
-    /// not processed before [`Ingest::run`].
+    /// Creates a gateway on the current Tokio runtime. It does not contact the cluster yet.
     ///
     /// # Errors
     /// [`ServeError::Config`].
     pub fn new(config: GatewayConfig, client: Client, host: Host) -> Result<AppState, ServeError> {
-        App::with_schemas(config, &[], client, host)
-    }
-
-    /// As [`new`](Self::new), with schemas that ingested events must match.
-    pub(crate) fn with_schemas(
-        config: GatewayConfig,
-        schemas: &[SchemaRule],
-        client: Client,
-        host: Host,
-    ) -> Result<AppState, ServeError> {
         if let Some(problem) = config.problem() {
             return Err(ServeError::Config(problem));
         }
-        let ingest = match config.ingest.store {
-            Some(_) => Some(
-                Ingest::with_schemas(config.ingest.clone(), schemas, client.clone())
-                    .map_err(ServeError::Config)?,
-            ),
-            None => None,
-        };
         // Large enough for all admitted bytes with the overhead per record: writes are refused by admission
         // control instead of waiting for buffer space.
         let buffer = config.max_inflight_bytes.saturating_mul(2).clamp(32 << 20, 1 << 30);
@@ -151,9 +119,8 @@ impl App {
             )),
             instances: Instances::new(config.max_consumers, config.consumer_idle),
             readiness: Readiness::default(),
-            live: Live::new(client.clone(), meters.clone(), ingest.clone()),
+            live: Live::new(client.clone(), meters.clone(), host.extensions.clone()),
             meters,
-            ingest,
             host,
             scraping: Mutex::new(()),
             listing_schemas: Mutex::new(()),

@@ -1,7 +1,6 @@
 //! Configuration of a gateway: names and limits.
 
 pub use crate::http::access::AccessConfig;
-use crate::ingest::IngestConfig;
 use std::time::Duration;
 
 /// Configuration of one gateway. Most fields correspond to the keys of a node's configuration that begin with
@@ -18,8 +17,6 @@ pub struct GatewayConfig {
     pub max_body_bytes: usize,
     /// Timeout for receiving a request after its first byte, and then for carrying it out.
     pub request_timeout: Duration,
-    /// The ingest pipeline. It is disabled if it has no store.
-    pub ingest: IngestConfig,
     /// Maximum number of writes in flight.
     pub max_inflight_requests: usize,
     /// Maximum number of reads in flight, including those that wait for records.
@@ -53,7 +50,6 @@ impl Default for GatewayConfig {
             max_connections: 10_000,
             max_body_bytes: 4 << 20,
             request_timeout: Duration::from_secs(15),
-            ingest: IngestConfig::default(),
             max_inflight_requests: 4096,
             max_inflight_reads: 256,
             max_inflight_bytes: 64 << 20,

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each node mounts a gateway in its own process (`listen.http`), and `strandline gateway` runs one by
-//! itself. Both call [`serve_with_schemas`]. A gateway keeps nothing that an acknowledgement depends on, so
+//! itself. Both call [`serve`]. A gateway keeps nothing that an acknowledgement depends on, so
 //! any gateway can serve any topic.
 //!
 //! Invariants: a write is answered with 200 only when its records are on disk on every in-sync replica; an
@@ -17,8 +17,8 @@
 
 mod app;
 mod config;
+pub mod extension;
 pub mod http;
-pub mod ingest;
 pub mod input;
 mod keep_alive;
 mod live;
@@ -28,6 +28,6 @@ mod schema_work;
 mod server;
 mod throttled_connection;
 
-pub use app::{App, AppState, GatewayExtension, Host, OwnNode};
+pub use app::{App, AppState, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
-pub use server::{serve, serve_with_schemas};
+pub use server::serve;

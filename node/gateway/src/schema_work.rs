@@ -15,8 +15,9 @@ use tokio::sync::Semaphore;
 /// The fewest turns. With one, a single slow request would hold up all others.
 const MIN_TURNS: usize = 2;
 
-/// Runs `work`, which may compute for long between its waits. The rest of the caller's task pauses meanwhile.
-pub(crate) async fn run<T>(work: impl Future<Output = T>) -> T {
+/// Runs `work`, which may compute for long between its waits, without holding up other tasks. The rest of the
+/// caller's task pauses meanwhile.
+pub async fn run<T>(work: impl Future<Output = T>) -> T {
     static TURNS: OnceLock<Semaphore> = OnceLock::new();
     let runtime = Handle::current();
     if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread {

@@ -9,7 +9,6 @@ use crate::config::{GatewayConfig, ServeError};
 use crate::http;
 use crate::http::admission::{EarlyRefusal, Peer};
 use crate::http::problem::Problem;
-use crate::ingest::SchemaRule;
 use crate::keep_alive::{HeadTimer, IDLE};
 use crate::metrics::AnsweredRequest;
 use crate::throttled_connection::{ReadControl, ThrottledConnection};
@@ -55,25 +54,7 @@ pub async fn serve<L>(
 where
     L: Listener<Addr = SocketAddr>,
 {
-    serve_with_schemas(config, Vec::new(), listener, client, host, shutdown).await
-}
-
-/// As [`serve`], with schemas of the registry that ingested events must match.
-///
-/// # Errors
-/// [`ServeError::Config`], before anything is served.
-pub async fn serve_with_schemas<L>(
-    config: GatewayConfig,
-    schemas: Vec<SchemaRule>,
-    listener: L,
-    client: Client,
-    host: Host,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), ServeError>
-where
-    L: Listener<Addr = SocketAddr>,
-{
-    serve_boxed(config, schemas, Box::new(listener), client, host, Box::pin(shutdown)).await
+    serve_boxed(config, Box::new(listener), client, host, Box::pin(shutdown)).await
 }
 
 /// An object-safe listener.
@@ -101,27 +82,26 @@ impl<L: Listener<Addr = SocketAddr>> Accept for L {
 /// crate that runs one.
 fn serve_boxed<'a>(
     config: GatewayConfig,
-    schemas: Vec<SchemaRule>,
     listener: Box<dyn Accept>,
     client: Client,
     host: Host,
     shutdown: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<(), ServeError>> {
-    Box::pin(serve_all(config, schemas, listener, client, host, shutdown))
+    Box::pin(serve_all(config, listener, client, host, shutdown))
 }
 
 async fn serve_all(
     config: GatewayConfig,
-    schemas: Vec<SchemaRule>,
     mut listener: Box<dyn Accept>,
     client: Client,
     host: Host,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), ServeError> {
     let header_timeout = config.request_timeout;
-    let app = App::with_schemas(config, &schemas, client, host)?;
-    let stop_ingest = CancellationToken::new();
-    let ingesting = app.ingest.clone().map(|ingest| tokio::spawn(ingest.run(stop_ingest.clone())));
+    let app = App::new(config, client, host)?;
+    let stop = CancellationToken::new();
+    let extensions = app.host.extensions.iter().cloned();
+    let running: Vec<_> = extensions.map(|extension| tokio::spawn(extension.run(stop.clone()))).collect();
     let router = http::routes(app.clone());
     let mut builder = http1::Builder::new();
     builder.header_read_timeout(IDLE).max_buf_size(MAX_HEADER_BYTES).max_headers(MAX_HEADERS);
@@ -174,12 +154,10 @@ async fn serve_all(
     if tokio::time::timeout_at(until, closing).await.is_err() {
         tracing::warn!("an extension of the gateway did not stop in time");
     }
-    // The pipeline stops last: requests in progress may wait for it.
-    stop_ingest.cancel();
-    if let Some(ingesting) = ingesting
-        && tokio::time::timeout_at(until, ingesting).await.is_err()
-    {
-        tracing::warn!("the ingest pipeline did not stop in time");
+    // Background work stops last: requests in progress may wait for it.
+    stop.cancel();
+    if tokio::time::timeout_at(until, join_all(running)).await.is_err() {
+        tracing::warn!("the background work of an extension did not stop in time");
     }
     Ok(())
 }
@@ -231,7 +209,7 @@ impl PerConnection {
     /// Refuses a write before routing if no slot is free.
     fn refuse_early(&self, request: &axum::http::Request<hyper::body::Incoming>) -> Option<Response> {
         let EarlyRefusal { route, response, wait } =
-            self.app.admission.refuse_early(request.method(), request.uri().path())?;
+            self.app.admission.refuse_early(request.method(), request.uri().path(), &self.app.host)?;
         self.app.meters.answered(&AnsweredRequest {
             method: request.method(),
             route: Some(route),

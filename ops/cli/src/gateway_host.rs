@@ -1,4 +1,4 @@
-//! Sets up a gateway in this process: its configuration, listener, client and demonstration.
+//! Sets up a gateway in this process: its configuration, listener, client and extensions.
 
 use crate::exit::{Exit, Failure};
 use axum::serve::{Listener, ListenerExt};
@@ -7,8 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use strandline_client::{Client, ClientBuilder};
 use strandline_demo::Demonstration;
-use strandline_gateway::ingest::{IngestConfig, SchemaRule, StoreLocation};
-use strandline_gateway::{AccessConfig, GatewayConfig, GatewayExtension};
+use strandline_gateway::extension::GatewayExtension;
+use strandline_gateway::{AccessConfig, GatewayConfig};
+use strandline_ingest::{IngestConfig, IngestExtension, StoreLocation};
 use strandline_node::config::{ClientAuthentication, HostPort, NodeConfig, TlsListener};
 use strandline_node::inspect::Inspect;
 
@@ -50,22 +51,18 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
             rules_apply: config.authorizer_enable,
             https: config.uses_tls(TlsListener::Http),
         },
-        ..GatewayConfig::default()
     }
 }
 
 /// Takes the settings of the ingest pipeline: the file that `ingest.config` names, overridden by the other
 /// keys. `directory` holds the SQLite store if no other store is configured.
-pub fn ingest_config(
-    config: &NodeConfig,
-    directory: &Path,
-) -> Result<(IngestConfig, Vec<SchemaRule>), Failure> {
-    let (mut ingest, schemas) = match config.ingest_config.as_str() {
-        "none" => (IngestConfig::default(), Vec::new()),
+pub fn ingest_config(config: &NodeConfig, directory: &Path) -> Result<IngestConfig, Failure> {
+    let mut ingest = match config.ingest_config.as_str() {
+        "none" => IngestConfig::default(),
         path => {
             let refuse = |why: String| Failure::usage(format_args!("ingest.config {path}: {why}"));
             let text = std::fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
-            IngestConfig::from_toml_with_schemas(&text).map_err(refuse)?
+            IngestConfig::from_toml(&text).map_err(refuse)?
         }
     };
     ingest.development |= config.ingest_development;
@@ -83,7 +80,7 @@ pub fn ingest_config(
         }
     }
     ingest.compile().map_err(Failure::usage)?;
-    Ok((ingest, schemas))
+    Ok(ingest)
 }
 
 /// Binds the HTTP listener. Callers do this first, so that a port in use is reported before anything else is
@@ -117,9 +114,15 @@ pub fn client_with(config: &GatewayConfig, client: ClientBuilder) -> Result<Clie
     client.build().map_err(Failure::from)
 }
 
-/// The demonstration that the dashboard starts. Every gateway of this program serves it.
-pub fn demonstration(config: &GatewayConfig) -> Arc<dyn GatewayExtension> {
-    Arc::new(Demonstration::new(&config.name, config.ingest.development))
+/// The extensions of every gateway of this program: the ingest pipeline, and the demonstration that the dashboard starts.
+pub fn extensions(
+    config: &GatewayConfig,
+    ingest: IngestConfig,
+    client: &Client,
+) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
+    let demonstration = Demonstration::new(&config.name, ingest.development);
+    let ingest = IngestExtension::new(ingest, client.clone()).map_err(Failure::usage)?;
+    Ok(vec![Arc::new(ingest), Arc::new(demonstration)])
 }
 
 /// Address at which a gateway reaches the node in the same process.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
-use strandline_gateway::ingest::dead_letters::MAX_LETTERS;
+use strandline_ingest::dead_letters::MAX_LETTERS;
 
 const PAGE: &str = include_str!("../../docs/ingest.md");
 

@@ -9,10 +9,12 @@ use axum::{Extension, Json, Router};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_client::AclOperation::{Alter, Describe};
 use strandline_client::Client;
+use strandline_gateway::AppState;
+use strandline_gateway::extension::{GatewayExtension, Right, RoutePolicy};
 use strandline_gateway::http::extract::{ReadRequest, WriteRequest};
 use strandline_gateway::http::problem::Problem;
-use strandline_gateway::{AppState, GatewayExtension};
 use utoipa::OpenApi;
 
 const SOON: Duration = Duration::from_secs(1);
@@ -40,6 +42,14 @@ impl GatewayExtension for Demonstration {
             .route_layer(Extension(self.0.clone()))
     }
 
+    fn policies(&self) -> &'static [RoutePolicy] {
+        &[
+            RoutePolicy { method: "GET", path: "/v1/demo", right: Right::Cluster(Describe), traffic: None },
+            RoutePolicy { method: "PUT", path: "/v1/demo", right: Right::Cluster(Alter), traffic: None },
+            RoutePolicy { method: "DELETE", path: "/v1/demo", right: Right::Cluster(Alter), traffic: None },
+        ]
+    }
+
     fn openapi(&self) -> utoipa::openapi::OpenApi {
         Api::openapi()
     }
@@ -64,10 +74,7 @@ impl GatewayExtension for Demonstration {
     get,
     path = "/v1/demo",
     tag = "demonstration",
-    responses(
-        (status = 200, description = "The state of the demonstration", body = Status),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The state of the demonstration", body = Status))
 )]
 async fn show(
     State(app): State<AppState>,
@@ -88,8 +95,7 @@ async fn show(
     responses(
         (status = 200, description = "The state of the demonstration", body = Status),
         (status = 403, description = "This gateway is not in development mode", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Another gateway runs one", body = Problem, content_type = "application/problem+json"),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 409, description = "Another gateway runs one", body = Problem, content_type = "application/problem+json")
     )
 )]
 async fn put(
@@ -116,8 +122,7 @@ async fn put(
     responses(
         (status = 200, description = "The state of the demonstration", body = Status),
         (status = 403, description = "This gateway is not in development mode", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Another gateway runs it", body = Problem, content_type = "application/problem+json"),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 409, description = "Another gateway runs it", body = Problem, content_type = "application/problem+json")
     )
 )]
 async fn stop(

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
-use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 /// Location of the event store.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -65,6 +64,8 @@ pub struct IngestConfig {
     pub store: Option<StoreLocation>,
     /// Rules for normalising events.
     pub rules: RulesConfig,
+    /// Schemas of the registry that events must match.
+    pub schemas: Vec<SchemaRule>,
     /// Number of partitions of the ingest topics when they are created.
     pub partitions: i32,
     /// Number of attempts to write an event to the store before it counts as failed.
@@ -92,6 +93,7 @@ impl Default for IngestConfig {
         IngestConfig {
             store: None,
             rules: RulesConfig::default(),
+            schemas: Vec::new(),
             partitions: 6,
             attempts: 5,
             retry_backoff_ms: 50,
@@ -109,23 +111,9 @@ impl IngestConfig {
     /// Reads the `[ingest]` table of a TOML document and ignores other tables.
     ///
     /// # Errors
-    /// The error with its line. A document that has other tables but no `[ingest]` is refused, because its
-    /// keys would have no effect. So is one with `[[ingest.schemas]]`, which
-    /// [`from_toml_with_schemas`](Self::from_toml_with_schemas) reads.
+    /// The error with its line, or an invalid entry of `[[ingest.schemas]]`. A document that has other tables but no
+    /// `[ingest]` is refused, because its keys would have no effect.
     pub fn from_toml(text: &str) -> Result<Self, String> {
-        let (config, schemas) = Self::from_toml_with_schemas(text)?;
-        if !schemas.is_empty() {
-            return Err("this program does not apply [[ingest.schemas]]".into());
-        }
-        Ok(config)
-    }
-
-    /// Reads the `[ingest]` table and its `[[ingest.schemas]]`, which are for
-    /// [`serve_with_schemas`](crate::serve_with_schemas).
-    ///
-    /// # Errors
-    /// The error with its line, a document with other tables but no `[ingest]`, or an invalid rule.
-    pub fn from_toml_with_schemas(text: &str) -> Result<(Self, Vec<SchemaRule>), String> {
         #[derive(Deserialize)]
         struct Document {
             ingest: Option<IngestConfig>,
@@ -134,19 +122,7 @@ impl IngestConfig {
         }
         // The text may begin with a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let with_line = |mut error: toml::de::Error| {
-            error.set_input(Some(text));
-            error.to_string()
-        };
-        let mut root = DeTable::parse(text).map_err(with_line)?;
-        let listed = match root.get_mut().get_mut("ingest").map(|ingest| ingest.get_mut()) {
-            Some(DeValue::Table(ingest)) => ingest.remove("schemas"),
-            _ => None,
-        };
-        let document = Document::deserialize(toml::de::Deserializer::from(root)).map_err(with_line)?;
-        let schemas = listed.map(|list| Vec::<SchemaRule>::deserialize(ValueDeserializer::from(list)));
-        let schemas = schemas.transpose().map_err(with_line)?.unwrap_or_default();
-        schemas.iter().try_for_each(SchemaRule::check)?;
+        let document: Document = toml::from_str(text).map_err(|error| error.to_string())?;
         match document.ingest {
             None if !document.others.is_empty() => {
                 let found: Vec<&str> = document.others.keys().map(String::as_str).collect();
@@ -155,7 +131,8 @@ impl IngestConfig {
                     found.join(", ")
                 ))
             }
-            ingest => Ok((ingest.unwrap_or_default(), schemas)),
+            None => Ok(IngestConfig::default()),
+            Some(config) => config.schemas.iter().try_for_each(SchemaRule::check).map(|()| config),
         }
     }
 
@@ -181,6 +158,7 @@ impl IngestConfig {
         if self.group.is_empty() {
             return Err("ingest.group must not be empty".into());
         }
+        self.schemas.iter().try_for_each(SchemaRule::check)?;
         let compile =
             |version| Rules::of_version(self.rules.clone(), version).map_err(|error| error.to_string());
         Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
@@ -218,7 +196,10 @@ mod tests {
         }
         let with_rule = format!("{text}\n[[ingest.schemas]]\nsubject = \"s\"");
         let rule = SchemaRule { subject: "s".into(), ..SchemaRule::default() };
-        assert_eq!(IngestConfig::from_toml_with_schemas(&with_rule).unwrap(), (config, vec![rule]));
+        assert_eq!(
+            IngestConfig::from_toml(&with_rule).unwrap(),
+            IngestConfig { schemas: vec![rule], ..config }
+        );
         assert_eq!(IngestConfig::from_toml("").unwrap(), IngestConfig::default());
         for (text, says) in [
             ("[ingest]\nstore = \"mysql://x\"", "expected sqlite:PATH or postgres://"),
@@ -226,7 +207,6 @@ mod tests {
             ("[[ingest.schemas]]\nsubject = \"s\"\nversion = 0", "ingest.schemas.version = 0 must be from 1"),
             ("[[ingest.schemas]]\nsubject = \"s\"\nmetric = \"\"", "ingest.schemas.metric must not be empty"),
             ("[[ingest.schemas]]\nsubject = \"s\"\nother = 1", "line 3"),
-            ("[[ingest.schemas]]\nsubject = \"s\"", "does not apply [[ingest.schemas]]"),
             ("[ingest]\n\nwait_ms = true", "line 3"),
             ("[rules]\ntime_formats = []", "no table [ingest], only rules"),
         ] {

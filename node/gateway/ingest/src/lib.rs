@@ -1,5 +1,5 @@
 //! The ingest pipeline: accepts events of any shape over HTTP, normalises them, counts each once, and answers
-//! queries.
+//! queries. [`IngestExtension`] mounts it in a gateway.
 //!
 //! ```text
 //!  POST /api/events ─► normalise ─┬─ accepted ─► topic ingest.events ───┐
@@ -12,10 +12,13 @@
 //! the aggregates, however often it is sent, read or retried. The store's offsets and the data that they
 //! stand for change in one transaction. No accepted event is dropped: it ends as processed, rejected or
 //! failed.
+#![warn(missing_docs)]
 
 mod config;
 pub mod dead_letters;
+mod extension;
 mod http;
+mod metrics;
 pub mod normalise;
 pub mod otlp;
 mod pipeline;
@@ -29,8 +32,6 @@ mod submit;
 mod topics;
 
 pub use config::{IngestConfig, StoreLocation};
-pub(crate) use http::Api;
-pub use http::routes;
-pub use pipeline::{Ingest, Opener};
-pub(crate) use progress::NextOffsets;
+pub use extension::IngestExtension;
+pub use metrics::METRICS;
 pub use schemas::SchemaRule;

@@ -13,13 +13,12 @@
 use super::config::{IngestConfig, StoreLocation};
 use super::normalise::{Rules, RulesVersion};
 use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
-use super::progress::{NextOffsets, Progress};
+use super::progress::Progress;
 use super::reader::Reader;
 use super::record::{DeadLetter, EVENTS, REJECTED};
-use super::schemas::{SchemaChecks, SchemaRule};
+use super::schemas::SchemaChecks;
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
 use super::topics::{NoTopics, TOPICS, TopicManager, Topics};
-use crate::metrics::Latency;
 use async_trait::async_trait;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -28,25 +27,21 @@ use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use strandline_client::backoff::Backoff;
 use strandline_client::{AutoOffsetReset, Client, Consumer, Error, ErrorCode, Producer, TopicPartition};
+use strandline_gateway::extension::{Latency, NextOffsets};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Retry interval for what the pipeline depends on.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Retry interval for the topics and the store.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that a cluster may take to start before the log says that ingestion does not work.
-const STARTING: Duration = Duration::from_secs(60);
+const STARTUP_GRACE: Duration = Duration::from_secs(60);
 /// Timeout for leaving the group when the gateway stops.
-const LEAVE: Duration = Duration::from_secs(3);
-
-/// Opens a store.
-pub type Opener =
-    Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<Arc<dyn Store>, StoreError>> + Send>> + Send + Sync>;
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State of the store.
 #[derive(Clone)]
@@ -62,7 +57,7 @@ pub(super) enum Stage {
 }
 
 /// The ingest pipeline of one gateway.
-pub struct Ingest {
+pub(super) struct Ingest {
     pub(super) config: IngestConfig,
     /// The rules in every version.
     rules: [Rules; RulesVersion::ALL.len()],
@@ -75,7 +70,7 @@ pub struct Ingest {
     pub(super) enqueued: Latency,
     /// Number of events that were not written because the log already had a record of them.
     pub(super) resent: AtomicU64,
-    opener: Opener,
+    location: StoreLocation,
     stage: Mutex<Stage>,
     producer: Mutex<Option<Producer>>,
 }
@@ -96,66 +91,37 @@ impl DeadLetters for Ingest {
 }
 
 impl Ingest {
-    /// Creates a pipeline with the configured store. It contacts nothing before [`run`](Self::run).
+    /// Creates a pipeline with the store at `location`. It contacts nothing before [`run`](Self::run).
     ///
     /// # Errors
     /// The first invalid key of the configuration, and why it is invalid.
-    pub fn new(config: IngestConfig, client: Client) -> Result<Arc<Ingest>, String> {
-        Self::with_schemas(config, &[], client)
-    }
-
-    /// As [`new`](Self::new), with schemas that events must match.
-    pub(crate) fn with_schemas(
+    pub(super) fn new(
         config: IngestConfig,
-        schemas: &[SchemaRule],
+        location: StoreLocation,
         client: Client,
     ) -> Result<Arc<Ingest>, String> {
-        let location = config.store.clone().ok_or("ingest.store is not set")?;
-        let deadline = config.store_timeout();
-        let opener: Opener = Arc::new(move || {
-            let location = location.clone();
-            Box::pin(async move {
-                Ok(match location {
-                    StoreLocation::Sqlite(path) => {
-                        Arc::new(SqliteStore::open_aside(path, deadline).await?) as Arc<dyn Store>
-                    }
-                    StoreLocation::Postgres(url) => Arc::new(PostgresStore::open(&url, deadline).await?),
-                })
-            })
-        });
-        Self::build(config, schemas, client, opener)
-    }
-
-    /// Creates a pipeline with a store that `opener` opens.
-    ///
-    /// # Errors
-    /// As [`new`](Self::new).
-    pub fn with_store(config: IngestConfig, client: Client, opener: Opener) -> Result<Arc<Ingest>, String> {
-        Self::build(config, &[], client, opener)
-    }
-
-    fn build(
-        config: IngestConfig,
-        schemas: &[SchemaRule],
-        client: Client,
-        opener: Opener,
-    ) -> Result<Arc<Ingest>, String> {
-        let rules = config.compile()?;
-        schemas.iter().try_for_each(SchemaRule::check)?;
         Ok(Arc::new(Ingest {
+            rules: config.compile()?,
             topics: TopicManager::new(client.clone(), config.partitions),
-            schema_checks: SchemaChecks::new(schemas, &client),
+            schema_checks: SchemaChecks::new(&config.schemas, &client),
             config,
-            rules,
             client,
             progress: Progress::default(),
             health: Arc::default(),
             enqueued: Latency::default(),
             resent: AtomicU64::new(0),
-            opener,
+            location,
             stage: Mutex::new(Stage::Starting),
             producer: Mutex::new(None),
         }))
+    }
+
+    async fn open_store(&self) -> Result<Arc<dyn Store>, StoreError> {
+        let deadline = self.config.store_timeout();
+        Ok(match &self.location {
+            StoreLocation::Sqlite(path) => Arc::new(SqliteStore::open_aside(path.clone(), deadline).await?),
+            StoreLocation::Postgres(url) => Arc::new(PostgresStore::open(url, deadline).await?),
+        })
     }
 
     /// The rules in this version.
@@ -194,9 +160,9 @@ impl Ingest {
     }
 
     /// Runs the pipeline until `stop`, and restarts it after errors.
-    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+    pub(super) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut rng = StdRng::seed_from_u64(self.client.fork_seed());
-        let retry = RetryPolicy { attempts: 1, first: AGAIN / 4, longest: 4 * AGAIN };
+        let retry = RetryPolicy { attempts: 1, first: RETRY_INTERVAL / 4, longest: 4 * RETRY_INTERVAL };
         let mut backoff = Backoff::new(retry.into());
         let started = Instant::now();
         while !stop.is_cancelled() {
@@ -208,16 +174,17 @@ impl Ingest {
             };
             let was_open = matches!(self.stage(), Stage::Open(_));
             // Only the stage and the known progress of the store survive a restart.
-            let ended = ended.unwrap_or_else(|panic| Err(format!("internal error: {}", said(&*panic))));
+            let ended =
+                ended.unwrap_or_else(|panic| Err(format!("internal error: {}", panic_message(&*panic))));
             match ended {
                 // The node or the cluster is still starting, which is no failure.
-                Err(error) if !was_open && started.elapsed() < STARTING => {
+                Err(error) if !was_open && started.elapsed() < STARTUP_GRACE => {
                     tracing::debug!(%error, "the ingest pipeline cannot start yet");
                 }
                 Err(error) => tracing::warn!(%error, "the ingest pipeline failed; restarting it"),
                 Ok(()) => {}
             }
-            if began.elapsed() > 4 * AGAIN {
+            if began.elapsed() > 4 * RETRY_INTERVAL {
                 backoff = Backoff::new(retry.into());
             }
             tokio::select! {
@@ -244,9 +211,9 @@ impl Ingest {
                 }
                 Err(_) => *self.stage.lock() = Stage::Idle,
             }
-            self.topics.wait_for_creation(AGAIN).await;
+            self.topics.wait_for_creation(RETRY_INTERVAL).await;
         };
-        if let Err(error) = self.topics.keep_all(topics.version).await {
+        if let Err(error) = self.topics.enforce_config(topics.version).await {
             tracing::warn!(%error, "could not check the retention of the ingest topics");
         }
         if topics.version < RulesVersion::LATEST {
@@ -254,7 +221,7 @@ impl Ingest {
         }
         let store = match self.stage() {
             Stage::Open(store) => store,
-            stage => match (self.opener)().await {
+            stage => match self.open_store().await {
                 Ok(store) => {
                     // Queries must include every record that existed before this gateway started. Newer ones
                     // may appear with a delay.
@@ -310,9 +277,9 @@ impl Ingest {
         let ended = tokio::select! {
             biased;
             () = stop.cancelled() => Ok(()),
-            ended = reader.read_on(topics.shape()) => ended,
+            ended = reader.run(topics.shape()) => ended,
         };
-        if tokio::time::timeout(LEAVE, reader.consumer.close()).await.is_err() {
+        if tokio::time::timeout(LEAVE_TIMEOUT, reader.consumer.close()).await.is_err() {
             tracing::debug!("the ingest consumer did not leave its group in time");
         }
         ended
@@ -329,21 +296,9 @@ impl Ingest {
         consumer.assign(sources.keys().cloned())?;
         Ok(consumer)
     }
-}
-
-impl Ingest {
-    /// Times from the arrival of events until they were durable in the log.
-    pub(crate) fn enqueued(&self) -> &Latency {
-        &self.enqueued
-    }
-
-    /// Health and counters of the processor.
-    pub(crate) fn health(&self) -> &Health {
-        &self.health
-    }
 
     /// Whether the store is open and accepts writes; `None` while none is needed.
-    pub(crate) fn store_is_up(&self) -> Option<bool> {
+    pub(super) fn store_is_up(&self) -> Option<bool> {
         match self.stage() {
             Stage::Starting | Stage::Idle => None,
             Stage::Opening(_) => Some(false),
@@ -353,7 +308,7 @@ impl Ingest {
 
     /// Name and next offsets of this gateway's private store. `None` if it is not open, or is shared: then
     /// the offsets of the consumer group say the same.
-    pub(crate) fn view(&self) -> Option<(&'static str, NextOffsets)> {
+    pub(super) fn private_store(&self) -> Option<(&'static str, NextOffsets)> {
         match self.stage() {
             Stage::Open(store) if !store.shared() => {
                 Some(("ingest store of this gateway", self.progress.known()))
@@ -379,7 +334,7 @@ pub(super) fn is_gone(error: &Error) -> bool {
 }
 
 /// Message of a panic.
-fn said(panic: &(dyn std::any::Any + Send)) -> &str {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("it panicked")
 }

@@ -17,10 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_gateway::extension::NextOffsets;
 use tokio::sync::{Notify, oneshot};
-
-/// Next offsets by topic id and partition.
-pub(crate) type NextOffsets = BTreeMap<([u8; 16], i32), i64>;
 
 /// Polling interval for the progress of a shared store, while a request waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

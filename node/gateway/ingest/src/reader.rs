@@ -23,13 +23,13 @@ const RECORDS: usize = 5_000;
 const BYTES: usize = 4 << 20;
 /// Minimum time between the starts of two transactions, so that each writes enough to be worth its overhead:
 /// while a request waits for the result, and otherwise. After a pause, a transaction starts at once.
-const AWAITED_EVERY: Duration = Duration::from_millis(10);
-const EVERY: Duration = Duration::from_millis(50);
+const AWAITED_INTERVAL: Duration = Duration::from_millis(10);
+const INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time to wait for records before other checks run.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval between checks of the topics and the store: topics may gain partitions, or be deleted and created
 /// again; a shared store may be emptied.
-const TOPICS_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reader of one run of the pipeline.
 pub(super) struct Reader<'a> {
@@ -50,13 +50,13 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Processes records until the topics or their partition counts change, which is not an error.
-    pub(super) async fn read_on(&mut self, shape: Shape) -> Result<(), String> {
-        let mut look_at_topics = Instant::now() + TOPICS_EVERY;
+    pub(super) async fn run(&mut self, shape: Shape) -> Result<(), String> {
+        let mut next_check = Instant::now() + CHECK_INTERVAL;
         loop {
             self.pause().await;
-            self.adopt(&mut Vec::new()).await?;
-            let (mut records, error) = self.gather().await;
-            self.adopt(&mut records).await?;
+            self.seek_assigned(&mut Vec::new()).await?;
+            let (mut records, error) = self.poll().await;
+            self.seek_assigned(&mut records).await?;
             if !records.is_empty() {
                 self.began = Instant::now();
             }
@@ -68,9 +68,9 @@ impl Reader<'_> {
             if let Some(error) = error {
                 self.recover_position(&error).await?;
             }
-            if Instant::now() >= look_at_topics {
-                look_at_topics = Instant::now() + TOPICS_EVERY;
-                self.look_at_store().await;
+            if Instant::now() >= next_check {
+                next_check = Instant::now() + CHECK_INTERVAL;
+                self.check_store().await;
                 // A failed lookup says nothing about the topics.
                 if let Ok(topics) = self.topics.get().await
                     && topics.is_none_or(|topics| topics.shape() != shape)
@@ -85,12 +85,12 @@ impl Reader<'_> {
     /// Waits so that the next transaction has more records.
     async fn pause(&self) {
         let progress = self.progress;
-        tokio::time::sleep_until(self.began + AWAITED_EVERY).await;
+        tokio::time::sleep_until(self.began + AWAITED_INTERVAL).await;
         if self.store.shared() {
             // Requests may be waiting on other gateways, which this one cannot see.
             return;
         }
-        let until = self.began + EVERY;
+        let until = self.began + INTERVAL;
         while !progress.is_awaited() && Instant::now() < until {
             // Stop waiting as soon as a request begins to wait.
             let _ = tokio::time::timeout_at(until, progress.awaited()).await;
@@ -99,8 +99,8 @@ impl Reader<'_> {
 
     /// Polls records of all partitions, and waits for the first. The error, if any, belongs to the record
     /// after them.
-    async fn gather(&mut self) -> (Vec<ConsumerRecord>, Option<Error>) {
-        let (mut records, mut bytes, mut wait) = (Vec::new(), 0, LOOK);
+    async fn poll(&mut self) -> (Vec<ConsumerRecord>, Option<Error>) {
+        let (mut records, mut bytes, mut wait) = (Vec::new(), 0, POLL_TIMEOUT);
         while records.len() < RECORDS && bytes < BYTES {
             match self.consumer.poll(RECORDS - records.len(), wait).await {
                 Ok(more) if more.is_empty() => break,
@@ -118,7 +118,7 @@ impl Reader<'_> {
 
     /// Seeks newly assigned partitions to the store's offsets. Drops their records from `records`, which were
     /// read before that.
-    async fn adopt(&mut self, records: &mut Vec<ConsumerRecord>) -> Result<(), String> {
+    async fn seek_assigned(&mut self, records: &mut Vec<ConsumerRecord>) -> Result<(), String> {
         let assigned = self.consumer.assignment();
         let mine: BTreeMap<Source, &TopicPartition> = assigned
             .iter()
@@ -148,7 +148,7 @@ impl Reader<'_> {
 
     /// Forgets the positions of sources for which a shared store has less than before: it was emptied, or
     /// replaced by an older copy.
-    async fn look_at_store(&mut self) {
+    async fn check_store(&mut self) {
         if !self.store.shared() {
             return;
         }
@@ -174,7 +174,7 @@ impl Reader<'_> {
         let Some(source) = self.sources.get(partition).copied() else { return Ok(()) };
         self.store.rewind(source, next).await.map_err(|error| error.to_string())?;
         self.progress.cut(source, next);
-        // The next call of `adopt` continues at the position of the store.
+        // The next call of `seek_assigned` continues at the position of the store.
         self.next.remove(&source);
         Ok(())
     }

@@ -6,10 +6,9 @@
 //! Invariants: no event is accepted or rejected without its schema. An event that was accepted before stays
 //! accepted when it is sent again. A schema has no part in the identity of an accepted event.
 
-use super::normalise::{Event, EventId, Normalised, Rejection, composed, trimmed};
+use super::normalise::{Event, EventId, Normalised, Rejection, composed};
 use super::pipeline::{Ingest, Stage};
 use super::store::{EventLookup, Status};
-use crate::schema_work;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -19,6 +18,8 @@ use std::fmt;
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_client::schemas::codec::{Codec, ResolvedSchema};
+use strandline_gateway::extension::run_schema_work;
+use strandline_gateway::input::trimmed;
 use tokio::time::{Instant, timeout_at};
 
 /// Time for which a schema accepts events without another look at the registry.
@@ -35,7 +36,6 @@ const OPEN_EVERY: Duration = Duration::from_millis(20);
 /// An entry of `[[ingest.schemas]]`: the events that must match a subject's schema.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SchemaRule {
     /// The subject in the registry.
     pub subject: String,
@@ -151,7 +151,7 @@ impl SchemaChecks {
         let SchemaRule { subject, version, .. } = &cached.rule;
         let unchecked = |cause: String| Unchecked::Schema { subject: subject.clone(), cause };
         let asked = Instant::now();
-        let usable = schema_work::run(async {
+        let usable = run_schema_work(async {
             let resolved =
                 self.codec.by_subject(subject, *version).await.map_err(|error| error.to_string())?;
             match resolved.schema.encoding_obstacle().map(str::to_owned) {
@@ -188,7 +188,7 @@ async fn validate(schema: &ResolvedSchema, texts: &[&RawValue], chosen: &[usize]
         }
         mismatches
     };
-    schema_work::run(work).await
+    run_schema_work(work).await
 }
 
 /// Why an event is rejected.

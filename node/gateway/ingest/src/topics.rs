@@ -14,12 +14,12 @@ use strandline_client::{
 use tokio::sync::Notify;
 
 /// Timeout for creating the topics, and interval between checks whether they exist.
-const MAKE: Duration = Duration::from_secs(10);
-const SEEN: Duration = Duration::from_millis(20);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
+const CREATE_POLL: Duration = Duration::from_millis(20);
 /// Interval between checks for deleted topics. Writers wait for their return meanwhile.
-const LOOK: Duration = Duration::from_secs(2);
+const RESTORE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for fetching the end offsets: a partition may have no leader.
-const ENDS: Duration = Duration::from_secs(2);
+const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const TOPICS: [&str; 3] = [EVENTS, REJECTED, DEAD_LETTERS];
 /// Configuration that disables retention, whatever the defaults of the nodes are.
 const KEEP: [(&str, &str); 2] = [("retention.ms", "-1"), ("retention.bytes", "-1")];
@@ -32,7 +32,7 @@ pub(super) enum NoTopics {
     #[error(transparent)]
     Cluster(#[from] Error),
     /// The topics were created but did not become visible.
-    #[error("the topics of the ingest pipeline did not appear within {MAKE:?}")]
+    #[error("the topics of the ingest pipeline did not appear within {CREATE_TIMEOUT:?}")]
     NotSeen,
     /// The topics belong to a later release.
     #[error("{0}")]
@@ -161,7 +161,8 @@ impl TopicManager {
         let sources: BTreeMap<TopicPartition, Source> = topics.partitions().collect();
         let admin = self.client.admin();
         let wanted = sources.keys().map(|partition| (partition.clone(), OffsetSpec::Latest));
-        let ends = tokio::time::timeout(ENDS, admin.list_offsets(wanted.collect::<Vec<_>>())).await;
+        let ends =
+            tokio::time::timeout(END_OFFSETS_TIMEOUT, admin.list_offsets(wanted.collect::<Vec<_>>())).await;
         let ends = ends.ok()?.ok()?;
         ends.into_iter().map(|(partition, listed)| Some((sources[&partition], listed.offset?))).collect()
     }
@@ -170,7 +171,7 @@ impl TopicManager {
     /// blocked on writing a dead letter. Never returns.
     pub(super) async fn restore(&self) -> ! {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(RESTORE_INTERVAL).await;
             if let Ok(Err(missing)) = self.find().await {
                 tracing::warn!(?missing, "topics of the ingest pipeline were deleted; creating them again");
                 if let Err(error) = self.ensure().await {
@@ -182,7 +183,7 @@ impl TopicManager {
 
     /// Disables retention and enables deduplication on topics that inherited the defaults of the nodes. A
     /// limit that was set explicitly is kept, with a warning.
-    pub(super) async fn keep_all(&self, version: RulesVersion) -> Result<(), Error> {
+    pub(super) async fn enforce_config(&self, version: RulesVersion) -> Result<(), Error> {
         let admin = self.client.admin();
         for name in TOPICS {
             let configs = admin.topic_configs(name).await?;
@@ -230,10 +231,10 @@ impl TopicManager {
                 }
                 self.create().await?;
                 // The topics are committed, but the queried node may not have applied them yet.
-                tokio::time::sleep(SEEN).await;
+                tokio::time::sleep(CREATE_POLL).await;
             }
         };
-        tokio::time::timeout(MAKE, made).await.unwrap_or(Err(NoTopics::NotSeen))
+        tokio::time::timeout(CREATE_TIMEOUT, made).await.unwrap_or(Err(NoTopics::NotSeen))
     }
 
     async fn create(&self) -> Result<(), Error> {

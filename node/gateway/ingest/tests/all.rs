@@ -4,7 +4,6 @@
 mod contract;
 mod events;
 mod model;
-#[path = "../postgres/mod.rs"]
 mod postgres;
 mod postgresql;
 mod proxy;
@@ -14,7 +13,7 @@ mod tls;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_gateway::ingest::store::*;
+use strandline_ingest::store::*;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 

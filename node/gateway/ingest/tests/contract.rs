@@ -6,8 +6,8 @@ use crate::model::model;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_gateway::ingest::normalise::{Event, EventId};
-use strandline_gateway::ingest::store::*;
+use strandline_ingest::normalise::{Event, EventId};
+use strandline_ingest::store::*;
 
 pub type Case = (&'static str, fn(&Location) -> BoxFuture<'_, ()>);
 

@@ -1,8 +1,8 @@
 //! Events and batches for the tests.
 
 use std::sync::Arc;
-use strandline_gateway::ingest::normalise::{Amount, Event};
-use strandline_gateway::ingest::store::*;
+use strandline_ingest::normalise::{Amount, Event};
+use strandline_ingest::store::*;
 
 pub fn event(client: &str, metric: &str, amount: &str, time_ms: i64) -> Event {
     Event {

@@ -5,8 +5,8 @@ use crate::events::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_gateway::ingest::normalise::{Amount, Event, EventId};
-use strandline_gateway::ingest::store::*;
+use strandline_ingest::normalise::{Amount, Event, EventId};
+use strandline_ingest::store::*;
 
 /// Compares all kinds of queries with a simple model, for random batches.
 pub async fn model(place: &Location) {

@@ -7,7 +7,7 @@ use crate::proxy::{pooled, silent};
 use crate::{DEADLINE, Location};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_gateway::ingest::store::*;
+use strandline_ingest::store::*;
 
 #[test]
 fn postgresql_fulfils_the_contract() {

@@ -4,7 +4,7 @@ use crate::DEADLINE;
 use crate::events::*;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_gateway::ingest::store::*;
+use strandline_ingest::store::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// A proxy between a store and its server.

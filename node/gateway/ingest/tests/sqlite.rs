@@ -3,7 +3,7 @@
 use crate::contract::{CASES, counts_once};
 use crate::events::*;
 use crate::{DEADLINE, Location};
-use strandline_gateway::ingest::store::*;
+use strandline_ingest::store::*;
 
 #[tokio::test]
 async fn sqlite_fulfils_the_contract() {

@@ -5,7 +5,7 @@ use crate::postgres::Postgres;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use strandline_gateway::ingest::store::PostgresStore;
+use strandline_ingest::store::PostgresStore;
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 

@@ -111,10 +111,7 @@ impl Serialize for Records<'_> {
     path = "/consume",
     tag = "events",
     params(ConsumeParams),
-    responses(
-        (status = 200, description = "Events and the next offset", body = Events),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Events and the next offset", body = Events))
 )]
 pub(crate) async fn consume(
     State(app): State<AppState>,
@@ -134,8 +131,7 @@ pub(crate) async fn consume(
     tag = "events",
     params(("topic" = String, Path, description = "Name of the topic"), ConsumeParams),
     responses(
-        (status = 200, description = "Events, the next offset, and the current start and end of the log", body = TopicEvents),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "Events, the next offset, and the current start and end of the log", body = TopicEvents)
     )
 )]
 pub(crate) async fn consume_from(

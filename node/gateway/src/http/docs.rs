@@ -2,7 +2,8 @@
 //! from other servers.
 
 use super::{consume, document, event, groups, health, live, metrics, problem, produce, topics, typed};
-use crate::app::{AppState, GatewayExtension};
+use crate::app::AppState;
+use crate::extension::GatewayExtension;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{Html, IntoResponse};
 use axum::routing::get;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use std::fmt::Write;
 use std::sync::{Arc, OnceLock};
 use utoipa::OpenApi;
+use utoipa::openapi::{Content, Ref, ResponseBuilder};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -78,9 +80,9 @@ impl Documentation {
     fn json(&self) -> &Bytes {
         self.json.get_or_init(|| {
             let mut api = Api::openapi();
-            api.merge(crate::ingest::Api::openapi());
             super::registry::document(&mut api);
             self.extensions.iter().for_each(|extension| api.merge(extension.openapi()));
+            add_problem_responses(&mut api);
             api.to_json().unwrap_or_default().into()
         })
     }
@@ -91,6 +93,23 @@ impl Documentation {
             let problems = self.extensions.iter().flat_map(|extension| extension.problems());
             page(&api, problem::KINDS.iter().chain(problems)).into()
         })
+    }
+}
+
+/// Documents a problem as the default response of every operation that names no other.
+fn add_problem_responses(api: &mut utoipa::openapi::OpenApi) {
+    let content = Content::new(Some(Ref::from_schema_name("Problem")));
+    let problem =
+        ResponseBuilder::new().description("A problem").content("application/problem+json", content).build();
+    for path in api.paths.paths.values_mut() {
+        let operations = [&mut path.get, &mut path.put, &mut path.post, &mut path.delete, &mut path.patch];
+        for operation in operations.into_iter().flatten() {
+            operation
+                .responses
+                .responses
+                .entry("default".to_owned())
+                .or_insert_with(|| problem.clone().into());
+        }
     }
 }
 
@@ -282,7 +301,8 @@ mod tests {
                 let summary = text(&operation["summary"]);
                 assert!(summary.len() > 5, "{method} {path} has no summary");
                 assert!(page.contains(&prose(summary)), "{method} {path} is not on the page");
-                assert!(operation["responses"].as_object().is_some_and(|r| !r.is_empty()), "{method} {path}");
+                assert!(operation["responses"].as_object().is_some_and(|r| r.len() > 1), "{method} {path}");
+                assert!(operation["responses"]["default"]["content"].is_object(), "{method} {path}");
             }
         }
         assert!(operations >= 66, "{operations}");
@@ -313,11 +333,6 @@ mod tests {
             assert!(api.pointer(pointer).is_some(), "{pointer}");
         }
         // If two types had the same schema name, one would overwrite the other.
-        for (shape, member) in [("Group", "coordinator"), ("IngestPartition", "processedOffset")] {
-            assert!(
-                api["components"]["schemas"][shape]["properties"][member].is_object(),
-                "{shape}.{member}"
-            );
-        }
+        assert!(api["components"]["schemas"]["Group"]["properties"]["coordinator"].is_object());
     }
 }

@@ -1,6 +1,7 @@
 //! Extractors of the handlers: admitted requests, and parameters. Their errors are problem documents.
 
 use super::admission::{Class, Permit, too_large};
+use super::cloudevents::{self, Mode};
 use super::problem::Problem;
 use crate::app::AppState;
 use crate::input::decode;
@@ -88,15 +89,28 @@ impl WriteRequest {
     /// The body as text, in UTF-8.
     ///
     /// # Errors
-    /// 400 where it is no text.
-    pub(crate) fn text(&self) -> Result<Bytes, Problem> {
+    /// 400 if it is not text.
+    pub fn text(&self) -> Result<Bytes, Problem> {
         text_of(&self.headers, &self.body)
+    }
+
+    /// As [`text`](Self::text), but a CloudEvent in binary mode becomes a structured one.
+    ///
+    /// # Errors
+    /// 400 if the body is not text, or a header of the CloudEvent is invalid.
+    pub fn structured_text(&self) -> Result<Bytes, Problem> {
+        let text = self.text()?;
+        if cloudevents::mode(&self.headers) != Ok(Some(Mode::Binary)) {
+            return Ok(text);
+        }
+        let event = cloudevents::to_structured(&self.headers, &String::from_utf8_lossy(&text));
+        event.map(Bytes::from).map_err(Problem::invalid)
     }
 
     /// The body as JSON; an empty one as `{}`.
     ///
     /// # Errors
-    /// 400 where it is no JSON, or not the JSON that was expected.
+    /// 400 if it is not JSON, or not the JSON that was expected.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         let text = self.text()?;
         let body: &[u8] = if text.trim_ascii().is_empty() { b"{}" } else { &text };

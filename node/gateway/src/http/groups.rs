@@ -180,10 +180,7 @@ pub(super) fn check_group(group: &str) -> Result<(), Problem> {
     get,
     path = "/v1/groups",
     tag = "groups",
-    responses(
-        (status = 200, description = "All groups", body = Groups),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "All groups", body = Groups))
 )]
 pub(crate) async fn list(State(app): State<AppState>, _: ReadRequest) -> Result<Json<Groups>, Problem> {
     let groups = app.client.admin().list_groups().await?;
@@ -202,10 +199,7 @@ pub(crate) async fn list(State(app): State<AppState>, _: ReadRequest) -> Result<
     path = "/v1/groups/{group}",
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group")),
-    responses(
-        (status = 200, description = "The group", body = Group),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The group", body = Group))
 )]
 pub(crate) async fn describe(
     State(app): State<AppState>,
@@ -238,10 +232,7 @@ pub(crate) async fn describe(
     path = "/v1/groups/{group}",
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group")),
-    responses(
-        (status = 204, description = "Deleted"),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 204, description = "Deleted"))
 )]
 pub(crate) async fn delete(
     State(app): State<AppState>,
@@ -259,10 +250,7 @@ pub(crate) async fn delete(
     path = "/v1/groups/{group}/offsets",
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group")),
-    responses(
-        (status = 200, description = "The next offset to read, for each partition", body = Offsets),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The next offset to read, for each partition", body = Offsets))
 )]
 pub(crate) async fn offsets(
     State(app): State<AppState>,
@@ -282,10 +270,7 @@ pub(crate) async fn offsets(
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group")),
     request_body(content = Offsets),
-    responses(
-        (status = 200, description = "The new committed offsets", body = Offsets),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The new committed offsets", body = Offsets))
 )]
 pub(crate) async fn set_offsets(
     State(app): State<AppState>,
@@ -315,10 +300,7 @@ pub(crate) async fn set_offsets(
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group")),
     request_body(content = JoinRequest),
-    responses(
-        (status = 201, description = "Joined. Poll the returned path, on this gateway", body = JoinResponse),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 201, description = "Joined. Poll the returned path, on this gateway", body = JoinResponse))
 )]
 pub(crate) async fn join(
     State(app): State<AppState>,
@@ -373,8 +355,7 @@ pub(super) fn encoded(text: &str) -> String {
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the answer to the join request"), PollParams),
     responses(
-        (status = 200, description = "Events of the partitions assigned to the consumer", body = PollResponse),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "Events of the partitions assigned to the consumer", body = PollResponse)
     )
 )]
 pub(crate) async fn poll(
@@ -453,10 +434,7 @@ async fn next(
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the answer to the join request")),
     request_body(content = Offsets),
-    responses(
-        (status = 200, description = "The committed offsets", body = Offsets),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The committed offsets", body = Offsets))
 )]
 pub(crate) async fn commit(
     State(app): State<AppState>,
@@ -490,10 +468,7 @@ pub(crate) async fn commit(
     path = "/v1/groups/{group}/consumers/{consumer}",
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the answer to the join request")),
-    responses(
-        (status = 204, description = "Left"),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 204, description = "Left"))
 )]
 pub(crate) async fn leave(
     State(app): State<AppState>,

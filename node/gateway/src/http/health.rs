@@ -20,10 +20,7 @@ pub(crate) struct Health {
     get,
     path = "/healthz",
     tag = "health",
-    responses(
-        (status = 200, description = "The process is alive", body = Health),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The process is alive", body = Health))
 )]
 pub(crate) async fn alive() -> Json<Health> {
     Json(Health { status: "ok" })
@@ -44,10 +41,7 @@ pub(crate) struct ReadyParams {
     path = "/readyz",
     tag = "health",
     params(ReadyParams),
-    responses(
-        (status = 200, description = "The cluster can serve requests", body = Health),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The cluster can serve requests", body = Health))
 )]
 pub(crate) async fn ready(
     State(app): State<AppState>,

@@ -11,10 +11,14 @@
 //!
 //! Invariant: while a key is known, its request is carried out once.
 
+use super::access;
+use super::extract::WriteRequest;
 use super::problem::Problem;
+use crate::app::App;
+use axum::Json;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
@@ -240,6 +244,32 @@ pub(crate) async fn once(
         let detail = format!("the request was aborted: {error}");
         Err(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "unexpected", detail).may_have_happened(true))
     })
+}
+
+/// Answers a request with `handle`, once per `Idempotency-Key` if it has one. Each path has its own keys. A retry
+/// must have the same query, body and CloudEvent identity.
+pub async fn once_per_key<T: Serialize, F>(
+    app: &App,
+    uri: Uri,
+    request: WriteRequest,
+    handle: impl FnOnce(Uri, WriteRequest) -> F,
+) -> Response
+where
+    F: Future<Output = Result<(StatusCode, Json<T>), Problem>> + Send + 'static,
+{
+    let key = match key_of(&request.headers) {
+        Err(problem) => return problem.into_response(),
+        Ok(None) => return handle(uri, request).await.into_response(),
+        Ok(Some(key)) => Key { caller: access::principal(), scope: uri.path().into(), key },
+    };
+    let of_event =
+        ["ce-source", "ce-id"].map(|name| request.headers.get(name).map_or(&b""[..], HeaderValue::as_bytes));
+    let request_itself = [uri.query().unwrap_or_default().as_bytes(), &request.body];
+    let digest = digest_of(request_itself.into_iter().chain(of_event));
+    let handled = handle(uri, request);
+    let work =
+        async move { handled.await.map(|(status, Json(answer))| CachedResponse::new(status, &answer)) };
+    once(app.idempotency.clone(), key, digest, work).await.into_response()
 }
 
 /// Waits for the outcome of the first request.

@@ -1,7 +1,6 @@
 //! `GET /metrics`: metrics of the gateway, of the node that it is mounted in, and of the process, for
 //! Prometheus.
 
-use super::problem::Problem;
 use crate::app::AppState;
 use crate::metrics::AnsweredRequest;
 use axum::extract::{MatchedPath, Request, State};
@@ -23,8 +22,7 @@ use tracing::{Instrument, Span};
     path = "/metrics",
     tag = "health",
     responses(
-        (status = 200, description = "All metrics; ops/docs/metrics.md documents them", content((String = "text/plain"), (String = "application/openmetrics-text"))),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "All metrics; ops/docs/metrics.md documents them", content((String = "text/plain"), (String = "application/openmetrics-text")))
     )
 )]
 pub(crate) async fn metrics(State(app): State<AppState>, headers: HeaderMap) -> impl IntoResponse {

@@ -61,7 +61,6 @@ pub fn routes(app: AppState) -> Router {
         .route("/", get(registry::root))
         .route("/assets/{file}", get(dashboard::asset))
         .merge(docs::routes(app.host.extensions.clone()))
-        .merge(crate::ingest::routes())
         .merge(registry::routes())
         .merge(extensions.fold(Router::new(), Router::merge))
         .merge(access::routes())

@@ -6,7 +6,7 @@
 const MOST: usize = 100;
 
 /// Whether common parsers accept an answer that contains this valid JSON.
-pub(crate) fn is_readable(json: &[u8]) -> bool {
+pub fn is_readable(json: &[u8]) -> bool {
     !is_too_deep(json) && !has_half_a_pair(json)
 }
 

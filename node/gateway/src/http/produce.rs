@@ -114,8 +114,7 @@ pub(crate) struct BatchProduceResult {
     params(ProduceParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)),
     request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
     responses(
-        (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult)
     )
 )]
 pub(crate) async fn produce(
@@ -140,8 +139,7 @@ pub(crate) async fn produce(
     params(("topic" = String, Path, description = "Name of the topic"), RecordsParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)),
     request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
     responses(
-        (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult)
     )
 )]
 pub(crate) async fn produce_to(

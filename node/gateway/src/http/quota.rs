@@ -5,7 +5,8 @@
 //! Bytes are those of the bodies: of written events in requests, and of read ones in answers.
 
 use super::access;
-use crate::app::AppState;
+use crate::app::{AppState, Host};
+use crate::extension::Traffic;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::Method;
@@ -25,12 +26,6 @@ const UNLIMITED: Duration = Duration::from_secs(1);
 /// Accounts kept at most. If there are more callers, the others' bytes are not reported.
 const MAX_ACCOUNTS: usize = 20_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Traffic {
-    Produced,
-    Consumed,
-}
-
 #[derive(Debug, Default)]
 struct Account {
     unreported: u64,
@@ -46,19 +41,14 @@ pub(super) struct Quotas {
 }
 
 /// The traffic that counts for a quota: events, and not the administration around them.
-fn traffic(method: &Method, route: &str) -> Option<Traffic> {
+fn traffic(method: &Method, route: &str, host: &Host) -> Option<Traffic> {
     match (method.as_str(), route) {
-        ("POST", "/produce" | "/v1/topics/{topic}/records" | "/api/events" | "/register_event") => {
-            Some(Traffic::Produced)
-        }
+        ("POST", "/produce" | "/v1/topics/{topic}/records") => Some(Traffic::Produced),
         (
             "GET",
-            "/consume"
-            | "/v1/topics/{topic}/records"
-            | "/v1/groups/{group}/consumers/{consumer}/records"
-            | "/api/events",
+            "/consume" | "/v1/topics/{topic}/records" | "/v1/groups/{group}/consumers/{consumer}/records",
         ) => Some(Traffic::Consumed),
-        _ => None,
+        (method, route) => host.policy(method, route)?.traffic,
     }
 }
 
@@ -112,7 +102,7 @@ impl Quotas {
 pub(super) async fn throttled(State(quotas): State<Arc<Quotas>>, request: Request, next: Next) -> Response {
     let principal = access::principal();
     let route = request.extensions().get::<MatchedPath>();
-    let traffic = route.and_then(|route| traffic(request.method(), route.as_str()));
+    let traffic = route.and_then(|route| traffic(request.method(), route.as_str(), &quotas.app.host));
     let Some(traffic) = traffic.filter(|_| !principal.is_empty()) else { return next.run(request).await };
     let owner = (principal, traffic);
     if !quotas.begin(&owner).await {
@@ -155,6 +145,7 @@ mod tests {
 
     #[test]
     fn events_count_and_administration_does_not() {
+        let traffic = |method: &Method, route: &str| traffic(method, route, &Host::default());
         assert_eq!(traffic(&Method::POST, "/produce"), Some(Traffic::Produced));
         assert_eq!(traffic(&Method::GET, "/v1/topics/{topic}/records"), Some(Traffic::Consumed));
         assert_eq!(traffic(&Method::POST, "/v1/topics"), None);

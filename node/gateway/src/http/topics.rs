@@ -107,10 +107,7 @@ pub(crate) struct OffsetsParams {
     get,
     path = "/v1/topics",
     tag = "topics",
-    responses(
-        (status = 200, description = "All topics", body = Topics),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "All topics", body = Topics))
 )]
 pub(crate) async fn list(State(app): State<AppState>, _: ReadRequest) -> Result<Json<Topics>, Problem> {
     let topics = app.client.admin().list_topics().await?;
@@ -126,10 +123,7 @@ pub(crate) async fn list(State(app): State<AppState>, _: ReadRequest) -> Result<
     path = "/v1/topics",
     tag = "topics",
     request_body(content = CreateTopic),
-    responses(
-        (status = 201, description = "Created", body = Topic),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 201, description = "Created", body = Topic))
 )]
 pub(crate) async fn create(
     State(app): State<AppState>,
@@ -168,10 +162,7 @@ fn positive(name: &str, number: i32) -> Result<i32, Problem> {
     path = "/v1/topics/{topic}",
     tag = "topics",
     params(("topic" = String, Path, description = "Name of the topic")),
-    responses(
-        (status = 200, description = "The topic", body = Topic),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The topic", body = Topic))
 )]
 pub(crate) async fn describe(
     State(app): State<AppState>,
@@ -188,10 +179,7 @@ pub(crate) async fn describe(
     path = "/v1/topics/{topic}",
     tag = "topics",
     params(("topic" = String, Path, description = "Name of the topic")),
-    responses(
-        (status = 204, description = "Deleted"),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 204, description = "Deleted"))
 )]
 pub(crate) async fn delete(
     State(app): State<AppState>,
@@ -211,8 +199,7 @@ pub(crate) async fn delete(
     tag = "topics",
     params(("topic" = String, Path, description = "Name of the topic"), OffsetsParams),
     responses(
-        (status = 200, description = "Log start offset and high watermark of each partition", body = TopicOffsets),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "Log start offset and high watermark of each partition", body = TopicOffsets)
     )
 )]
 pub(crate) async fn offsets(
@@ -280,10 +267,7 @@ struct Node {
     get,
     path = "/v1/cluster",
     tag = "cluster",
-    responses(
-        (status = 200, description = "The cluster", body = Cluster),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "The cluster", body = Cluster))
 )]
 pub(crate) async fn cluster(State(app): State<AppState>, _: ReadRequest) -> Result<Json<Cluster>, Problem> {
     let status = app.client.admin().cluster_status().await?;

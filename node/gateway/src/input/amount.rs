@@ -15,7 +15,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// Maximum number of digits before the decimal point, and after it.
-pub const MAX_DIGITS: i64 = 18;
+const MAX_DIGITS: i64 = 18;
 
 /// Maximum length of a number as text.
 const MAX_TEXT: usize = 64;
@@ -109,13 +109,13 @@ impl Amount {
     }
 
     /// Parses a cell of a spreadsheet, with a decimal point or a decimal comma; `None` if it is not a number.
-    pub(crate) fn from_cell(text: &str) -> Option<Self> {
+    pub(super) fn from_cell(text: &str) -> Option<Self> {
         let plain = without_separators(text, false).or_else(|| without_separators(text, true))?;
         Self::from_event(&plain).ok()
     }
 
     /// Parses a cell of a spreadsheet with a decimal comma; `None` if it is not a number.
-    pub(crate) fn from_cell_with_comma(text: &str) -> Option<Self> {
+    pub(super) fn from_cell_with_comma(text: &str) -> Option<Self> {
         Self::from_event(&without_separators(text, true)?).ok()
     }
 
@@ -205,7 +205,7 @@ fn plain(text: &str) -> Option<i128> {
 /// Removes thousands separators: `1,200.50`, or `1.200,50` with `decimal_comma`. `None` if the text is not
 /// such a number. A single comma (`1,200`) is ambiguous and refused, unless `decimal_comma` says that it is
 /// the decimal sign.
-pub(super) fn without_separators(text: &str, decimal_comma: bool) -> Option<Cow<'_, str>> {
+pub fn without_separators(text: &str, decimal_comma: bool) -> Option<Cow<'_, str>> {
     if !decimal_comma && !text.contains(',') {
         return Some(text.into());
     }
@@ -237,7 +237,7 @@ pub(super) fn without_separators(text: &str, decimal_comma: bool) -> Option<Cow<
 /// Number of digits before the exponent of a number that has lost the others: spreadsheets show 1705314600123
 /// as `1.70531E+12` or `1,70531E+12`, and export what they show. `None` if no digits are missing. (Java writes
 /// `1.7053146E9` without a sign, and omits only zeros.)
-pub(super) fn digits_before_exponent(text: &str) -> Option<usize> {
+pub fn digits_before_exponent(text: &str) -> Option<usize> {
     let (digits, exponent) = text.split_once(['e', 'E'])?;
     let exponent: usize = exponent.strip_prefix('+')?.parse().ok()?;
     let digits = is_number(&digits.replacen(',', ".", 1))
@@ -247,7 +247,7 @@ pub(super) fn digits_before_exponent(text: &str) -> Option<usize> {
 
 /// Whether text has the form `[+-] digits [. digits] [e [+-] digits]`, with at least one digit before or
 /// after the decimal point.
-pub(super) fn is_number(text: &str) -> bool {
+pub fn is_number(text: &str) -> bool {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     let whole = digits(rest);

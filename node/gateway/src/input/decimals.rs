@@ -4,7 +4,7 @@
 //! `12,50` can only have a comma, `12.50` only a point. Programs write one table with one sign, so a table with
 //! both is refused.
 
-use crate::ingest::normalise::{Amount, trimmed};
+use super::{Amount, trimmed};
 
 /// The character between the whole part of a number and its fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

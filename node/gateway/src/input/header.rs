@@ -1,6 +1,6 @@
 //! Finds the header of a CSV table, and the separator that divides it best.
 
-use crate::ingest::normalise::trimmed;
+use super::trimmed;
 use csv::{ReaderBuilder, StringRecord};
 use std::cmp::{Ordering, Reverse};
 

@@ -4,16 +4,19 @@
 //! ```text
 //!  bytes ─► text (byte order marks, UTF-16, declared encodings)
 //!        ─► events as JSON (one, an array, JSON Lines, CSV rows)
+//!        ─► amounts (exact decimals, with a decimal point or comma)
 //! ```
 
+mod amount;
 mod checked;
 mod decimals;
 mod header;
 mod rows;
 mod text;
 
+pub use amount::{Amount, digits_before_exponent, is_number, without_separators};
 pub use checked::CheckedReader;
 pub use decimals::{DecimalSign, Decimals};
 pub use encoding_rs::Encoding;
 pub use rows::Rows;
-pub use text::{DecodingReader, decode, encoding};
+pub use text::{DecodingReader, decode, encoding, is_invisible, trimmed};

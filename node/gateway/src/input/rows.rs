@@ -10,7 +10,7 @@ use super::decimals::{DecimalSign, Decimals, Evidence, with_comma};
 use super::header::{
     Head, SEPARATORS, ambiguous, cells, excerpt, look_at, named_separator, no_header, not_a_header,
 };
-use crate::ingest::normalise::{Amount, trimmed};
+use super::{Amount, trimmed};
 use csv::{ReaderBuilder, StringRecord};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};

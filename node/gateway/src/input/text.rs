@@ -247,6 +247,17 @@ impl<R: Read> Read for DecodingReader<R> {
     }
 }
 
+/// Whether a character is invisible: zero-width characters, direction marks and byte order marks, which
+/// pasted text may contain.
+pub fn is_invisible(c: char) -> bool {
+    matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+}
+
+/// Removes white space and invisible characters at both ends.
+pub fn trimmed(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || is_invisible(c))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -51,9 +51,10 @@ async fn tick(live: &Live) {
     while !live.stop_if_idle() {
         let now = times.tick().await;
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut last, now));
-        let reading = live.meters.reading(live.ingest.as_ref().map(|ingest| ingest.enqueued()));
+        let reading =
+            live.meters.reading(live.extensions.iter().find_map(|extension| extension.write_latency()));
         let now_ms = live.client.now_ms();
-        let view = live.ingest.as_ref().and_then(|ingest| ingest.view());
+        let view = live.extensions.iter().find_map(|extension| extension.reader());
         live.update(|cluster| {
             if let Some((name, next)) = &view {
                 let offsets = cluster.by_topic_name(next);
@@ -183,7 +184,7 @@ async fn poll_groups(live: &Live) {
         let looked_at = groups.into_iter().take(MAX_GROUPS).map(|g| (g.group, g.state));
         let mut states: BTreeMap<String, String> = looked_at.collect();
         let names = schedule.next(&states, GROUPS_PER_SECOND);
-        if let Some((name, _)) = live.ingest.as_ref().and_then(|ingest| ingest.view()) {
+        if let Some((name, _)) = live.extensions.iter().find_map(|extension| extension.reader()) {
             states.insert(name.to_owned(), "View".to_owned());
         }
         live.update(|cluster| {

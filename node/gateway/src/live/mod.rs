@@ -29,7 +29,7 @@ pub(crate) use cluster_view::{ClusterView, PartitionFilter};
 pub(crate) use documents::{GroupSummary, PartitionRow, TopicSummary};
 pub(crate) use meters::Meters;
 
-use crate::ingest::Ingest;
+use crate::extension::GatewayExtension;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ring::{Position, Ring};
@@ -52,7 +52,7 @@ const FIRST_DATA_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Live {
     client: Client,
     meters: Arc<Meters>,
-    ingest: Option<Arc<Ingest>>,
+    extensions: Vec<Arc<dyn GatewayExtension>>,
     shared: Mutex<Shared>,
     /// Changes with every message, and whenever the collector has received data.
     changes: watch::Sender<u64>,
@@ -111,11 +111,15 @@ pub(crate) struct Viewer {
 }
 
 impl Live {
-    pub(crate) fn new(client: Client, meters: Arc<Meters>, ingest: Option<Arc<Ingest>>) -> Arc<Live> {
+    pub(crate) fn new(
+        client: Client,
+        meters: Arc<Meters>,
+        extensions: Vec<Arc<dyn GatewayExtension>>,
+    ) -> Arc<Live> {
         Arc::new(Live {
             client,
             meters,
-            ingest,
+            extensions,
             shared: Mutex::default(),
             changes: watch::Sender::default(),
             viewers: Arc::new(Semaphore::new(MAX_VIEWERS)),

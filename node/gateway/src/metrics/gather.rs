@@ -3,7 +3,7 @@
 use super::table::*;
 use crate::app::App;
 use crate::live::MAX_VIEWERS;
-use strandline_metrics::{Labels, Page, Source};
+use strandline_metrics::{Page, Source};
 
 impl Source for App {
     fn gather(&self, page: &mut Page) {
@@ -12,9 +12,7 @@ impl Source for App {
         let records = self.meters.records();
         page.add(&RECORDS, &[&"in"], records.written);
         page.add(&RECORDS, &[&"out"], records.read);
-        if let Some(ingest) = &self.ingest {
-            self::ingest(ingest, page);
-        }
+        self.host.extensions.iter().for_each(|extension| extension.gather(page));
     }
 }
 
@@ -37,23 +35,4 @@ fn admission(app: &App, page: &mut Page) {
     page.add(&CONNECTIONS_MAX, &[], config.max_connections);
     page.add(&STREAMS, &[], app.live.viewers());
     page.add(&STREAMS_MAX, &[], MAX_VIEWERS);
-}
-
-fn ingest(ingest: &crate::ingest::Ingest, page: &mut Page) {
-    let counts = &ingest.health().counts;
-    let outcomes =
-        [("processed", &counts.processed), ("rejected", &counts.rejected), ("failed", &counts.failed)];
-    for (outcome, count) in outcomes {
-        page.add(&INGEST_EVENTS, &[&outcome], count.get());
-    }
-    page.add(&INGEST_DEAD_LETTERS, &[], counts.dead_letters.get());
-    page.add(&INGEST_STORE_ERRORS, &[], counts.store_errors.get());
-    page.add(&INGEST_STORE_WRITE, &[], counts.store_write.reading());
-    if let Some(up) = ingest.store_is_up() {
-        page.add(&INGEST_STORE_UP, &[], up);
-    }
-    page.add(&INGEST_ENQUEUE, &[], ingest.enqueued().reading());
-    for ((topic, partition), next) in &*counts.offsets.lock() {
-        page.family(&INGEST_OFFSET).add(Labels::new(&[topic, partition]), *next);
-    }
 }

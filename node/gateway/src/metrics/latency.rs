@@ -16,7 +16,7 @@ const BUCKETS: usize = SLICES * (POWERS + 1);
 
 /// Counts by bucket since the start, and the sum of all durations in microseconds.
 #[derive(Debug)]
-pub(crate) struct Latency([AtomicU64; BUCKETS], AtomicU64);
+pub struct Latency([AtomicU64; BUCKETS], AtomicU64);
 
 impl Default for Latency {
     fn default() -> Self {
@@ -55,7 +55,7 @@ fn upper(bucket: usize) -> u64 {
 
 impl Latency {
     /// Records a duration.
-    pub(crate) fn record(&self, took: Duration) {
+    pub fn record(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.0[bucket(micros)].fetch_add(1, Ordering::Relaxed);
         self.1.fetch_add(micros, Ordering::Relaxed);
@@ -63,7 +63,7 @@ impl Latency {
 
     /// Converts to the buckets of the metrics page. A duration counts below a limit only if its whole bucket
     /// does.
-    pub(crate) fn reading(&self) -> Reading {
+    pub fn reading(&self) -> Reading {
         let counts = self.counts();
         let mut counted = counts.0.iter().enumerate().peekable();
         let below = |bound: u64, counted: &mut std::iter::Peekable<_>| {

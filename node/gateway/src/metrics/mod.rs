@@ -1,7 +1,7 @@
-//! Metrics of the gateway: HTTP requests by route, use of the limits, and the ingest pipeline.
+//! Metrics of the gateway: HTTP requests by route, and use of the limits.
 //!
-//! Invariant: label values are route templates, methods, status classes, and topics of the ingest pipeline,
-//! but never values that a client chooses. The number of time series is therefore bounded.
+//! Invariant: label values are route templates, methods and status classes, but never values that a client
+//! chooses. The number of time series is therefore bounded.
 
 mod gather;
 mod http;
@@ -9,5 +9,6 @@ mod latency;
 mod table;
 
 pub(crate) use http::{AnsweredRequest, HttpMeters};
-pub(crate) use latency::{Counts, Latency};
+pub(crate) use latency::Counts;
+pub use latency::Latency;
 pub use table::METRICS;

@@ -35,18 +35,4 @@ table! {
         "Open streams of server-sent events, one per dashboard");
     STREAMS_MAX = gauge("strandline_http_event_streams_max", &[],
         "Maximum number of open streams of server-sent events");
-    INGEST_EVENTS = counter("strandline_ingest_events_total", &["outcome"],
-        "Events that this gateway wrote to the store, including duplicates");
-    INGEST_DEAD_LETTERS = counter("strandline_ingest_dead_letters_total", &[],
-        "Events sent to the dead-letter topic");
-    INGEST_STORE_ERRORS = counter("strandline_ingest_store_errors_total", &[],
-        "Failed writes to the store; each is retried or ends in a failed event");
-    INGEST_STORE_WRITE = histogram("strandline_ingest_store_write_duration_seconds", &[],
-        "Duration of a transaction of the store");
-    INGEST_STORE_UP = gauge("strandline_ingest_store_up", &[],
-        "1 while the store is open and accepts writes; absent before the first event");
-    INGEST_ENQUEUE = histogram("strandline_ingest_enqueue_duration_seconds", &[],
-        "Time from the arrival of events until they are durable in the log");
-    INGEST_OFFSET = gauge("strandline_ingest_next_offset", &["topic", "partition"],
-        "Next offset that this gateway writes to the store; the distance to the high watermark is the lag");
 }

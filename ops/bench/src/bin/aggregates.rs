@@ -10,8 +10,8 @@ use rand::{RngExt, SeedableRng};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strandline_gateway::ingest::normalise::{Amount, Event};
-use strandline_gateway::ingest::store::{
+use strandline_ingest::normalise::{Amount, Event};
+use strandline_ingest::store::{
     AggregateQuery, Batch, EventFilter, PostgresStore, Source, SqliteStore, Store, Verdict, Write,
 };
 

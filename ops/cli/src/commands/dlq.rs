@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use strandline_client::Client;
-use strandline_gateway::ingest::dead_letters::{FoundLetter, Letters, MAX_LETTERS, read_letters, redrive};
-use strandline_gateway::ingest::record::DeadLetter;
+use strandline_ingest::dead_letters::{FoundLetter, Letters, MAX_LETTERS, read_letters, redrive};
+use strandline_ingest::record::DeadLetter;
 
 /// List, show and redrive dead letters of the ingest pipeline
 #[derive(Debug, clap::Subcommand)]

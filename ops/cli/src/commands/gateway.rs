@@ -4,7 +4,7 @@ use super::name_bootstrap;
 use super::serve::{runtime, stopped};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
-use crate::gateway_host::{client_with, demonstration, gateway_config, ingest_config};
+use crate::gateway_host::{client_with, extensions, gateway_config, ingest_config};
 use crate::https;
 use crate::logging;
 use crate::metrics::ProcessMetrics;
@@ -14,7 +14,7 @@ use crate::output::Output;
 use crate::signals::Signals;
 use std::path::PathBuf;
 use std::sync::Arc;
-use strandline_gateway::{GatewayConfig, Host};
+use strandline_gateway::Host;
 use strandline_node::config::{LogFormat, NodeConfig, key};
 
 /// Run an HTTP gateway in front of a cluster until SIGTERM or Ctrl-C
@@ -43,8 +43,8 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
     let address = config.listen_http.clone().expect("it has a default");
     // Named after the port, so that several gateways can start in one directory.
     let directory = PathBuf::from(format!("strandline-gateway-{}", address.port));
-    let (ingest, schemas) = ingest_config(&config, &directory)?;
-    let gateway = GatewayConfig { ingest, ..gateway_config(&config) };
+    let ingest = ingest_config(&config, &directory)?;
+    let gateway = gateway_config(&config);
     let runtime = runtime(config.worker_threads)?;
     let traces = {
         let _on_it = runtime.enter();
@@ -52,20 +52,20 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
     };
     let format = if out.json { LogFormat::Json } else { LogFormat::Text };
     logging::for_node(&args.log_level, format, traces.as_ref())?;
-    let host = Host {
-        sources: vec![Arc::new(ProcessMetrics)],
-        adopt: Some(otlp::adopt),
-        extensions: vec![demonstration(&gateway)],
-        node: None,
-    };
     runtime.block_on(async {
         let signals = Signals::listen().map_err(|error| {
             Failure::new(Exit::Failure, format_args!("cannot listen for signals: {error}"))
         })?;
         let listener = https::listen(&config, &address).await?;
         let client = client_with(&gateway, global.client()?).map_err(name_bootstrap)?;
+        let host = Host {
+            sources: vec![Arc::new(ProcessMetrics)],
+            adopt: Some(otlp::adopt),
+            extensions: extensions(&gateway, ingest, &client)?,
+            node: None,
+        };
         tracing::info!(%address, bootstrap = %global.bootstrap, "serving HTTP");
-        strandline_gateway::serve_with_schemas(gateway, schemas, listener, client, host, stopped(signals))
+        strandline_gateway::serve(gateway, listener, client, host, stopped(signals))
             .await
             .map_err(|error| Failure::new(Exit::Failure, error))
     })

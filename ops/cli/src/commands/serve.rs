@@ -1,7 +1,7 @@
 //! `strandline serve`: runs one node.
 
 use crate::exit::{Exit, Failure};
-use crate::gateway_host::{OwnNode, client_with, demonstration, gateway_config, ingest_config};
+use crate::gateway_host::{OwnNode, client_with, extensions, gateway_config, ingest_config};
 use crate::https;
 use crate::logging;
 use crate::metrics::{ProcessMetrics, StartedNode};
@@ -14,7 +14,7 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_client::{Credentials, Token};
-use strandline_gateway::{GatewayConfig, Host};
+use strandline_gateway::Host;
 use strandline_node::config::{ClientAuthentication, HostPort, LogFormat, NodeConfig, TlsListener};
 use strandline_node::env::RealEnv;
 use strandline_node::inspect::Inspect;
@@ -93,8 +93,8 @@ async fn with_gateway(
     address: &HostPort,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), Failure> {
-    let (ingest, schemas) = ingest_config(&config, &config.data_dir)?;
-    let gateway = GatewayConfig { ingest, ..gateway_config(&config) };
+    let ingest = ingest_config(&config, &config.data_dir)?;
+    let gateway = gateway_config(&config);
     let listener = https::listen(&config, address).await?;
     let node: Arc<OnceLock<Inspect>> = Arc::default();
     let mut client = https::client_of_own_node(&config);
@@ -115,13 +115,12 @@ async fn with_gateway(
     let host = Host {
         sources: vec![Arc::new(ProcessMetrics), Arc::new(node_metrics)],
         adopt: Some(otlp::adopt),
-        extensions: vec![demonstration(&gateway)],
+        extensions: extensions(&gateway, ingest, &client)?,
         node: Some(Arc::new(own_node)),
     };
     let (served, last_answer) = tokio::sync::oneshot::channel();
     let serving = tokio::spawn(async move {
-        let ended =
-            strandline_gateway::serve_with_schemas(gateway, schemas, listener, client, host, shutdown).await;
+        let ended = strandline_gateway::serve(gateway, listener, client, host, shutdown).await;
         // Fails if the node has ended by itself.
         let _ = served.send(());
         ended

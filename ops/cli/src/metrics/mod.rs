@@ -37,28 +37,28 @@ impl Source for StartedNode {
 }
 
 /// All metrics, with the heading and introduction of their section.
-const SECTIONS: &[(&str, &str, &[&Metric])] = &[
-    ("Nodes", "Served by nodes with `listen.http`.", strandline_node::metrics::METRICS),
+const SECTIONS: &[(&str, &str, &[&[&Metric]])] = &[
+    ("Nodes", "Served by nodes with `listen.http`.", &[strandline_node::metrics::METRICS]),
     (
         "Gateways",
         "Served by nodes with `listen.http` and by `strandline gateway`.",
-        strandline_gateway::metrics::METRICS,
+        &[strandline_gateway::metrics::METRICS, strandline_ingest::METRICS],
     ),
-    ("Processes", "Served by nodes and gateways, on Linux.", process::METRICS),
+    ("Processes", "Served by nodes and gateways, on Linux.", &[process::METRICS]),
 ];
 
 /// Content of `ops/docs/metrics.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
 pub fn page() -> String {
     let mut page = String::from(include_str!("page.md"));
     for (name, introduction, metrics) in SECTIONS {
-        page += &format!("\n## {name}\n\n{introduction}\n\n{}", markdown(metrics));
+        page += &format!("\n## {name}\n\n{introduction}\n\n{}", markdown(&metrics.concat()));
     }
     page
 }
 
 /// Lists metrics whose name contains `name`.
 pub fn list(name: &str, out: Output) -> Result<(), Failure> {
-    let all = SECTIONS.iter().flat_map(|(_, _, metrics)| *metrics);
+    let all = SECTIONS.iter().flat_map(|(_, _, tables)| tables.iter().copied().flatten());
     let found: Vec<&&Metric> = all.filter(|metric| metric.name.contains(name)).collect();
     if found.is_empty() {
         return Err(Failure::new(Exit::NotFound, format_args!("no metric has `{name}` in its name")));
@@ -85,7 +85,7 @@ mod tests {
     use strandline_metrics::Kind;
 
     fn all() -> impl Iterator<Item = &'static &'static Metric> {
-        SECTIONS.iter().flat_map(|(_, _, metrics)| *metrics)
+        SECTIONS.iter().flat_map(|(_, _, tables)| tables.iter().copied().flatten())
     }
 
     #[test]

@@ -1,23 +1,16 @@
 //! `POST /api/events` and `POST /register_event`.
 
-use super::super::normalise::{Rules, RulesVersion, format_time};
-use super::super::otlp;
-use super::super::store::{Status, StoredEvent};
-use super::super::submit::{Options, Outcome, Submitted};
 use super::parameters::Parameters;
-use super::{hints, pipeline};
-use crate::app::AppState;
-use crate::http::access;
-use crate::http::cloudevents::{self, Mode};
-use crate::http::extract::WriteRequest;
-use crate::http::idempotency::{CachedResponse, Key, digest_of, key_of, once};
-use crate::http::nesting::is_readable;
-use crate::http::problem::Problem;
-use crate::input::{Decimals, Rows};
+use super::{Mounted, hints, pipeline};
+use crate::normalise::{Rules, RulesVersion, format_time};
+use crate::otlp;
+use crate::pipeline::Ingest;
+use crate::store::{Status, StoredEvent};
+use crate::submit::{Options, Outcome, Submitted};
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderValue, StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
+use axum::http::{StatusCode, Uri};
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
@@ -25,6 +18,11 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 use strandline_client::Error;
+use strandline_gateway::AppState;
+use strandline_gateway::extension::{is_readable, once_per_key};
+use strandline_gateway::http::extract::WriteRequest;
+use strandline_gateway::http::problem::Problem;
+use strandline_gateway::input::{Decimals, Rows};
 use utoipa::ToSchema;
 
 /// An event in an answer.
@@ -173,46 +171,25 @@ fn document(index: usize, submitted: Submitted) -> ResultDocument {
     request_body(content((serde_json::Value = "application/json"), (String = "application/x-ndjson"), (String = "text/csv")), description = "One JSON object, an array of them, JSON Lines, or CSV with a header"),
     responses(
         (status = 200, description = "The outcome of each event", body = Answer),
-        (status = 202, description = "All events are durable; some are still being processed", body = Answer),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 202, description = "All events are durable; some are still being processed", body = Answer)
     )
 )]
-pub(super) async fn post(State(app): State<AppState>, uri: Uri, request: WriteRequest) -> Response {
-    keyed(app, "/api/events", uri, request, take_all).await
-}
-
-/// Carries out a request, once per `Idempotency-Key` if it has one.
-async fn keyed<T: Serialize, F>(
-    app: AppState,
-    path: &str,
+pub(super) async fn post(
+    State(app): State<AppState>,
+    mounted: Mounted,
     uri: Uri,
     request: WriteRequest,
-    take: impl FnOnce(AppState, Uri, WriteRequest) -> F,
-) -> Response
-where
-    F: Future<Output = Result<(StatusCode, Json<T>), Problem>> + Send + 'static,
-{
-    let key = match key_of(&request.headers) {
-        Err(problem) => return problem.into_response(),
-        Ok(None) => return take(app, uri, request).await.into_response(),
-        Ok(Some(key)) => Key { caller: access::principal(), scope: path.into(), key },
-    };
-    let of_event =
-        ["ce-source", "ce-id"].map(|name| request.headers.get(name).map_or(&b""[..], HeaderValue::as_bytes));
-    let request_itself = [uri.query().unwrap_or_default().as_bytes(), &request.body];
-    let digest = digest_of(request_itself.into_iter().chain(of_event));
-    let taken = take(app.clone(), uri, request);
-    let work = async move { taken.await.map(|(status, Json(answer))| CachedResponse::new(status, &answer)) };
-    once(app.idempotency.clone(), key, digest, work).await.into_response()
+) -> Response {
+    once_per_key(&app, uri, request, |uri, request| ingest_and_wait(mounted, uri, request)).await
 }
 
-async fn take_all(
-    app: AppState,
+async fn ingest_and_wait(
+    mounted: Mounted,
     uri: Uri,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
-    let ingest = pipeline(&app)?;
-    let simulate_failure = simulate_failure(&app, &uri)?;
+    let ingest = pipeline(&mounted)?;
+    let simulate_failure = simulate_failure(ingest, &uri)?;
     let rules = ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, ingest.config.max_events, rules)?;
@@ -238,15 +215,12 @@ async fn take_all(
     Ok((status, Json(Answer { success: failed == 0, processed, duplicates, failed, pending, hint, results })))
 }
 
-/// The body as text. A CloudEvent in binary mode becomes a structured one.
+/// The body as text. Since version 2 of the rules, a CloudEvent in binary mode becomes a structured one.
 fn text_of_events(request: &WriteRequest, rules: &Rules) -> Result<Bytes, Problem> {
-    let text = request.text()?;
-    let mode = cloudevents::mode(&request.headers);
-    if rules.version() == RulesVersion::V1 || !matches!(mode, Ok(Some(Mode::Binary))) {
-        return Ok(text);
+    match rules.version() {
+        RulesVersion::V1 => request.text(),
+        _ => request.structured_text(),
     }
-    let event = cloudevents::to_structured(&request.headers, &String::from_utf8_lossy(&text));
-    event.map(Bytes::from).map_err(Problem::invalid)
 }
 
 /// The id of the delivery, which a webhook repeats when it sends its event again.
@@ -290,21 +264,25 @@ pub(super) struct Registered {
     request_body(content = serde_json::Value, description = "One JSON object"),
     responses(
         (status = 202, description = "The event is durable", body = Registered),
-        (status = 422, description = "The event cannot be normalised. It is kept for audit", body = Problem, content_type = "application/problem+json"),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 422, description = "The event cannot be normalised. It is kept for audit", body = Problem, content_type = "application/problem+json")
     )
 )]
-pub(super) async fn register(State(app): State<AppState>, uri: Uri, request: WriteRequest) -> Response {
-    keyed(app, "/register_event", uri, request, take_one).await
+pub(super) async fn register(
+    State(app): State<AppState>,
+    mounted: Mounted,
+    uri: Uri,
+    request: WriteRequest,
+) -> Response {
+    once_per_key(&app, uri, request, |uri, request| register_one(mounted, uri, request)).await
 }
 
-async fn take_one(
-    app: AppState,
+async fn register_one(
+    mounted: Mounted,
     uri: Uri,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Registered>), Problem> {
-    let ingest = pipeline(&app)?;
-    let simulate_failure = simulate_failure(&app, &uri)?;
+    let ingest = pipeline(&mounted)?;
+    let simulate_failure = simulate_failure(ingest, &uri)?;
     let rules = ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, 1, rules)?;
@@ -343,9 +321,9 @@ async fn take_one(
     }
 }
 
-fn simulate_failure(app: &AppState, uri: &Uri) -> Result<bool, Problem> {
+fn simulate_failure(ingest: &Ingest, uri: &Uri) -> Result<bool, Problem> {
     let asked = Parameters::parse(uri, &["simulateFailure"])?.flag("simulateFailure")?;
-    if asked && !pipeline(app)?.config.development {
+    if asked && !ingest.config.development {
         return Err(Problem::new(
             StatusCode::FORBIDDEN,
             "development-only",

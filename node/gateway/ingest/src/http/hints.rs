@@ -1,8 +1,8 @@
 //! Warnings for requests that succeed, and whose sums are probably not what the sender expects.
 
-use super::super::normalise::{Amount, EventId, Reason, Rules, RulesVersion};
-use super::super::pipeline::outdated;
-use super::super::submit::{Outcome, Submitted};
+use crate::normalise::{Amount, EventId, Reason, Rules, RulesVersion};
+use crate::pipeline::outdated;
+use crate::submit::{Outcome, Submitted};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 

@@ -7,36 +7,70 @@ mod queries;
 mod status;
 
 use super::pipeline::{Ingest, Stage};
+use super::record::EVENTS;
 use super::schemas::Unchecked;
 use super::store::{Store, StoreError};
 use super::submit::NotSubmitted;
 use super::topics::NoTopics;
-use crate::app::AppState;
-use crate::http::problem::Problem;
-use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_client::AclOperation::{self, Read, Write};
+use strandline_gateway::AppState;
+use strandline_gateway::extension::{Right, RoutePolicy, Traffic};
+use strandline_gateway::http::problem::Problem;
 use utoipa::OpenApi;
 
-/// The routes of the pipeline.
-pub fn routes() -> Router<AppState> {
+/// The routes of the pipeline. Without one, they answer with 503.
+pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
     Router::new()
         .route("/api/events", post(events::post).get(queries::events))
         .route("/api/aggregations", get(queries::aggregations))
         .route("/register_event", post(events::register))
         .route("/get_status", get(status::get))
+        .route_layer(Extension(ingest))
 }
+
+pub(super) const POLICIES: &[RoutePolicy] = &[
+    policy("POST", "/api/events", Write, Some(Traffic::Produced)),
+    policy("GET", "/api/events", Read, Some(Traffic::Consumed)),
+    policy("GET", "/api/aggregations", Read, None),
+    policy("POST", "/register_event", Write, Some(Traffic::Produced)),
+    policy("GET", "/get_status", Read, None),
+];
+
+const fn policy(
+    method: &'static str,
+    path: &'static str,
+    operation: AclOperation,
+    traffic: Option<Traffic>,
+) -> RoutePolicy {
+    RoutePolicy { method, path, right: Right::Topic(operation, EVENTS), traffic }
+}
+
+/// Problem types of these routes with status and meaning, for the documentation page.
+pub(super) const PROBLEMS: &[(&str, &str)] = &[
+    ("too-many-events", "413: the request has too many events; split it"),
+    ("too-many-groups", "422: the answer would be too large; restrict the period, client or metric"),
+    ("event-rejected", "422: the event cannot be normalised; it is kept for audit"),
+    ("no-ingestion", "503: this gateway has no event store (ingest.store)"),
+    ("schema-unavailable", "503: a schema that events must match cannot be read; nothing was written"),
+    ("store-unavailable", "503: the event store is unavailable; accepted events are safe in the log"),
+];
 
 /// OpenAPI description of these routes.
 #[derive(OpenApi)]
 #[openapi(paths(events::post, queries::events, queries::aggregations, events::register, status::get))]
-pub(crate) struct Api;
+pub(super) struct Api;
+
+/// Extractor of the pipeline, which is absent if ingestion is disabled.
+type Mounted = Extension<Option<Arc<Ingest>>>;
 
 /// The pipeline, or a problem if this gateway has none.
-fn pipeline(app: &AppState) -> Result<&Arc<Ingest>, Problem> {
-    app.ingest.as_ref().ok_or_else(|| {
+fn pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
+    mounted.0.as_ref().ok_or_else(|| {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no-ingestion", "this gateway does not ingest events")
             .hint("start it with --ingest-store sqlite:PATH or postgres://…, or use a gateway that does")
     })

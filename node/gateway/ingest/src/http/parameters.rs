@@ -1,10 +1,10 @@
 //! Query parameters. Unknown names, repetitions and invalid values are refused rather than ignored.
 
-use super::super::normalise::{bound, composed};
-use crate::http::problem::Problem;
+use crate::normalise::{bound, composed};
 use axum::extract::Query;
 use axum::http::Uri;
 use std::collections::BTreeMap;
+use strandline_gateway::http::problem::Problem;
 
 pub(super) struct Parameters(BTreeMap<String, String>);
 

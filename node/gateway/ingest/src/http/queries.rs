@@ -1,17 +1,15 @@
 //! `GET /api/events` and `GET /api/aggregations`.
 
-use super::super::normalise::Amount;
-use super::super::store::{AggregateQuery, Bucket, EventFilter, Status};
 use super::events::EventDocument;
 use super::parameters::Parameters;
-use super::{complete_store, of_store, pipeline};
-use crate::app::AppState;
-use crate::http::extract::ReadRequest;
-use crate::http::problem::Problem;
+use super::{Mounted, complete_store, of_store, pipeline};
+use crate::normalise::Amount;
+use crate::store::{AggregateQuery, Bucket, EventFilter, Status};
 use axum::Json;
-use axum::extract::State;
 use axum::http::Uri;
 use serde::Serialize;
+use strandline_gateway::http::extract::ReadRequest;
+use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
 /// Maximum number of events in an answer.
@@ -43,13 +41,10 @@ pub(super) struct EventsAnswer {
         ("limit" = Option<u32>, Query, description = "Maximum number of events; 100 by default", maximum = 1000),
         ("skip" = Option<u32>, Query, description = "Number of events to skip", maximum = 100_000),
     ),
-    responses(
-        (status = 200, description = "Events", body = EventsAnswer),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Events", body = EventsAnswer))
 )]
 pub(super) async fn events(
-    State(app): State<AppState>,
+    mounted: Mounted,
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<EventsAnswer>, Problem> {
@@ -72,7 +67,7 @@ pub(super) async fn events(
         skip: parameters.number("skip", 0, MAX_SKIP)?,
     };
     let (limit, skip) = (filter.limit, filter.skip);
-    let found = match complete_store(pipeline(&app)?).await? {
+    let found = match complete_store(pipeline(&mounted)?).await? {
         Some(store) => store.list(filter).await.map_err(of_store)?,
         None => Vec::new(),
     };
@@ -123,12 +118,11 @@ pub(super) struct SumsAnswer {
         ("groupBy" = Option<String>, Query, description = "`none`, `clientId`, `metric` or `both`"),
     ),
     responses(
-        (status = 200, description = "Count, sum, mean, minimum and maximum of each group", body = SumsAnswer),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "Count, sum, mean, minimum and maximum of each group", body = SumsAnswer)
     )
 )]
 pub(super) async fn aggregations(
-    State(app): State<AppState>,
+    mounted: Mounted,
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<SumsAnswer>, Problem> {
@@ -153,7 +147,7 @@ pub(super) async fn aggregations(
         by_client,
         by_metric,
     };
-    let mut groups = match complete_store(pipeline(&app)?).await? {
+    let mut groups = match complete_store(pipeline(&mounted)?).await? {
         Some(store) => store.aggregate(query).await.map_err(of_store)?,
         None => Default::default(),
     };

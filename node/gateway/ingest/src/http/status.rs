@@ -1,17 +1,15 @@
 //! `GET /get_status`: health, nodes, partitions, counts and lag.
 
-use super::super::normalise::RulesVersion;
-use super::super::pipeline::{Stage, outdated};
-use super::super::store::Totals;
-use super::pipeline;
-use crate::app::AppState;
-use crate::http::extract::ReadRequest;
-use crate::http::problem::Problem;
+use super::{Mounted, pipeline};
+use crate::normalise::RulesVersion;
+use crate::pipeline::{Stage, outdated};
+use crate::store::Totals;
 use axum::Json;
-use axum::extract::State;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use strandline_gateway::http::extract::ReadRequest;
+use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
 
 /// State of the ingest pipeline.
@@ -101,13 +99,10 @@ struct Partition {
     get,
     path = "/get_status",
     tag = "ingest",
-    responses(
-        (status = 200, description = "Health, nodes, partitions, counts and lag", body = Answer),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Health, nodes, partitions, counts and lag", body = Answer))
 )]
-pub(super) async fn get(State(app): State<AppState>, _: ReadRequest) -> Result<Json<Answer>, Problem> {
-    let ingest = pipeline(&app)?;
+pub(super) async fn get(mounted: Mounted, _: ReadRequest) -> Result<Json<Answer>, Problem> {
+    let ingest = pipeline(&mounted)?;
     let admin = ingest.client.admin();
     let cluster = admin.cluster_status().await?;
     let mut nodes: Vec<Node> = cluster

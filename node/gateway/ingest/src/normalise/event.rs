@@ -11,7 +11,7 @@
 //! If an event has an id of its own that distinguishes it, that becomes another member `"id"` after the
 //! client. An event with such an id and without a time has no `"timestamp"`.
 
-use super::amount::Amount;
+use super::Amount;
 use super::time::format_time;
 use serde::Serialize;
 use sha2::{Digest, Sha256};

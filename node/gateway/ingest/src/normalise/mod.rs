@@ -10,7 +10,6 @@
 //! Numbers are read digit by digit, never through a float. A value with a single possible meaning is
 //! accepted, an ambiguous one is refused with the reason, and no value is changed silently.
 
-mod amount;
 mod event;
 mod fields;
 mod name;
@@ -21,11 +20,11 @@ mod rules_config;
 mod time;
 mod version;
 
-pub use amount::Amount;
 pub use event::{Event, EventId, Normalised};
-pub(crate) use name::{composed, trimmed};
+pub(crate) use name::composed;
 pub use rules::{Rules, RulesError};
 pub use rules_config::RulesConfig;
+pub use strandline_gateway::input::Amount;
 pub use time::{bound, format_time, parse_bound};
 pub use version::RulesVersion;
 

@@ -1,20 +1,9 @@
 //! Names of clients and metrics. Names that look the same are made equal.
 
-use super::amount::{Amount, digits_before_exponent};
 use super::excerpt;
 use super::fields::Value;
+use strandline_gateway::input::{Amount, digits_before_exponent, is_invisible, trimmed};
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
-
-/// Whether a character is invisible: zero-width characters, direction marks and byte order marks, which
-/// pasted text may contain.
-fn is_invisible(c: char) -> bool {
-    matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
-}
-
-/// Removes white space and invisible characters at both ends.
-pub(crate) fn trimmed(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || is_invisible(c))
-}
 
 /// Converts a name to its stored form: trimmed and composed (NFC).
 pub(crate) fn composed(text: &str) -> String {

@@ -6,10 +6,9 @@
 //! case, spaces and punctuation. `null` and blank text count as missing. If the selected field has an invalid
 //! value, the event is rejected; the next name is not tried.
 
-use super::amount::{Amount, digits_before_exponent, without_separators};
 use super::event::{Event, Normalised};
 use super::fields::{Fields, Value, is_alike};
-use super::name::{self, trimmed};
+use super::name;
 use super::nested::{self, DATA_FIELDS, Nested};
 use super::own_id::{self, IdNames};
 use super::rules_config::{RulesConfig, VersionedNames};
@@ -17,6 +16,7 @@ use super::time;
 use super::version::RulesVersion;
 use super::{Reason, Rejection, excerpt};
 use std::borrow::Cow;
+use strandline_gateway::input::{Amount, digits_before_exponent, trimmed, without_separators};
 
 /// Why a rule set is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

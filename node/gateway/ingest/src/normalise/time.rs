@@ -3,12 +3,12 @@
 //! Digits are read as a Unix time only if nobody would read them as a date: `20240115103000` is a morning in
 //! 2024, not a millisecond in the year 2611. `45306`, which is how a spreadsheet stores a day, is refused.
 
-use super::amount::{Amount, digits_before_exponent, is_number};
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::strtime::BrokenDownTime;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Timestamp, ToSpan};
 use std::borrow::Cow;
+use strandline_gateway::input::{Amount, digits_before_exponent, is_number};
 
 /// Numbers below this are seconds (up to the year 5138), others are milliseconds (from March 1973 on).
 const FIRST_MILLISECONDS: i128 = 100_000_000_000;

@@ -133,7 +133,7 @@ impl Processor {
                 Err(Failed::Because(error)) => match halves(&part) {
                     Some((first, second)) => parts.extend([second, first]),
                     None => {
-                        self.insist(&part[0], &extras, error).await?;
+                        self.retry_event(&part[0], &extras, error).await?;
                         mismatched_offsets
                             .extend(part[0].writes.iter().map(|write| (part[0].source, write.offset)));
                     }
@@ -195,7 +195,7 @@ impl Processor {
     }
 
     /// Retries a single event whose first attempt failed with `error`.
-    async fn insist(
+    async fn retry_event(
         &mut self,
         batch: &Batch,
         extras: &BTreeMap<(Source, i64), Extra>,
@@ -272,20 +272,20 @@ impl Processor {
             self.health.counts.dead_letters.inc();
             failed.writes[0].verdict = Verdict::Failed { event: event.clone(), error, attempts };
         }
-        if self.mark(failed.clone(), attempts).await? {
+        if self.write_until_accepted(failed.clone(), attempts).await? {
             return Ok(());
         }
         // The store may reject content that the failure record repeats. The event remains in its topics, so
         // it can be skipped.
         tracing::error!(id = %write.id, "the ingest store rejects the failure record of an event; skipping it");
         failed.writes.clear();
-        while !self.mark(failed.clone(), attempts).await? {}
+        while !self.write_until_accepted(failed.clone(), attempts).await? {}
         Ok(())
     }
 
     /// Retries a batch until the store accepts it. Returns false if the store rejected it `attempts` times
     /// while accepting other writes.
-    async fn mark(&mut self, batch: Batch, attempts: u32) -> Result<bool, Behind> {
+    async fn write_until_accepted(&mut self, batch: Batch, attempts: u32) -> Result<bool, Behind> {
         let batches: Arc<[Batch]> = Arc::new([batch]);
         let mut backoff = Backoff::new(self.retry.into());
         let mut refusals = 0;

@@ -1,4 +1,4 @@
-//! Event stores: one trait, two implementations, one contract (`tests/ingest_store`).
+//! Event stores: one trait, two implementations, one contract (`tests/contract.rs`).
 //!
 //! ```text
 //!  processor ─ Batch (writes, from, next) ─► plan (pure: what is new, what it adds) ─► one transaction:

@@ -136,7 +136,7 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         return next.run(request).await;
     }
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
-    let rule = rules::find(request.method(), route.as_deref());
+    let rule = rules::find(request.method(), route.as_deref(), &app.host);
     if rule == Rule::Open {
         return next.run(request).await;
     }

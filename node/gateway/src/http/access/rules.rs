@@ -1,14 +1,13 @@
 //! The right that each route needs: the same operations and resources as the Kafka request that does the
 //! same.
 
+use crate::app::Host;
+use crate::extension::Right;
 use crate::http::registry;
 use axum::extract::RawPathParams;
 use axum::http::{Method, Uri};
 use strandline_client::AclOperation::{self, Alter, Delete, Describe, Read, Write};
 use strandline_client::{AccessQuestion, AclResource};
-
-/// Topic of the ingest pipeline.
-const INGEST: &str = "ingest.events";
 
 /// Right that a route demands of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +24,8 @@ pub(super) enum Rule {
     Topics(AclOperation),
     /// The first operation on the group in the path, the second on each topic that the handler touches.
     Group(AclOperation, AclOperation),
-    Ingest(AclOperation),
+    /// The operation on this topic.
+    Topic(AclOperation, &'static str),
 }
 
 impl Rule {
@@ -73,18 +73,10 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("GET",    "/v1/cluster/partitions",                         Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/groups",                             Rule::Cluster(Describe)),
     ("GET",    "/v1/live",                                       Rule::Cluster(Describe)),
-    ("POST",   "/api/events",                                    Rule::Ingest(Write)),
-    ("GET",    "/api/events",                                    Rule::Ingest(Read)),
-    ("GET",    "/api/aggregations",                              Rule::Ingest(Read)),
-    ("POST",   "/register_event",                                Rule::Ingest(Write)),
-    ("GET",    "/get_status",                                    Rule::Ingest(Read)),
-    ("GET",    "/v1/demo",                                       Rule::Cluster(Describe)),
-    ("PUT",    "/v1/demo",                                       Rule::Cluster(Alter)),
-    ("DELETE", "/v1/demo",                                       Rule::Cluster(Alter)),
 ];
 
-/// Returns the rule of a route. One that the table lacks is only for administrators.
-pub(super) fn find(method: &Method, route: Option<&str>) -> Rule {
+/// Returns the rule of a route. One that neither the table nor an extension has is only for administrators.
+pub(super) fn find(method: &Method, route: Option<&str>, host: &Host) -> Rule {
     // There is no such path, which everybody may learn.
     let Some(route) = route else { return Rule::Open };
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
@@ -92,7 +84,11 @@ pub(super) fn find(method: &Method, route: Option<&str>) -> Rule {
         Some((.., rule)) => *rule,
         // The nodes check the caller's rights to subjects (`super::schemas`).
         None if registry::has_route(route) => Rule::LoggedIn,
-        None => Rule::Cluster(Alter),
+        None => match host.policy(method, route).map(|policy| policy.right) {
+            Some(Right::Cluster(operation)) => Rule::Cluster(operation),
+            Some(Right::Topic(operation, topic)) => Rule::Topic(operation, topic),
+            None => Rule::Cluster(Alter),
+        },
     }
 }
 
@@ -104,7 +100,7 @@ pub(super) fn questions(rule: Rule, uri: &Uri, path: &RawPathParams) -> Vec<Acce
     match rule {
         Rule::Open | Rule::Page | Rule::LoggedIn => Vec::new(),
         Rule::Cluster(operation) => ask(operation, AclResource::Cluster, String::new()),
-        Rule::Ingest(operation) => ask(operation, AclResource::Topic, INGEST.to_owned()),
+        Rule::Topic(operation, topic) => ask(operation, AclResource::Topic, topic.to_owned()),
         // Without a topic here, those of the events count, or the default topic: the handler knows.
         Rule::Topics(operation) => match in_path("topic").or_else(|| in_query(uri, "topic")) {
             Some(topic) => ask(operation, AclResource::Topic, topic),
@@ -149,7 +145,8 @@ mod tests {
                 route,
                 axum::routing::any(
                     async |method: Method, uri: Uri, path: RawPathParams, matched: MatchedPath| {
-                        let questions = questions(find(&method, Some(matched.as_str())), &uri, &path);
+                        let questions =
+                            questions(find(&method, Some(matched.as_str()), &Host::default()), &uri, &path);
                         questions
                             .iter()
                             .map(|q| format!("{} {} {}", q.operation, q.resource, q.name))
@@ -181,7 +178,7 @@ mod tests {
         assert_eq!(asked("GET", "/v1/topics/a/records?topic=b", records).await, "read topic a");
         assert_eq!(asked("POST", "/produce?topic=a%2Eb", "/produce").await, "write topic a.b");
         assert_eq!(asked("POST", "/produce", "/produce").await, "", "the events may name topics");
-        assert_eq!(find(&Method::PATCH, Some("/v1/topics")), Rule::Cluster(Alter));
-        assert_eq!(find(&Method::PUT, Some("/contexts/{context}/mode/")), Rule::LoggedIn);
+        assert_eq!(find(&Method::PATCH, Some("/v1/topics"), &Host::default()), Rule::Cluster(Alter));
+        assert_eq!(find(&Method::PUT, Some("/contexts/{context}/mode/"), &Host::default()), Rule::LoggedIn);
     }
 }

@@ -12,6 +12,8 @@
 //! do not return together.
 
 use super::{Admission, Refusal, SECONDS};
+use crate::app::Host;
+use crate::extension::Traffic;
 use crate::http::problem::Problem;
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -21,8 +23,8 @@ use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Routes that are refused early: writes of single events, which arrive in large numbers.
-const ROUTES: [&str; 3] = ["/produce", "/api/events", "/register_event"];
+/// The gateway's route that is refused early: writes of single events arrive in large numbers.
+const PRODUCE: &str = "/produce";
 
 /// The refusal of a write, ready to be sent.
 pub(crate) struct EarlyRefusal {
@@ -48,11 +50,14 @@ impl PreparedBodies {
 
 impl Admission {
     /// Refuses a write if no slot is free. `None`: handle the request normally.
-    pub(crate) fn refuse_early(&self, method: &Method, path: &str) -> Option<EarlyRefusal> {
+    pub(crate) fn refuse_early(&self, method: &Method, path: &str, host: &Host) -> Option<EarlyRefusal> {
         if self.writes.left() > 0 || *method != Method::POST {
             return None;
         }
-        let route = ROUTES.into_iter().find(|route| *route == path)?;
+        let route = match path {
+            PRODUCE => PRODUCE,
+            _ => host.policy("POST", path).filter(|policy| policy.traffic == Some(Traffic::Produced))?.path,
+        };
         let wait = self.count(Refusal::Requests);
         self.crowd();
         let seconds = wait.as_secs() + 1;

@@ -73,7 +73,7 @@ fn clients_are_identified_by_the_configured_header_or_their_address() {
 #[test]
 fn a_write_without_a_free_slot_is_refused_early() {
     let admission = Admission::new(&config());
-    let come = |method: Method, path: &str| admission.refuse_early(&method, path);
+    let come = |method: Method, path: &str| admission.refuse_early(&method, path, &crate::Host::default());
     assert!(come(Method::POST, "/produce").is_none());
     let slots = [(); 2].map(|()| admission.admit(&parts(&[]), Class::Write, 0).unwrap());
     assert!(come(Method::GET, "/produce").is_none() && come(Method::POST, "/v1/topics").is_none());

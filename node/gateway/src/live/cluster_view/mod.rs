@@ -14,7 +14,7 @@ use super::documents::{
 use super::events::{Event, EventKind, of_topics};
 use super::health;
 use super::meters::Reading;
-use crate::ingest::NextOffsets;
+use crate::extension::NextOffsets;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

@@ -17,9 +17,9 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom}
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_gateway::ingest::normalise::{Rules, RulesVersion};
-use strandline_gateway::ingest::otlp;
 use strandline_gateway::input::{CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Rows};
+use strandline_ingest::normalise::{Rules, RulesVersion};
+use strandline_ingest::otlp;
 use tokio::sync::mpsc;
 
 /// How to name the encoding, for messages.
@@ -319,7 +319,7 @@ impl<'de, F: FnMut(&str) -> io::Result<()>> Visitor<'de> for ForEach<F> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strandline_gateway::ingest::normalise::RulesConfig;
+    use strandline_ingest::normalise::RulesConfig;
 
     fn events_of(text: &str, columns: &Columns) -> Result<Vec<String>, String> {
         let mut all = Vec::new();

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use strandline_gateway::ingest::normalise::{EventId, Rules};
+use strandline_ingest::normalise::{EventId, Rules};
 
 /// Events that are compared, which bounds time and memory.
 const COMPARED: usize = 100_000;
@@ -57,7 +57,7 @@ impl<'a> Merged<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strandline_gateway::ingest::normalise::RulesConfig;
+    use strandline_ingest::normalise::RulesConfig;
 
     #[test]
     fn only_different_events_with_one_identity_are_worth_a_warning() {

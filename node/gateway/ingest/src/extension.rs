@@ -1,0 +1,114 @@
+//! The pipeline as an extension of a gateway.
+
+use crate::config::IngestConfig;
+use crate::pipeline::Ingest;
+use crate::{http, metrics};
+use axum::Router;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use strandline_client::Client;
+use strandline_gateway::AppState;
+use strandline_gateway::extension::{GatewayExtension, Latency, NextOffsets, RoutePolicy};
+use strandline_metrics::Page;
+use tokio_util::sync::CancellationToken;
+use utoipa::OpenApi;
+
+/// The pipeline and its routes, to be mounted in a gateway ([`strandline_gateway::Host::extensions`]).
+#[derive(Debug)]
+pub struct IngestExtension(Option<Arc<Ingest>>);
+
+impl IngestExtension {
+    /// Creates the pipeline, which contacts nothing before the gateway serves. Without a store in `config` there is
+    /// none, and the routes answer with 503.
+    ///
+    /// # Errors
+    /// The first invalid key of the configuration, and why it is invalid.
+    pub fn new(config: IngestConfig, client: Client) -> Result<Self, String> {
+        let ingest = config.store.clone().map(|location| Ingest::new(config, location, client));
+        ingest.transpose().map(IngestExtension)
+    }
+}
+
+impl GatewayExtension for IngestExtension {
+    fn routes(&self) -> Router<AppState> {
+        http::routes(self.0.clone())
+    }
+
+    fn policies(&self) -> &'static [RoutePolicy] {
+        http::POLICIES
+    }
+
+    fn openapi(&self) -> utoipa::openapi::OpenApi {
+        http::Api::openapi()
+    }
+
+    fn problems(&self) -> &'static [(&'static str, &'static str)] {
+        http::PROBLEMS
+    }
+
+    fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if let Some(ingest) = self.0.clone() {
+                ingest.run(stop).await;
+            }
+        })
+    }
+
+    fn gather(&self, page: &mut Page) {
+        if let Some(ingest) = &self.0 {
+            metrics::gather(ingest, page);
+        }
+    }
+
+    fn write_latency(&self) -> Option<&Latency> {
+        Some(&self.0.as_ref()?.enqueued)
+    }
+
+    fn reader(&self) -> Option<(&'static str, NextOffsets)> {
+        self.0.as_ref()?.private_store()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::body::{Body, to_bytes};
+    use axum::http::Request;
+    use futures::FutureExt;
+    use serde_json::Value;
+    use std::io::ErrorKind;
+    use strandline_gateway::{App, GatewayConfig, Host};
+    use tower::ServiceExt;
+
+    #[tokio::test]
+    async fn every_route_has_a_policy_and_is_in_the_documentation_of_the_gateway() {
+        let refuse = Arc::new(|_| async { Err(ErrorKind::ConnectionRefused.into()) }.boxed());
+        let client = Client::builder().bootstrap("node:7070").connector(refuse).build().unwrap();
+        let extension = IngestExtension::new(IngestConfig::default(), client.clone()).unwrap();
+        let host = Host { extensions: vec![Arc::new(extension)], ..Host::default() };
+        let router =
+            strandline_gateway::http::routes(App::new(GatewayConfig::default(), client, host).unwrap());
+        let response =
+            router.oneshot(Request::get("/openapi.json").body(Body::empty()).unwrap()).await.unwrap();
+        let json = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        let api: Value = serde_json::from_slice(&json).unwrap();
+
+        let mut routes = 0;
+        for path in http::Api::openapi().paths.paths.keys() {
+            for (method, operation) in api["paths"][path].as_object().unwrap() {
+                let is_its =
+                    |policy: &RoutePolicy| policy.path == path && policy.method.eq_ignore_ascii_case(method);
+                assert!(http::POLICIES.iter().any(is_its), "{method} {path} has no policy");
+                assert_eq!(operation["responses"]["default"]["description"], "A problem");
+                routes += 1;
+            }
+        }
+        assert_eq!(routes, http::POLICIES.len());
+        for rest in std::str::from_utf8(&json).unwrap().split("\"$ref\":\"#").skip(1) {
+            let pointer = rest.split('"').next().unwrap();
+            assert!(api.pointer(pointer).is_some(), "{pointer}");
+        }
+        // If two types had the same schema name, one would overwrite the other.
+        assert!(api["components"]["schemas"]["IngestPartition"]["properties"]["processedOffset"].is_object());
+    }
+}

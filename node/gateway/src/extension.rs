@@ -1,0 +1,96 @@
+//! Routes and background work that a gateway serves without knowing them, such as the ingest pipeline.
+//!
+//! An extension implements [`GatewayExtension`] and is listed in [`Host::extensions`](crate::Host::extensions). Its
+//! handlers take [`extract`](crate::http::extract)'s requests, answer with a
+//! [`Problem`](crate::http::problem::Problem) on errors, and may use the functions of this module.
+
+pub use crate::http::idempotency::once_per_key;
+pub use crate::http::nesting::is_readable;
+pub use crate::metrics::Latency;
+pub use crate::schema_work::run as run_schema_work;
+
+use crate::app::AppState;
+use axum::Router;
+use futures::future::BoxFuture;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use strandline_client::AclOperation;
+use strandline_metrics::Page;
+use tokio_util::sync::CancellationToken;
+
+/// A set of routes and the work behind them. Its requests pass the same checks of logins, admission control and
+/// metrics as the gateway's own.
+pub trait GatewayExtension: Debug + Send + Sync {
+    /// The routes. A path that the gateway or another extension has too panics at the start.
+    fn routes(&self) -> Router<AppState>;
+
+    /// The policy of each route. A route without one is only for administrators.
+    fn policies(&self) -> &'static [RoutePolicy];
+
+    /// The description of the routes, which becomes part of `/openapi.json` and `/docs`.
+    fn openapi(&self) -> utoipa::openapi::OpenApi;
+
+    /// Problem types that only these routes answer with, each with its status and meaning, for `/docs`.
+    fn problems(&self) -> &'static [(&'static str, &'static str)];
+
+    /// Runs background work until `stop`. That comes after the gateway's last answer, so requests may wait for
+    /// this work.
+    fn run(self: Arc<Self>, _stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
+    /// Ends the work that requests have started. Called when the gateway begins to stop; it waits for a few
+    /// seconds.
+    fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    /// Adds the extension's metrics to `/metrics`.
+    fn gather(&self, _page: &mut Page) {}
+
+    /// Times from the arrival of events until they were durable, for the dashboard.
+    fn write_latency(&self) -> Option<&Latency> {
+        None
+    }
+
+    /// Name and offsets of a reader that is not in a consumer group. The dashboard shows it among the groups.
+    fn reader(&self) -> Option<(&'static str, NextOffsets)> {
+        None
+    }
+}
+
+/// Next offsets by topic id and partition.
+pub type NextOffsets = BTreeMap<([u8; 16], i32), i64>;
+
+/// The checks and limits that apply to a route of an extension.
+#[derive(Clone, Copy, Debug)]
+pub struct RoutePolicy {
+    /// The method, in upper case.
+    pub method: &'static str,
+    /// The path, as the router has it.
+    pub path: &'static str,
+    /// The right that callers need.
+    pub right: Right,
+    /// The quota that the route's bytes count for. Under overload, a `POST` with [`Traffic::Produced`] is refused
+    /// before routing.
+    pub traffic: Option<Traffic>,
+}
+
+/// An operation on a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// On the cluster.
+    Cluster(AclOperation),
+    /// On the topic with this name.
+    Topic(AclOperation, &'static str),
+}
+
+/// The direction in which a request moves events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Traffic {
+    /// The request's body has events.
+    Produced,
+    /// The answer's body has events.
+    Consumed,
+}
