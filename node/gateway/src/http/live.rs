@@ -70,28 +70,40 @@ pub(crate) async fn stream(
     Ok((headers, [("x-accel-buffering", "no")], Body::from_stream(body)).into_response())
 }
 
-/// Query parameters of the topic list.
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct TopicsParams {
-    /// Page number, from 0.
-    #[serde(default)]
-    page: usize,
-    /// Entries per page; 50 by default.
-    #[param(minimum = 1, maximum = 1000)]
-    size: Option<usize>,
-    /// Only topics whose name contains this text.
-    #[serde(default)]
-    search: String,
+/// Defines the query parameters and the page of a list. It is a macro because each list has its own name for the
+/// entries in JSON and OpenAPI, and because serde cannot flatten parameters and also refuse unknown ones.
+macro_rules! list {
+    ($page:ident { $entries:ident: $entry:ident }, $params:ident { $($filters:tt)* }) => {
+        #[derive(Debug, Deserialize, IntoParams)]
+        #[into_params(parameter_in = Query)]
+        #[serde(deny_unknown_fields)]
+        pub(crate) struct $params {
+            /// Page number, from 0.
+            #[serde(default)]
+            page: usize,
+            /// Entries per page; 50 by default.
+            #[param(minimum = 1, maximum = 1000)]
+            size: Option<usize>,
+            $($filters)*
+        }
+
+        #[derive(Serialize, ToSchema)]
+        pub(crate) struct $page {
+            total: usize,
+            page: usize,
+            $entries: Vec<$entry>,
+        }
+    };
 }
 
-#[derive(Serialize, ToSchema)]
-pub(crate) struct TopicsPage {
-    total: usize,
-    page: usize,
-    topics: Vec<TopicSummary>,
-}
+list!(
+    TopicsPage { topics: TopicSummary },
+    TopicsParams {
+        /// Only topics whose name contains this text.
+        #[serde(default)]
+        search: String,
+    }
+);
 
 /// List topics with their rates, one page at a time
 #[utoipa::path(
@@ -114,24 +126,14 @@ pub(crate) async fn topics(
     Ok(Json(TopicsPage { total, page: params.page, topics }))
 }
 
-/// Query parameters of the partition list.
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PartitionsParams {
-    /// Page number, from 0.
-    #[serde(default)]
-    page: usize,
-    /// Entries per page; 50 by default.
-    #[param(minimum = 1, maximum = 1000)]
-    size: Option<usize>,
+list!(PartitionsPage { partitions: PartitionRow }, PartitionsParams {
     /// Only partitions of this topic.
     topic: Option<String>,
     /// Only partitions with a replica on this node.
     node: Option<u64>,
     /// Only partitions in this state.
     state: Option<PartitionState>,
-}
+});
 
 /// Unhealthy states of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, ToSchema)]
@@ -139,13 +141,6 @@ pub(crate) struct PartitionsParams {
 pub(crate) enum PartitionState {
     UnderReplicated,
     Leaderless,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(crate) struct PartitionsPage {
-    total: usize,
-    page: usize,
-    partitions: Vec<PartitionRow>,
 }
 
 /// List partitions with leaders, replicas and queues, one page at a time
@@ -175,28 +170,14 @@ pub(crate) async fn partitions(
     Ok(Json(PartitionsPage { total, page: params.page, partitions }))
 }
 
-/// Query parameters of the group list.
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct GroupsParams {
-    /// Page number, from 0.
-    #[serde(default)]
-    page: usize,
-    /// Entries per page; 50 by default.
-    #[param(minimum = 1, maximum = 1000)]
-    size: Option<usize>,
-    /// Only groups whose name contains this text.
-    #[serde(default)]
-    search: String,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(crate) struct GroupsPage {
-    total: usize,
-    page: usize,
-    groups: Vec<GroupSummary>,
-}
+list!(
+    GroupsPage { groups: GroupSummary },
+    GroupsParams {
+        /// Only groups whose name contains this text.
+        #[serde(default)]
+        search: String,
+    }
+);
 
 /// List consumer groups with their lag, one page at a time
 ///
