@@ -238,7 +238,9 @@ impl Inner {
     fn roll_by_time(&mut self, shared: &Shared, tp: TopicPartition, now_ms: i64, ages: Option<Ages>) {
         let Some(active) = self.active().filter(|active| active.bytes > 0) else { return };
         // A segment whose records have all expired is closed, so that it can be deleted.
-        if age_ms(now_ms, active.first_append_ms) >= self.config.roll_ms() || self.has_expired(active, ages) {
+        if age_ms(now_ms, active.first_append_ms) >= self.config.roll_ms(tp, active.base)
+            || self.has_expired(active, ages)
+        {
             self.close_active(shared, tp);
         }
     }
@@ -271,7 +273,7 @@ mod tests {
     use crate::checkpoint;
     use crate::config::StoreConfig;
     use crate::disk::{Disk, PatientReads, SimDisk};
-    use crate::log::testing::batch_at;
+    use crate::log::testing::{batch_at, open_store, partition};
     use crate::store::Store;
     use crate::worker::ManualHost;
     use std::path::Path;
@@ -321,5 +323,38 @@ mod tests {
         let log = append(&store, NOW + 300);
         store.maintain(Some(NOW + 300), |_| true);
         assert_eq!((log.log_start(), log.log_end()), (Offset(3), Offset(3)));
+    }
+
+    #[test]
+    fn segments_roll_early_by_a_jitter_that_follows_from_partition_and_base_offset() {
+        let open = |number, segment_jitter_ms| {
+            let (store, ..) = open_store(&SimDisk::new(1));
+            let config = LogConfig { segment_ms: 100, segment_jitter_ms, ..LogConfig::default() };
+            let log = store.open_log(partition(number), &config).unwrap();
+            log.append_as_leader(&batch_at(0, 1, 5), LeaderEpoch(1), 1_000).unwrap();
+            (store, log)
+        };
+        // With one record per millisecond, the records of a closed segment tell its age.
+        let ages = |number, jitter_ms| {
+            let (_store, log) = open(number, jitter_ms);
+            for now_ms in 1_001..1_500 {
+                log.append_as_leader(&batch_at(0, 1, 5), LeaderEpoch(1), now_ms).unwrap();
+            }
+            let segments = log.lock().segments.clone();
+            segments.iter().take(4).map(|segment| segment.end.get() - segment.base.get()).collect::<Vec<_>>()
+        };
+        assert_eq!(ages(0, 0), [100; 4]);
+        let jittered = ages(0, 40);
+        assert!(jittered.iter().all(|age| (61..=100).contains(age)), "{jittered:?}");
+        assert!(jittered.iter().any(|age| *age != jittered[0]), "each segment has its own jitter");
+        assert_eq!(ages(0, 40), jittered);
+        assert_ne!(ages(1, 40), jittered);
+        assert!(ages(0, u64::MAX).iter().all(|age| (1..=100).contains(age)));
+        // A segment without further appends is closed at the same age.
+        let (store, log) = open(0, 40);
+        for (age, is_closed) in [(jittered[0] - 1, false), (jittered[0], true)] {
+            store.maintain(Some(1_000 + age), |_| true);
+            assert_eq!(log.lock().active().is_none(), is_closed, "after {age} ms");
+        }
     }
 }

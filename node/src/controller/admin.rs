@@ -239,7 +239,7 @@ impl Controller {
             return Ok(());
         }
         self.drop_unsupported(&image, &mut set);
-        unset.retain(|key| known.configs.contains_key(key) || configs::has_effect(key, ""));
+        unset.retain(|key| known.configs.contains_key(key) || !configs::is_optional(key, ""));
         let alter = Command::AlterTopicConfigs { topic, set, unset };
         match mark_inherited(&image, topic, &inherited) {
             Some(mark) => self.propose_all(vec![alter, mark]).await,
@@ -247,12 +247,12 @@ impl Controller {
         }
     }
 
-    /// Removes settings without effect while nodes of an earlier version may be in the cluster. Those nodes
+    /// Removes optional settings while nodes of an earlier version may be in the cluster. Those nodes
     /// would refuse the whole command, and the others would apply it.
     fn drop_unsupported(&self, image: &Image, set: &mut TopicConfigs) {
         set.retain(|key, value| {
             let is_supported = configs::since(key, Some(value)) <= image.metadata_version;
-            let kept = is_supported || configs::has_effect(key, value);
+            let kept = is_supported || !configs::is_optional(key, value);
             if !kept {
                 tracing::warn!("{key}={value} has no effect, and is not stored until all nodes are upgraded");
             }

@@ -205,9 +205,8 @@ fn every_default_is_a_value_that_its_key_accepts_and_the_table_is_sorted() {
     assert!(configs::TOPIC_CONFIGS.is_sorted_by(|a, b| a.name < b.name));
     assert!(configs::STORED_CONFIGS.is_sorted_by(|a, b| a.name < b.name));
     assert!(configs::has_effect("retention.ms", "1") && configs::has_effect("compression.type", "producer"));
-    assert!(
-        !configs::has_effect("segment.jitter.ms", "0") && !configs::has_effect("compression.type", "zstd")
-    );
+    assert!(!configs::has_effect("preallocate", "true") && !configs::has_effect("compression.type", "zstd"));
+    assert!(configs::is_optional("segment.jitter.ms", "5") && !configs::is_optional("segment.ms", "5"));
 }
 
 #[test]
@@ -224,6 +223,7 @@ fn settings_combine_defaults_and_configured_values() {
         retention_bytes: None,
         retention_ms: Some(604_800_000),
         segment_bytes: 1 << 30,
+        segment_jitter_ms: 0,
         segment_ms: 604_800_000,
     };
     assert_eq!(
@@ -260,6 +260,14 @@ fn keys_that_a_topic_does_not_set_use_the_nodes_defaults() {
     let defaults = configs(&[("retention.ms", "-1"), ("segment.ms", "5")]);
     let settings = TopicSettings::with_defaults(&configs(&[("segment.ms", "7")]), &defaults, 3);
     assert_eq!((settings.log.retention_ms, settings.log.segment_ms), (None, 7));
+}
+
+#[test]
+fn a_stored_jitter_that_is_not_a_valid_number_counts_as_none() {
+    for (stored, jitter_ms) in [("250", 250), ("-1", 0), ("soon", 0)] {
+        let configs = [("segment.jitter.ms".into(), stored.into())].into();
+        assert_eq!(TopicSettings::from_configs(&configs, 3).log.segment_jitter_ms, jitter_ms);
+    }
 }
 
 #[test]

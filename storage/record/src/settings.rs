@@ -1,6 +1,7 @@
 //! Choices of producers and topics that every layer understands, from the client's protocol to the log.
 
 use crate::batch::TimestampType;
+use crate::ids::{Offset, TopicPartition};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,6 +70,8 @@ pub struct LogConfig {
     pub segment_bytes: u64,
     /// Age of its first batch at which a segment is rolled (`segment.ms`).
     pub segment_ms: i64,
+    /// Upper bound of the time by which a segment is rolled earlier (`segment.jitter.ms`).
+    pub segment_jitter_ms: u64,
     /// Bytes between two entries of the sparse index (`index.interval.bytes`).
     pub index_interval_bytes: u32,
     /// Age at which segments are deleted, by the timestamp of their newest record (`retention.ms`). The time
@@ -98,6 +101,7 @@ impl Default for LogConfig {
         LogConfig {
             segment_bytes: i32::MAX as u64,
             segment_ms: i64::MAX,
+            segment_jitter_ms: 0,
             index_interval_bytes: 4096,
             retention_ms: None,
             retention_bytes: None,
@@ -112,8 +116,26 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// Age of its first batch at which a segment is rolled, with regard to compaction.
-    pub fn roll_ms(&self) -> i64 {
-        self.compaction.map_or(self.segment_ms, |compaction| self.segment_ms.min(compaction.max_lag_ms))
+    /// Age of its first batch at which the segment with this base offset is rolled, with regard to compaction and
+    /// jitter. The jitter is a hash instead of a random number, so a restart does not change it.
+    pub fn roll_ms(&self, tp: TopicPartition, base: Offset) -> i64 {
+        let age =
+            self.compaction.map_or(self.segment_ms, |compaction| self.segment_ms.min(compaction.max_lag_ms));
+        // As in Kafka, the jitter stays below the age, so a segment is never due at once.
+        let range = self.segment_jitter_ms.min(age.max(0) as u64);
+        if range == 0 {
+            return age;
+        }
+        let (high, low) = tp.topic.0.as_u64_pair();
+        let hash = [high, low, tp.partition.get() as u64, base.get() as u64].into_iter().fold(0, mix);
+        age - (hash % range) as i64
     }
+}
+
+/// Adds a word to a hash, with the finalizer of SplitMix64.
+fn mix(hash: u64, word: u64) -> u64 {
+    let x = (hash ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ (x >> 31)
 }

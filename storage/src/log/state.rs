@@ -276,12 +276,12 @@ impl Inner {
         true
     }
 
-    fn must_roll(&self, bytes: u64, end: Offset, now_ms: i64) -> bool {
+    fn must_roll(&self, tp: TopicPartition, bytes: u64, end: Offset, now_ms: i64) -> bool {
         let Some(active) = self.active() else { return true };
         active.bytes > 0
             && (active.bytes + bytes > self.config.segment_bytes
                 || end.get() - active.base.get() > i64::from(i32::MAX)
-                || age_ms(now_ms, active.first_append_ms) >= self.config.roll_ms())
+                || age_ms(now_ms, active.first_append_ms) >= self.config.roll_ms(tp, active.base))
     }
 
     /// Starts a new active segment.
@@ -339,7 +339,7 @@ impl Inner {
     ) -> Result<(), StorageFault> {
         let (first, last) = (headers[0], headers[headers.len() - 1]);
         self.load(shared, tp)?;
-        let roll = self.must_roll(bytes.len() as u64, last.next_offset(), now_ms);
+        let roll = self.must_roll(tp, bytes.len() as u64, last.next_offset(), now_ms);
         let file = if roll {
             self.begin_segment(shared, tp, first.base_offset(), now_ms, LeftOver::Drop)
         } else {

@@ -32,6 +32,8 @@ pub struct ConfigKey {
     pub documentation: &'static str,
     /// Whether Kafka's clients can append to the value and subtract from it.
     pub is_list: bool,
+    /// Set for a key that had no effect in an earlier release, see [`is_optional`].
+    is_optional: bool,
     /// The smallest number that Kafka accepts, if that is below the minimum of `kind`. Kafka's clients get the
     /// minimum instead of an error.
     pub kafka_min: Option<i64>,
@@ -93,6 +95,11 @@ pub fn has_effect(key: &str, value: &str) -> bool {
         COMPRESSION_TYPE => value == "producer",
         key => TOPIC_CONFIGS.iter().any(|row| row.name == key),
     }
+}
+
+/// Whether a request succeeds without this setting while the cluster's metadata version is too old for it.
+pub fn is_optional(key: &str, value: &str) -> bool {
+    !has_effect(key, value) || row(key).is_some_and(|row| row.is_optional)
 }
 
 /// Returns the first metadata version whose `apply` accepts a change of `key` to `value`, or its removal. Every

@@ -31,49 +31,64 @@ const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "
 /// depend on an earlier one.
 pub const TOPIC_CONFIGS: &[ConfigKey] = &[
     key(CLEANUP_POLICY, V::V1, Choice(&["delete", "compact", "compact,delete", "delete,compact"]), "delete")
-        .doc("What happens to old segments. delete: removed once they exceed the retention time or \
+        .doc(
+            "What happens to old segments. delete: removed once they exceed the retention time or \
             size. compact: only the last record of each key is kept; records without a key are refused. \
-            Both can be combined.")
+            Both can be combined.",
+        )
         .list()
         .synonym("log.cleanup.policy")
         .fill(|s, v| {
             s.deletes = v.contains("delete");
             s.log.compaction = v.contains("compact").then(CompactionConfig::default);
         }),
-    key(COMPRESSION_TYPE, V::V1, Choice(CODECS), "producer")
-        .doc("Batches are stored as the producer compressed them. Values other than producer are \
-            stored without effect."),
-    key(KEY_SCHEMA_VALIDATION, V::V5, Boolean, "false")
-        .doc("Whether records are refused unless their key is null or has the id of a schema that is registered \
-            under the subject of confluent.key.subject.name.strategy. Only the id is checked, not the data."),
-    key(KEY_SUBJECT_NAME_STRATEGY, V::V5, Choice(STRATEGIES), TOPIC_NAME)
-        .doc("The subject of the keys' schemas. TopicNameStrategy: TOPIC-key. RecordNameStrategy: the full name \
-            of the schema's record. TopicRecordNameStrategy: TOPIC- and that name."),
-    key(VALUE_SCHEMA_VALIDATION, V::V5, Boolean, "false")
-        .doc("Whether records are refused unless their value is null or has the id of a schema that is registered \
-            under the subject of confluent.value.subject.name.strategy. Only the id is checked, not the data."),
-    key(VALUE_SUBJECT_NAME_STRATEGY, V::V5, Choice(STRATEGIES), TOPIC_NAME)
-        .doc("The subject of the values' schemas. TopicNameStrategy: TOPIC-value. RecordNameStrategy: the full \
-            name of the schema's record. TopicRecordNameStrategy: TOPIC- and that name."),
+    key(COMPRESSION_TYPE, V::V1, Choice(CODECS), "producer").doc(
+        "Batches are stored as the producer compressed them. Values other than producer are \
+            stored without effect.",
+    ),
+    key(KEY_SCHEMA_VALIDATION, V::V5, Boolean, "false").doc(
+        "Whether records are refused unless their key is null or has the id of a schema that is \
+            registered under the subject of confluent.key.subject.name.strategy. Only the id is checked, \
+            not the data.",
+    ),
+    key(KEY_SUBJECT_NAME_STRATEGY, V::V5, Choice(STRATEGIES), TOPIC_NAME).doc(
+        "The subject of the keys' schemas. TopicNameStrategy: TOPIC-key. RecordNameStrategy: the full \
+            name of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
+    ),
+    key(VALUE_SCHEMA_VALIDATION, V::V5, Boolean, "false").doc(
+        "Whether records are refused unless their value is null or has the id of a schema that is \
+            registered under the subject of confluent.value.subject.name.strategy. Only the id is checked, \
+            not the data.",
+    ),
+    key(VALUE_SUBJECT_NAME_STRATEGY, V::V5, Choice(STRATEGIES), TOPIC_NAME).doc(
+        "The subject of the values' schemas. TopicNameStrategy: TOPIC-value. RecordNameStrategy: the full \
+            name of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
+    ),
     key(DEDUP_KEY, V::V1, ConfigKind::DedupKey, "none")
-        .doc("Which part of a record identifies duplicates. key: the record's key. header:NAME: \
+        .doc(
+            "Which part of a record identifies duplicates. key: the record's key. header:NAME: \
             the value of the first header with that name. A duplicate in the same partition within \
             dedup.window.ms is not appended, and its sender gets the offset of the first record. Records \
-            without this part are always appended. Cannot be combined with compaction.")
+            without this part are always appended. Cannot be combined with compaction.",
+        )
         .fill(|s, v| s.log.dedup = dedup_key(v).map(|key| DedupConfig { key, window_ms: 0 })),
     key("dedup.window.ms", V::V1, at_least(1), "86400000")
-        .doc("Time in milliseconds for which an idempotency key (dedup.key) is remembered after \
+        .doc(
+            "Time in milliseconds for which an idempotency key (dedup.key) is remembered after \
             its record. Shorter if the record is removed earlier, or if there are more keys than the \
-            broker's dedup.max.keys; slightly longer after a restart.")
+            broker's dedup.max.keys; slightly longer after a restart.",
+        )
         .fill(|s, v| {
             if let Some(dedup) = &mut s.log.dedup {
                 dedup.window_ms = number(v);
             }
         }),
     key("delete.retention.ms", V::V1, at_least(0), "86400000")
-        .doc("Time in milliseconds for which a tombstone (a record without a value) is kept after \
+        .doc(
+            "Time in milliseconds for which a tombstone (a record without a value) is kept after \
             compaction has removed the records that it deletes. A consumer that reads everything within \
-            this time sees the deletion.")
+            this time sees the deletion.",
+        )
         .synonym("log.cleaner.delete.retention.ms")
         .fill(|s, v| {
             if let Some(compaction) = &mut s.log.compaction {
@@ -81,9 +96,11 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             }
         }),
     key(FLUSH, V::V1, Choice(&["ack", "interval", "os"]), "ack")
-        .doc("When records are made durable. ack: before they are acknowledged, on every in-sync \
+        .doc(
+            "When records are made durable. ack: before they are acknowledged, on every in-sync \
             replica. interval: every flush.ms. os: when the operating system writes them. With interval and \
-            os, a power loss on all in-sync replicas at once can lose acknowledged records.")
+            os, a power loss on all in-sync replicas at once can lose acknowledged records.",
+        )
         .node_default(Agreed, "log.flush.mode")
         .fill(|s, v| {
             s.log.flush = match v {
@@ -104,8 +121,10 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         .synonym("log.index.interval.bytes")
         .fill(|s, v| s.log.index_interval_bytes = number(v) as u32),
     key(MAX_COMPACTION_LAG_MS, V::V1, at_least(1), "9223372036854775807")
-        .doc("Longest time in milliseconds for which a record waits for compaction, even if there \
-            is little to compact.")
+        .doc(
+            "Longest time in milliseconds for which a record waits for compaction, even if there \
+            is little to compact.",
+        )
         .synonym("log.cleaner.max.compaction.lag.ms")
         .fill(|s, v| {
             if let Some(compaction) = &mut s.log.compaction {
@@ -113,14 +132,18 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             }
         }),
     key(MAX_MESSAGE_BYTES, V::V1, between(1024, 60 << 20), "1048588")
-        .doc("Largest accepted record batch in bytes, compressed and including its header. At most \
-            60 MiB, because requests are limited to 64 MiB.")
+        .doc(
+            "Largest accepted record batch in bytes, compressed and including its header. At most \
+            60 MiB, because requests are limited to 64 MiB.",
+        )
         .kafka_min(0)
         .node_default(Local, "message.max.bytes")
         .fill(|s, v| s.log.max_message_bytes = number(v) as usize),
     key("message.timestamp.type", V::V1, Choice(&["CreateTime", "LogAppendTime"]), "CreateTime")
-        .doc("Whether records keep the producer's timestamp (CreateTime) or get the leader's when \
-            appended (LogAppendTime).")
+        .doc(
+            "Whether records keep the producer's timestamp (CreateTime) or get the leader's when \
+            appended (LogAppendTime).",
+        )
         .node_default(Local, "log.message.timestamp.type")
         .fill(|s, v| {
             s.log.message_timestamp_type = match v {
@@ -130,9 +153,11 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             }
         }),
     key("min.cleanable.dirty.ratio", V::V1, Ratio, "0.5")
-        .doc("A partition is compacted when more than this fraction of its closed segments has not \
+        .doc(
+            "A partition is compacted when more than this fraction of its closed segments has not \
             been compacted yet. Lower values cost more disk work, higher values leave more superseded \
-            records.")
+            records.",
+        )
         .synonym("log.cleaner.min.cleanable.ratio")
         .fill(|s, v| {
             if let Some(compaction) = &mut s.log.compaction {
@@ -148,19 +173,25 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             }
         }),
     key(MIN_INSYNC_REPLICAS, V::V1, between(1, 1000), "2")
-        .doc("In-sync replicas needed to accept and acknowledge writes with acks=all. Limited to \
-            the number of replicas, so it is 1 for a topic with one replica.")
+        .doc(
+            "In-sync replicas needed to accept and acknowledge writes with acks=all. Limited to \
+            the number of replicas, so it is 1 for a topic with one replica.",
+        )
         .node_default(Agreed, "min.insync.replicas")
         .fill(|s, v| s.min_insync_replicas = number(v) as usize),
     key(RETENTION_BYTES, V::V1, at_least(-1), "-1")
-        .doc("The oldest segments are removed while the partition is larger than this many bytes; \
-            -1: no limit.")
+        .doc(
+            "The oldest segments are removed while the partition is larger than this many bytes; \
+            -1: no limit.",
+        )
         .kafka_min(i64::MIN)
         .node_default(Local, "log.retention.bytes")
         .fill(|s, v| s.log.retention_bytes = u64::try_from(number(v)).ok().filter(|_| s.deletes)),
     key(RETENTION_MS, V::V1, at_least(-1), "604800000")
-        .doc("Segments are removed when all their records are older than this many milliseconds; \
-            -1: never.")
+        .doc(
+            "Segments are removed when all their records are older than this many milliseconds; \
+            -1: never.",
+        )
         .node_default(Local, "log.retention.ms")
         .fill(|s, v| s.log.retention_ms = Some(number(v)).filter(|ms| *ms >= 0 && s.deletes)),
     key("segment.bytes", V::V1, between(4096, i32::MAX), "1073741824")
@@ -168,13 +199,24 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         .kafka_min(0)
         .node_default(Local, "log.segment.bytes")
         .fill(|s, v| s.log.segment_bytes = number(v) as u64),
+    key("segment.jitter.ms", V::V2, at_least(0), "0")
+        .doc(
+            "Each segment is closed up to this many milliseconds earlier than segment.ms, so that \
+            partitions do not all start new segments at once.",
+        )
+        .optional()
+        .synonym("log.roll.jitter.ms")
+        // Earlier releases stored the value without reading it.
+        .fill(|s, v| s.log.segment_jitter_ms = v.parse().unwrap_or(0)),
     key("segment.ms", V::V1, at_least(1), "604800000")
         .doc("A segment is closed after this many milliseconds even if it is not full.")
         .node_default(Local, "log.roll.ms")
         .fill(|s, v| s.log.segment_ms = number(v)),
     key(UNCLEAN_LEADER_ELECTION_ENABLE, V::V1, Boolean, "false")
-        .doc("Whether a replica that may lack acknowledged records can become the leader when no \
-            other replica is left.")
+        .doc(
+            "Whether a replica that may lack acknowledged records can become the leader when no \
+            other replica is left.",
+        )
         .fill(|s, v| s.unclean_leader_election = v == "true"),
 ];
 
@@ -209,7 +251,6 @@ pub const STORED_CONFIGS: &[ConfigKey] = &[
     key("remote.log.delete.on.disable", V::V2, Boolean, "false"),
     key("remote.storage.enable", V::V2, Choice(&["false"]), "false"),
     key("segment.index.bytes", V::V2, between(4, i32::MAX), "10485760").synonym("log.index.size.max.bytes"),
-    key("segment.jitter.ms", V::V2, at_least(0), "0").synonym("log.roll.jitter.ms"),
 ];
 
 /// Starts a row. Without further calls the key is stored and has no effect.
@@ -221,6 +262,7 @@ const fn key(name: &'static str, since: V, kind: ConfigKind, default: &'static s
         default,
         documentation: "Stored without effect, for tools that set it.",
         is_list: false,
+        is_optional: false,
         kafka_min: None,
         broker_key: name,
         node_default: None,
@@ -235,6 +277,10 @@ impl ConfigKey {
 
     const fn list(self) -> Self {
         Self { is_list: true, ..self }
+    }
+
+    const fn optional(self) -> Self {
+        Self { is_optional: true, ..self }
     }
 
     const fn kafka_min(self, min: i64) -> Self {

@@ -238,7 +238,7 @@ mod tests {
             value_type: "number".to_owned(),
         };
         let stored = format!("{STORED_ONLY}, for tools that set it.");
-        let configs = [config("segment.ms", "Closes segments."), config("segment.jitter.ms", &stored)];
+        let configs = [config("segment.ms", "Closes segments."), config("flush.messages", &stored)];
         let none = Intended::default();
         let text = page(&topic, &configs, &offsets, &none);
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
@@ -246,7 +246,7 @@ mod tests {
         assert!(rows.contains(&vec!["1", "-", "4", "1,2,3", "-", "-", "-", "-"]), "{text}");
         assert!(rows.contains(&vec!["under-replicated", "1"]), "{text}");
         assert!(rows.contains(&vec!["segment.ms", "1", "topic"]), "{text}");
-        assert!(rows.contains(&vec!["segment.jitter.ms", "1", "topic,", "without", "effect"]), "{text}");
+        assert!(rows.contains(&vec!["flush.messages", "1", "topic,", "without", "effect"]), "{text}");
         assert!(rows.contains(&vec!["offsets", "in", "log", "-"]), "one partition is unknown: {text}");
         let document = document(&topic, &[], &offsets, &none);
         assert_eq!(document["partitions"][0]["high_watermark"], 25);
