@@ -3,6 +3,7 @@
 
 use super::Access;
 use crate::config::TlsListener;
+use crate::env::clock::every;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,7 @@ pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
     if !has_logins {
         return;
     }
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut interval = every(INTERVAL);
     let mut images = access.metadata.images();
     let mut reported = None;
     loop {

@@ -6,7 +6,6 @@ pub mod disk;
 pub mod identity;
 mod log_ends;
 pub mod meters;
-pub mod problems;
 pub mod throttle;
 
 use crate::access::Access;
@@ -16,6 +15,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk_reads::DiskReads;
 use crate::env::metadata::Metadata;
+use crate::env::problems::Problems;
 use crate::error::{Claim, Place, ServeError, Twin};
 use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
@@ -25,7 +25,6 @@ use identity::Identity;
 use log_ends::DurableLogEnds;
 use meters::Meters;
 use parking_lot::Mutex;
-use problems::Problems;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::BTreeSet;
@@ -173,6 +172,15 @@ impl Context {
     /// Short for [`Clock::now_ms`].
     pub fn now_ms(&self) -> u64 {
         self.clock.now_ms()
+    }
+
+    /// Runs `work` until it completes or the node stops. Returns `None` in the second case, which is checked first.
+    pub async fn unless_stopping<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.stopping.cancelled() => None,
+            done = work => Some(done),
+        }
     }
 
     /// Describes this process and another one that has the identity of this node.

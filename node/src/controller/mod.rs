@@ -16,6 +16,7 @@ pub use replace::awaited;
 
 use crate::context::Context;
 use crate::controller::settings;
+use crate::env::clock::every;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -173,8 +174,7 @@ impl Controller {
             core.remember_hand_over(at_ms);
         }
         let mut streams: BTreeMap<u64, Replies> = BTreeMap::new();
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tick = every(TICK);
         if let Some(event) = first {
             for effect in self.event(&mut core, &image, &mut streams, event) {
                 self.carry_out(effect);
@@ -320,12 +320,8 @@ impl Controller {
             let done = match effect {
                 Effect::Propose(command) => {
                     tracing::debug!(?command, "the controller proposes");
-                    context
-                        .metadata
-                        .propose_as_leader(command, PROPOSE_DEADLINE)
-                        .await
-                        .map(|_| ())
-                        .map_err(|error| error.to_string())
+                    let proposed = context.metadata.propose_as_leader(command, PROPOSE_DEADLINE).await;
+                    proposed.map(|_| ()).map_err(|error| error.to_string())
                 }
                 Effect::Probe { id, endpoint } => {
                     let outcome = this.probe(&endpoint).await;

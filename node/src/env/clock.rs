@@ -3,9 +3,10 @@
 use super::Env;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use strandline_core::clock::{ClockNotice, NodeClock};
 use strandline_storage::Store;
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 pub struct Clock {
     env: Arc<dyn Env>,
@@ -70,4 +71,11 @@ impl Clock {
         }
         notice
     }
+}
+
+/// Returns an interval whose first tick is immediate. After a late tick, the next one follows a whole period later.
+pub fn every(period: Duration) -> Interval {
+    let mut interval = tokio::time::interval(period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
 }

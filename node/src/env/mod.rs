@@ -1,6 +1,9 @@
 //! The environment of a node: files, threads, sockets, the wall clock, randomness and the end of the process.
 //! The product runs on [`RealEnv`]; the simulation passes another implementation to the same [`crate::run()`].
 //! Monotonic time comes from tokio, which a simulation controls anyway.
+//!
+//! The private submodules are the handles that all other modules build on: reader threads, `Clock`, `Metadata` and
+//! `Problems`.
 
 pub(crate) mod clock;
 pub mod descriptors;
@@ -8,6 +11,7 @@ pub(crate) mod disk_reads;
 pub(crate) mod hang_up;
 pub(crate) mod metadata;
 pub(crate) mod pool;
+pub(crate) mod problems;
 
 use futures::future::BoxFuture;
 use std::fmt::Debug;

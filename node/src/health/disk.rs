@@ -12,6 +12,7 @@
 
 use crate::context::Context;
 use crate::context::disk::space;
+use crate::env::clock::every;
 use crate::env::disk_reads::DiskReads;
 use crate::env::hang_up;
 use std::collections::VecDeque;
@@ -167,8 +168,7 @@ async fn take_samples(context: Arc<Context>) {
     let disk = context.env.disk();
     context.disk.pulse.store(disk.clock().as_millis() as u64, Ordering::Relaxed);
     break_connections_when_stuck(&context, &disk);
-    let mut look = tokio::time::interval(LOOK);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut look = every(LOOK);
     let mut journal = JournalProgress { entries: 0, moved: Instant::now() };
     let mut speed = Speed::default();
     let mut interval_ends = Instant::now();

@@ -2,6 +2,7 @@
 //! heartbeats. The open stream shows that the broker is alive; both sides notice at once when it ends.
 
 use crate::context::Context;
+use crate::env::clock::every;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -109,8 +110,7 @@ impl Session {
             .map_err(|_| tonic::Status::deadline_exceeded("the controller did not open the session"))??
             .into_inner();
         tracing::debug!(controller, "session open");
-        let mut interval = tokio::time::interval(context.config.broker_heartbeat_interval);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut interval = every(context.config.broker_heartbeat_interval);
         let mut images = context.raft.images();
         let mut unfenced = is_unfenced(context);
         loop {

@@ -1,13 +1,9 @@
 //! The first bytes of a connection tell whether it uses TLS. A client that expects the opposite of what its
 //! listener speaks gets an answer that it understands.
 
-use bytes::Bytes;
-use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_raft::io::BoxedIo;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// First byte of every TLS connection: a handshake record (RFC 8446, 5.1). No other protocol of a node begins
 /// with it.
@@ -49,64 +45,6 @@ impl Farewell {
         };
         // The client may be gone; nothing is left to tell it then.
         let _ = tokio::time::timeout(FAREWELL, talk).await;
-    }
-}
-
-/// A connection from which some bytes were read, which the next reads return again.
-pub struct Rewound {
-    unread: Bytes,
-    io: BoxedIo,
-}
-
-impl Rewound {
-    /// Waits for the first bytes. Returns the first one; `None` if the connection ended before.
-    pub async fn after_first_bytes(mut io: BoxedIo) -> io::Result<(Option<u8>, Rewound)> {
-        let mut first = [0; 8];
-        let read = io.read(&mut first).await?;
-        let unread = Bytes::copy_from_slice(&first[..read]);
-        Ok((unread.first().copied(), Rewound { unread, io }))
-    }
-}
-
-impl AsyncRead for Rewound {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.unread.is_empty() {
-            return Pin::new(&mut self.io).poll_read(cx, buf);
-        }
-        let count = self.unread.len().min(buf.remaining());
-        let again = self.unread.split_to(count);
-        buf.put_slice(&again);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Rewound {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tasks that run as long as the node: applying metadata, time-outs, and maintenance of the logs.
 
 use crate::context::Context;
+use crate::env::clock::every;
 use crate::group::Groups;
 use crate::membership::lifecycle::holds_registration;
 use crate::partition::broker::Broker;
@@ -25,8 +26,7 @@ pub async fn follow_metadata(context: Arc<Context>, broker: Arc<Broker>, groups:
     let mut first = true;
     let mut skipped = false;
     let mut applied = context.image();
-    let mut retries = tokio::time::interval(TICK);
-    retries.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut retries = every(TICK);
     loop {
         let (image, mut delta) = if first {
             (context.image(), strandline_metadata::Delta { full: true, ..Default::default() })
@@ -60,14 +60,8 @@ pub async fn follow_metadata(context: Arc<Context>, broker: Arc<Broker>, groups:
 
 /// Handles the time-outs of partitions and groups.
 pub async fn tick(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups>) {
-    let mut interval = tokio::time::interval(TICK);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            biased;
-            () = context.stopping.cancelled() => return,
-            _ = interval.tick() => {}
-        }
+    let mut interval = every(TICK);
+    while context.unless_stopping(interval.tick()).await.is_some() {
         let now_ms = context.now_ms();
         for partition in broker.partitions() {
             partition.tick(now_ms);
@@ -79,19 +73,11 @@ pub async fn tick(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups
 /// Loads the end of each log after a start or a truncation. Otherwise the first append would wait for the
 /// disk. One log is loaded at a time, so that reader threads stay free for clients.
 pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
-    let mut interval = tokio::time::interval(TICK);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            biased;
-            () = context.stopping.cancelled() => return,
-            _ = interval.tick() => {}
-        }
+    let mut interval = every(TICK);
+    while context.unless_stopping(interval.tick()).await.is_some() {
         for partition in broker.partitions() {
-            tokio::select! {
-                biased;
-                () = context.stopping.cancelled() => return,
-                () = partition.prepare_append() => {}
+            if context.unless_stopping(partition.prepare_append()).await.is_none() {
+                return;
             }
         }
     }
@@ -100,18 +86,12 @@ pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
 /// Runs retention, time-based segment rolls, disk space checks, compaction, the background scrub, and reads again what
 /// could not be read.
 pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
-    let mut interval = tokio::time::interval(MAINTENANCE);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut interval = every(MAINTENANCE);
     let retention_every = context.config.log_retention_check_interval.as_millis() as u64;
     let cleaner_every = context.config.log_cleaner_backoff.as_millis() as u64;
     let (mut retained_at, mut cleaned_at, mut saved_at) = (0, 0, 0);
     let mut scrub = ScrubCursor::default();
-    loop {
-        tokio::select! {
-            biased;
-            () = context.stopping.cancelled() => return,
-            _ = interval.tick() => {}
-        }
+    while context.unless_stopping(interval.tick()).await.is_some() {
         let now_ms = context.now_ms();
         context.store.set_uptime(Duration::from_millis(now_ms));
         context.store.set_time(context.clock.known_ms());
@@ -173,9 +153,5 @@ async fn read_until_stopped<T: Send + 'static>(
     context: &Context,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    tokio::select! {
-        biased;
-        () = context.stopping.cancelled() => None,
-        read = context.reads.run(read) => read,
-    }
+    context.unless_stopping(context.reads.run(read)).await.flatten()
 }

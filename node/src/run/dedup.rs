@@ -7,6 +7,7 @@
 //! [`PartitionLog::catch_up_dedup`]: strandline_storage::PartitionLog::catch_up_dedup
 
 use crate::context::Context;
+use crate::env::clock::every;
 use crate::membership::session::Session;
 use crate::partition::broker::Broker;
 use std::sync::Arc;
@@ -20,15 +21,9 @@ const LOOK: Duration = Duration::from_millis(200);
 const SAVE_MS: u64 = 1_000;
 
 pub async fn keep_keys(context: Arc<Context>, broker: Arc<Broker>, session: Arc<Session>) {
-    let mut interval = tokio::time::interval(LOOK);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut interval = every(LOOK);
     let mut saved_at = 0;
-    loop {
-        tokio::select! {
-            biased;
-            () = context.stopping.cancelled() => return,
-            _ = interval.tick() => {}
-        }
+    while context.unless_stopping(interval.tick()).await.is_some() {
         let partitions = broker.partitions();
         let report = || {
             let lacking = partitions.iter().filter(|partition| partition.lacks_keys()).count();

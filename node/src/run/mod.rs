@@ -49,6 +49,7 @@ use strandline_wire::v1::operations_server::OperationsServer;
 use strandline_wire::v1::registry_server::RegistryServer;
 use strandline_wire::v1::strandline_server::StrandlineServer;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// Time for open requests to be answered when the node stops.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
@@ -137,38 +138,32 @@ async fn run_node(
     let session = Arc::new(Session::default());
     let gate = RaftGate::default();
 
-    let tasks = tokio_util::task::TaskTracker::new();
-    spawn_critical(
-        &tasks,
-        &context,
-        "peer listener",
-        serve_peers(&context, &broker, &controller, &gate, peer_listener),
-    );
-    spawn_critical(
-        &tasks,
-        &context,
-        "gRPC listener",
-        serve_grpc(&context, &broker, &groups, &controller, grpc_listener),
-    );
-    spawn_critical(&tasks, &context, "logins", access::keep(context.access.clone(), stopping.clone()));
-    spawn_critical(&tasks, &context, "settings", settings::follow(context.clone()));
+    let tasks = CriticalTasks { tracker: TaskTracker::new(), env: context.env.clone() };
+    tasks.spawn("peer listener", serve_peers(&context, &broker, &controller, &gate, peer_listener));
+    tasks.spawn("gRPC listener", serve_grpc(&context, &broker, &groups, &controller, grpc_listener));
+    tasks.spawn("logins", access::keep(context.access.clone(), stopping.clone()));
+    tasks.spawn("settings", settings::follow(context.clone()));
     if let Some(listener) = kafka_listener {
         let front = KafkaFront::new(broker.clone(), groups.clone(), controller.clone());
-        spawn_critical(&tasks, &context, "Kafka listener", front.serve(listener));
+        tasks.spawn("Kafka listener", front.serve(listener));
     }
 
     let observed = context.clone();
     let problems = async move { observed.problems.run(&observed.stopping).await };
-    spawn_critical(&tasks, &context, "disk health", crate::health::disk::watch(context.clone()));
-    spawn_critical(&tasks, &context, "problems", problems);
-    spawn_critical(&tasks, &context, "certificates", net::tls::watch(context.clone()));
+    tasks.spawn("disk health", crate::health::disk::watch(context.clone()));
+    tasks.spawn("problems", problems);
+    let observed = context.clone();
+    tasks.spawn("certificates", async move {
+        let Context { tls, env, reads, metadata, problems, stopping, .. } = &*observed;
+        net::tls::watch(tls, &**env, reads, metadata, problems, stopping).await;
+    });
     let started = async {
         lifecycle::enter(&context, &gate, has_state).await?;
         if has_state {
-            spawn_critical(&tasks, &context, "address", lifecycle::report_address(context.clone()));
+            tasks.spawn("address", lifecycle::report_address(context.clone()));
         }
-        spawn_critical(&tasks, &context, "controller", controller.clone().run());
-        spawn_critical(&tasks, &context, "missing nodes", majority::report(context.clone(), session.clone()));
+        tasks.spawn("controller", controller.clone().run());
+        tasks.spawn("missing nodes", majority::report(context.clone(), session.clone()));
         let cluster_id = lifecycle::cluster_identity(&context).await?;
         lifecycle::register(&context, cluster_id).await
     };
@@ -182,39 +177,20 @@ async fn run_node(
     };
     let ended = match registered {
         Ok(_) => {
-            spawn_critical(
-                &tasks,
-                &context,
+            tasks.spawn(
                 "metadata follower",
                 background::follow_metadata(context.clone(), broker.clone(), groups.clone()),
             );
-            spawn_critical(
-                &tasks,
-                &context,
-                "ticker",
-                background::tick(context.clone(), broker.clone(), groups.clone()),
-            );
-            spawn_critical(
-                &tasks,
-                &context,
-                "maintenance",
-                background::maintain(context.clone(), broker.clone()),
-            );
-            spawn_critical(&tasks, &context, "cluster log", cluster_log::run(context.clone()));
-            spawn_critical(
-                &tasks,
-                &context,
-                "log ends",
-                background::read_log_ends(context.clone(), broker.clone()),
-            );
-            spawn_critical(
-                &tasks,
-                &context,
+            tasks.spawn("ticker", background::tick(context.clone(), broker.clone(), groups.clone()));
+            tasks.spawn("maintenance", background::maintain(context.clone(), broker.clone()));
+            tasks.spawn("cluster log", cluster_log::run(context.clone()));
+            tasks.spawn("log ends", background::read_log_ends(context.clone(), broker.clone()));
+            tasks.spawn(
                 "idempotency keys",
                 dedup::keep_keys(context.clone(), broker.clone(), session.clone()),
             );
             let (keeper, kept) = (session.clone(), context.clone());
-            spawn_critical(&tasks, &context, "session", async move { keeper.run(kept).await });
+            tasks.spawn("session", async move { keeper.run(kept).await });
             tokio::select! {
                 biased;
                 () = &mut shutdown => tokio::select! {
@@ -233,8 +209,8 @@ async fn run_node(
     };
     stopping.cancel();
     broker.stop();
-    tasks.close();
-    if tokio::time::timeout(TASKS_END, tasks.wait()).await.is_err() {
+    tasks.tracker.close();
+    if tokio::time::timeout(TASKS_END, tasks.tracker.wait()).await.is_err() {
         tracing::warn!("some tasks did not stop in time");
     }
     if tokio::time::timeout(RAFT_END, context.raft.shutdown()).await.is_err() {
@@ -252,20 +228,22 @@ async fn run_node(
     ended
 }
 
-/// Spawns a critical task: if it panics, the node stops. Otherwise the node would keep its session, and its
+/// The node's critical tasks: if one panics, the node stops. Otherwise the node would keep its session, and its
 /// partitions a leader that does nothing.
-fn spawn_critical(
-    tasks: &tokio_util::task::TaskTracker,
-    context: &Arc<Context>,
-    name: &'static str,
-    task: impl Future<Output = ()> + Send + 'static,
-) {
-    let (running, env) = (tokio::spawn(task), context.env.clone());
-    tasks.spawn(async move {
-        if running.await.is_err_and(|error| error.is_panic()) {
-            env.die(name, &io::Error::other("the task panicked"));
-        }
-    });
+struct CriticalTasks {
+    tracker: TaskTracker,
+    env: Arc<dyn Env>,
+}
+
+impl CriticalTasks {
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let (running, env) = (tokio::spawn(task), self.env.clone());
+        self.tracker.spawn(async move {
+            if running.await.is_err_and(|error| error.is_panic()) {
+                env.die(name, &io::Error::other("the task panicked"));
+            }
+        });
+    }
 }
 
 fn log_recovery(config: &NodeConfig, replicas: usize, report: &RecoveryReport) {

@@ -9,12 +9,13 @@
 //! connections and says nothing displaces only its own.
 
 use super::explain::{Cause, Other, explain};
-use crate::net::first_bytes::{Farewell, Rewound, TLS_HANDSHAKE};
+use crate::net::first_bytes::{Farewell, TLS_HANDSHAKE};
 use rustls::ServerConfig;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_raft::io::BoxedIo;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
@@ -115,7 +116,9 @@ impl Handshakes {
 
 async fn shake_hands(tls: ListenerTls, io: BoxedIo, remote: Arc<str>) -> Result<Ready, Failed> {
     let gone = |_| Failed { remote: remote.clone(), cause: None };
-    let (first, io) = Rewound::after_first_bytes(io).await.map_err(gone)?;
+    // Keeps the first bytes for the next reader. Reads of at least this size bypass the buffer once it is empty.
+    let mut io = BufReader::with_capacity(8, io);
+    let first = io.fill_buf().await.map_err(gone)?.first().copied();
     match first {
         None => return Err(Failed { remote, cause: None }),
         Some(TLS_HANDSHAKE) => {}

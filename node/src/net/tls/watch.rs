@@ -5,11 +5,15 @@ use super::certificate::Facts;
 use super::explain::duration;
 use super::files::{Check, Following};
 use crate::config::TlsListener;
-use crate::context::Context;
+use crate::env::Env;
+use crate::env::disk_reads::DiskReads;
+use crate::env::metadata::Metadata;
+use crate::env::problems::Problems;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_wire::v1::CertificateReport;
+use tokio_util::sync::CancellationToken;
 
 /// Interval between checks.
 const CHECK: Duration = Duration::from_secs(3);
@@ -19,8 +23,14 @@ const EXPIRES_SOON: Duration = Duration::from_secs(21 * 86_400);
 const FAILED_LATELY: Duration = Duration::from_secs(20);
 
 /// Runs until the node stops.
-pub async fn watch(context: Arc<Context>) {
-    let tls = context.tls.clone();
+pub async fn watch(
+    tls: &NodeTls,
+    env: &dyn Env,
+    reads: &DiskReads,
+    metadata: &Metadata,
+    problems: &Problems,
+    stopping: &CancellationToken,
+) {
     if tls.listeners.is_empty() {
         return;
     }
@@ -30,16 +40,16 @@ pub async fn watch(context: Arc<Context>) {
             "{} also accept connections without TLS; once everybody uses TLS, remove tls.optional.listeners on each node",
             names.join(" and ")
         );
-        context.problems.set("certificate:optional", text);
+        problems.set("certificate:optional", text);
     }
     let mut unreachable = BTreeSet::new();
     loop {
-        check(&context, "clients", &tls.clients).await;
-        check(&context, "nodes", &tls.peers).await;
-        report_failures(&context, &tls, &mut unreachable);
+        check(env, reads, problems, "clients", &tls.clients).await;
+        check(env, reads, problems, "nodes", &tls.peers).await;
+        report_failures(tls, metadata, problems, &mut unreachable);
         tokio::select! {
             biased;
-            () = context.stopping.cancelled() => return,
+            () = stopping.cancelled() => return,
             () = tokio::time::sleep(CHECK) => {}
         }
     }
@@ -47,32 +57,34 @@ pub async fn watch(context: Arc<Context>) {
 
 /// Looks at the files of one certificate and at its remaining life.
 async fn check<T: Send + Sync + 'static>(
-    context: &Context,
+    env: &dyn Env,
+    reads: &DiskReads,
+    problems: &Problems,
     role: &'static str,
     following: &Option<Arc<Following<T>>>,
 ) {
     let Some(following) = following else { return };
     let (key, reader) = (format!("certificate:{role} files"), following.clone());
-    match context.reads.run(move || reader.check()).await {
-        Some(Check::Unchanged) => context.problems.clear(&key),
+    match reads.run(move || reader.check()).await {
+        Some(Check::Unchanged) => problems.clear(&key),
         Some(Check::Renewed) => {
-            context.problems.clear(&key);
+            problems.clear(&key);
             let Facts { subject, valid_until_ms, .. } = following.facts();
-            let days = (valid_until_ms - context.env.wall_clock_ms()) / 86_400_000;
+            let days = (valid_until_ms - env.wall_clock_ms()) / 86_400_000;
             tracing::info!(%subject, valid_for_days = days, "new connections of {role} use the renewed certificate");
         }
         Some(Check::Unusable(why)) => {
             let text = format!("the changed TLS files cannot be used, and the old ones stay in use: {why}");
-            context.problems.set(&key, text);
+            problems.set(&key, text);
         }
         // The node stops.
         None => return,
     }
     let key = format!("certificate:{role}");
-    match remaining(&following.facts(), context.env.wall_clock_ms()) {
+    match remaining(&following.facts(), env.wall_clock_ms()) {
         // The node's report has the time at which each certificate expires.
-        Some(text) => context.problems.set_unlisted(&key, text),
-        None => context.problems.clear(&key),
+        Some(text) => problems.set_unlisted(&key, text),
+        None => problems.clear(&key),
     }
 }
 
@@ -105,9 +117,9 @@ fn remaining(facts: &Facts, now_ms: i64) -> Option<String> {
 }
 
 /// Reports the nodes to which TLS fails.
-fn report_failures(context: &Context, tls: &NodeTls, known: &mut BTreeSet<String>) {
+fn report_failures(tls: &NodeTls, metadata: &Metadata, problems: &Problems, known: &mut BTreeSet<String>) {
     let Some(dialer) = &tls.dialer else { return };
-    let image = context.image();
+    let image = metadata.image();
     let is_member = |address: &str| image.brokers.values().any(|broker| *broker.endpoints.peer == *address);
     // A connection without TLS stays open, so that no later failure tells of it.
     let counts = |address: &str, age| age < FAILED_LATELY || dialer.optional && is_member(address);
@@ -118,10 +130,10 @@ fn report_failures(context: &Context, tls: &NodeTls, known: &mut BTreeSet<String
             true => format!("the connection to the node at {address} is not encrypted: {why}"),
             false => format!("no TLS connection to the node at {address}: {why}"),
         };
-        context.problems.set(&key, text);
+        problems.set(&key, text);
         failing.insert(key);
     }
-    known.difference(&failing).for_each(|key| context.problems.clear(key));
+    known.difference(&failing).for_each(|key| problems.clear(key));
     *known = failing;
 }
 

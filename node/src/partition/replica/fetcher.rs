@@ -4,6 +4,7 @@
 use super::frame::{Frame, FrameReader, FrameWriter, Limits, PREFACE};
 use super::{KEEP_ALIVE, SILENCE};
 use crate::context::Context;
+use crate::env::clock::every;
 use crate::net;
 use crate::partition::{NextFetch, Partition};
 use bytes::Bytes;
@@ -193,10 +194,8 @@ impl Fetcher {
         let (mut reader, mut writer, opened) =
             within(OPEN_DEADLINE, "the leader's broker did not open the stream", open).await?;
         self.take_in(context, opened)?;
-        let mut much_later = tokio::time::interval(ASK_MUCH_LATER);
-        much_later.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut later = tokio::time::interval(ASK_LATER);
-        later.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut much_later = every(ASK_MUCH_LATER);
+        let mut later = every(ASK_LATER);
         let (mut sent, mut heard) = (Instant::now(), Instant::now());
         loop {
             if context.broker_epoch() != Some(epoch) {
