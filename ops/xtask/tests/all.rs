@@ -4,3 +4,4 @@ mod dependency_directions;
 mod manual;
 mod mutants;
 mod readme_tour;
+mod rooms;

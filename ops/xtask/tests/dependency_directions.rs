@@ -10,6 +10,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use strandline_xtask::root;
 
 /// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
@@ -133,10 +134,6 @@ const SEAMS: &[(&str, &[&str])] = &[
 /// Code that pure crates must not contain.
 const IMPURE: &[&str] =
     &["tokio", "async fn", ".await", "Instant", "SystemTime", "HashMap", "HashSet", "rand::"];
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("ops/xtask lies in the workspace")
-}
 
 struct Package {
     name: String,
