@@ -165,10 +165,10 @@ pub(super) struct Point {
     pub(super) t: i64,
     /// Records written to the cluster per second.
     #[serde(rename = "in")]
-    pub(super) written: f64,
+    pub(super) events_in: f64,
     /// Records processed per second by groups and by this gateway's ingest pipeline.
     #[serde(rename = "out")]
-    pub(super) delivered: f64,
+    pub(super) events_out: f64,
     /// Figures of this gateway, per second: requests, errors (5xx), refusals (429), records written and read.
     pub(super) requests: f64,
     pub(super) errors: f64,

@@ -12,8 +12,8 @@ pub(crate) struct Meters {
     errors: AtomicU64,
     /// Responses with status 429.
     refused: AtomicU64,
-    records_in: AtomicU64,
-    records_out: AtomicU64,
+    http_in: AtomicU64,
+    http_out: AtomicU64,
     pub(crate) http: HttpMeters,
     /// Time from the admission of a write to its answer.
     pub(crate) produce: Latency,
@@ -31,8 +31,8 @@ pub(super) struct Reading {
     pub(super) requests: u64,
     pub(super) errors: u64,
     pub(super) refused: u64,
-    pub(super) records_in: u64,
-    pub(super) records_out: u64,
+    pub(super) http_in: u64,
+    pub(super) http_out: u64,
     pub(super) produce: Counts,
     /// Time from the arrival of ingested events until they are durable; empty if ingestion is disabled.
     pub(super) ingest: Counts,
@@ -51,17 +51,17 @@ impl Meters {
     }
 
     pub(crate) fn wrote(&self, records: usize) {
-        self.records_in.fetch_add(records as u64, Ordering::Relaxed);
+        self.http_in.fetch_add(records as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn read(&self, records: usize) {
-        self.records_out.fetch_add(records as u64, Ordering::Relaxed);
+        self.http_out.fetch_add(records as u64, Ordering::Relaxed);
     }
 
     /// Number of records written and read over HTTP since the start.
     pub(crate) fn records(&self) -> Records {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Records { written: value(&self.records_in), read: value(&self.records_out) }
+        Records { written: value(&self.http_in), read: value(&self.http_out) }
     }
 
     pub(super) fn reading(&self, ingest: Option<&Latency>) -> Reading {
@@ -70,8 +70,8 @@ impl Meters {
             requests: value(&self.requests),
             errors: value(&self.errors),
             refused: value(&self.refused),
-            records_in: value(&self.records_in),
-            records_out: value(&self.records_out),
+            http_in: value(&self.http_in),
+            http_out: value(&self.http_out),
             produce: self.produce.counts(),
             ingest: ingest.map(Latency::counts).unwrap_or_default(),
         }

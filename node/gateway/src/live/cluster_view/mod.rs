@@ -67,7 +67,7 @@ pub(crate) struct ClusterView {
     version: u64,
     ends: Offsets,
     /// Records written since the last tick, and rate per second in the last tick, by topic.
-    written: BTreeMap<Arc<str>, u64>,
+    events_in: BTreeMap<Arc<str>, u64>,
     rates: BTreeMap<Arc<str>, f64>,
     readers: BTreeMap<String, Reader>,
     left_out: bool,
@@ -250,7 +250,7 @@ impl ClusterView {
         for (partition, end) in ends {
             if let Some(before) = self.ends.insert(partition.clone(), end) {
                 let grown = u64::try_from(end - before).unwrap_or(0);
-                *self.written.entry(partition.topic).or_default() += grown;
+                *self.events_in.entry(partition.topic).or_default() += grown;
             }
         }
     }
@@ -285,8 +285,8 @@ impl ClusterView {
         let before = self.meters.replace(reading.clone())?;
         let seconds = elapsed.as_secs_f64().max(0.001);
         let rate = |count: u64| rounded(count as f64 / seconds);
-        let written = std::mem::take(&mut self.written);
-        let delivered = self.readers.values_mut().map(|reader| reader.tick(&self.ends, seconds)).sum();
+        let events_in = std::mem::take(&mut self.events_in);
+        let events_out = self.readers.values_mut().map(|reader| reader.tick(&self.ends, seconds)).sum();
         let depths = depths(&self.ends, &self.readers);
         let mut deepest: Vec<_> = depths.iter().filter(|(_, (depth, _))| *depth > 0).collect();
         deepest.sort_by_key(|(_, (depth, _))| std::cmp::Reverse(*depth));
@@ -298,13 +298,13 @@ impl ClusterView {
         };
         let point = Point {
             t: now_ms,
-            written: rate(written.values().sum()),
-            delivered: rate(delivered),
+            events_in: rate(events_in.values().sum()),
+            events_out: rate(events_out),
             requests: rate(reading.requests.saturating_sub(before.requests)),
             errors: rate(reading.errors.saturating_sub(before.errors)),
             refused: rate(reading.refused.saturating_sub(before.refused)),
-            http_in: rate(reading.records_in.saturating_sub(before.records_in)),
-            http_out: rate(reading.records_out.saturating_sub(before.records_out)),
+            http_in: rate(reading.http_in.saturating_sub(before.http_in)),
+            http_out: rate(reading.http_out.saturating_sub(before.http_out)),
             produce: reading.produce.since(&before.produce).percentiles(),
             ingest: reading.ingest.since(&before.ingest).percentiles(),
             depth: depths.values().map(|(depth, _)| depth).sum(),
@@ -320,7 +320,7 @@ impl ClusterView {
             groups_left_out: self.left_out,
             point,
         };
-        self.rates = written.into_iter().map(|(topic, count)| (topic, rate(count))).collect();
+        self.rates = events_in.into_iter().map(|(topic, count)| (topic, rate(count))).collect();
         self.history.push_back(tick.point.clone());
         self.history.drain(..self.history.len().saturating_sub(MAX_POINTS));
         Some(json(self.tick.insert(tick)))

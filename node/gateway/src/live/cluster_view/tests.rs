@@ -195,7 +195,7 @@ fn a_tick_contains_rates_queues_and_lag() {
     cluster.update_high_watermarks([(tp(0), 300), (tp(2), 1_000)].into());
     cluster.update_offsets("slow", [(tp(0), 30), (tp(1), 50)].into());
     cluster.update_offsets("fast", [(tp(0), 290)].into());
-    let reading = Reading { requests: 10, refused: 4, records_in: 6, ..Reading::default() };
+    let reading = Reading { requests: 10, refused: 4, http_in: 6, ..Reading::default() };
     let tick = value(cluster.tick(3_000, 2 * SECOND, reading));
     assert_eq!(tick["in"], 100.0, "200 in two seconds; partition 2 was not known before: {tick}");
     assert_eq!(tick["out"], 110.0);
