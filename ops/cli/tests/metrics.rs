@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use strandline_metrics::Kind;
 
 /// Series of one scrape, as they are written, with their values.
 #[derive(Debug)]
@@ -122,6 +123,45 @@ fn a_dead_leader_is_reported_and_replaced_until_it_is_back() {
     wait_for("nothing to be missed", Duration::from_secs(30), || {
         sum(&dev, "strandline_under_replicated_partitions") == 0.0
     });
+}
+
+#[test]
+fn the_figures_of_every_node_arrive_over_http_with_the_help_of_the_table() {
+    let dev = Dev::start(3);
+    let alone = Gateway::start(&dev.bootstrap());
+    dev.ok(&["topic", "create", "counted", "--partitions", "2", "--replication", "3"]);
+    let nodes = || {
+        let answer = http::get(&alone.address, "/v1/cluster/figures").expect(200);
+        answer["nodes"].as_array().expect("a list").clone()
+    };
+    wait_for("three nodes to report their replicas", Duration::from_secs(20), || {
+        nodes().iter().filter(|node| node["figures"]["strandline_replicas"]["value"] == 2.0).count() == 3
+    });
+    let scrape = Scrape::of(&dev.http(2));
+    let node = &nodes()[1];
+    assert_eq!(node["id"], 2);
+    for metric in strandline_node::metrics::METRICS {
+        let help = node["figures"][metric.name]["help"].as_str();
+        // Only a counter or gauge without labels has a series with its plain name.
+        if scrape.0.contains_key(metric.name) {
+            assert_eq!(help, Some(metric.help), "{}", metric.name);
+        }
+        assert!(help.is_none() || metric.labels.is_empty(), "{} has labels", metric.name);
+    }
+}
+
+#[test]
+fn the_dashboard_shows_only_figures_that_nodes_can_report() {
+    let page = include_str!("../../../node/gateway/dashboard/src/pages/figures.tsx");
+    let names: Vec<&str> = page.split('"').filter(|text| text.starts_with("strandline_")).collect();
+    assert!(!names.is_empty());
+    for name in names {
+        let metric = strandline_node::metrics::METRICS.iter().find(|metric| metric.name == name);
+        assert!(
+            metric.is_some_and(|metric| metric.labels.is_empty() && metric.kind != Kind::Histogram),
+            "{name}"
+        );
+    }
 }
 
 /// Names of families in the tables of the page.

@@ -49,6 +49,7 @@ use utoipa::openapi::{Content, Ref, ResponseBuilder};
         live::topics,
         live::partitions,
         live::groups,
+        live::figures,
         live::stream,
         health::alive,
         health::ready,

@@ -1,5 +1,5 @@
 //! `GET /v1/live`, the server-sent events behind the dashboard, and the paginated lists of topics, partitions
-//! and groups. The data comes from [`crate::live`].
+//! and groups, which come from [`crate::live`]. A group's lag and the nodes' figures are fetched for each request.
 
 use super::access;
 use super::extract::{PathParams, QueryParams, ReadRequest};
@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use strandline_client::{AclOperation, AclResource, CommittedOffset, TopicDescription, TopicPartition};
@@ -200,6 +201,47 @@ pub(crate) async fn groups(
     let size = size(params.size)?;
     let (groups, total) = query(&app, |cluster| cluster.groups(&params.search, params.page, size)).await?;
     Ok(Json(GroupsPage { total, page: params.page, groups }))
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ClusterFigures {
+    nodes: Vec<NodeFigures>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct NodeFigures {
+    id: u64,
+    /// By the name of the metric. Empty if the node does not answer or runs an older release.
+    figures: BTreeMap<String, Figure>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Figure {
+    value: f64,
+    help: String,
+}
+
+/// Show the figures of every node
+///
+/// A figure is a counter or gauge without labels from the node's `/metrics`.
+#[utoipa::path(
+    get,
+    path = "/v1/cluster/figures",
+    tag = "cluster",
+    responses(
+        (status = 200, description = "Nodes, ordered by id", body = ClusterFigures),
+        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+    )
+)]
+pub(crate) async fn figures(
+    State(app): State<AppState>,
+    _: ReadRequest,
+) -> Result<Json<ClusterFigures>, Problem> {
+    let nodes = app.client.admin().node_figures().await?.into_iter().map(|(id, figures)| {
+        let figures = figures.into_iter().map(|(name, f)| (name, Figure { value: f.value, help: f.help }));
+        NodeFigures { id, figures: figures.collect() }
+    });
+    Ok(Json(ClusterFigures { nodes: nodes.collect() }))
 }
 
 /// Committed offsets of a group, and its lag.

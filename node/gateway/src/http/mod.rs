@@ -54,6 +54,7 @@ pub fn routes(app: AppState) -> Router {
         .route("/v1/cluster/topics", get(live::topics))
         .route("/v1/cluster/partitions", get(live::partitions))
         .route("/v1/cluster/groups", get(live::groups))
+        .route("/v1/cluster/figures", get(live::figures))
         .route("/v1/live", get(live::stream))
         .route("/healthz", get(health::alive))
         .route("/readyz", get(health::ready))

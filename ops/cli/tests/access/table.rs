@@ -30,11 +30,12 @@ pub enum Operation {
     AlterUsers,
     ListAcls,
     AlterAcls,
+    NodeFigures,
 }
 
 /// Operations and the right that each needs, on its topic, its group or the cluster. Kafka's documentation has
 /// the same table.
-const NEEDS: [(Operation, AclOperation); 21] = [
+const NEEDS: [(Operation, AclOperation); 22] = [
     (Operation::Produce, Write),
     (Operation::Fetch, Read),
     (Operation::ListOffsets, Describe),
@@ -56,6 +57,7 @@ const NEEDS: [(Operation, AclOperation); 21] = [
     (Operation::AlterUsers, Alter),
     (Operation::ListAcls, Describe),
     (Operation::AlterAcls, Alter),
+    (Operation::NodeFigures, Describe),
 ];
 
 /// Whether the right `needed` on the cluster is enough, without one on a topic or group.
@@ -72,6 +74,7 @@ fn is_on_cluster(operation: Operation) -> bool {
             | AlterUsers
             | ListAcls
             | AlterAcls
+            | NodeFigures
     )
 }
 

@@ -3,6 +3,7 @@
 import { useEffect, useState } from "react";
 import { query, useLoad } from "../api";
 import { Events } from "./events";
+import { Figures } from "./figures";
 import { Findings } from "./findings";
 import { MoveList } from "./moves";
 import { Partitions } from "./partitions";
@@ -167,6 +168,7 @@ export function ClusterPage({ live }: { live: Live }) {
           <Events events={live.events} />
         </Panel>
       </div>
+      <Figures />
     </>
   );
 }

@@ -72,6 +72,7 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("GET",    "/v1/cluster/topics",                             Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/partitions",                         Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/groups",                             Rule::Cluster(Describe)),
+    ("GET",    "/v1/cluster/figures",                            Rule::Cluster(Describe)),
     ("GET",    "/v1/live",                                       Rule::Cluster(Describe)),
 ];
 

@@ -116,6 +116,7 @@ pub async fn grpc(client: &Client, operation: Operation) -> Outcome {
         AlterUsers => judged(admin.set_password(NOTHING, "x").await),
         ListAcls => judged(admin.list_acls(&AclFilter::default()).await),
         AlterAcls => judged(admin.add_acls(&[]).await),
+        NodeFigures => judged(admin.node_figures().await),
     }
 }
 
@@ -248,6 +249,7 @@ pub async fn kafka(wire: &mut Wire, operation: Operation) -> Outcome {
                 .with_permission_type(3);
             ask(wire, 2, &CreateAclsRequest::default().with_creations(vec![rule])).await
         }
+        NodeFigures => Outcome::Absent,
     }
 }
 
@@ -271,6 +273,7 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
         CommitOffsets => {
             ("PUT", format!("{group}/offsets"), r#"{"offsets":[{"topic":"table","partition":0,"offset":0}]}"#)
         }
+        NodeFigures => ("GET", "/v1/cluster/figures".to_owned(), ""),
         _ => return Outcome::Absent,
     };
     let answer = http_at(gateway, user, password, method, &path, body);
