@@ -72,6 +72,8 @@ fn sums(image: &Image, partitions: &[PartitionMetrics], page: &mut Page) {
     page.add(&UNDER_MIN_ISR, &[], leading().filter(|led| led.isr < led.min_insync).count());
     page.add(&AT_MIN_ISR, &[], partitions.iter().filter(lacks).filter(at_minimum).count());
     page.add(&DAMAGED, &[], partitions.iter().filter(|partition| partition.damaged).count());
+    let lags = leading().flat_map(|led| &led.followers).filter_map(|(_, behind)| *behind);
+    page.add(&FOLLOWER_LAG_MAX, &[], lags.max().unwrap_or(0));
     let mut lag: BTreeMap<BrokerId, i64> = BTreeMap::new();
     for (follower, behind) in leading().flat_map(|led| &led.followers) {
         *lag.entry(*follower).or_default() += behind.unwrap_or(0);

@@ -83,6 +83,8 @@ table! {
         "Times that this node became leader or follower of a partition; a step shows elections");
     FOLLOWER_LAG = gauge("strandline_follower_lag_records", &["follower"],
         "Records that a follower has not yet stored durably, for all partitions led by this node");
+    FOLLOWER_LAG_MAX = gauge("strandline_follower_lag_max_records", &[],
+        "Records that the slowest follower of any partition led by this node has not yet stored durably");
     PARTITION_SIZE = gauge("strandline_partition_size_bytes", TP, "Size of the replica's segments");
     PARTITION_LOG_START = gauge("strandline_partition_log_start_offset", TP,
         "Log start offset: the first offset kept");

@@ -8,6 +8,7 @@ import { Empty, Panel, ProblemMessage } from "../ui";
 const ROWS = [
   ["Stored", "strandline_storage_log_bytes"],
   ["Not yet durable", "strandline_journal_pending_bytes"],
+  ["Largest follower lag", "strandline_follower_lag_max_records"],
   ["Idempotency keys", "strandline_dedup_keys"],
   ["Damaged replicas", "strandline_damaged_partitions"],
   ["Clock offset", "strandline_clock_ahead_seconds"],
