@@ -89,7 +89,7 @@ fn main() {
         for (log, end) in &mut logs {
             let mut bytes = batch.clone();
             write_base_offset(&mut bytes, *end);
-            log.append_as_follower(&Bytes::from(bytes), 0).expect("it appends");
+            log.append_as_follower(&Bytes::from(bytes), 0, &[]).expect("it appends");
             *end = end.plus(records);
             appended += batch.len();
             let mut waiting = flushed.0.lock().expect("nobody panics");

@@ -189,7 +189,7 @@ mod tests {
         let (store, ..) = open_store(&SimDisk::new(1));
         let log = |n| store.open_log(partition(n), &LogConfig::default()).unwrap();
         let append =
-            |log: &Arc<PartitionLog>| log.append_as_leader(&batch_at(0, 1, 1), LeaderEpoch(1), 0).unwrap();
+            |log: &Arc<PartitionLog>| log.check_and_append(&batch_at(0, 1, 1), LeaderEpoch(1), 0).unwrap();
         // The oldest batch of all stays cached; those of the other log leave, as after a compaction.
         let (quiet, busy) = (log(0), log(1));
         append(&quiet);

@@ -14,9 +14,10 @@ use crate::checkpoint::Manifest;
 use crate::compaction::{BatchAction, Filter, KeyMap, Rules};
 use crate::config::StoreConfig;
 use crate::disk::{BlockBuffer, Disk, SimDisk};
+use crate::error::AppendError;
 use crate::journal::format::Place;
 use crate::journal::{Entry, Op, format};
-use crate::log::LogRecord;
+use crate::log::{AppendOutcome, LogRecord, PartitionLog};
 use crate::meta::Meta;
 use crate::segment::{Segment, index_name, log_dir, segment_name};
 use crate::store::Store;
@@ -288,9 +289,9 @@ pub fn batch_path(data: &[u8]) {
                 let mut batch = batch.to_vec();
                 strandline_record::write_base_offset(&mut batch, log.log_end());
                 strandline_record::write_leader_epoch(&mut batch, epoch);
-                let _ = log.append_as_follower(&[batch.as_slice(), &batch].concat().into(), 0);
-                let _ = log.append_as_follower(&batch.into(), 0);
-            } else if let Ok(appended) = log.append_as_leader(&batch, epoch, 0) {
+                let _ = log.append_as_follower(&[batch.as_slice(), &batch].concat().into(), 0, &[]);
+                let _ = log.append_as_follower(&batch.into(), 0, &[]);
+            } else if let Ok(appended) = log.check_and_append(&batch, epoch, 0) {
                 let read =
                     log.read(appended.base_offset, 1, true, log.log_end()).expect("it was just appended");
                 let decoded = decode_batch(read.bytes, limits).and_then(|batch| batch.records());
@@ -332,6 +333,19 @@ fn use_logs(store: &Store) {
         batch.append(0, None, Some(b"more"), &[]);
         let bytes: Bytes = batch.build();
         let epoch = log.last_epoch().unwrap_or_default().max(LeaderEpoch(1));
-        let _ = log.append_as_leader(&bytes, epoch, 0);
+        let _ = log.check_and_append(&bytes, epoch, 0);
+    }
+}
+
+impl PartitionLog {
+    /// Checks and appends producer batches in one call, for fuzz targets and tests. A node checks them before it
+    /// takes the partition's lock.
+    pub fn check_and_append(
+        self: &Arc<Self>,
+        batches: &Bytes,
+        epoch: LeaderEpoch,
+        now_ms: i64,
+    ) -> Result<AppendOutcome, AppendError> {
+        self.append_as_leader(self.check_batches(batches)?, epoch, now_ms)
     }
 }

@@ -194,7 +194,7 @@ mod tests {
         let append = |sequence| {
             for log in &logs {
                 let batch = batch_of(1, 0, sequence, 1, b"value").into();
-                log.append_as_leader(&batch, LeaderEpoch(1), 0).unwrap();
+                log.check_and_append(&batch, LeaderEpoch(1), 0).unwrap();
             }
         };
         (0..5).for_each(append);
@@ -221,7 +221,7 @@ mod tests {
         let (store, host, _) = open_store(&disk);
         for n in 0..2 {
             let log = store.open_log(partition(n), &LogConfig::default()).unwrap();
-            log.append_as_leader(&batch_of(1, 0, 0, 3, b"value").into(), LeaderEpoch(1), 0).unwrap();
+            log.check_and_append(&batch_of(1, 0, 0, 3, b"value").into(), LeaderEpoch(1), 0).unwrap();
         }
         host.run_all().unwrap();
         store.save_high_watermarks((0..2).map(|n| (partition(n), at(1, 3)))).unwrap();

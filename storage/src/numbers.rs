@@ -114,7 +114,7 @@ mod tests {
             [(0, &small), (1, &large)].map(|(n, config)| store.open_log(partition(n), config).unwrap());
         let append = |at| {
             for log in &logs {
-                log.append_as_leader(&batch_of(1, 0, at, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+                log.check_and_append(&batch_of(1, 0, at, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
             }
             host.run_all().unwrap();
         };

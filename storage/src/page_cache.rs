@@ -133,7 +133,7 @@ mod tests {
     fn a_growing_segment_is_handed_over_in_steps_behind_its_tail() {
         let store = store();
         let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
-        log.append_as_leader(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+        log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
         let mut inner = log.lock();
         let mut segment = inner.segments[0];
         let mut take = |bytes| {

@@ -295,7 +295,7 @@ mod tests {
         let append = |store: &Store, now_ms| {
             let log = store.open_log(tp, &config).unwrap();
             // A record with a very old timestamp.
-            log.append_as_leader(&batch_at(0, 1, 5), LeaderEpoch(1), now_ms).unwrap();
+            log.check_and_append(&batch_at(0, 1, 5), LeaderEpoch(1), now_ms).unwrap();
             log.set_retention_bound(log.log_end());
             log
         };
@@ -331,14 +331,14 @@ mod tests {
             let (store, ..) = open_store(&SimDisk::new(1));
             let config = LogConfig { segment_ms: 100, segment_jitter_ms, ..LogConfig::default() };
             let log = store.open_log(partition(number), &config).unwrap();
-            log.append_as_leader(&batch_at(0, 1, 5), LeaderEpoch(1), 1_000).unwrap();
+            log.check_and_append(&batch_at(0, 1, 5), LeaderEpoch(1), 1_000).unwrap();
             (store, log)
         };
         // With one record per millisecond, the records of a closed segment tell its age.
         let ages = |number, jitter_ms| {
             let (_store, log) = open(number, jitter_ms);
             for now_ms in 1_001..1_500 {
-                log.append_as_leader(&batch_at(0, 1, 5), LeaderEpoch(1), now_ms).unwrap();
+                log.check_and_append(&batch_at(0, 1, 5), LeaderEpoch(1), now_ms).unwrap();
             }
             let segments = log.lock().segments.clone();
             segments.iter().take(4).map(|segment| segment.end.get() - segment.base.get()).collect::<Vec<_>>()

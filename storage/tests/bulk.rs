@@ -88,7 +88,7 @@ fn records_are_durable_although_the_sync_of_the_segments_does_not_return() {
     let mut end = Offset(0);
     for is_fast in [true, false, false, true, true] {
         set(is_fast);
-        end = log.append_as_leader(&batch(1, 3, 500), LeaderEpoch(1), 0).unwrap().last_offset.plus(1);
+        end = log.check_and_append(&batch(1, 3, 500), LeaderEpoch(1), 0).unwrap().last_offset.plus(1);
         while flushed.recv_timeout(Duration::from_secs(20)).expect("the append becomes durable") < end {}
     }
     log.clear_flush_listener();

@@ -102,10 +102,10 @@ fn a_read_of_records_before_a_gap_up_to_the_log_end_is_empty_and_says_where_the_
     let node = Node::open(&SimDisk::new(1));
     let log = node.store.open_log(tp(0), &log_config()).unwrap();
     let puts = [Put { key: 1, value: Some(1) }];
-    log.append_as_leader(&batch(&puts, Compression::None, None, NOW), LeaderEpoch(1), NOW).unwrap();
+    log.check_and_append(&batch(&puts, Compression::None, None, NOW), LeaderEpoch(1), NOW).unwrap();
     for (base, last) in [(1, 4), (5, 9)] {
         let filler = filler_batch(Offset(base), Offset(last), LeaderEpoch(1));
-        log.append_as_follower(&filler, NOW).unwrap();
+        log.append_as_follower(&filler, NOW, &[]).unwrap();
     }
     let read = |from, upto| {
         let read = log.read_records(Offset(from), 1 << 20, true, Offset(upto)).unwrap();
@@ -123,9 +123,10 @@ fn a_long_gap_is_read_once_in_large_pieces_and_forgotten_when_the_log_is_truncat
     let node = Node::open(&SimDisk::new(1));
     let log = node.store.open_log(tp(0), &LogConfig { segment_bytes: 1 << 20, ..log_config() }).unwrap();
     let record = batch(&[Put { key: 1, value: Some(1) }], Compression::None, None, NOW);
-    log.append_as_leader(&record, LeaderEpoch(1), NOW).unwrap();
+    log.check_and_append(&record, LeaderEpoch(1), NOW).unwrap();
     for offset in 1..END {
-        log.append_as_follower(&filler_batch(Offset(offset), Offset(offset), LeaderEpoch(1)), NOW).unwrap();
+        log.append_as_follower(&filler_batch(Offset(offset), Offset(offset), LeaderEpoch(1)), NOW, &[])
+            .unwrap();
         if offset % 100 == 0 {
             node.run();
         }
@@ -146,7 +147,7 @@ fn a_long_gap_is_read_once_in_large_pieces_and_forgotten_when_the_log_is_truncat
 
     log.truncate_to(Offset(1_000)).unwrap();
     for _ in 1_000..END {
-        log.append_as_leader(&record, LeaderEpoch(2), NOW).unwrap();
+        log.check_and_append(&record, LeaderEpoch(2), NOW).unwrap();
         node.run();
     }
     let (is_empty, next, _) = read(1);
@@ -292,10 +293,10 @@ fn producers_stay_known_after_their_records_are_removed() {
     for (id, sequence) in next {
         let puts = [Put { key: 1, value: Some(1) }];
         let gap = batch(&puts, Compression::None, Some((id, sequence + 1)), NOW);
-        let refused = it.log().append_as_leader(&gap, LeaderEpoch(it.epoch), NOW);
+        let refused = it.log().check_and_append(&gap, LeaderEpoch(it.epoch), NOW);
         assert!(matches!(refused, Err(AppendError::OutOfOrderSequence { .. })), "{refused:?}");
         let next = batch(&puts, Compression::None, Some((id, sequence)), NOW);
-        it.log().append_as_leader(&next, LeaderEpoch(it.epoch), NOW).unwrap();
+        it.log().check_and_append(&next, LeaderEpoch(it.epoch), NOW).unwrap();
     }
 }
 
@@ -312,12 +313,12 @@ fn records_without_a_key_are_refused_and_older_ones_are_kept() {
     let plain = LogConfig { compaction: None, ..config() };
     let log = node.store.open_log(tp(0), &plain).unwrap();
     for _ in 0..30 {
-        log.append_as_leader(&keyless(Compression::None), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&keyless(Compression::None), LeaderEpoch(1), NOW).unwrap();
     }
     log.set_config(config());
     for codec in Compression::ALL {
         let end = log.log_end();
-        match log.append_as_leader(&keyless(codec), LeaderEpoch(1), NOW) {
+        match log.check_and_append(&keyless(codec), LeaderEpoch(1), NOW) {
             Err(AppendError::InvalidRecords(records)) => {
                 assert_eq!(records.iter().map(|record| record.index).collect::<Vec<_>>(), [1]);
             }
@@ -341,7 +342,7 @@ fn a_batch_that_decompresses_to_too_much_is_refused() {
     let log = node.store.open_log(tp(0), &config()).unwrap();
     let mut bomb = strandline_record::BatchBuilder::new(Compression::Zstd);
     bomb.append(NOW, Some(b"key"), Some(&vec![0; 65 << 20]), &[]);
-    let refused = log.append_as_leader(&bomb.build(), LeaderEpoch(1), NOW);
+    let refused = log.check_and_append(&bomb.build(), LeaderEpoch(1), NOW);
     assert!(matches!(&refused, Err(AppendError::Invalid(why)) if why.contains("decompress")), "{refused:?}");
 }
 
@@ -353,7 +354,7 @@ fn a_tombstone_stays_after_a_batch_that_cannot_be_decoded() {
     let mut bomb = strandline_record::BatchBuilder::new(Compression::Zstd);
     bomb.append(NOW, Some(&[1]), Some(&vec![0; 65 << 20]), &[]);
     // Leaders refuse such a batch, but a log of an earlier release may hold one.
-    log.append_as_follower(&stamped(&bomb.build(), 0, 1), NOW).unwrap();
+    log.append_as_follower(&stamped(&bomb.build(), 0, 1), NOW, &[]).unwrap();
     log.set_config(config());
     it.append(&[(1, true)], Compression::None, None).unwrap();
     it.append(&[(2, true)], Compression::None, None).unwrap();
@@ -441,7 +442,7 @@ fn logs_without_the_compact_policy_are_not_touched() {
     let log = node.store.open_log(tp(0), &log_config()).unwrap();
     let puts = [Put { key: 1, value: Some(1) }];
     for _ in 0..100 {
-        log.append_as_leader(&batch(&puts, Compression::None, None, NOW), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch(&puts, Compression::None, None, NOW), LeaderEpoch(1), NOW).unwrap();
     }
     node.run();
     log.set_retention_bound(log.log_end());

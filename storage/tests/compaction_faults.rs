@@ -100,7 +100,7 @@ fn a_follower_appends_the_rest_of_a_filler_that_begins_before_its_end() {
     let fetch = |until: Offset| {
         while log.log_end() < until {
             let read = leader_read(&leader.log(), log.log_end(), until);
-            log.append_as_follower(&read, NOW).unwrap();
+            log.append_as_follower(&read, NOW, &[]).unwrap();
         }
     };
     // The follower now has records that the leader has compacted away.
@@ -114,7 +114,7 @@ fn a_follower_appends_the_rest_of_a_filler_that_begins_before_its_end() {
     assert!(header.is_filler() && header.base_offset() < Offset(13), "{header:?}");
     let fetch = |until: Offset| {
         while log.log_end() < until {
-            log.append_as_follower(&leader_read(&leaders, log.log_end(), until), NOW).unwrap();
+            log.append_as_follower(&leader_read(&leaders, log.log_end(), until), NOW, &[]).unwrap();
         }
     };
     fetch(leaders.log_end());

@@ -193,7 +193,7 @@ fn sync_the_index(disk: &SimDisk) {
 fn with_an_index_beyond_its_segment() -> SimDisk {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
-    let append = |id, size| node.log(0).append_as_leader(&batch(id, 1, size), LeaderEpoch(1), NOW).unwrap();
+    let append = |id, size| node.log(0).check_and_append(&batch(id, 1, size), LeaderEpoch(1), NOW).unwrap();
     append(1, 100);
     node.checkpoint();
     append(2, 900);
@@ -224,13 +224,13 @@ fn an_index_of_lost_bytes_is_never_used_for_the_bytes_that_replace_them() {
         assert_eq!(check_consistent(&node.log(0)).end, 1);
         // One record and some bytes more than were lost, so that the old index fits the segment's size but
         // not its batches.
-        node.log(0).append_as_leader(&batch(4, 2, 901), LeaderEpoch(1), NOW).unwrap();
+        node.log(0).check_and_append(&batch(4, 2, 901), LeaderEpoch(1), NOW).unwrap();
         node.checkpoint();
         disk.power_loss_with(UnsyncedData::Lost);
         let node = Node::open(&disk);
         let log = node.store.open_log(tp(0), &log_config()).unwrap();
         assert_eq!(check_consistent(&log).end, 3, "crash at {crash_at}");
-        let appended = log.append_as_leader(&batch(5, 1, 10), LeaderEpoch(1), NOW);
+        let appended = log.check_and_append(&batch(5, 1, 10), LeaderEpoch(1), NOW);
         assert_eq!(appended.expect("nothing is damaged").base_offset, Offset(3), "crash at {crash_at}");
     }
 }
@@ -239,9 +239,9 @@ fn an_index_of_lost_bytes_is_never_used_for_the_bytes_that_replace_them() {
 fn an_index_of_a_lost_log_is_not_used_for_the_next_log_of_that_name() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
-    node.log(0).append_as_leader(&batch(1, 1, 900), LeaderEpoch(1), NOW).unwrap();
+    node.log(0).check_and_append(&batch(1, 1, 900), LeaderEpoch(1), NOW).unwrap();
     // Closes the segment, which writes its index.
-    node.log(0).append_as_leader(&batch(2, 1, 2900), LeaderEpoch(1), NOW).unwrap();
+    node.log(0).check_and_append(&batch(2, 1, 2900), LeaderEpoch(1), NOW).unwrap();
     sync_the_index(&disk);
     disk.power_loss_with(UnsyncedData::Lost);
     for (path, _) in disk.files() {
@@ -252,10 +252,10 @@ fn an_index_of_a_lost_log_is_not_used_for_the_next_log_of_that_name() {
     }
     let node = Node::open(&disk);
     assert_eq!(node.report.unknown, Vec::<String>::new());
-    node.log(0).append_as_leader(&batch(3, 2, 901), LeaderEpoch(1), NOW).unwrap();
+    node.log(0).check_and_append(&batch(3, 2, 901), LeaderEpoch(1), NOW).unwrap();
     node.checkpoint();
     let node = Node::open(&node.kill());
-    let appended = node.log(0).append_as_leader(&batch(4, 1, 10), LeaderEpoch(1), NOW);
+    let appended = node.log(0).check_and_append(&batch(4, 1, 10), LeaderEpoch(1), NOW);
     assert_eq!(appended.expect("nothing is damaged").base_offset, Offset(2));
 }
 
@@ -263,20 +263,20 @@ fn an_index_of_a_lost_log_is_not_used_for_the_next_log_of_that_name() {
 fn an_interrupted_deletion_leaves_nothing_of_a_lost_log_to_the_next_one() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
-    node.log(0).append_as_leader(&batch(1, 1, 10), LeaderEpoch(1), NOW).unwrap();
+    node.log(0).check_and_append(&batch(1, 1, 10), LeaderEpoch(1), NOW).unwrap();
     node.run();
     assert!(node.store.delete_log(tp(0)));
     // This checkpoint records that the directory must be removed.
     node.run();
     // A new log of that name that is missing from the journal: a closed segment with its index, and another
     // one.
-    node.log(0).append_as_leader(&batch(2, 1, 900), LeaderEpoch(1), NOW).unwrap();
-    node.log(0).append_as_leader(&batch(3, 1, 2900), LeaderEpoch(1), NOW).unwrap();
+    node.log(0).check_and_append(&batch(2, 1, 900), LeaderEpoch(1), NOW).unwrap();
+    node.log(0).check_and_append(&batch(3, 1, 2900), LeaderEpoch(1), NOW).unwrap();
     let node = Node::open(&node.kill());
     assert_eq!(node.store.logs(), vec![]);
-    node.log(0).append_as_leader(&batch(4, 2, 901), LeaderEpoch(1), NOW).unwrap();
+    node.log(0).check_and_append(&batch(4, 2, 901), LeaderEpoch(1), NOW).unwrap();
     node.checkpoint();
     let node = Node::open(&node.kill());
-    let appended = node.log(0).append_as_leader(&batch(5, 1, 10), LeaderEpoch(1), NOW);
+    let appended = node.log(0).check_and_append(&batch(5, 1, 10), LeaderEpoch(1), NOW);
     assert_eq!(appended.expect("nothing is damaged").base_offset, Offset(2));
 }

@@ -47,7 +47,7 @@ fn a_flipped_bit_in_a_segment_is_noticed_by_the_reader_marked_durably_and_repair
     assert_eq!(damaged_from, from, "everything before the damage was served");
     assert!(Offset(0) < from && from < end);
     assert!(matches!(log.read(Offset(0), 100, true, end), Err(ReadError::Damaged { .. })), "nothing more is");
-    let append = log.append_as_leader(&batch(99, 1, 1), LeaderEpoch(9), NOW);
+    let append = log.check_and_append(&batch(99, 1, 1), LeaderEpoch(9), NOW);
     assert!(matches!(append, Err(AppendError::Damaged { .. })), "{append:?}");
 
     node.run();
@@ -58,7 +58,7 @@ fn a_flipped_bit_in_a_segment_is_noticed_by_the_reader_marked_durably_and_repair
     assert_eq!(log.repair().unwrap(), from);
     assert_eq!(log.damaged(), None);
     let refetched = stamped(&batch(50, 4, 10), from.get(), 3);
-    log.append_as_follower(&refetched, NOW).unwrap();
+    log.append_as_follower(&refetched, NOW, &[]).unwrap();
     node.run();
     let node = Node::open(&node.power_loss());
     let state = check_consistent(&node.log(0));
@@ -99,7 +99,7 @@ fn a_missing_or_short_segment_is_damage_from_where_it_ends() {
     let state = check_consistent(&node.log(0));
     assert!(0 < state.end && state.end == from.get());
     // The repair lasts, although the last checkpoint still lists the missing segment.
-    node.log(0).append_as_follower(&stamped(&batch(50, 1, 10), from.get(), 3), NOW).unwrap();
+    node.log(0).append_as_follower(&stamped(&batch(50, 1, 10), from.get(), 3), NOW, &[]).unwrap();
     node.host.run_named("journal").unwrap();
     let node = Node::open(&node.power_loss());
     assert_eq!(node.report.damaged, vec![]);
@@ -197,7 +197,7 @@ fn damage_in_the_journal_is_not_found_again_after_the_repair() {
     assert_eq!(report.damaged.len(), 1);
     let log = node.log(1);
     let end = log.repair().unwrap();
-    log.append_as_follower(&stamped(&batch(50, 4, 10), end.get(), 3), NOW).unwrap();
+    log.append_as_follower(&stamped(&batch(50, 4, 10), end.get(), 3), NOW, &[]).unwrap();
     node.host.run_named("journal").unwrap();
     let node = Node::open(&node.power_loss());
     assert_eq!((node.report.damaged.clone(), node.report.damaged_groups), (vec![], 0));
@@ -265,14 +265,14 @@ fn a_repair_lasts_although_the_journal_still_refers_to_the_damaged_bytes() {
         let log = node.log(0);
         let batches = [stamped(&batch(1, 2, 100), 0, 1), stamped(&batch(2, 2, 100), 2, 1)].concat();
         let size = batches.len() as u64;
-        log.append_as_follower(&batches.into(), NOW).unwrap();
-        log.append_as_follower(&stamped(&batch(3, 1, 100), 4, 1), NOW).unwrap();
+        log.append_as_follower(&batches.into(), NOW, &[]).unwrap();
+        log.append_as_follower(&stamped(&batch(3, 1, 100), 4, 1), NOW, &[]).unwrap();
         node.host.run_named("journal").unwrap();
         let (path, _) = files(&node.disk, ".log").remove(0);
         node.disk.flip_bit(&path, size - 20, 1).unwrap();
         log.mark_damaged(Offset(cut));
         assert_eq!(log.repair().unwrap(), Offset(cut));
-        log.append_as_follower(&stamped(&batch(50, 4, 10), cut, 3), NOW).unwrap();
+        log.append_as_follower(&stamped(&batch(50, 4, 10), cut, 3), NOW, &[]).unwrap();
         node.host.run_named("journal").unwrap();
         drop(log);
         for _ in 0..2 {

@@ -45,7 +45,7 @@ fn batch(keys: &[&str], stamp: Option<(i64, i32)>, codec: Compression) -> Bytes 
 }
 
 fn append(log: &Arc<PartitionLog>, keys: &[&str], now_ms: i64) -> AppendOutcome {
-    log.append_as_leader(&batch(keys, None, Compression::None), EPOCH, now_ms).unwrap()
+    log.check_and_append(&batch(keys, None, Compression::None), EPOCH, now_ms).unwrap()
 }
 
 fn repeats(appended: &AppendOutcome) -> Vec<(i32, i64)> {
@@ -80,7 +80,7 @@ fn a_second_record_with_the_same_key_is_omitted_and_the_offset_of_the_first_retu
         let node = Node::open(&SimDisk::new(1));
         let log = open(&node, 0);
         assert_eq!(repeats(&append(&log, &["a", "b"], NOW)), []);
-        let mixed = log.append_as_leader(&batch(&["c", "a", "", "c", "d"], None, codec), EPOCH, NOW).unwrap();
+        let mixed = log.check_and_append(&batch(&["c", "a", "", "c", "d"], None, codec), EPOCH, NOW).unwrap();
         assert_eq!((mixed.base_offset, mixed.last_offset, mixed.written), (Offset(2), Offset(6), true));
         assert_eq!(repeats(&mixed), [(1, 0), (3, 2)]);
         // Without new records and without an idempotent producer, nothing is appended.
@@ -100,7 +100,7 @@ fn the_sequences_of_an_idempotent_producer_continue_after_omitted_records() {
     let node = Node::open(&SimDisk::new(1));
     let log = open(&node, 0);
     let send = |keys: &[&str], sequence| {
-        log.append_as_leader(&batch(keys, Some((7, sequence)), Compression::None), EPOCH, NOW)
+        log.check_and_append(&batch(keys, Some((7, sequence)), Compression::None), EPOCH, NOW)
     };
     send(&["a", "b"], 0).unwrap();
     assert_eq!(repeats(&send(&["a", "b", "a"], 2).unwrap()), [(0, 0), (1, 1), (2, 0)]);
@@ -129,7 +129,7 @@ fn a_batch_whose_keys_cannot_be_read_is_refused() {
     bytes[HEADER_BYTES] = 0x7e;
     let crc = crc32c(&bytes[HEADER_BYTES - 40..]);
     bytes[HEADER_BYTES - 44..HEADER_BYTES - 40].copy_from_slice(&crc.to_be_bytes());
-    let refused = log.append_as_leader(&bytes.into(), EPOCH, NOW);
+    let refused = log.check_and_append(&bytes.into(), EPOCH, NOW);
     assert!(matches!(&refused, Err(AppendError::InvalidRecords(_))), "{refused:?}");
     assert_eq!((log.log_end(), node.store.dedup_stats().keys), (Offset(0), 0));
 }
@@ -144,7 +144,7 @@ fn a_header_may_be_the_key() {
         let headers: Vec<RecordHeader> =
             headers.iter().map(|(name, value)| RecordHeader::new(*name, value.map(Bytes::from))).collect();
         builder.append(NOW, Some(b"the same"), Some(b"v"), &headers);
-        repeats(&log.append_as_leader(&builder.build(), EPOCH, NOW).unwrap())
+        repeats(&log.check_and_append(&builder.build(), EPOCH, NOW).unwrap())
     };
     assert_eq!(send(&[("id", Some("1"))]), []);
     assert_eq!(send(&[("other", Some("1"))]), []);
@@ -204,7 +204,7 @@ fn a_follower_knows_what_its_leader_knew() {
     for round in 0..5 {
         append(&leader, &["a", &format!("b{round}"), "c"], NOW + round);
         let read = leader.read(follower.log_end(), 1 << 20, true, leader.log_end()).unwrap();
-        follower.append_as_follower(&read.bytes, NOW + round).unwrap();
+        follower.append_as_follower(&read.bytes, NOW + round, &[]).unwrap();
     }
     assert_eq!(records(&leader), records(&follower));
     assert!(!follower.dedup_is_behind());
@@ -225,7 +225,7 @@ fn a_follower_that_copies_an_old_log_forgets_its_keys_when_the_leader_does() {
     while follower.log_end() < leader.log_end() {
         let (from, upto) = (follower.log_end(), leader.log_end());
         let ages = leader.key_ages(from, upto, now_ms);
-        follower.append_copied(&leader.read(from, 1, true, upto).unwrap().bytes, now_ms, &ages).unwrap();
+        follower.append_as_follower(&leader.read(from, 1, true, upto).unwrap().bytes, now_ms, &ages).unwrap();
     }
     assert_eq!(records(&leader), records(&follower));
     assert_eq!(repeats(&append(&follower, &["a", "b", "c", "d"], now_ms)), [(1, 1), (2, 3), (3, 4)]);
@@ -243,7 +243,7 @@ fn after_a_start_records_are_refused_until_the_window_has_been_read() {
         builder.append(NOW, Some(format!("key {round}").as_bytes()), Some(value.as_bytes()), &[]);
         // Records older than the window are not read again.
         let now_ms = if round < 1000 { NOW - WINDOW } else { NOW };
-        log.append_as_leader(&builder.build(), EPOCH, now_ms).unwrap();
+        log.check_and_append(&builder.build(), EPOCH, now_ms).unwrap();
         node.run();
     }
     drop(log);
@@ -251,7 +251,7 @@ fn after_a_start_records_are_refused_until_the_window_has_been_read() {
     let node = Node::open(&disk);
     let log = open(&node, 0);
     assert!(log.dedup_is_behind());
-    let first = log.append_as_leader(&batch(&["key 3999"], None, Compression::None), EPOCH, NOW);
+    let first = log.check_and_append(&batch(&["key 3999"], None, Compression::None), EPOCH, NOW);
     assert!(matches!(first, Err(AppendError::KeysNotRead)), "{first:?}");
     let mut pieces = 0;
     while !log.catch_up_dedup(100_000, NOW).unwrap() {
@@ -272,7 +272,7 @@ fn append_long(log: &Arc<PartitionLog>, node: &Node, rounds: std::ops::Range<i32
         let mut builder = BatchBuilder::new(Compression::None);
         let header = RecordHeader::new("id", Some(Bytes::from(format!("id {}", round / 2))));
         builder.append(NOW, Some(format!("key {round}").as_bytes()), Some(value.as_bytes()), &[header]);
-        log.append_as_leader(&builder.build(), EPOCH, NOW).unwrap();
+        log.check_and_append(&builder.build(), EPOCH, NOW).unwrap();
         node.run();
     }
 }
@@ -359,7 +359,7 @@ fn a_change_of_the_setting_refuses_no_record() {
         let mut builder = BatchBuilder::new(Compression::None);
         let header = RecordHeader::new("id", Some(Bytes::from(id)));
         builder.append(NOW, Some(key.as_bytes()), Some(b"v"), &[header]);
-        repeats(&log.append_as_leader(&builder.build(), EPOCH, NOW).unwrap())
+        repeats(&log.check_and_append(&builder.build(), EPOCH, NOW).unwrap())
     };
     assert!(log.dedup_is_behind() && !log.lacks_keys());
     assert_eq!(
@@ -466,7 +466,7 @@ proptest! {
                     let stamp = counted.then_some(producer);
                     let bytes = batch(&names, stamp, Compression::None);
                     let end = log.log_end();
-                    let appended = log.append_as_leader(&bytes, EPOCH, now).unwrap();
+                    let appended = log.check_and_append(&bytes, EPOCH, now).unwrap();
                     if counted {
                         producer.1 += keys.len() as i32;
                     }
@@ -499,7 +499,7 @@ proptest! {
                 Step::Fail => {
                     let bytes = batch(&["k1", "never"], Some((producer.0, producer.1 + 5)), Compression::None);
                     if producer.1 > 0 {
-                        prop_assert!(log.append_as_leader(&bytes, EPOCH, now).is_err());
+                        prop_assert!(log.check_and_append(&bytes, EPOCH, now).is_err());
                     }
                 }
                 Step::Save => {
@@ -561,7 +561,7 @@ proptest! {
                     let names: Vec<&str> = names.iter().map(String::as_str).collect();
                     let end = logs[leader].log_end().get();
                     let bytes = batch(&names, None, Compression::None);
-                    let appended = logs[leader].append_as_leader(&bytes, LeaderEpoch(epoch), now).unwrap();
+                    let appended = logs[leader].check_and_append(&bytes, LeaderEpoch(epoch), now).unwrap();
                     let told: BTreeMap<i32, i64> = repeats(&appended).into_iter().collect();
                     for (n, key) in keys.iter().enumerate() {
                         let newest = held.iter().rfind(|(_, (other, _))| other == key).map(|(at, (_, time))| (*at, *time));
@@ -578,7 +578,7 @@ proptest! {
                     let (from, end) = (logs[follower].log_end(), logs[leader].log_end());
                     if from < end {
                         let read = logs[leader].read(from, bytes, true, end).unwrap();
-                        logs[follower].append_as_follower(&read.bytes, now).unwrap();
+                        logs[follower].append_as_follower(&read.bytes, now, &[]).unwrap();
                     }
                 }
                 Turn::Wait(ms) => now += ms,

@@ -8,7 +8,7 @@ use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 use strandline_storage::{AppendError, CommitMode, DiskState, FlushMode, LogConfig, Store};
 
 fn append(node: &Node, log: i32, id: u64, size: usize) -> Result<Offset, AppendError> {
-    let appended = node.log(log).append_as_leader(&batch(id, 1, size), LeaderEpoch(1), NOW)?;
+    let appended = node.log(log).check_and_append(&batch(id, 1, size), LeaderEpoch(1), NOW)?;
     Ok(appended.base_offset)
 }
 
@@ -282,14 +282,14 @@ fn without_flush_ack_appends_are_flushed_at_once_and_survive_the_death_of_the_pr
     let log = os_log(&node.store, FlushMode::Os);
     node.checkpoint();
     for id in 0..10 {
-        log.append_as_leader(&batch(id, 1, 900), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch(id, 1, 900), LeaderEpoch(1), NOW).unwrap();
         assert_eq!(log.flushed_end(), log.log_end());
     }
     let written = disk.counters().bytes_written;
     node.run();
     assert!(disk.counters().bytes_written < written + 2000, "nothing of it goes to the journal");
     log.truncate_to(Offset(7)).unwrap();
-    log.append_as_leader(&batch(50, 1, 10), LeaderEpoch(2), NOW).unwrap();
+    log.check_and_append(&batch(50, 1, 10), LeaderEpoch(2), NOW).unwrap();
     node.run();
     let node = Node::open(&node.kill());
     let state = check_consistent(&os_log(&node.store, FlushMode::Os));
@@ -308,7 +308,7 @@ fn an_interval_syncs_what_was_appended_before_each_file_or_all_at_once() {
         let logs: Vec<_> = (0..logs).map(|n| interval_log(&node.store, n)).collect();
         let append = |id| {
             for log in &logs {
-                log.append_as_leader(&batch(id, 1, 90), LeaderEpoch(1), NOW).unwrap();
+                log.check_and_append(&batch(id, 1, 90), LeaderEpoch(1), NOW).unwrap();
             }
         };
         append(1);
@@ -342,9 +342,9 @@ fn after_a_change_to_flush_ack_the_flushed_end_waits_for_what_was_appended_befor
     let node = Node::open(&disk);
     let log = os_log(&node.store, FlushMode::Os);
     node.checkpoint();
-    log.append_as_leader(&batch(1, 1, 900), LeaderEpoch(1), NOW).unwrap();
+    log.check_and_append(&batch(1, 1, 900), LeaderEpoch(1), NOW).unwrap();
     os_log(&node.store, FlushMode::Ack);
-    log.append_as_leader(&batch(2, 1, 900), LeaderEpoch(1), NOW).unwrap();
+    log.check_and_append(&batch(2, 1, 900), LeaderEpoch(1), NOW).unwrap();
     node.host.run_named("journal").unwrap();
     assert_eq!(log.flushed_end(), Offset(1), "the batch before it is not durable yet");
     node.run();

@@ -9,7 +9,7 @@ use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 use strandline_storage::{FlushMode, LogConfig};
 
 fn append(node: &Node, log: i32, id: u64, size: usize) {
-    node.log(log).append_as_leader(&batch(id, 1, size), LeaderEpoch(1), NOW).unwrap();
+    node.log(log).check_and_append(&batch(id, 1, size), LeaderEpoch(1), NOW).unwrap();
 }
 
 fn flush(node: &Node) {
@@ -67,7 +67,7 @@ fn the_checkpoint_comes_first_where_logs_rest_on_more_than_the_journal() {
     let os = LogConfig { flush: FlushMode::Os, ..log_config() };
     let log = node.store.open_log(tp(0), &os).unwrap();
     node.checkpoint();
-    log.append_as_leader(&batch(3, 1, 500), LeaderEpoch(1), NOW).unwrap();
+    log.check_and_append(&batch(3, 1, 500), LeaderEpoch(1), NOW).unwrap();
     let (node, syncs) = open_counting(&node.kill());
     assert_eq!(syncs, 1);
     node.disk.power_loss_with(UnsyncedData::Lost);
@@ -187,7 +187,7 @@ fn unjournaled_batches_whose_sync_failed_are_made_durable_before_they_count() {
     let log = node.store.open_log(tp(0), &os).unwrap();
     node.checkpoint();
     for id in [1, 2] {
-        log.append_as_leader(&batch(id, 1, 500), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch(id, 1, 500), LeaderEpoch(1), NOW).unwrap();
     }
     disk.inject(SimFault::eio(SimOp::Sync).on(".log"));
     node.store.request_checkpoint();
@@ -213,7 +213,7 @@ fn checkpoints_are_taken_without_the_journal_too() {
     let config = store_config();
     let many = config.journal_file_bytes * config.journal_files_max as u64 / 1_000 + 1;
     for id in 1..=2 * many {
-        log.append_as_leader(&batch(id, 1, 1_000), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch(id, 1, 1_000), LeaderEpoch(1), NOW).unwrap();
         node.run();
     }
     disk.power_loss_with(UnsyncedData::Lost);

@@ -100,7 +100,7 @@ fn records_of_others_end_a_restore() {
     restore(&log, RESTORE, 0, 2, &[stored(0, 2)]).unwrap();
     refused(restore(&log, ProducerId(71), 2, 4, &[stored(2, 2)]));
     refused(restore(&log, RESTORE, 5, 7, &[stored(5, 2)]));
-    log.append_as_leader(&batch(1, 1, 10), LeaderEpoch(1), NOW).unwrap();
+    log.check_and_append(&batch(1, 1, 10), LeaderEpoch(1), NOW).unwrap();
     refused(restore(&log, RESTORE, 3, 5, &[stored(3, 2)]));
     refused(restore(&log, RESTORE, 2, 3, &[stored(2, 1)]));
     assert_eq!(log.log_end(), Offset(3));
@@ -134,7 +134,7 @@ fn a_new_producer_is_not_taken_for_one_of_the_backup() {
     // Producer 5 of the backup ended with sequence 101. Producer 5 of this cluster begins at 0.
     restore(&log, RESTORE, 0, 2, &[stored(0, 2)]).unwrap();
     let new = batch_with(1, 1, 10, Some((5, 0, 0)), NOW);
-    assert_eq!(log.append_as_leader(&new, LeaderEpoch(1), NOW).unwrap().base_offset, Offset(2));
+    assert_eq!(log.check_and_append(&new, LeaderEpoch(1), NOW).unwrap().base_offset, Offset(2));
     let known: Vec<ProducerId> = log.producers(9).unwrap().iter().map(|producer| producer.id).collect();
     assert_eq!(known, [ProducerId(5), RESTORE]);
 }

@@ -187,7 +187,7 @@ fn a_reset_or_a_raised_log_start_counts_as_flushed_once_it_is_durable() {
 fn invalid_batches_are_refused_with_specific_errors() {
     let node = Node::open(&SimDisk::new(1));
     let log = node.log(0);
-    let leader = |bytes: Vec<u8>| log.append_as_leader(&bytes.into(), LeaderEpoch(1), NOW).map(|_| ());
+    let leader = |bytes: Vec<u8>| log.check_and_append(&bytes.into(), LeaderEpoch(1), NOW).map(|_| ());
     let good = batch(1, 3, 50).to_vec();
     let mut flipped = good.clone();
     flipped[80] ^= 1;
@@ -198,7 +198,7 @@ fn invalid_batches_are_refused_with_specific_errors() {
     config.max_message_bytes = 100;
     log.set_config(config);
     assert!(matches!(leader(good.clone()), Err(AppendError::TooLarge { max: 100, .. })));
-    let follower = |bytes: &bytes::Bytes| log.append_as_follower(bytes, NOW).map(|_| ());
+    let follower = |bytes: &bytes::Bytes| log.append_as_follower(bytes, NOW, &[]).map(|_| ());
     assert!(matches!(follower(&flipped.into()), Err(AppendError::Corrupt(_))));
     let good = batch(1, 3, 50);
     assert!(matches!(
@@ -228,7 +228,7 @@ fn a_leader_refuses_a_batch_with_fewer_records_than_its_header_declares() {
     let node = Node::open(&SimDisk::new(1));
     let log = node.log(0);
     for count in [1, 2, 1000, i32::MAX] {
-        let refused = log.append_as_leader(&empty_batch_of(count), LeaderEpoch(1), NOW);
+        let refused = log.check_and_append(&empty_batch_of(count), LeaderEpoch(1), NOW);
         assert!(matches!(refused, Err(AppendError::InvalidRecords(_))), "{count}: {refused:?}");
     }
     assert_eq!(log.log_end(), Offset(0));
@@ -242,8 +242,8 @@ fn a_follower_survives_batches_that_span_more_offsets_than_an_entry_of_the_journ
     let span = i64::from(i32::MAX);
     let batches: Vec<u8> =
         (0..5).flat_map(|n| stamped(&empty_batch_of(i32::MAX), n * span, 1).to_vec()).collect();
-    log.append_as_follower(&batches.into(), NOW).unwrap();
-    log.append_as_follower(&stamped(&batch(1, 3, 50), 5 * span, 1), NOW).unwrap();
+    log.append_as_follower(&batches.into(), NOW, &[]).unwrap();
+    log.append_as_follower(&stamped(&batch(1, 3, 50), 5 * span, 1), NOW, &[]).unwrap();
     node.run();
     assert_eq!((log.log_end(), log.flushed_end()), (Offset(5 * span + 3), Offset(5 * span + 3)));
     let node = Node::open(&node.power_loss());
@@ -259,11 +259,11 @@ fn a_follower_gets_the_leaders_bytes_and_has_the_same_log() {
     let (leader, follower) = (a.log(0), b.log(0));
     for id in 0..12 {
         let batches = [batch(id, 2, 400), batch(100 + id, 1, 10)].concat();
-        leader.append_as_leader(&batches.into(), LeaderEpoch(1 + id as i32 / 4), NOW).unwrap();
+        leader.check_and_append(&batches.into(), LeaderEpoch(1 + id as i32 / 4), NOW).unwrap();
     }
     while follower.log_end() < leader.log_end() {
         let read = leader.read(follower.log_end(), 700, true, leader.log_end()).unwrap();
-        let appended = follower.append_as_follower(&read.bytes, NOW).unwrap();
+        let appended = follower.append_as_follower(&read.bytes, NOW, &[]).unwrap();
         assert_eq!(appended.last_offset.plus(1), read.next_offset);
     }
     assert_eq!(check_consistent(&leader), check_consistent(&follower));
@@ -271,7 +271,7 @@ fn a_follower_gets_the_leaders_bytes_and_has_the_same_log() {
     follower.reset_to(Offset(4)).unwrap();
     let read = leader.read(Offset(4), 700, true, leader.log_end()).unwrap();
     assert_eq!(read.base_offset, Offset(3));
-    follower.append_as_follower(&read.bytes, NOW).unwrap();
+    follower.append_as_follower(&read.bytes, NOW, &[]).unwrap();
     assert_eq!(follower.log_start(), Offset(4));
     b.run();
     let b = Node::open(&b.power_loss());
@@ -343,7 +343,7 @@ fn an_idempotent_producer_is_recognised_after_every_kind_of_restart_and_after_ro
     let batch = |n: i32| batch_with(n as u64, 2, 700, Some((9, 3, n * 2)), NOW);
     for n in 0..12 {
         let log = node.log(0);
-        log.append_as_leader(&batch(n), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch(n), LeaderEpoch(1), NOW).unwrap();
         node.run();
         node = match n % 4 {
             0 => Node::open(&node.power_loss()),
@@ -357,20 +357,20 @@ fn an_idempotent_producer_is_recognised_after_every_kind_of_restart_and_after_ro
         };
         let log = node.log(0);
         for back in 0..5.min(n + 1) {
-            let again = log.append_as_leader(&batch(n - back), LeaderEpoch(1), NOW);
+            let again = log.check_and_append(&batch(n - back), LeaderEpoch(1), NOW);
             let expected = Offset(i64::from(n - back) * 2);
             assert!(
                 matches!(again, Err(AppendError::Duplicate { base_offset, .. }) if base_offset == expected),
                 "{n} {back}: {again:?}"
             );
         }
-        let gap = log.append_as_leader(&batch(n + 2), LeaderEpoch(1), NOW);
+        let gap = log.check_and_append(&batch(n + 2), LeaderEpoch(1), NOW);
         assert!(matches!(gap, Err(AppendError::OutOfOrderSequence { .. })), "{gap:?}");
     }
     // The state is truncated with the log: truncated batches may be written again.
     let log = node.log(0);
     log.truncate_to(Offset(20)).unwrap();
-    log.append_as_leader(&batch(10), LeaderEpoch(2), NOW).unwrap();
+    log.check_and_append(&batch(10), LeaderEpoch(2), NOW).unwrap();
     assert_eq!(log.log_end(), Offset(22));
 }
 
@@ -431,7 +431,7 @@ fn a_deleted_log_refuses_appends_and_its_files_are_removed() {
     node.checkpoint();
     let log = node.log(0);
     assert!(node.store.delete_log(tp(0)));
-    let refused = log.append_as_leader(&batch(1, 1, 1), LeaderEpoch(1), NOW);
+    let refused = log.check_and_append(&batch(1, 1, 1), LeaderEpoch(1), NOW);
     assert!(matches!(refused, Err(AppendError::Deleted)));
     node.run();
     assert!(!disk.dump().contains("abc-0"), "{}", disk.dump());
@@ -483,7 +483,7 @@ fn the_store_works_on_real_files_and_threads() {
     }
     for id in 0..400 {
         let log = store.get(tp(id % 4)).unwrap();
-        log.append_as_leader(&batch(id as u64, 10, 4000), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch(id as u64, 10, 4000), LeaderEpoch(1), NOW).unwrap();
     }
     let all = || (0..4).all(|n| flushed.lock().get(&n) == Some(&Offset(1000)));
     for _ in 0..2000 {
@@ -533,7 +533,7 @@ fn logs_can_be_deleted_during_a_checkpoint() {
     for round in 0..20 {
         for n in 0..100 {
             let log = store.open_log(tp(n), &log_config()).unwrap();
-            log.append_as_leader(&batch(round, 1, 100), LeaderEpoch(1), NOW).unwrap();
+            log.check_and_append(&batch(round, 1, 100), LeaderEpoch(1), NOW).unwrap();
         }
         store.request_checkpoint();
         std::thread::sleep(std::time::Duration::from_micros(200 * round));

@@ -17,7 +17,7 @@ fn retention_removes_whole_segments_by_time_and_size_but_nothing_above_its_bound
     let log = node.log(0);
     for id in 0..10 {
         let at = NOW + id as i64 * 1000;
-        log.append_as_leader(&batch_with(id, 1, 1400, None, at), LeaderEpoch(1), at).unwrap();
+        log.check_and_append(&batch_with(id, 1, 1400, None, at), LeaderEpoch(1), at).unwrap();
     }
     let segment = 2;
     log.set_config(LogConfig { retention_ms: Some(10_000), ..log_config() });
@@ -55,7 +55,7 @@ fn retention_says_what_it_has_deleted_and_why() {
     let log = node.log(0);
     for id in 0..10 {
         let at = NOW + id as i64 * 1000;
-        log.append_as_leader(&batch_with(id, 1, 1400, None, at), LeaderEpoch(1), at).unwrap();
+        log.check_and_append(&batch_with(id, 1, 1400, None, at), LeaderEpoch(1), at).unwrap();
     }
     log.set_retention_bound(log.log_end());
     let span = |from: i64, to: i64| RecordSpan {
@@ -87,7 +87,7 @@ fn retention_counts_from_timestamps_that_are_not_in_the_future() {
     let log = node.log(0);
     // Copied history, a producer with a wrong clock, a record without a timestamp, and a new one.
     for (id, timestamp) in [(1, NOW - 100_000), (2, NOW * 1000), (3, -1), (4, NOW + 60_000)] {
-        log.append_as_leader(&batch_with(id, 1, 2500, None, timestamp), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch_with(id, 1, 2500, None, timestamp), LeaderEpoch(1), NOW).unwrap();
     }
     log.set_retention_bound(Offset(4));
     log.set_config(LogConfig { retention_ms: Some(60_000), ..log_config() });
@@ -131,7 +131,7 @@ fn records_recovered_while_the_clock_is_wrong_are_not_deleted_once_it_is_set() {
     let config = LogConfig { retention_ms: Some(7 * DAY), ..log_config() };
     // Timestamps in the future do not count, so the times of the appends do.
     let append = |log: &Arc<PartitionLog>, id, now_ms| {
-        log.append_as_leader(&batch_with(id, 1, 2500, None, NOW + DAY), LeaderEpoch(1), now_ms).unwrap()
+        log.check_and_append(&batch_with(id, 1, 2500, None, NOW + DAY), LeaderEpoch(1), now_ms).unwrap()
     };
     (0..3).for_each(|id| drop(append(&log, id, NOW)));
     node.run();
@@ -166,7 +166,7 @@ fn clocks_that_are_behind_for_hours_after_a_start_make_no_record_older() {
     let log = node.log(0);
     // Timestamps in the future do not count, so the times of the appends do.
     let append = |log: &Arc<PartitionLog>, now_ms| {
-        log.append_as_leader(&batch_with(0, 1, 2500, None, NOW + DAY), LeaderEpoch(1), now_ms).unwrap()
+        log.check_and_append(&batch_with(0, 1, 2500, None, NOW + DAY), LeaderEpoch(1), now_ms).unwrap()
     };
     (0..2).for_each(|_| drop(append(&log, NOW)));
     node.store.close_clean(None).unwrap();
@@ -202,11 +202,11 @@ fn clocks_that_are_behind_for_hours_after_a_start_make_no_record_older() {
 /// `first_ms`, and one in the journal. Retention is a week, by the times of the appends.
 fn with_a_replayed_record(first_ms: i64) -> (Node, Arc<PartitionLog>) {
     let node = Node::open(&SimDisk::new(1));
-    node.log(0).append_as_leader(&batch_with(0, 1, 100, None, -1), LeaderEpoch(1), first_ms).unwrap();
+    node.log(0).check_and_append(&batch_with(0, 1, 100, None, -1), LeaderEpoch(1), first_ms).unwrap();
     node.checkpoint();
     let config = LogConfig { retention_ms: Some(7 * DAY), segment_ms: 100 * DAY, ..log_config() };
     let log = node.store.open_log(tp(0), &config).unwrap();
-    log.append_as_leader(&batch_with(1, 1, 100, None, -1), LeaderEpoch(1), NOW).unwrap();
+    log.check_and_append(&batch_with(1, 1, 100, None, -1), LeaderEpoch(1), NOW).unwrap();
     node.host.run_named("journal").unwrap();
     drop(log);
     let node = Node::open_at(&node.kill(), TIME_UNKNOWN);
@@ -251,7 +251,7 @@ fn a_clock_that_was_ahead_does_not_stop_compaction() {
     });
     let log = node.store.open_log(tp(0), &LogConfig { compaction, ..log_config() }).unwrap();
     for _ in 0..4 {
-        log.append_as_leader(&batch(1, 1, 2500), LeaderEpoch(1), NOW + 1000 * hour).unwrap();
+        log.check_and_append(&batch(1, 1, 2500), LeaderEpoch(1), NOW + 1000 * hour).unwrap();
     }
     log.set_retention_bound(log.log_end());
     let passes_at = |now_ms| {
@@ -273,7 +273,7 @@ fn the_largest_timestamp_belongs_to_an_existing_record() {
     let log = node.log(0);
     // The records of a batch are at most a few milliseconds apart; the first batch is the newest.
     for (n, at) in [(0, 5000), (1, 2000), (2, 3000), (3, 1000)] {
-        log.append_as_leader(&batch_with(n, 1, 100, None, at), LeaderEpoch(1), NOW).unwrap();
+        log.check_and_append(&batch_with(n, 1, 100, None, at), LeaderEpoch(1), NOW).unwrap();
     }
     for (start, newest) in [(0, Some((0, 5000))), (1, Some((2, 3000))), (3, Some((3, 1000))), (4, None)] {
         log.advance_log_start(Offset(start)).unwrap();
@@ -288,7 +288,7 @@ fn a_lookup_by_time_finds_the_exact_record() {
     let node = Node::open(&disk);
     let log = node.log(0);
     for n in 0..40 {
-        log.append_as_leader(&batch_with(n, 2, 300, None, 1000 + n as i64 * 10), LeaderEpoch(1), NOW)
+        log.check_and_append(&batch_with(n, 2, 300, None, 1000 + n as i64 * 10), LeaderEpoch(1), NOW)
             .unwrap();
     }
     let check = |log: &Arc<PartitionLog>| {
@@ -316,7 +316,7 @@ fn log_append_time_replaces_the_producers_timestamps() {
     let node = Node::open(&SimDisk::new(1));
     let config = LogConfig { message_timestamp_type: TimestampType::LogAppendTime, ..log_config() };
     let log = node.store.open_log(tp(0), &config).unwrap();
-    let appended = log.append_as_leader(&batch_with(1, 2, 10, None, 5), LeaderEpoch(1), NOW + 7).unwrap();
+    let appended = log.check_and_append(&batch_with(1, 2, 10, None, 5), LeaderEpoch(1), NOW + 7).unwrap();
     assert_eq!(appended.log_append_time, Some(NOW + 7));
     assert_eq!(log.offset_for_timestamp(NOW).unwrap(), Some((Offset(0), NOW + 7)));
     check_consistent(&log);

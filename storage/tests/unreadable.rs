@@ -23,7 +23,7 @@ fn is_segment(path: &Path) -> bool {
 }
 
 fn append(node: &Node, log: i32, id: u64) -> Result<Offset, AppendError> {
-    let appended = node.log(log).append_as_leader(&batch(id, 1, 300), LeaderEpoch(1), NOW)?;
+    let appended = node.log(log).check_and_append(&batch(id, 1, 300), LeaderEpoch(1), NOW)?;
     Ok(appended.base_offset)
 }
 
@@ -40,7 +40,7 @@ fn pass(node: &Node, seconds: std::ops::Range<u64>) {
 fn checkpointed() -> SimDisk {
     let node = Node::open(&SimDisk::new(5));
     for id in 0..10 {
-        node.log(0).append_as_leader(&batch(id, 2, 500), LeaderEpoch(1), NOW).unwrap();
+        node.log(0).check_and_append(&batch(id, 2, 500), LeaderEpoch(1), NOW).unwrap();
     }
     append(&node, 1, 100).unwrap();
     node.checkpoint();
@@ -318,7 +318,7 @@ fn an_unreadable_part_of_the_journal_concerns_only_the_logs_in_it() {
     let node = Node::open(&disk);
     for id in 0..3 {
         for log in 0..2 {
-            node.log(log).append_as_leader(&batch(id, 1, 5000), LeaderEpoch(1), NOW).unwrap();
+            node.log(log).check_and_append(&batch(id, 1, 5000), LeaderEpoch(1), NOW).unwrap();
             node.host.run_named("journal").unwrap();
         }
     }
@@ -397,7 +397,7 @@ fn unreadable_blocks_that_begin_inside_the_table_of_a_group_are_not_taken_for_th
     let mut ids = 0..;
     for appends in [1, 100, 1] {
         for id in ids.by_ref().take(appends) {
-            node.log(0).append_as_leader(&batch(id, 1, 30), LeaderEpoch(1), NOW).unwrap();
+            node.log(0).check_and_append(&batch(id, 1, 30), LeaderEpoch(1), NOW).unwrap();
         }
         node.host.run_named("journal").unwrap();
     }
@@ -424,7 +424,7 @@ fn unreadable_bytes_that_the_journal_refers_to_are_damage_of_their_log() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
     for id in 0..3 {
-        node.log(0).append_as_leader(&batch(id, 1, 900), LeaderEpoch(1), NOW).unwrap();
+        node.log(0).check_and_append(&batch(id, 1, 900), LeaderEpoch(1), NOW).unwrap();
         append(&node, 1, id).unwrap();
         node.host.run_named("journal").unwrap();
     }
@@ -569,7 +569,7 @@ fn an_error_of_writing_back_ends_the_process() {
     disk.inject(SimFault::eio(SimOp::WriteBack).on(".log"));
     let mut written = 0;
     while written < 17 << 20 && !node.store.is_failed() {
-        node.log(0).append_as_leader(&batch(written, 1, 300_000), LeaderEpoch(1), NOW).unwrap();
+        node.log(0).check_and_append(&batch(written, 1, 300_000), LeaderEpoch(1), NOW).unwrap();
         written += 300_000;
         if node.host.run_all().is_err() {
             break;
@@ -668,7 +668,7 @@ proptest! {
             prop_assert!(known, "log {n} came back as {found:#?}");
         }
         for n in logs.keys() {
-            node.log(*n).append_as_leader(&batch(5000, 1, 300), LeaderEpoch(1000), NOW).unwrap();
+            node.log(*n).check_and_append(&batch(5000, 1, 300), LeaderEpoch(1000), NOW).unwrap();
         }
         node.run();
         prop_assert!(!node.store.is_failed());

@@ -225,7 +225,7 @@ impl Partition {
                 let now_ms = self.context.clock.wall_ms();
                 let ages =
                     data.key_ends.iter().copied().zip(data.key_ages_ms.iter().copied()).collect::<Vec<_>>();
-                let appended = self.log.append_copied(batches, now_ms, &ages);
+                let appended = self.log.append_as_follower(batches, now_ms, &ages);
                 let problem = appended.as_ref().err().and_then(|error| self.cannot_append(base, error));
                 let learned = core.appended(self.log.log_end(), self.log.last_epoch());
                 self.learned(learned);

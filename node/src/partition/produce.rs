@@ -110,7 +110,7 @@ impl Partition {
         let epoch = leading.core.epoch();
         let log_start = leading.core.log_start();
         let now_ms = self.context.clock.wall_ms();
-        match checked.and_then(|checked| self.log.append_checked(checked, epoch, now_ms)) {
+        match checked.and_then(|checked| self.log.append_as_leader(checked, epoch, now_ms)) {
             // Every record was a duplicate: the answer waits until the first copies are durable.
             Ok(appended) if !appended.written => {
                 let end = appended.last_offset.plus(1);

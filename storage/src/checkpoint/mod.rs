@@ -426,7 +426,7 @@ mod tests {
         let (store, ..) = open_store(&SimDisk::new(1));
         for n in 0..3 {
             let log = store.open_log(tp(n), &LogConfig::default()).unwrap();
-            log.append_as_leader(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+            log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
         }
         let listed = store.shared().all_logs();
         assert!(store.delete_log(tp(1)) && store.quarantine_log(tp(2)));
@@ -443,7 +443,7 @@ mod tests {
     fn a_removed_file_does_not_stay_open() {
         let (store, ..) = open_store(&SimDisk::new(1));
         let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
-        log.append_as_leader(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+        log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
         let shared = store.shared();
         let mut notes = Notes::default();
         notes.take(shared, Kind::Running, log);
@@ -460,7 +460,7 @@ mod tests {
         let (store, ..) = open_store(&SimDisk::new(1));
         let log =
             store.open_log(tp(0), &LogConfig { flush: FlushMode::Interval, ..LogConfig::default() }).unwrap();
-        log.append_as_leader(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+        log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
         let (logs, _) = store.shared().interval_logs();
         assert!(logs.len() == 1 && store.delete_log(tp(0)));
         assert!(run(store.shared(), Kind::Running).unwrap());
@@ -474,7 +474,7 @@ mod tests {
             let (store, host, report) = open_store(&disk);
             assert_eq!(report.unknown, Vec::<String>::new());
             let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
-            log.append_as_leader(&batch_of(1, 0, i32::from(clean), 1, b"value").into(), LeaderEpoch(1), 0)
+            log.check_and_append(&batch_of(1, 0, i32::from(clean), 1, b"value").into(), LeaderEpoch(1), 0)
                 .unwrap();
             host.run_all().unwrap();
             run(store.shared(), Kind::Running).unwrap();

@@ -209,7 +209,7 @@ mod tests {
         let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
         for sequence in 0..100 {
             let batch = batch_of(1, 0, sequence, 1, &[7; 50_000]);
-            log.append_as_leader(&batch.into(), LeaderEpoch(1), 0).unwrap();
+            log.check_and_append(&batch.into(), LeaderEpoch(1), 0).unwrap();
             host.run_all().unwrap();
         }
         assert!(disk.counters().write_backs >= 3, "{:?}", disk.counters());

@@ -344,7 +344,7 @@ mod tests {
         let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
         host.run_all().unwrap();
         let append =
-            |at| log.append_as_leader(&batch_of(1, at, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+            |at| log.check_and_append(&batch_of(1, at, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
         append(0);
         host.begin_named("journal");
         append(1);

@@ -24,7 +24,7 @@ pub(super) const DECOMPRESSED_MAX: usize = 256 << 20;
 /// first.
 pub(super) const SPAN_MAX: i64 = i32::MAX as i64;
 
-/// Producer batches whose headers match their records, ready for [`PartitionLog::append_checked`].
+/// Producer batches whose headers match their records, ready for [`PartitionLog::append_as_leader`].
 #[derive(Clone, Debug)]
 pub struct CheckedBatches {
     bytes: Bytes,
@@ -105,7 +105,7 @@ impl PartitionLog {
     }
 
     /// Like [`PartitionLog::check_batches`], and lets `judge` decide about the schema ids of the records. Its
-    /// refusals are reported by [`PartitionLog::append_checked`], which can tell a retry from a new batch.
+    /// refusals are reported by [`PartitionLog::append_as_leader`], which can tell a retry from a new batch.
     pub fn check_batches_with(
         &self,
         batches: &Bytes,
@@ -145,26 +145,13 @@ impl PartitionLog {
         Ok(CheckedBatches { bytes: batches.clone(), headers, max_timestamps, refused })
     }
 
-    /// Combines [`PartitionLog::check_batches`] and [`PartitionLog::append_checked`].
-    ///
-    /// # Panics
-    /// As `append_checked`.
-    pub fn append_as_leader(
-        self: &Arc<Self>,
-        batches: &Bytes,
-        epoch: LeaderEpoch,
-        now_ms: i64,
-    ) -> Result<AppendOutcome, AppendError> {
-        self.append_checked(self.check_batches(batches)?, epoch, now_ms)
-    }
-
     /// Appends producer batches as the leader of `epoch`: assigns offsets and epoch, and caches the resulting
     /// bytes for readers at the tail. If one batch is a duplicate or out of order, none is appended. The
     /// batches are durable once the flushed end passes the last offset.
     ///
     /// # Panics
     /// If `epoch` is older than that of the last batch. A leader's epoch is never older than its log's.
-    pub fn append_checked(
+    pub fn append_as_leader(
         self: &Arc<Self>,
         checked: CheckedBatches,
         epoch: LeaderEpoch,
@@ -245,18 +232,9 @@ impl PartitionLog {
     /// Appends a leader's batches unchanged. They must be intact, start at the log end, and their epochs must
     /// not decrease. An empty log may begin inside the first batch, where its leader's log start lies. Of a
     /// filler that begins before the log end (the leader has compacted more than this replica) only the rest
-    /// is appended.
+    /// is appended. `key_ages` says how long ago the leader saw their idempotency keys, see
+    /// [`key_ages`](Self::key_ages).
     pub fn append_as_follower(
-        self: &Arc<Self>,
-        batches: &Bytes,
-        now_ms: i64,
-    ) -> Result<AppendOutcome, AppendError> {
-        self.append_copied(batches, now_ms, &[])
-    }
-
-    /// Like [`append_as_follower`](Self::append_as_follower), for batches whose idempotency keys the leader
-    /// saw as long ago as [`key_ages`](Self::key_ages) says.
-    pub fn append_copied(
         self: &Arc<Self>,
         batches: &Bytes,
         now_ms: i64,

@@ -55,7 +55,7 @@ pub fn log_config() -> LogConfig {
 
 /// Appends a batch of `count` records, and returns the offset of the first one.
 pub fn append(node: &Node, log: i32, id: u64, count: i32) -> Offset {
-    node.log(log).append_as_leader(&batch(id, count, 300), LeaderEpoch(1), NOW).unwrap().base_offset
+    node.log(log).check_and_append(&batch(id, count, 300), LeaderEpoch(1), NOW).unwrap().base_offset
 }
 
 /// One running store.
@@ -335,12 +335,12 @@ impl Modelled {
         // Each log has one producer, whose sequence equals the offset.
         let producer = Some((i64::from(n) + 100, 0, state.end as i32));
         let batch = batch_with(id, count, size, producer, NOW + state.end);
-        match self.log(n).append_as_leader(&batch, LeaderEpoch(self.epoch), NOW) {
+        match self.log(n).check_and_append(&batch, LeaderEpoch(self.epoch), NOW) {
             Ok(appended) => assert_eq!(appended.base_offset.get(), state.end),
             // After a truncation the producer would have to begin a new epoch, so this batch has no producer.
             Err(AppendError::OutOfOrderSequence { .. }) => {
                 let batch = batch_with(id, count, size, None, NOW + state.end);
-                let appended = self.log(n).append_as_leader(&batch, LeaderEpoch(self.epoch), NOW);
+                let appended = self.log(n).check_and_append(&batch, LeaderEpoch(self.epoch), NOW);
                 appended.map_err(|_| DiskCrashed)?;
             }
             Err(AppendError::Failed(_) | AppendError::Stopped | AppendError::StorageFull) => {
@@ -517,7 +517,7 @@ pub fn check_producer(log: &Arc<PartitionLog>, n: i32, state: &LogState) {
     let Some(stamp) = header.producer() else { return };
     let count = (last.end - last.base) as i32;
     let again = batch_with(last.id, count, 1, Some((i64::from(n) + 100, 0, stamp.base_sequence)), NOW);
-    match log.append_as_leader(&again, LeaderEpoch(1_000), NOW) {
+    match log.check_and_append(&again, LeaderEpoch(1_000), NOW) {
         Err(AppendError::Duplicate { base_offset, last_offset, .. }) => {
             assert_eq!((base_offset.get(), last_offset.get() + 1), (last.base, last.end));
         }

@@ -181,7 +181,7 @@ impl Keyed {
         let sequence = producer.map(|id| (id, self.producers.get(&id).map_or(0, |known| known.0)));
         let timestamp = self.now + self.written.len() as i64;
         let batch = batch(&puts, codec, sequence, timestamp);
-        match self.log().append_as_leader(&batch, LeaderEpoch(self.epoch), self.now) {
+        match self.log().check_and_append(&batch, LeaderEpoch(self.epoch), self.now) {
             Ok(appended) => {
                 let base = appended.base_offset.get();
                 if let Some((id, sequence)) = sequence {
@@ -256,7 +256,7 @@ impl Keyed {
             if *base < log.log_start().get() || *base >= log.log_end().get() {
                 continue;
             }
-            match log.append_as_leader(batch, LeaderEpoch(self.epoch), self.now) {
+            match log.check_and_append(batch, LeaderEpoch(self.epoch), self.now) {
                 Err(AppendError::Duplicate { base_offset, .. }) => assert_eq!(base_offset.get(), *base),
                 other => panic!("a repetition is known: {other:?}"),
             }
