@@ -55,21 +55,22 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
-    pub fn new(node_id: BrokerId, new_directory_id: Uuid) -> Self {
+    /// Returns the default settings. A node's configuration keys take their defaults from here.
+    pub const fn new(node_id: BrokerId, new_directory_id: Uuid) -> Self {
         StoreConfig {
             node_id,
             cluster_id: None,
             new_directory_id,
             journal_file_bytes: 64 << 20,
-            journal_files_max: 4,
-            tail_cache_bytes: 24 << 20,
-            reserved_bytes: 512 << 20,
+            journal_files_max: 8,
+            tail_cache_bytes: 16 << 20,
+            reserved_bytes: 256 << 20,
             open_files_max: 512,
             commit_mode: CommitMode::Measured,
             sync_files_max: 16,
             producer_id_expiration_ms: 86_400_000,
             dedupe_buffer_bytes: 16 << 20,
-            dedup_keys_max: 8_000_000,
+            dedup_keys_max: 4_000_000,
         }
     }
 }

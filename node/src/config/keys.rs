@@ -14,6 +14,7 @@ use strandline_core::access::SaslMechanism;
 use strandline_core::access::principal::MappingRules;
 use strandline_core::group::consumer::assignor::Assignor;
 use strandline_record::BrokerId;
+use strandline_storage::StoreConfig;
 use uuid::Uuid;
 
 /// A row of the table.
@@ -181,6 +182,8 @@ macro_rules! node_config {
     };
 }
 
+/// The defaults of storage.
+const STORE: StoreConfig = StoreConfig::new(BrokerId(0), Uuid::nil());
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const DAY_MS: u64 = 86_400_000;
@@ -357,21 +360,21 @@ node_config! {
         log_cleaner_io_max_bytes_per_second: u64 = 32 * MIB, "log.cleaner.io.max.bytes.per.second", "32MiB";
         /// Memory for the keys of the partition that is being compacted. Each key takes 24 bytes and some
         /// overhead; a partition with more keys takes several passes.
-        log_cleaner_dedupe_buffer_size: u64 = 16 * MIB, "log.cleaner.dedupe.buffer.size", "16MiB" [KIB, 4096 * MIB];
+        log_cleaner_dedupe_buffer_size: u64 = STORE.dedupe_buffer_bytes as u64, "log.cleaner.dedupe.buffer.size", "16MiB" [KIB, 4096 * MIB];
         /// Maximum idempotency keys (`dedup.key`) remembered for all partitions together. Above the limit the
         /// oldest keys are forgotten before their window ends, and a resend of their records is stored again.
         /// `ops/docs/sizing.md` has the memory per key.
-        dedup_max_keys: usize = 4_000_000, "dedup.max.keys", "4000000" [1, 1_000_000_000];
+        dedup_max_keys: usize = STORE.dedup_keys_max, "dedup.max.keys", "4000000" [1, 1_000_000_000];
         /// Size of one journal file. The journal makes records of all partitions durable with one sync.
-        journal_file_bytes: u64 = 64 * MIB, "journal.file.bytes", "64MiB" [MIB, 4096 * MIB];
+        journal_file_bytes: u64 = STORE.journal_file_bytes, "journal.file.bytes", "64MiB" [MIB, 4096 * MIB];
         /// Maximum journal files in use. When all are full, writes wait until the segments are synced.
-        journal_files_max: usize = 8, "journal.files.max", "8" [2, 1024];
+        journal_files_max: usize = STORE.journal_files_max, "journal.files.max", "8" [2, 1024];
         /// Memory for the newest records of all partitions together. Followers, and consumers that have
         /// caught up, are served from it without reading files.
-        tail_cache_bytes: u64 = 16 * MIB, "tail.cache.bytes", "16MiB";
+        tail_cache_bytes: u64 = STORE.tail_cache_bytes as u64, "tail.cache.bytes", "16MiB";
         /// Free disk space below which this node refuses new records. Producers may retry. The reserve leaves
         /// room for metadata.
-        disk_reserved_bytes: u64 = 256 * MIB, "disk.reserved.bytes", "256MiB" [16 * MIB];
+        disk_reserved_bytes: u64 = STORE.reserved_bytes, "disk.reserved.bytes", "256MiB" [16 * MIB];
         /// Free space beyond `disk.reserved.bytes` that a leader should have. Below it, other nodes lead in
         /// place of this one, if they are in sync and have more. The default is enough for some seconds of
         /// writes while leadership moves. At most an eighth of the disk counts.
