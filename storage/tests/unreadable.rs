@@ -4,31 +4,29 @@
 use crate::common::*;
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
-use strandline_storage::worker::ManualHost;
-use strandline_storage::{AppendError, CommitMode, OpenError, ReadError, ScrubCursor, Store, StoreConfig};
+use strandline_storage::{AppendError, CommitMode, OpenError, ReadError, ScrubCursor};
 
 const PAGE: u64 = 4096;
 
-fn files(disk: &SimDisk, contains: &str) -> Vec<(PathBuf, u64)> {
+pub fn files(disk: &SimDisk, contains: &str) -> Vec<(PathBuf, u64)> {
     disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().contains(contains)).collect()
 }
 
-fn is_segment(path: &Path) -> bool {
+pub fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log")
 }
 
-fn append(node: &Node, log: i32, id: u64) -> Result<Offset, AppendError> {
+pub fn append(node: &Node, log: i32, id: u64) -> Result<Offset, AppendError> {
     let appended = node.log(log).check_and_append(&batch(id, 1, 300), LeaderEpoch(1), NOW)?;
     Ok(appended.base_offset)
 }
 
 /// Lets this many seconds of the process's life pass, with a look at doubtful places each second.
-fn pass(node: &Node, seconds: std::ops::Range<u64>) {
+pub fn pass(node: &Node, seconds: std::ops::Range<u64>) {
     for second in seconds {
         node.store.set_uptime(Duration::from_secs(second));
         node.store.examine_doubts();
@@ -37,7 +35,7 @@ fn pass(node: &Node, seconds: std::ops::Range<u64>) {
 
 /// Returns the disk of a store that was killed: log 0 has ten batches in several closed segments and an active one, log 1
 /// has one batch. A checkpoint covers all.
-fn checkpointed() -> SimDisk {
+pub fn checkpointed() -> SimDisk {
     let node = Node::open(&SimDisk::new(5));
     for id in 0..10 {
         node.log(0).check_and_append(&batch(id, 2, 500), LeaderEpoch(1), NOW).unwrap();
@@ -47,7 +45,7 @@ fn checkpointed() -> SimDisk {
     node.kill()
 }
 
-fn read_all(node: &Node, log: i32) -> Result<Offset, ReadError> {
+pub fn read_all(node: &Node, log: i32) -> Result<Offset, ReadError> {
     let log = node.log(log);
     let (mut from, end) = (log.log_start(), log.log_end());
     while from < end {
@@ -435,185 +433,6 @@ fn unreadable_bytes_that_the_journal_refers_to_are_damage_of_their_log() {
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged.iter().map(|found| found.tp).collect::<Vec<_>>(), [tp(0)]);
     assert_eq!(check_consistent(&node.log(1)).end, 3);
-}
-
-/// Moves a part of the data directory away, as if its volume was not mounted. Returns where it is.
-fn unmount(disk: &SimDisk, part: &str) -> PathBuf {
-    let (path, away) = (Path::new(ROOT).join(part), Path::new("/away").to_owned());
-    disk.rename(&path, &away).unwrap();
-    disk.create_dir_all(&path).unwrap();
-    disk.sync_dir(Path::new("/")).unwrap();
-    disk.sync_dir(Path::new(ROOT)).unwrap();
-    away
-}
-
-#[test]
-fn a_store_does_not_start_without_the_volume_of_its_logs_or_its_journal() {
-    for clean in [false, true] {
-        for with_checkpoint in [false, true] {
-            for part in ["logs", "journal"] {
-                let disk = SimDisk::new(7);
-                let node = Node::open(&disk);
-                for id in 0..5 {
-                    append(&node, 0, id).unwrap();
-                }
-                node.host.run_named("journal").unwrap();
-                if with_checkpoint {
-                    node.checkpoint();
-                }
-                if clean {
-                    node.store.close_clean(None).unwrap();
-                }
-                let disk = node.kill();
-                let away = unmount(&disk, part);
-                let before = disk.files();
-                let error = Node::try_open(&disk).map(|_| ()).unwrap_err();
-                assert!(matches!(&error, OpenError::NotMounted { path } if path.ends_with(part)), "{error}");
-                assert_eq!(disk.files(), before, "nothing is changed");
-                let path = Path::new(ROOT).join(part);
-                disk.remove_dir_all(&path).unwrap();
-                disk.rename(&away, &path).unwrap();
-                let node = Node::open(&disk);
-                assert_eq!((node.report.damaged.clone(), node.report.clean), (vec![], clean));
-                assert_eq!(check_consistent(&node.log(0)).end, 5);
-            }
-        }
-    }
-}
-
-#[test]
-fn logs_that_are_unmounted_from_a_running_store_are_not_damaged() {
-    let disk = checkpointed();
-    let node = Node::open(&disk);
-    let away = unmount(&disk, "logs");
-    for second in 0..30 {
-        let _ = read_all(&node, 0);
-        pass(&node, second..second + 1);
-    }
-    assert!(matches!(append(&node, 2, 50), Err(AppendError::Unreadable(_))));
-    assert_eq!(files(&disk, "/data/logs/"), [], "nothing is written below the mount point");
-    let logs = Path::new(ROOT).join("logs");
-    disk.remove_dir_all(&logs).unwrap();
-    disk.rename(&away, &logs).unwrap();
-    assert_eq!(node.log(0).damaged(), None);
-    assert_eq!(read_all(&node, 0).unwrap(), Offset(20));
-    assert_eq!(append(&node, 2, 50).unwrap(), Offset(0));
-}
-
-#[test]
-fn each_file_system_of_a_store_is_synced() {
-    for part in ["logs", "journal"] {
-        let disk = SimDisk::new(3);
-        disk.mount(&Path::new(ROOT).join(part));
-        let mut node = Node::open(&disk);
-        for round in 0..4 {
-            for log in 0..8 {
-                append(&node, log, round).unwrap();
-            }
-            node.run();
-            node.checkpoint();
-            drop(node);
-            disk.power_loss_with(UnsyncedData::Lost);
-            node = Node::open(&disk);
-            for log in 0..8 {
-                assert_eq!(check_consistent(&node.log(log)).end, round as i64 + 1);
-            }
-        }
-        // Directories move only within their file system.
-        assert!(node.store.quarantine_log(tp(0)));
-        node.checkpoint();
-        let orphaned = if part == "logs" { "/data/logs/orphaned/" } else { "/data/orphaned/" };
-        assert!(!files(&disk, orphaned).is_empty());
-        drop(node);
-        disk.power_loss_with(UnsyncedData::Lost);
-        let node = Node::open(&disk);
-        assert_eq!(node.report.unknown, Vec::<String>::new());
-        assert!(node.store.get(tp(0)).is_none());
-    }
-}
-
-#[test]
-fn a_file_that_was_closed_with_unsynced_bytes_is_not_trusted_to_report_their_errors() {
-    COMMIT_MODE.set(CommitMode::Journal);
-    let node = Node::open(&SimDisk::new(1));
-    for log in 0..20 {
-        append(&node, log, 1).unwrap();
-    }
-    node.checkpoint();
-    let disk = node.kill();
-    for reads_others in [false, true] {
-        let disk = disk.fork(1);
-        let node = Node::open(&disk);
-        node.checkpoint();
-        append(&node, 0, 2).unwrap();
-        node.run();
-        // This closes the files that were not used for longest.
-        (1..20).filter(|_| reads_others).for_each(|log| assert!(read_all(&node, log).is_ok()));
-        let before = disk.counters().filesystem_syncs;
-        node.store.request_checkpoint();
-        node.run();
-        assert_eq!(disk.counters().filesystem_syncs > before, reads_others);
-    }
-}
-
-#[test]
-fn an_error_of_writing_back_ends_the_process() {
-    COMMIT_MODE.set(CommitMode::Journal);
-    let (disk, host) = (SimDisk::new(1), ManualHost::new());
-    // A full journal file would leave the bytes to a checkpoint.
-    let config = StoreConfig { journal_file_bytes: 32 << 20, ..store_config() };
-    let (store, report) = Store::open(Arc::new(disk.clone()), Path::new(ROOT), config, &host, NOW).unwrap();
-    let node = Node { disk: disk.clone(), host, store, report };
-    append(&node, 0, 1).unwrap();
-    node.run();
-    disk.inject(SimFault::eio(SimOp::WriteBack).on(".log"));
-    let mut written = 0;
-    while written < 17 << 20 && !node.store.is_failed() {
-        node.log(0).check_and_append(&batch(written, 1, 300_000), LeaderEpoch(1), NOW).unwrap();
-        written += 300_000;
-        if node.host.run_all().is_err() {
-            break;
-        }
-    }
-    assert!(node.store.is_failed());
-}
-
-#[test]
-fn bytes_that_the_file_system_drops_without_an_error_are_noticed_before_the_journal_is_reused() {
-    for mode in [CommitMode::Journal, CommitMode::Segments] {
-        COMMIT_MODE.set(mode);
-        let disk = SimDisk::new(1);
-        let node = Node::open(&disk);
-        append(&node, 0, 1).unwrap();
-        node.checkpoint();
-        append(&node, 0, 2).unwrap();
-        if mode == CommitMode::Journal {
-            node.host.run_named("journal").unwrap();
-        }
-        let (path, _) = files(&disk, "-0/").into_iter().find(|(path, _)| is_segment(path)).unwrap();
-        disk.drop_unsynced(&path).unwrap();
-        node.store.request_checkpoint();
-        assert!(node.host.run_all().is_err() && node.store.is_failed());
-        let acknowledged = node.log(0).flushed_end();
-        drop(node);
-        disk.power_loss_with(UnsyncedData::Lost);
-        assert!(Node::open(&disk).log(0).log_end() >= acknowledged, "{mode:?}");
-    }
-}
-
-#[test]
-fn a_journal_file_that_found_no_space_survives_a_power_loss_when_it_is_used() {
-    let disk = SimDisk::new(1);
-    let node = Node::open(&disk);
-    append(&node, 0, 1).unwrap();
-    // The file is created, but its name cannot be made durable.
-    disk.inject(SimFault::enospc(SimOp::SyncDir).on("journal"));
-    node.run();
-    node.host.pass_period().unwrap();
-    assert_eq!(node.log(0).flushed_end(), Offset(1));
-    drop(node);
-    disk.power_loss_with(UnsyncedData::Lost);
-    assert_eq!(check_consistent(&Node::open(&disk).log(0)).end, 1);
 }
 
 proptest! {

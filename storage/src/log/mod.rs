@@ -15,6 +15,7 @@ mod restore;
 mod state;
 #[cfg(test)]
 pub(crate) mod testing;
+mod timestamps;
 mod truncate;
 
 use crate::cache::TailCache;

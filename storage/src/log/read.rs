@@ -15,18 +15,12 @@ use crate::segment::{Scanner, Segment};
 use bytes::{Bytes, BytesMut};
 use std::io;
 use std::sync::Arc;
-use strandline_record::{
-    BatchHeader, BatchLimits, DecodeLimits, HEADER_BYTES, Offset, SharedBatchIter, decode_verified_batch,
-    validate_batch,
-};
+use strandline_record::{BatchHeader, BatchLimits, HEADER_BYTES, Offset, validate_batch};
 
 /// Smallest read when searching for a batch from an index entry on.
 const READ_BYTES_MIN: usize = 16 << 10;
-/// Decompressed size up to which a batch is searched for the record with a timestamp; for larger ones the
-/// batch itself is returned.
-const DECOMPRESSED_MAX: usize = 256 << 20;
 /// Number of times a read is started when truncation or retention interferes with it.
-const ATTEMPTS: usize = 4;
+pub(super) const ATTEMPTS: usize = 4;
 
 /// Result of a read: whole consecutive batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +58,7 @@ impl ReadRequest {
 }
 
 /// The segment to read, chosen under the lock, and the state of the log at that moment.
-struct ChosenSegment {
+pub(super) struct ChosenSegment {
     segment: Segment,
     /// Position and offset at which to start, if the index was already in memory.
     begin: Option<(u64, Offset)>,
@@ -192,7 +186,7 @@ impl PartitionLog {
     }
 
     /// Chooses a segment, and the position in it if its index is in memory. `None`: there is no such segment.
-    fn choose(
+    pub(super) fn choose(
         self: &Arc<Self>,
         segment: impl Fn(&Inner) -> Option<Segment>,
         before: impl Fn(&SparseIndex) -> (u64, Offset),
@@ -258,7 +252,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    fn begin(
+    pub(super) fn begin(
         &self,
         chosen: &ChosenSegment,
         before: impl Fn(&SparseIndex) -> (u64, Offset),
@@ -281,97 +275,17 @@ impl PartitionLog {
 
     /// Decides whether a fault found while reading a segment without the lock is damage of the log. A file
     /// that was truncated or removed meanwhile proves nothing: `Ok` means that the read must start again.
-    fn judge(self: &Arc<Self>, chosen: &ChosenSegment, fault: StorageFault) -> Result<(), ReadError> {
+    pub(super) fn judge(
+        self: &Arc<Self>,
+        chosen: &ChosenSegment,
+        fault: StorageFault,
+    ) -> Result<(), ReadError> {
         let mut inner = self.lock();
         inner.check_readable(inner.start)?;
         match inner.truncations == chosen.truncations && inner.lists(&chosen.segment) {
             true => Err(self.read_error(&mut inner, fault)),
             false => Ok(()),
         }
-    }
-
-    /// Returns offset and timestamp of the first record whose timestamp is at least `timestamp_ms`. The
-    /// caller must hide results above the high watermark.
-    pub fn offset_for_timestamp(
-        self: &Arc<Self>,
-        timestamp_ms: i64,
-    ) -> Result<Option<(Offset, i64)>, ReadError> {
-        let Some(mut from) = self.before_timestamp(timestamp_ms)? else { return Ok(None) };
-        let log_start = self.log_start();
-        from = from.max(log_start);
-        loop {
-            let read = self.read(from, 1 << 20, true, self.log_end())?;
-            if read.bytes.is_empty() {
-                return Ok(None);
-            }
-            for (header, batch) in SharedBatchIter::new(read.bytes).flatten() {
-                if header.max_timestamp() >= timestamp_ms
-                    && let Some(found) = first_at_least(header, batch, timestamp_ms, log_start)
-                {
-                    return Ok(Some(found));
-                }
-            }
-            from = read.next_offset;
-        }
-    }
-
-    /// Returns the base offset of a batch at or before the first one whose timestamp is at least `timestamp`.
-    fn before_timestamp(self: &Arc<Self>, timestamp: i64) -> Result<Option<Offset>, ReadError> {
-        let reaches = |segment: &&Segment| segment.max_timestamp >= timestamp;
-        let before = |index: &SparseIndex| index.before_timestamp(timestamp);
-        for _ in 0..ATTEMPTS {
-            let chosen = self.choose(|inner| inner.segments.iter().find(reaches).copied(), before)?;
-            let Some(chosen) = chosen else { return Ok(None) };
-            match self.begin(&chosen, before) {
-                Ok((_, offset)) => return Ok(Some(offset)),
-                Err(fault) => self.judge(&chosen, fault)?,
-            }
-        }
-        Err(ReadError::Failed("the log kept changing during the read; try again".to_owned()))
-    }
-
-    /// Returns offset and timestamp of the first record with the largest timestamp (KIP-734).
-    pub fn max_timestamp(self: &Arc<Self>) -> Result<Option<(Offset, i64)>, ReadError> {
-        let (first, others) = {
-            let inner = self.lock();
-            let mut segments = inner.segments.iter();
-            let first = segments.next().map(|segment| (segment.end, segment.max_timestamp));
-            (first, segments.map(|segment| segment.max_timestamp).max().unwrap_or(-1))
-        };
-        let Some((first_end, of_first)) = first.filter(|(_, of_first)| others.max(*of_first) >= 0) else {
-            return Ok(None);
-        };
-        let found = self.offset_for_timestamp(others.max(of_first))?;
-        if found.is_some() {
-            return Ok(found);
-        }
-        // The record with that timestamp was deleted: the first segment's maximum includes records below the
-        // log start.
-        match self.largest_before(first_end)?.max(others) {
-            ..0 => Ok(None),
-            largest => self.offset_for_timestamp(largest),
-        }
-    }
-
-    /// Returns the largest timestamp of the records from the log start to `end`; -1 if there are none.
-    fn largest_before(self: &Arc<Self>, end: Offset) -> Result<i64, ReadError> {
-        let log_start = self.log_start();
-        let (mut from, mut largest) = (log_start, -1);
-        while from < end {
-            let read = self.read(from, 1 << 20, true, end)?;
-            if read.bytes.is_empty() {
-                break;
-            }
-            for (header, batch) in SharedBatchIter::new(read.bytes).flatten() {
-                let of_batch = match header.base_offset() < log_start {
-                    true => largest_from(header, batch, log_start),
-                    false => header.max_timestamp(),
-                };
-                largest = largest.max(of_batch);
-            }
-            from = read.next_offset;
-        }
-        Ok(largest)
     }
 
     pub(super) fn read_error(self: &Arc<Self>, inner: &mut Inner, fault: StorageFault) -> ReadError {
@@ -427,32 +341,6 @@ fn joined(from: Offset, batches: Vec<CachedBatch>) -> ReadBatches {
         bytes.freeze()
     };
     ReadBatches { bytes, base_offset, next_offset }
-}
-
-/// Returns the first record of a batch at or after `log_start` whose timestamp is at least `timestamp`.
-fn first_at_least(
-    header: BatchHeader,
-    batch: Bytes,
-    timestamp: i64,
-    log_start: Offset,
-) -> Option<(Offset, i64)> {
-    let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
-    let Ok(decoded) = decode_verified_batch(batch, limits) else {
-        // The producer wrote a batch that cannot be decoded; its header is the best answer available.
-        return Some((header.base_offset().max(log_start), header.max_timestamp()));
-    };
-    let mut records = decoded.iter().filter_map(Result::ok);
-    records
-        .find(|record| record.timestamp_ms >= timestamp && record.offset >= log_start)
-        .map(|record| (record.offset, record.timestamp_ms))
-}
-
-/// Returns the largest timestamp of a batch's records at or after `log_start`; -1 if there are none.
-fn largest_from(header: BatchHeader, batch: Bytes, log_start: Offset) -> i64 {
-    let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
-    let Ok(decoded) = decode_verified_batch(batch, limits) else { return header.max_timestamp() };
-    let left = decoded.iter().filter_map(Result::ok).filter(|record| record.offset >= log_start);
-    left.map(|record| record.timestamp_ms).max().unwrap_or(-1)
 }
 
 /// Reads and checks batches. If the segment ends before the requested offset, it is damaged.

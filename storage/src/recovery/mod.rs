@@ -31,6 +31,7 @@
 //! other logs are marked as damaged from their end. If the group's table is unreadable, that includes every
 //! log without a later entry.
 
+mod entries;
 mod files;
 mod replay;
 

@@ -1,0 +1,126 @@
+//! Lookups by timestamp: the first record at or after a time, and the record with the largest timestamp.
+
+use super::PartitionLog;
+use super::read::ATTEMPTS;
+use crate::error::ReadError;
+use crate::index::SparseIndex;
+use crate::segment::Segment;
+use bytes::Bytes;
+use std::sync::Arc;
+use strandline_record::{BatchHeader, DecodeLimits, Offset, SharedBatchIter, decode_verified_batch};
+
+/// Decompressed size up to which a batch is searched for the record with a timestamp; for larger ones the
+/// batch itself is returned.
+const DECOMPRESSED_MAX: usize = 256 << 20;
+
+impl PartitionLog {
+    /// Returns offset and timestamp of the first record whose timestamp is at least `timestamp_ms`. The
+    /// caller must hide results above the high watermark.
+    pub fn offset_for_timestamp(
+        self: &Arc<Self>,
+        timestamp_ms: i64,
+    ) -> Result<Option<(Offset, i64)>, ReadError> {
+        let Some(mut from) = self.before_timestamp(timestamp_ms)? else { return Ok(None) };
+        let log_start = self.log_start();
+        from = from.max(log_start);
+        loop {
+            let read = self.read(from, 1 << 20, true, self.log_end())?;
+            if read.bytes.is_empty() {
+                return Ok(None);
+            }
+            for (header, batch) in SharedBatchIter::new(read.bytes).flatten() {
+                if header.max_timestamp() >= timestamp_ms
+                    && let Some(found) = first_at_least(header, batch, timestamp_ms, log_start)
+                {
+                    return Ok(Some(found));
+                }
+            }
+            from = read.next_offset;
+        }
+    }
+
+    /// Returns the base offset of a batch at or before the first one whose timestamp is at least `timestamp`.
+    fn before_timestamp(self: &Arc<Self>, timestamp: i64) -> Result<Option<Offset>, ReadError> {
+        let reaches = |segment: &&Segment| segment.max_timestamp >= timestamp;
+        let before = |index: &SparseIndex| index.before_timestamp(timestamp);
+        for _ in 0..ATTEMPTS {
+            let chosen = self.choose(|inner| inner.segments.iter().find(reaches).copied(), before)?;
+            let Some(chosen) = chosen else { return Ok(None) };
+            match self.begin(&chosen, before) {
+                Ok((_, offset)) => return Ok(Some(offset)),
+                Err(fault) => self.judge(&chosen, fault)?,
+            }
+        }
+        Err(ReadError::Failed("the log kept changing during the read; try again".to_owned()))
+    }
+
+    /// Returns offset and timestamp of the first record with the largest timestamp (KIP-734).
+    pub fn max_timestamp(self: &Arc<Self>) -> Result<Option<(Offset, i64)>, ReadError> {
+        let (first, others) = {
+            let inner = self.lock();
+            let mut segments = inner.segments.iter();
+            let first = segments.next().map(|segment| (segment.end, segment.max_timestamp));
+            (first, segments.map(|segment| segment.max_timestamp).max().unwrap_or(-1))
+        };
+        let Some((first_end, of_first)) = first.filter(|(_, of_first)| others.max(*of_first) >= 0) else {
+            return Ok(None);
+        };
+        let found = self.offset_for_timestamp(others.max(of_first))?;
+        if found.is_some() {
+            return Ok(found);
+        }
+        // The record with that timestamp was deleted: the first segment's maximum includes records below the
+        // log start.
+        match self.largest_before(first_end)?.max(others) {
+            ..0 => Ok(None),
+            largest => self.offset_for_timestamp(largest),
+        }
+    }
+
+    /// Returns the largest timestamp of the records from the log start to `end`; -1 if there are none.
+    fn largest_before(self: &Arc<Self>, end: Offset) -> Result<i64, ReadError> {
+        let log_start = self.log_start();
+        let (mut from, mut largest) = (log_start, -1);
+        while from < end {
+            let read = self.read(from, 1 << 20, true, end)?;
+            if read.bytes.is_empty() {
+                break;
+            }
+            for (header, batch) in SharedBatchIter::new(read.bytes).flatten() {
+                let of_batch = match header.base_offset() < log_start {
+                    true => largest_from(header, batch, log_start),
+                    false => header.max_timestamp(),
+                };
+                largest = largest.max(of_batch);
+            }
+            from = read.next_offset;
+        }
+        Ok(largest)
+    }
+}
+
+/// Returns the first record of a batch at or after `log_start` whose timestamp is at least `timestamp`.
+fn first_at_least(
+    header: BatchHeader,
+    batch: Bytes,
+    timestamp: i64,
+    log_start: Offset,
+) -> Option<(Offset, i64)> {
+    let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
+    let Ok(decoded) = decode_verified_batch(batch, limits) else {
+        // The producer wrote a batch that cannot be decoded; its header is the best answer available.
+        return Some((header.base_offset().max(log_start), header.max_timestamp()));
+    };
+    let mut records = decoded.iter().filter_map(Result::ok);
+    records
+        .find(|record| record.timestamp_ms >= timestamp && record.offset >= log_start)
+        .map(|record| (record.offset, record.timestamp_ms))
+}
+
+/// Returns the largest timestamp of a batch's records at or after `log_start`; -1 if there are none.
+fn largest_from(header: BatchHeader, batch: Bytes, log_start: Offset) -> i64 {
+    let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
+    let Ok(decoded) = decode_verified_batch(batch, limits) else { return header.max_timestamp() };
+    let left = decoded.iter().filter_map(Result::ok).filter(|record| record.offset >= log_start);
+    left.map(|record| record.timestamp_ms).max().unwrap_or(-1)
+}
