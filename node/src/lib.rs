@@ -22,6 +22,7 @@ pub use env::descriptors;
 pub use error::{RunError, ServeError};
 #[doc(hidden)]
 pub use front::fuzzing;
+pub use front::kafka::requests::kafka_tables;
 pub use health::{inspect, metrics};
 pub use membership::recover;
 pub use net::ServedIo;

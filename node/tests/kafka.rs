@@ -1,6 +1,7 @@
 //! Conversations with the Kafka listener that have caused problems in other implementations.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
+use crate::common::strangers::request_frame;
 use crate::common::wire::{Wire, asks, batch, built, fetch, produce, text, topic};
 use crate::common::{Node, cluster};
 use bytes::{Buf, Bytes};
@@ -13,7 +14,8 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::{Decodable, Request};
+use kafka_protocol::protocol::Decodable;
+use strandline_node::fuzzing::{SERVED, request_body};
 use strandline_record::{BatchHeader, Compression};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -468,56 +470,20 @@ fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
     });
 }
 
-/// Sends a request with default values in every version. Whatever it returns, the response must encode and
-/// decode.
-async fn in_every_version<Q: Request + Default>(node: &Node, min: i16, max: i16) {
-    for version in min..=max {
-        let mut wire = Wire::introduced(node).await;
-        wire.ask(version, &Q::default()).await;
-    }
-}
-
+/// Sends the smallest body of each request. Whatever the handler returns must be encodable in that version.
 #[test]
 fn every_request_is_answered_in_every_version() {
+    // The smallest Produce has `acks=0` and gets no response. The SASL requests need a secured node.
+    let skipped = [ApiKey::Produce, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
     on_one_node(async |node| {
         Wire::introduced(node).await.create_topic("t", 2, &[]).await;
-        in_every_version::<ListOffsetsRequest>(node, 1, 10).await;
-        in_every_version::<MetadataRequest>(node, 0, 13).await;
-        in_every_version::<OffsetCommitRequest>(node, 2, 9).await;
-        in_every_version::<OffsetFetchRequest>(node, 1, 9).await;
-        in_every_version::<FindCoordinatorRequest>(node, 0, 6).await;
-        in_every_version::<JoinGroupRequest>(node, 0, 9).await;
-        in_every_version::<HeartbeatRequest>(node, 0, 4).await;
-        in_every_version::<LeaveGroupRequest>(node, 0, 5).await;
-        in_every_version::<SyncGroupRequest>(node, 0, 5).await;
-        in_every_version::<DescribeGroupsRequest>(node, 0, 6).await;
-        in_every_version::<ListGroupsRequest>(node, 0, 5).await;
-        in_every_version::<CreateTopicsRequest>(node, 2, 7).await;
-        in_every_version::<DeleteTopicsRequest>(node, 1, 6).await;
-        in_every_version::<DeleteRecordsRequest>(node, 0, 2).await;
-        in_every_version::<InitProducerIdRequest>(node, 0, 5).await;
-        in_every_version::<OffsetForLeaderEpochRequest>(node, 2, 4).await;
-        in_every_version::<DescribeConfigsRequest>(node, 1, 4).await;
-        in_every_version::<AlterConfigsRequest>(node, 0, 2).await;
-        in_every_version::<DescribeLogDirsRequest>(node, 1, 4).await;
-        in_every_version::<CreatePartitionsRequest>(node, 0, 3).await;
-        in_every_version::<DeleteGroupsRequest>(node, 0, 2).await;
-        in_every_version::<ElectLeadersRequest>(node, 0, 2).await;
-        in_every_version::<IncrementalAlterConfigsRequest>(node, 0, 1).await;
-        in_every_version::<AlterPartitionReassignmentsRequest>(node, 0, 1).await;
-        in_every_version::<ListPartitionReassignmentsRequest>(node, 0, 0).await;
-        in_every_version::<OffsetDeleteRequest>(node, 0, 0).await;
-        in_every_version::<DescribeClientQuotasRequest>(node, 0, 1).await;
-        in_every_version::<AlterClientQuotasRequest>(node, 0, 1).await;
-        in_every_version::<DescribeClusterRequest>(node, 0, 2).await;
-        in_every_version::<DescribeProducersRequest>(node, 0, 0).await;
-        in_every_version::<DescribeTopicPartitionsRequest>(node, 0, 0).await;
-        in_every_version::<DescribeAclsRequest>(node, 1, 3).await;
-        in_every_version::<CreateAclsRequest>(node, 1, 3).await;
-        in_every_version::<DeleteAclsRequest>(node, 1, 3).await;
-        in_every_version::<DescribeQuorumRequest>(node, 0, 2).await;
-        in_every_version::<UpdateFeaturesRequest>(node, 0, 2).await;
-        in_every_version::<UnregisterBrokerRequest>(node, 0, 0).await;
-        in_every_version::<ListConfigResourcesRequest>(node, 0, 1).await;
+        for served in SERVED.iter().filter(|served| !skipped.contains(&served.key)) {
+            for version in served.min..=served.max {
+                let request = request_frame(served, version, &request_body(served, version, |_| 0));
+                let mut wire = Wire::introduced(node).await;
+                wire.stream.write_all(&request).await.unwrap();
+                assert!(wire.frame().await.is_some(), "no response to {} {version}", served.name);
+            }
+        }
     });
 }

@@ -2,25 +2,106 @@
 //! untrusted bytes.
 
 use crate::front::kafka::frame::{FrameError, Frames};
-pub use crate::front::kafka::versions::Served;
-use crate::front::kafka::{shape, versions};
+use crate::front::kafka::requests;
+pub use crate::front::kafka::requests::{SERVED, Served};
+use crate::front::kafka::shape::{Kind, Shape};
 use crate::front::receiving::Budget;
+use bytes::Bytes;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// Reads a request in the fuzzer's encoding: one byte selects the request, one its version, and the rest is
-/// the body.
+/// Reads a request in the fuzzer's encoding: one byte for the API key, one for the version, and the rest is the
+/// body. An unsupported version stands for the nearest supported one.
 pub fn row(data: &[u8]) -> Option<(&'static Served, i16, &[u8])> {
     let (&[key, version], body) = data.split_first_chunk::<2>()?;
-    let served = &versions::SERVED[usize::from(key) % versions::SERVED.len()];
-    Some((served, served.min + i16::from(version) % (served.max - served.min + 1), body))
+    let served = requests::find(key.into())?;
+    Some((served, i16::from(version).clamp(served.min, served.max), body))
 }
 
-/// Whether the listener would decode this body.
-pub fn checked(served: &Served, version: i16, body: &[u8]) -> bool {
-    shape::check(served.shape, version, served.is_flexible(version), body).is_ok()
+/// Decodes a request in the encoding of [`row`] if the listener would. Returns whether it was decoded.
+pub fn kafka_request(data: &[u8]) -> bool {
+    row(data).is_some_and(|(served, version, body)| {
+        served.check(version, body).is_ok() && (served.decodes)(&mut Bytes::copy_from_slice(body), version)
+    })
+}
+
+/// Generates a request body from its shape. `draw(n)` chooses each value, length and count below `n`, so
+/// `|_| 0` gives the smallest body.
+pub fn request_body(served: &Served, version: i16, draw: impl FnMut(u8) -> u8) -> Vec<u8> {
+    let mut body = Generator { bytes: Vec::new(), draw, version, flexible: served.is_flexible(version) };
+    body.fields(served.shape);
+    body.bytes
+}
+
+struct Generator<D> {
+    bytes: Vec<u8>,
+    draw: D,
+    version: i16,
+    flexible: bool,
+}
+
+impl<D: FnMut(u8) -> u8> Generator<D> {
+    fn varint(&mut self, mut value: usize) {
+        while value >= 0x80 {
+            self.bytes.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.bytes.push(value as u8);
+    }
+
+    /// Draws and writes a length or count. `plain` is its size in versions that are not flexible.
+    fn length(&mut self, plain: usize, below: u8) -> usize {
+        let len = (self.draw)(below);
+        match self.flexible {
+            true => self.varint(usize::from(len) + 1),
+            false => self.bytes.extend(&u32::from(len).to_be_bytes()[4 - plain..]),
+        }
+        len.into()
+    }
+
+    fn fields(&mut self, shape: &Shape) {
+        let version = self.version;
+        for field in shape.fields.iter().filter(|field| (field.from..=field.to).contains(&version)) {
+            self.value(&field.kind);
+        }
+        if !self.flexible {
+            return;
+        }
+        let known = shape.tags.iter().filter(|tag| tag.from <= version);
+        let unknown = usize::from((self.draw)(2));
+        self.varint(known.clone().count() + unknown);
+        for tag in known {
+            self.varint(tag.number as usize);
+            let start = self.bytes.len();
+            self.value(&tag.kind);
+            let value = self.bytes.split_off(start);
+            self.varint(value.len());
+            self.bytes.extend(value);
+        }
+        // Tag 77 with three bytes.
+        self.bytes.extend([77, 3, 1, 2, 3].repeat(unknown));
+    }
+
+    fn value(&mut self, kind: &Kind) {
+        match kind {
+            Kind::Fixed(size) => self.bytes.extend((0..*size).map(|_| (self.draw)(3))),
+            Kind::Text | Kind::Bytes => {
+                let len = self.length(if matches!(kind, Kind::Text) { 2 } else { 4 }, 200);
+                self.bytes.extend(std::iter::repeat_n(b'x', len));
+            }
+            Kind::Array(element) => (0..self.length(4, 4)).for_each(|_| self.value(element)),
+            Kind::Struct(shape) => self.fields(shape),
+            Kind::Nullable(shape) => match (self.draw)(2) {
+                0 => self.bytes.push(0xff),
+                _ => {
+                    self.bytes.push(1);
+                    self.fields(shape);
+                }
+            },
+        }
+    }
 }
 
 /// Input that arrives in pieces. A byte before each piece gives its length; 0 means that nothing has arrived
@@ -100,11 +181,13 @@ pub fn kafka_frames(data: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
     use std::path::Path;
 
     fn corpus(target: &str) -> Vec<Vec<u8>> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
-        #[allow(clippy::disallowed_methods, reason = "the seeds of the fuzzer lie in files")]
+        #[allow(clippy::disallowed_methods, reason = "the seeds of the fuzzer are files")]
         let seeds: Vec<_> = std::fs::read_dir(folder)
             .expect("the corpus")
             .map(|seed| std::fs::read(seed.expect("an entry").path()).expect("a seed"))
@@ -119,16 +202,29 @@ mod tests {
     }
 
     #[test]
-    fn the_fuzzing_corpus_covers_every_request() {
+    fn the_fuzzing_corpus_of_requests_reaches_the_decoders() {
         let seeds = corpus("kafka_request");
-        let seen: std::collections::BTreeSet<_> =
-            seeds.iter().filter_map(|seed| row(seed)).map(|(served, ..)| served.key as i16).collect();
-        assert_eq!(seen.len(), versions::SERVED.len(), "some request has no seed: {seen:?}");
-        assert!(
-            seeds
-                .iter()
-                .filter_map(|seed| row(seed))
-                .any(|(served, version, body)| checked(served, version, body))
-        );
+        assert!(seeds.iter().all(|seed| row(seed).is_some()), "a seed has an unsupported key");
+        assert!(seeds.iter().filter(|seed| kafka_request(seed)).count() > 0);
+    }
+
+    #[test]
+    fn shapes_match_the_decoders_in_every_version() {
+        let mut rng = StdRng::seed_from_u64(0);
+        for served in SERVED {
+            for version in served.min..=served.max {
+                let name = format!("{} {version}", served.name);
+                for _ in 0..40 {
+                    let mut body = Bytes::from(request_body(served, version, |n| rng.random_range(0..n)));
+                    assert_eq!(served.check(version, &body), Ok(()), "{name}");
+                    // `check` refuses a truncated request, so the decoder never sees it.
+                    for cut in [body.len() / 3, body.len().saturating_sub(1)] {
+                        assert!(body.is_empty() || served.check(version, &body[..cut]).is_err(), "{name}");
+                    }
+                    assert!((served.decodes)(&mut body, version), "{name}: the decoder fails");
+                    assert!(body.is_empty(), "{name}: the decoder leaves {} bytes", body.len());
+                }
+            }
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::OnceLock;
 use std::time::Duration;
-use strandline_node::fuzzing::row;
+use strandline_node::fuzzing::{Served, row};
 
 /// ApiVersions, version 0.
 const HELLO: [u8; 12] = [0, 18, 0, 0, 0, 0, 0, 1, 0, 2, b'f', b'z'];
@@ -49,20 +49,26 @@ fn introduced(address: &str) -> Option<TcpStream> {
     Some(connection)
 }
 
+/// Puts the length and a header with correlation id 7 before a request body.
+pub fn request_frame(served: &Served, version: i16, body: &[u8]) -> Vec<u8> {
+    let mut whole = (served.key as i16).to_be_bytes().to_vec();
+    whole.extend(version.to_be_bytes());
+    whole.extend([0, 0, 0, 7, 0, 2, b'f', b'z']);
+    if served.is_flexible(version) {
+        whole.push(0);
+    }
+    whole.extend_from_slice(body);
+    framed(&whole)
+}
+
 fn requests(mut data: &[u8]) -> Vec<u8> {
     let mut sent = Vec::new();
     while let Some((length, rest)) = data.split_first_chunk::<2>() {
         let (request, rest) = rest.split_at(usize::from(u16::from_be_bytes(*length)).min(rest.len()));
         data = rest;
-        let Some((served, version, body)) = row(request) else { continue };
-        let mut whole = (served.key as i16).to_be_bytes().to_vec();
-        whole.extend(version.to_be_bytes());
-        whole.extend([0, 0, 0, 7, 0, 2, b'f', b'z']);
-        if served.is_flexible(version) {
-            whole.push(0);
+        if let Some((served, version, body)) = row(request) {
+            sent.extend(request_frame(served, version, body));
         }
-        whole.extend_from_slice(body);
-        sent.extend(framed(&whole));
     }
     sent
 }

@@ -37,6 +37,8 @@ const TOPIC_CONFIGURATION_PAGE: &str = "ops/docs/topic-configuration.md";
 const METRICS_PAGE: &str = "ops/docs/metrics.md";
 /// Page that is generated from the definitions of the command line.
 const COMMANDS_PAGE: &str = "ops/docs/commands.md";
+/// Page whose tables of requests are generated.
+const KAFKA_PAGE: &str = "ops/docs/kafka.md";
 
 const FIX: &[Step] = &[
     Step {
@@ -70,6 +72,7 @@ fn main() -> ExitCode {
                 (TOPIC_CONFIGURATION_PAGE, || write_page(TOPIC_CONFIGURATION_PAGE, "topics")),
                 (METRICS_PAGE, || write_page(METRICS_PAGE, "metrics")),
                 (COMMANDS_PAGE, || write_page(COMMANDS_PAGE, "commands")),
+                (KAFKA_PAGE, write_kafka_tables),
             ],
         ),
         ["mutants", ref rest @ ..] => match mutants::Options::parse(rest) {
@@ -131,20 +134,49 @@ fn succeed(command: &mut Command) -> Result<(), String> {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "a development tool, no part of a node")]
-fn write_page(page: &str, listed_by: &str) -> Result<(), String> {
-    let listing =
-        ["cargo", "run", "--quiet", "--package", "strandline-cli", "--", "config", listed_by, "--markdown"];
-    let output = command(&listing).output().map_err(|e| e.to_string())?;
+/// Returns the output of `strandline config ARGUMENTS`.
+fn generate(arguments: &[&str]) -> Result<String, String> {
+    let mut config = command(&["cargo", "run", "--quiet", "--package", "strandline-cli", "--", "config"]);
+    let output = config.args(arguments).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
         return Err(format!("{}\n{}", output.status, String::from_utf8_lossy(&output.stderr)));
     }
-    std::fs::write(root().join(page), output.stdout).map_err(|e| e.to_string())
+    String::from_utf8(output.stdout).map_err(|e| e.to_string())
+}
+
+#[allow(clippy::disallowed_methods, reason = "a development tool, no part of a node")]
+fn write_page(page: &str, listed_by: &str) -> Result<(), String> {
+    std::fs::write(root().join(page), generate(&[listed_by, "--markdown"])?).map_err(|e| e.to_string())
+}
+
+#[allow(clippy::disallowed_methods, reason = "a development tool, no part of a node")]
+fn write_kafka_tables() -> Result<(), String> {
+    let path = root().join(KAFKA_PAGE);
+    let page = std::fs::read_to_string(&path).map_err(|e| e.to_string())?;
+    std::fs::write(path, replace_tables(&page, &generate(&["kafka-tables"])?)?).map_err(|e| e.to_string())
+}
+
+/// Puts each of `tables` in place of the paragraph of `page` that has the same first line.
+fn replace_tables(page: &str, tables: &str) -> Result<String, String> {
+    let mut paragraphs: Vec<&str> = page.split("\n\n").collect();
+    for table in tables.trim_end().split("\n\n") {
+        let header = table.lines().next().unwrap_or_default();
+        let old = paragraphs.iter_mut().find(|paragraph| paragraph.lines().next() == Some(header));
+        *old.ok_or_else(|| format!("no table begins with `{header}`"))? = table;
+    }
+    Ok(paragraphs.join("\n\n"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn generated_tables_replace_those_with_the_same_header() {
+        let page = "# Title\n\n| a |\n| 1 |\n\n| b |\n| 2 |\n\nText.\n";
+        assert_eq!(replace_tables(page, "| b |\n| 3 |\n"), Ok(page.replace('2', "3")));
+        assert!(replace_tables(page, "| c |\n| 3 |\n").is_err());
+    }
 
     #[test]
     #[allow(clippy::disallowed_methods, reason = "a development tool, no part of a node")]

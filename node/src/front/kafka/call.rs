@@ -3,9 +3,8 @@
 use super::KafkaFront;
 use super::frame::Answer;
 use super::late::ConnectionNumber;
-use super::rules;
+use super::requests::{self, Served};
 use super::shape::{self, ShapeError};
-use super::versions::{self, Served};
 use crate::access::quota::{self, Traffic};
 use crate::access::{Asked, LoginError, Resource, Rights};
 use crate::context::Context;
@@ -13,8 +12,7 @@ use crate::error::ServeError;
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
-use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::AclOperation;
 use tokio::sync::oneshot;
@@ -63,7 +61,7 @@ fn name_of(key: i16) -> String {
 }
 
 fn versions_of(key: i16) -> String {
-    versions::find(key)
+    requests::find(key)
         .map(|served| format!(", versions {} to {} are", served.min, served.max))
         .unwrap_or_default()
 }
@@ -91,21 +89,18 @@ impl Call {
 
     /// Name of the request, as Kafka writes it.
     pub fn name(&self) -> &'static str {
-        static NAMES: LazyLock<BTreeMap<i16, String>> = LazyLock::new(|| {
-            versions::SERVED.iter().map(|served| (served.key as i16, format!("{:?}", served.key))).collect()
-        });
-        self.key().and_then(|key| NAMES.get(&(key as i16))).map_or("", String::as_str)
+        self.served.map_or("", |served| served.name)
     }
 
     pub fn context(&self) -> &Arc<Context> {
         self.front.context()
     }
 
-    /// Whether the client may do this, by the rules. The table in `rules` must list the right.
+    /// Whether the client may do this, by the rules. The request's row in `requests` must list the right.
     pub fn sees(&self, operation: AclOperation, resource: Resource<'_>) -> bool {
         debug_assert!(
-            self.key().is_some_and(|key| rules::lists(key, operation, resource.kind())),
-            "{:?} asks for {operation:?} on {resource:?}, which is not in RULES",
+            self.served.is_some_and(|served| served.rights.contains(&(operation, resource.kind()))),
+            "{:?} asks for {operation:?} on {resource:?}, which its row does not list",
             self.key()
         );
         self.context().access.sees(self.rights.identity(), operation, resource)
@@ -166,8 +161,7 @@ impl Call {
     pub fn decode<Q: Decodable>(&self) -> Result<Q, Refusal> {
         let served = self.served.expect("the one request without a row is not decoded");
         let (key, version) = (served.key, self.version);
-        shape::check(served.shape, version, served.is_flexible(version), &self.body)
-            .map_err(|error| Refusal::Shape { key, version, error })?;
+        served.check(version, &self.body).map_err(|error| Refusal::Shape { key, version, error })?;
         Q::decode(&mut self.body.clone(), version).map_err(|error| Refusal::Malformed {
             key,
             version,
@@ -224,7 +218,7 @@ impl Call {
             served,
             body,
         };
-        let served = versions::find(key).filter(|served| served.has(version));
+        let served = requests::find(key).filter(|served| served.has(version));
         let Some(served) = served else {
             return match key == ApiKey::ApiVersions as i16 {
                 true => Ok(call(None, b"", Bytes::new())),

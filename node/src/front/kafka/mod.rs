@@ -10,7 +10,7 @@
 //! protocols. Record batches are not decoded or copied; they are read from the request's frame and written
 //! next to the response's other bytes.
 //!
-//! Supported requests and versions: [`versions`]. Differences from Apache Kafka: `ops/docs/kafka.md`.
+//! Supported requests and versions: [`requests`]. Differences from Apache Kafka: `ops/docs/kafka.md`.
 
 mod api;
 mod call;
@@ -20,12 +20,11 @@ mod dispatch;
 pub(crate) mod frame;
 mod late;
 mod listener;
-mod rules;
+pub mod requests;
 mod sasl;
 mod session;
 pub mod shape;
-mod shapes;
-pub mod versions;
+mod versions;
 
 use crate::context::Context;
 use crate::controller::Controller;

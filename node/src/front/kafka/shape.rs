@@ -7,7 +7,7 @@
 //!
 //! Invariant: the decoder reads accepted bytes field by field along the same path, so it decodes no array
 //! that was not counted here. Tagged fields that the decoder knows are walked by their type, not skipped by
-//! their declared size. A test encodes every request in every version and compares.
+//! their declared size. A test in `fuzzing.rs` compares the two for every request in every version.
 
 /// Maximum array elements, tagged fields and nested structures in one request.
 pub const MAX_ELEMENTS: usize = 250_000;
@@ -48,6 +48,36 @@ pub struct Shape {
     pub fields: &'static [Field],
     pub tags: &'static [Tag],
 }
+
+/// Builds a [`Shape`] from the types and versions of the fields, as in Kafka's JSON definitions of messages.
+///
+/// - `{ string, int32 }` is a structure, `[int32]` an array, `(nullable { … })` a structure that may be absent.
+/// - `string(3+)` and `string(0-12)` are fields of some versions only.
+/// - Tagged fields that the decoder knows follow a semicolon: `{ int32; tag 0 uuid(17+) }`.
+macro_rules! fields {
+    ({ $($kind:tt $(($($versions:tt)+))?),+ $(; $(tag $number:literal $tagged:tt($from:literal+)),+)? }) => {
+        Shape {
+            fields: &[$(fields!(@field $kind $($($versions)+)?)),+],
+            tags: &[$($(Tag { number: $number, from: $from, kind: fields!(@kind $tagged) }),+)?],
+        }
+    };
+    (@field $kind:tt) => { fields!(@field $kind 0+) };
+    (@field $kind:tt $from:literal+) => { Field { from: $from, to: i16::MAX, kind: fields!(@kind $kind) } };
+    (@field $kind:tt $from:literal-$to:literal) => { Field { from: $from, to: $to, kind: fields!(@kind $kind) } };
+    (@kind bool) => { Kind::Fixed(1) };
+    (@kind int8) => { Kind::Fixed(1) };
+    (@kind int16) => { Kind::Fixed(2) };
+    (@kind int32) => { Kind::Fixed(4) };
+    (@kind int64) => { Kind::Fixed(8) };
+    (@kind float64) => { Kind::Fixed(8) };
+    (@kind uuid) => { Kind::Fixed(16) };
+    (@kind string) => { Kind::Text };
+    (@kind bytes) => { Kind::Bytes };
+    (@kind [$element:tt]) => { Kind::Array(&fields!(@kind $element)) };
+    (@kind (nullable $shape:tt)) => { Kind::Nullable(&fields!($shape)) };
+    (@kind $shape:tt) => { Kind::Struct(&fields!($shape)) };
+}
+pub(super) use fields;
 
 /// Reason why the bytes are not a request of this shape, or exceed a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -193,12 +223,7 @@ impl<'a> Walk<'a> {
 mod tests {
     use super::*;
 
-    const INNER: Shape = Shape {
-        fields: &[Field { from: 0, to: 9, kind: Kind::Text }, Field { from: 2, to: 9, kind: Kind::Fixed(4) }],
-        tags: &[Tag { number: 0, from: 3, kind: Kind::Array(&Kind::Fixed(4)) }],
-    };
-    const OUTER: Shape =
-        Shape { fields: &[Field { from: 0, to: 9, kind: Kind::Array(&Kind::Struct(&INNER)) }], tags: &[] };
+    const OUTER: Shape = fields!({ [{ string, int32(2+); tag 0 [int32](3+) }] });
 
     #[test]
     fn a_count_that_exceeds_the_remaining_bytes_is_refused() {

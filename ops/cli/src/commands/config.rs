@@ -70,6 +70,9 @@ Examples:
         #[arg(long, conflicts_with = "name")]
         markdown: bool,
     },
+    /// Print the tables of Kafka requests for the manual, as Markdown
+    #[command(hide = true, after_help = "Example:\n    strandline config kafka-tables")]
+    KafkaTables,
     /// Print a sample file with every key; defaults are commented out
     #[command(after_help = "Example:\n    strandline config sample > node.toml")]
     Sample,
@@ -88,6 +91,7 @@ pub fn run(command: ConfigCommand, out: Output) -> Result<(), Failure> {
         ConfigCommand::Metrics { name, .. } => metrics::list(name.as_deref().unwrap_or(""), out),
         ConfigCommand::Commands { markdown: true, .. } => out.line(&reference::page()),
         ConfigCommand::Commands { name, .. } => reference::list(name.as_deref().unwrap_or(""), out),
+        ConfigCommand::KafkaTables => out.line(&strandline_node::kafka_tables()),
         ConfigCommand::Sample => out.show(&json!({ "toml": sample_toml() }), sample_toml),
         ConfigCommand::Check(args) => check(&args, out),
     }

@@ -1,0 +1,341 @@
+//! The supported requests, one row each. The table defines what a connection accepts, the ApiVersions
+//! response, the dispatch, and two tables in `ops/docs/kafka.md`.
+//!
+//! | Column | Meaning |
+//! |---|---|
+//! | `Name(Type)` | the `ApiKey` and the request's type in `kafka-protocol` |
+//! | `versions` | the versions that are decoded and answered |
+//! | `flexible` | the first version with a flexible header and body (KIP-482) |
+//! | `needs` | the rights that the handler may check, as in Kafka; `Call::may` accepts no others |
+//! | `note` | optional, for the manual: when which of those rights is needed |
+//! | `shape` | the fields, in the notation of `shape::fields!`, so that counts are checked before decoding |
+//! | `=>` | the call of the handler, which returns the response |
+//!
+//! Other requests are neither advertised nor answered.
+
+use super::api::{
+    acls, admin, cluster, commits, configs, consumer_group, groups, offsets, quorum, quotas, replicas, scram,
+};
+use super::call::{Call, Refusal};
+use super::frame::Answer;
+use super::shape::{self, Field, Kind, Shape, ShapeError, Tag, fields};
+use super::versions;
+use bytes::Bytes;
+use kafka_protocol::messages::{self, ApiKey};
+use kafka_protocol::protocol::{Decodable, VersionRange};
+use strandline_metadata::{AclOperation, ResourceType};
+
+/// A supported request: one row of the table.
+#[derive(Debug)]
+pub struct Served {
+    pub key: ApiKey,
+    pub name: &'static str,
+    pub min: i16,
+    pub max: i16,
+    flexible: i16,
+    pub rights: &'static [(AclOperation, ResourceType)],
+    note: &'static str,
+    pub shape: &'static Shape,
+    /// Runs the decoder on a body of the given version and returns whether it succeeded. For fuzzing and tests.
+    pub decodes: fn(&mut Bytes, i16) -> bool,
+}
+
+impl Served {
+    pub fn has(&self, version: i16) -> bool {
+        (self.min..=self.max).contains(&version)
+    }
+
+    pub fn is_flexible(&self, version: i16) -> bool {
+        version >= self.flexible
+    }
+
+    /// Checks the counts in a body. Only a body that passes may be decoded.
+    pub fn check(&self, version: i16, body: &[u8]) -> Result<(), ShapeError> {
+        shape::check(self.shape, version, self.is_flexible(version), body)
+    }
+
+    /// Versions in the ApiVersions response. Produce is advertised from version 0, because older librdkafka
+    /// derives from the lowest version whether it may send compressed batches (KAFKA-18659).
+    pub fn advertised(&self) -> VersionRange {
+        let min = if self.key == ApiKey::Produce { 0 } else { self.min };
+        VersionRange { min, max: self.max }
+    }
+}
+
+/// Defines [`SERVED`] and [`answer`] from the rows.
+macro_rules! requests {
+    (|$call:ident| $(
+        $key:ident($request:ident), versions $min:literal..=$max:literal, flexible $flexible:expr,
+        needs [$($operation:ident $resource:ident),*], $(note $note:literal,)?
+        shape $shape:tt $(=> $handler:expr)?;
+    )*) => {
+        /// The supported requests, ordered by key.
+        pub static SERVED: &[Served] = &[$(Served {
+            key: ApiKey::$key,
+            name: stringify!($key),
+            min: $min,
+            max: $max,
+            flexible: $flexible,
+            rights: &[$((AclOperation::$operation, ResourceType::$resource)),*],
+            note: concat!($($note)?),
+            shape: &fields!($shape),
+            decodes: |body, version| messages::$request::decode(body, version).is_ok(),
+        }),*];
+
+        /// Calls the handler in the row of `key` and encodes its response.
+        pub async fn answer($call: &Call, key: ApiKey) -> Result<Answer, Refusal> {
+            match key {
+                $($(ApiKey::$key => $call.encode(&$handler),)?)*
+                key => Err(Refusal::NotServed { key: key as i16, version: $call.version }),
+            }
+        }
+    };
+}
+
+/// The value of `flexible` for a request without flexible versions.
+const NEVER: i16 = i16::MAX;
+
+requests! { |call|
+    // Produce and Fetch have their own paths in `dispatch`.
+    Produce(ProduceRequest), versions 3..=13, flexible 9, needs [Write Topic],
+        shape { string, int16, int32, [{ string(0-12), uuid(13+), [{ int32, bytes }] }] };
+    Fetch(FetchRequest), versions 4..=18, flexible 12, needs [Read Topic],
+        shape {
+            int32(0-14), int32, int32, int32, int8, int32(7+), int32(7+),
+            [{ string(0-12), uuid(13+), [{
+                int32, int32(9+), int64, int32(12+), int64(5+), int32; tag 0 uuid(17+), tag 1 int64(18+)
+            }] }],
+            [{ string(0-12), uuid(13+), [int32] }](7+), string(11+);
+            tag 0 string(0+), tag 1 { int32, int64 }(15+)
+        };
+    ListOffsets(ListOffsetsRequest), versions 1..=10, flexible 6, needs [Describe Topic],
+        shape { int32, int8(2+), [{ string, [{ int32, int32(4+), int64 }] }], int32(10+) }
+        => offsets::list_offsets(call, call.decode()?).await;
+    Metadata(MetadataRequest), versions 0..=13, flexible 9,
+        needs [Describe Topic, Create Cluster, Create Topic, Describe Cluster],
+        note "Create (one of them) for a topic that is created on first use, Describe on the cluster for its \
+              authorized operations",
+        shape { [{ uuid(10+), string }], bool(4+), bool(8-10), bool(8+) }
+        => cluster::metadata(call, call.decode()?).await;
+    OffsetCommit(OffsetCommitRequest), versions 2..=9, flexible 8, needs [Read Group, Read Topic],
+        shape {
+            string, int32, string, string(7+), int64(0-4),
+            [{ string, [{ int32, int64, int32(6+), string }] }]
+        }
+        => commits::commit(call, call.decode()?).await;
+    OffsetFetch(OffsetFetchRequest), versions 1..=9, flexible 6, needs [Describe Group, Describe Topic],
+        shape {
+            string(0-7), [{ string, [int32] }](0-7),
+            [{ string, string(9+), int32(9+), [{ string, [int32] }] }](8+), bool(7+)
+        }
+        => commits::fetch(call, call.decode()?).await;
+    FindCoordinator(FindCoordinatorRequest), versions 0..=6, flexible 3, needs [Describe Group],
+        shape { string(0-3), int8(1+), [string](4+) }
+        => groups::find_coordinator(call, &call.decode()?);
+    JoinGroup(JoinGroupRequest), versions 0..=9, flexible 6, needs [Read Group],
+        shape { string, int32, int32(1+), string, string(5+), string, [{ string, bytes }], string(8+) }
+        => groups::join(call, call.decode()?).await;
+    Heartbeat(HeartbeatRequest), versions 0..=4, flexible 4, needs [Read Group],
+        shape { string, int32, string, string(3+) }
+        => groups::heartbeat(call, &call.decode()?);
+    LeaveGroup(LeaveGroupRequest), versions 0..=5, flexible 4, needs [Read Group],
+        shape { string, string(0-2), [{ string, string, string(5+) }](3+) }
+        => groups::leave(call, call.decode()?);
+    SyncGroup(SyncGroupRequest), versions 0..=5, flexible 4, needs [Read Group],
+        shape { string, int32, string, string(3+), string(5+), string(5+), [{ string, bytes }] }
+        => groups::sync(call, call.decode()?).await;
+    DescribeGroups(DescribeGroupsRequest), versions 0..=6, flexible 5, needs [Describe Group],
+        shape { [string], bool(3+) }
+        => groups::describe(call, call.decode()?).await;
+    ListGroups(ListGroupsRequest), versions 0..=5, flexible 3, needs [Describe Cluster, Describe Group],
+        note "one of them; others are not listed",
+        shape { [string](4+), [string](5+) }
+        => groups::list(call, &call.decode()?).await;
+    // Answered by `sasl::Login`.
+    SaslHandshake(SaslHandshakeRequest), versions 0..=1, flexible NEVER, needs [],
+        note "before and during a login",
+        shape { string };
+    ApiVersions(ApiVersionsRequest), versions 0..=4, flexible 3, needs [],
+        note "before and during a login",
+        shape { string(3+), string(3+) }
+        => versions::answer(call, &call.decode()?);
+    CreateTopics(CreateTopicsRequest), versions 2..=7, flexible 5,
+        needs [Create Cluster, Create Topic, DescribeConfigs Topic],
+        note "one Create is enough; DescribeConfigs for the configuration in the response",
+        shape { [{ string, int32, int16, [{ int32, [int32] }], [{ string, string }] }], int32, bool }
+        => admin::create_topics(call, call.decode()?).await;
+    DeleteTopics(DeleteTopicsRequest), versions 1..=6, flexible 4, needs [Delete Topic, Describe Topic],
+        note "Describe for the name of a topic id",
+        shape { [{ string, uuid }](6+), [string](0-5), int32 }
+        => admin::delete_topics(call, call.decode()?).await;
+    DeleteRecords(DeleteRecordsRequest), versions 0..=2, flexible 2, needs [Delete Topic],
+        shape { [{ string, [{ int32, int64 }] }], int32 }
+        => offsets::delete_records(call, call.decode()?).await;
+    InitProducerId(InitProducerIdRequest), versions 0..=5, flexible 2,
+        needs [IdempotentWrite Cluster, Write Topic],
+        note "one of them, on any topic",
+        shape { string, int32, int64(3+), int16(3+) }
+        => offsets::init_producer_id(call, &call.decode()?).await;
+    OffsetForLeaderEpoch(OffsetForLeaderEpochRequest), versions 2..=4, flexible 4, needs [Describe Topic],
+        shape { int32(3+), [{ string, [{ int32, int32, int32 }] }] }
+        => offsets::offset_for_leader_epoch(call, call.decode()?);
+    DescribeAcls(DescribeAclsRequest), versions 1..=3, flexible 2, needs [Describe Cluster],
+        shape { int8, string, int8, string, string, int8, int8 }
+        => acls::describe(call, &call.decode()?);
+    CreateAcls(CreateAclsRequest), versions 1..=3, flexible 2, needs [Alter Cluster],
+        shape { [{ int8, string, int8, string, string, int8, int8 }] }
+        => acls::create(call, &call.decode()?).await;
+    DeleteAcls(DeleteAclsRequest), versions 1..=3, flexible 2, needs [Alter Cluster],
+        shape { [{ int8, string, int8, string, string, int8, int8 }] }
+        => acls::delete(call, &call.decode()?).await;
+    DescribeConfigs(DescribeConfigsRequest), versions 1..=4, flexible 4,
+        needs [DescribeConfigs Topic, DescribeConfigs Cluster],
+        note "the cluster for brokers",
+        shape { [{ int8, string, [string] }], bool, bool(3+) }
+        => configs::describe(call, call.decode()?);
+    AlterConfigs(AlterConfigsRequest), versions 0..=2, flexible 2,
+        needs [AlterConfigs Topic, AlterConfigs Cluster],
+        note "the cluster for brokers",
+        shape { [{ int8, string, [{ string, string }] }], bool }
+        => configs::alter(call, call.decode()?).await;
+    DescribeLogDirs(DescribeLogDirsRequest), versions 1..=4, flexible 2, needs [Describe Cluster],
+        shape { [{ string, [int32] }] }
+        => replicas::describe_log_dirs(call, &call.decode()?);
+    // Answered by `sasl::Login`.
+    SaslAuthenticate(SaslAuthenticateRequest), versions 0..=2, flexible 2, needs [],
+        note "before and during a login",
+        shape { bytes };
+    CreatePartitions(CreatePartitionsRequest), versions 0..=3, flexible 2, needs [Alter Topic],
+        shape { [{ string, int32, [{ [int32] }] }], int32, bool }
+        => admin::create_partitions(call, call.decode()?).await;
+    DeleteGroups(DeleteGroupsRequest), versions 0..=2, flexible 2, needs [Delete Group],
+        shape { [string] }
+        => groups::delete(call, call.decode()?).await;
+    ElectLeaders(ElectLeadersRequest), versions 0..=2, flexible 2, needs [Alter Cluster],
+        shape { int8(1+), [{ string, [int32] }], int32 }
+        => replicas::elect_leaders(call, call.decode()?).await;
+    IncrementalAlterConfigs(IncrementalAlterConfigsRequest), versions 0..=1, flexible 1,
+        needs [AlterConfigs Topic, AlterConfigs Cluster],
+        note "the cluster for brokers",
+        shape { [{ int8, string, [{ string, int8, string }] }], bool }
+        => configs::incremental_alter(call, call.decode()?).await;
+    AlterPartitionReassignments(AlterPartitionReassignmentsRequest), versions 0..=1, flexible 0,
+        needs [Alter Cluster],
+        shape { int32, bool(1+), [{ string, [{ int32, [int32] }] }] }
+        => replicas::alter_reassignments(call, call.decode()?).await;
+    ListPartitionReassignments(ListPartitionReassignmentsRequest), versions 0..=0, flexible 0,
+        needs [Describe Cluster],
+        shape { int32, [{ string, [int32] }] }
+        => replicas::list_reassignments(call, &call.decode()?);
+    OffsetDelete(OffsetDeleteRequest), versions 0..=0, flexible NEVER, needs [Delete Group, Read Topic],
+        shape { string, [{ string, [{ int32 }] }] }
+        => commits::delete(call, call.decode()?).await;
+    DescribeClientQuotas(DescribeClientQuotasRequest), versions 0..=1, flexible 1,
+        needs [DescribeConfigs Cluster],
+        shape { [{ string, int8, string }], bool }
+        => quotas::describe(call, &call.decode()?);
+    AlterClientQuotas(AlterClientQuotasRequest), versions 0..=1, flexible 1, needs [AlterConfigs Cluster],
+        shape { [{ [{ string, string }], [{ string, float64, bool }] }], bool }
+        => quotas::alter(call, call.decode()?).await;
+    DescribeUserScramCredentials(DescribeUserScramCredentialsRequest), versions 0..=0, flexible 0,
+        needs [Describe Cluster],
+        shape { [{ string }] }
+        => scram::describe(call, &call.decode()?);
+    AlterUserScramCredentials(AlterUserScramCredentialsRequest), versions 0..=0, flexible 0,
+        needs [Alter Cluster],
+        shape { [{ string, int8 }], [{ string, int8, int32, bytes, bytes }] }
+        => scram::alter(call, &call.decode()?).await;
+    DescribeQuorum(DescribeQuorumRequest), versions 0..=2, flexible 0, needs [Describe Cluster],
+        shape { [{ string, [{ int32 }] }] }
+        => quorum::describe(call, &call.decode()?).await;
+    UpdateFeatures(UpdateFeaturesRequest), versions 0..=2, flexible 0, needs [Alter Cluster],
+        shape { int32, [{ string, int16, bool(0-0), int8(1+) }], bool(1+) }
+        => quorum::update_features(call, &call.decode()?);
+    DescribeCluster(DescribeClusterRequest), versions 0..=2, flexible 0, needs [Describe Cluster],
+        note "only for its authorized operations",
+        shape { bool, int8(1+), bool(2+) }
+        => cluster::describe_cluster(call, &call.decode()?);
+    DescribeProducers(DescribeProducersRequest), versions 0..=0, flexible 0, needs [Read Topic],
+        shape { [{ string, [int32] }] }
+        => replicas::describe_producers(call, call.decode()?).await;
+    UnregisterBroker(UnregisterBrokerRequest), versions 0..=0, flexible 0, needs [Alter Cluster],
+        shape { int32 }
+        => quorum::unregister(call, &call.decode()?).await;
+    ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest), versions 0..=1, flexible 0,
+        needs [Read Group, Describe Topic],
+        shape {
+            string, string, int32, string, string, int32, [string], string(1+), string,
+            [{ uuid, [int32] }]
+        }
+        => consumer_group::heartbeat(call, call.decode()?).await;
+    ConsumerGroupDescribe(ConsumerGroupDescribeRequest), versions 0..=1, flexible 0,
+        needs [Describe Group, Describe Topic],
+        shape { [string], bool }
+        => consumer_group::describe(call, call.decode()?).await;
+    ListConfigResources(ListConfigResourcesRequest), versions 0..=1, flexible 0,
+        needs [DescribeConfigs Cluster],
+        shape { [int8](1+) }
+        => configs::list_resources(call, &call.decode()?);
+    DescribeTopicPartitions(DescribeTopicPartitionsRequest), versions 0..=0, flexible 0,
+        needs [Describe Topic],
+        note "others are not listed",
+        shape { [{ string }], int32, (nullable { string, int32 }) }
+        => cluster::describe_topic_partitions(call, &call.decode()?);
+}
+
+pub fn find(key: i16) -> Option<&'static Served> {
+    SERVED.iter().find(|served| served.key as i16 == key)
+}
+
+/// The tables of rights and of versions in `ops/docs/kafka.md`, with an empty line between them. A test compares
+/// the page with them; `cargo xtask fix` rewrites them.
+pub fn kafka_tables() -> String {
+    let mut rights = String::from("| request | rights | |\n|---|---|---|\n");
+    let mut versions = String::from("| request | key | versions |\n|---|---|---|\n");
+    for served in SERVED {
+        let needed: Vec<String> = served.rights.iter().map(|(what, on)| format!("{what:?} {on:?}")).collect();
+        let needed = if needed.is_empty() { "none".to_owned() } else { needed.join(", ") };
+        rights += &format!("| {} | {needed} | {} |\n", served.name, served.note);
+
+        let VersionRange { min, max } = served.advertised();
+        let range = if min == max { min.to_string() } else { format!("{min}–{max}") };
+        let note = if min < served.min { format!(" (answered from {})", served.min) } else { String::new() };
+        versions += &format!("| {} | {} | {range}{note} |\n", served.name, served.key as i16);
+    }
+    format!("{rights}\n{versions}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_is_sorted_and_supported_by_the_decoders() {
+        assert!(SERVED.is_sorted_by_key(|served| served.key as i16));
+        for served in SERVED {
+            let known = served.key.valid_versions();
+            assert!(known.min <= served.min && served.max <= known.max, "{} {known:?}", served.name);
+            for version in served.min..=served.max {
+                let flexible = served.key.request_header_version(version) == 2;
+                assert_eq!(served.is_flexible(version), flexible, "{} {version}", served.name);
+            }
+        }
+        assert_eq!(find(ApiKey::Produce as i16).unwrap().advertised().min, 0);
+        assert!(find(ApiKey::ShareGroupHeartbeat as i16).is_none());
+    }
+
+    #[test]
+    fn only_the_requests_of_a_login_need_no_right() {
+        let free = SERVED.iter().filter(|served| served.rights.is_empty()).map(|served| served.name);
+        assert_eq!(free.collect::<Vec<_>>(), ["SaslHandshake", "ApiVersions", "SaslAuthenticate"]);
+    }
+
+    #[test]
+    fn the_kafka_page_is_up_to_date() {
+        let page = include_str!("../../../../ops/docs/kafka.md");
+        for table in kafka_tables().trim_end().split("\n\n") {
+            let is_current = page.split("\n\n").any(|paragraph| paragraph == table);
+            assert!(is_current, "ops/docs/kafka.md is out of date: run `cargo xtask fix`");
+        }
+    }
+}
