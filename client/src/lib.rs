@@ -19,7 +19,8 @@ mod mock;
 mod producer;
 mod read;
 pub mod schemas;
-mod scram;
+#[doc(hidden)]
+pub mod scram;
 mod settings;
 mod stream;
 #[cfg(test)]

@@ -177,6 +177,20 @@ impl Credentials {
         }
     }
 
+    /// Returns the password or the token, for other protocols than gRPC. Not part of the stable interface.
+    #[doc(hidden)]
+    pub fn secret(&self) -> Result<String> {
+        match &self.0 {
+            Source::Password { password, .. } => Ok(password.clone()),
+            Source::Token(token) => Ok(token.trim().to_owned()),
+            Source::TokenFile(path) => match settings::read_text(path) {
+                Ok(token) => Ok(token.trim().to_owned()),
+                Err(error) => Err(Error::invalid(format!("cannot read {}: {error}", path.display()))),
+            },
+            Source::Provider(_) => Err(Error::invalid("a token provider works only with gRPC")),
+        }
+    }
+
     /// Returns the `authorization` header of credentials that do not change.
     fn fixed_header(&self) -> Result<Option<HeaderValue>> {
         match &self.0 {

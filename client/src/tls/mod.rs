@@ -26,6 +26,8 @@ pub struct Tls {
     authorities: Vec<Pem>,
     certificate: Option<(Pem, Pem)>,
     server_name: Option<String>,
+    /// Whether the connections carry another protocol than gRPC.
+    omits_alpn: bool,
 }
 
 impl std::fmt::Debug for Tls {
@@ -87,6 +89,17 @@ impl Tls {
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
         self
+    }
+
+    /// Returns a connector that encrypts the streams of `inner`, for other protocols than gRPC. Not part of
+    /// the stable interface.
+    #[doc(hidden)]
+    pub fn connector(self, inner: Connector) -> Result<Connector> {
+        let tls = Arc::new(TlsClient::new(Tls { omits_alpn: true, ..self })?);
+        Ok(Arc::new(move |address: String| {
+            let (tls, io) = (tls.clone(), inner(address.clone()));
+            Box::pin(async move { tls.connect(&address, io.await?).await })
+        }))
     }
 }
 
@@ -192,7 +205,9 @@ impl Tls {
                 builder.with_client_auth_cert(chain, key).map_err(unusable)?
             }
         };
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        if !self.omits_alpn {
+            config.alpn_protocols = vec![b"h2".to_vec()];
+        }
         Ok(Arc::new(config))
     }
 }

@@ -1,0 +1,106 @@
+//! Logins: PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
+
+use crate::requests::text;
+use crate::{Connection, RequestError};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use std::num::NonZeroU32;
+use std::time::Duration;
+pub use strandline_client::scram::{Keys, ScramMechanism};
+
+/// Maximum number of iterations that a broker may demand. They block the caller's thread.
+const ITERATIONS_MAX: u32 = 1_000_000;
+
+/// A mechanism with its credentials.
+pub enum Login<'a> {
+    Plain { user: &'a str, password: &'a str },
+    Scram(Scram<'a>),
+    Token(&'a str),
+}
+
+impl Login<'_> {
+    /// Returns the name of the mechanism.
+    pub fn mechanism(&self) -> &'static str {
+        match self {
+            Login::Plain { .. } => "PLAIN",
+            Login::Scram(Scram { mechanism: ScramMechanism::ScramSha256, .. }) => "SCRAM-SHA-256",
+            Login::Scram(Scram { mechanism: ScramMechanism::ScramSha512, .. }) => "SCRAM-SHA-512",
+            Login::Token(_) => "OAUTHBEARER",
+        }
+    }
+
+    /// Returns the message with which the client starts.
+    pub fn first_message(&self) -> String {
+        match self {
+            Login::Plain { user, password } => format!("\0{user}\0{password}"),
+            Login::Scram(scram) => format!("n,,{}", scram.first_message_bare()),
+            Login::Token(token) => format!("n,,\x01auth=Bearer {token}\x01\x01"),
+        }
+    }
+}
+
+/// The client's side of one SCRAM exchange.
+#[derive(Clone, Copy)]
+pub struct Scram<'a> {
+    pub mechanism: ScramMechanism,
+    pub user: &'a str,
+    pub password: &'a str,
+    /// Random printable characters without a comma.
+    pub nonce: &'a str,
+}
+
+impl Scram<'_> {
+    fn first_message_bare(&self) -> String {
+        format!("n={},r={}", self.user.replace('=', "=3D").replace(',', "=2C"), self.nonce)
+    }
+
+    /// Returns the client's proof for the broker's challenge, and the message with which the broker must
+    /// reply. Returns `None` if the challenge is invalid.
+    pub fn prove(&self, challenge: &str) -> Option<(String, String)> {
+        let field = |name: &str| challenge.split(',').find_map(|field| field.strip_prefix(name));
+        let nonce = field("r=").filter(|nonce| nonce.starts_with(self.nonce))?;
+        let salt = STANDARD.decode(field("s=")?).ok()?;
+        let iterations = field("i=")?.parse::<NonZeroU32>().ok().filter(|n| n.get() <= ITERATIONS_MAX)?;
+        let keys = Keys::derive(self.mechanism, self.password, &salt, iterations);
+        let last = format!("c=biws,r={nonce}");
+        let (proof, verifier) = keys.sign(&format!("{},{challenge},{last}", self.first_message_bare()));
+        Some((format!("{last},p={}", STANDARD.encode(proof)), format!("v={}", STANDARD.encode(verifier))))
+    }
+}
+
+impl Connection {
+    /// Logs in. `within` applies to each step; a broker delays a refusal by up to three seconds.
+    ///
+    /// # Errors
+    /// [`RequestError::LoginRefused`] if the broker refuses the credentials.
+    pub async fn log_in(&self, login: &Login<'_>, within: Duration) -> Result<(), RequestError> {
+        let handshake = SaslHandshakeRequest::default().with_mechanism(text(login.mechanism()));
+        let code = self.call(1, &handshake, within).await?.error_code;
+        if code != 0 {
+            return Err(RequestError::NotSent(format!("code {code} to SaslHandshake {}", login.mechanism())));
+        }
+        let challenge = self.authenticate(login.first_message(), within).await?;
+        let Login::Scram(scram) = login else {
+            // A token is refused with a challenge (RFC 7628, section 3.2.2).
+            return if challenge.is_empty() { Ok(()) } else { Err(RequestError::LoginRefused(challenge)) };
+        };
+        let (proof, verifier) = scram
+            .prove(&challenge)
+            .ok_or_else(|| RequestError::Malformed(format!("{challenge:?} does not follow RFC 5802")))?;
+        if self.authenticate(proof, within).await? != verifier {
+            return Err(RequestError::Malformed("the broker's SCRAM signature is wrong".to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn authenticate(&self, message: String, within: Duration) -> Result<String, RequestError> {
+        let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+        let response = self.call(2, &request, within).await?;
+        let why = response.error_message.as_deref().unwrap_or_default();
+        match response.error_code {
+            0 => Ok(String::from_utf8_lossy(&response.auth_bytes).into_owned()),
+            code => Err(RequestError::LoginRefused(format!("code {code}: {why}"))),
+        }
+    }
+}
