@@ -5,6 +5,7 @@
 
 pub mod clock;
 pub mod cluster;
+pub mod conditions;
 pub mod env;
 pub mod faults;
 pub mod harness;

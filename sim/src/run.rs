@@ -5,9 +5,11 @@
 //!   form ─▶ topics ─▶ clients ─▶ faults … ─▶ heal ─▶ converge (I19) ─▶ clients end ─▶ all is read back ─▶ finish
 //! ```
 
+use crate::conditions::{self, Condition};
 use crate::faults::FaultCounters;
 use crate::faults::plan::{self, Scope};
 use crate::harness::Harness;
+use crate::harness::schedule::Schedule;
 use crate::history::registry::Reply;
 use crate::history::{Admission, Event, EventKind, Outcome};
 use crate::invariants::i19_liveness::identical;
@@ -19,7 +21,6 @@ use crate::trace::Trace;
 use crate::watch::Watcher;
 use crate::workload::http;
 use crate::world::Failure;
-use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Input of a run. Everything else follows from it.
@@ -38,6 +39,16 @@ pub struct RunOptions {
     pub dense: bool,
     /// For shrinking: upper bounds on the nodes, clients and faults drawn from the seed.
     pub limits: Limits,
+}
+
+impl RunOptions {
+    /// The condition that this run draws, and the seed for its choices.
+    fn condition(&self) -> Option<(&'static Condition, Seed)> {
+        let is_usual = self.scenario.is_none() && !self.dense && self.limits.nodes >= 3;
+        let condition = conditions::of(self.seed)?;
+        (is_usual && self.faulty_for >= conditions::SHORTEST_EXPLORATION)
+            .then(|| (condition, Seed::new(self.seed).fork(condition.name)))
+    }
 }
 
 /// Upper bounds on what a seed draws. Whatever stays within them is drawn as without them.
@@ -197,6 +208,9 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
         (plan.kafka, plan.http, plan.access, plan.registry) = (None, None, None, None);
         (scenario.setup)(&mut plan);
     }
+    if let Some((condition, seed)) = options.condition() {
+        (condition.setup)(&mut plan, seed);
+    }
     if scenario.is_some() || options.dense {
         plan.pace = Pace::DENSE;
     }
@@ -244,13 +258,11 @@ fn whole(
     harness.refused_none()?;
     harness.read_back()?;
     harness.until(LEVELLING, "the replicas are not identical", |harness| identical(harness.world.views()))?;
+    if let Some((condition, seed)) = options.condition() {
+        (condition.check)(harness, seed)?;
+    }
     harness.world.finish()
 }
-
-/// Most data-destroying faults that wait for their precondition.
-const MOST_WAITING: usize = 8;
-/// Interval between checks of that precondition.
-const LOOK_US: u64 = 20_000;
 
 /// The phase with faults of an exploration.
 fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<(), Failure> {
@@ -258,27 +270,12 @@ fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<(), Failur
     let mut faults = plan::draw(Seed::new(options.seed).fork("faults"), scope);
     faults.truncate(options.limits.faults);
     let begun = harness.world.now_us();
-    let mut faults = faults.into_iter().peekable();
-    // Faults that destroy data wait until every partition has all its replicas in sync.
-    let mut waiting = VecDeque::new();
-    let mut look_at = begun;
+    harness.schedule = Schedule::new(begun, faults);
+    if let Some((condition, seed)) = options.condition() {
+        options.trace.note("run", format_args!("condition: {}", condition.name));
+        (condition.script)(harness, seed)?;
+    }
     while harness.world.now_us() < begun + scope.faulty_us {
-        let now = harness.world.now_us();
-        while let Some(planned) = faults.next_if(|planned| begun + planned.at_us <= now) {
-            if harness.inject(&planned).is_none() && planned.kind.destroys() && waiting.len() < MOST_WAITING {
-                waiting.push_back(planned);
-            }
-        }
-        if now >= look_at {
-            look_at = now + LOOK_US;
-            if let Some(first) = waiting.pop_front()
-                && harness.inject(&first).is_none()
-            {
-                // Goes to the back of the queue: one fault may have to wait long and must not block the
-                // others.
-                waiting.push_back(first);
-            }
-        }
         harness.step()?;
     }
     Ok(())

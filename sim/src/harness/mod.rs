@@ -6,6 +6,7 @@ pub mod controls;
 mod lasting;
 mod owners;
 pub mod progress;
+pub mod schedule;
 pub mod serving;
 
 use crate::faults::fault_log::FaultEvent;
@@ -31,6 +32,7 @@ use admission::AdmissionProgress;
 use futures::future::LocalBoxFuture;
 use owners::Owners;
 use progress::Progress;
+use schedule::Schedule;
 use serving::Serving;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -47,6 +49,8 @@ const READING_BACK: Duration = Duration::from_secs(60);
 pub struct Harness<'a> {
     pub world: World,
     pub injector: Injector,
+    /// Faults that are still to come.
+    pub schedule: Schedule,
     pub commands: AdminCommands,
     /// Set when the clients are to stop.
     pub stop: Signal,
@@ -89,6 +93,7 @@ impl Harness<'_> {
         Harness {
             world: World::with_step(seed.value(), trace, invariants::all(), plan.pace.step),
             injector: Injector::new(seed, victim, commands.clone()),
+            schedule: Schedule::default(),
             commands,
             stop: Signal::default(),
             plan,
@@ -112,6 +117,7 @@ impl Harness<'_> {
 
     /// Ends all faults and starts every node that is down.
     pub fn heal(&mut self) {
+        self.schedule = Schedule::default();
         self.injector.heal(&mut self.world);
     }
 
@@ -124,6 +130,7 @@ impl Harness<'_> {
     }
 
     pub fn step(&mut self) -> Result<(), Failure> {
+        self.schedule.inject_due(&mut self.injector, &mut self.world);
         self.injector.tick(&mut self.world);
         let stepped = self.world.step();
         self.injector.record_triggered(&mut self.world);

@@ -3,6 +3,7 @@
 use super::spec::{RunSpec, Shape};
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
+use strandline_sim::conditions;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -111,14 +112,32 @@ pub struct Seeds {
     #[arg(long, value_name = "K", default_value_t = 0)]
     pub from: u64,
 
+    /// Run only those of the seeds that draw this condition (see `list`), or with `any` some condition.
+    #[arg(long, value_name = "NAME", value_parser = known_condition, conflicts_with_all = ["scenario", "dense"])]
+    pub condition: Option<String>,
+
     #[command(flatten)]
     pub workers: Workers,
 }
 
 impl Seeds {
     pub fn iter(&self) -> impl Iterator<Item = u64> + Send + use<> {
-        let from = self.from;
-        (0..self.seeds).map_while(move |n| from.checked_add(n))
+        let (from, wanted) = (self.from, self.condition.clone());
+        let is_wanted = move |seed: &u64| {
+            wanted.as_deref().is_none_or(|wanted| {
+                conditions::of(*seed).is_some_and(|drawn| wanted == ANY_CONDITION || wanted == drawn.name)
+            })
+        };
+        (0..self.seeds).map_while(move |n| from.checked_add(n)).filter(is_wanted)
+    }
+}
+
+const ANY_CONDITION: &str = "any";
+
+fn known_condition(name: &str) -> Result<String, String> {
+    match name == ANY_CONDITION || conditions::ALL.iter().any(|(_, condition)| condition.name == name) {
+        true => Ok(name.to_owned()),
+        false => Err("there is no such condition; `strandline-sim list` names them all".to_owned()),
     }
 }
 

@@ -71,6 +71,10 @@ fn list() -> io::Result<Verdict> {
     for hazard in strandline_sim::scenarios::not_yet() {
         say(&format!("{:width$}  (no scenario: {})", hazard.name, hazard.why))?;
     }
+    say("\nConditions that explorations draw:")?;
+    for (_, condition) in strandline_sim::conditions::ALL {
+        say(&format!("{:width$}  {}", condition.name, condition.about))?;
+    }
     Ok(Verdict::Fine)
 }
 

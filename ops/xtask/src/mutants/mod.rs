@@ -21,7 +21,7 @@ pub mod weave;
 
 use checkout::Checkout;
 use patch::Patch;
-use simulator::{Failure, Simulator, Sweep, Sweeper};
+use simulator::{Failure, Runs, Simulator, Sweep, Sweeper};
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
@@ -36,6 +36,8 @@ const TABLE: &str = "sim/MUTANTS.md";
 const CLEAN_SEEDS: u64 = 5;
 /// A scenario gets one in this many seeds, because most scenarios catch a mutant at once or never.
 const SCENARIO_SHARE: u64 = 10;
+/// Exploration must find a mutant that names a condition among this many seeds.
+const CONDITION_SEEDS: u64 = 2_000;
 
 pub const HELP: &str = "\
 cargo xtask mutants [NAME…] [--seeds N] [--jobs J] [--profile P] [--again] [--list]
@@ -192,7 +194,7 @@ impl MutantRunner {
         checkout.revert()?;
         let report = checkout.scratch_file("unpatched.json");
         let clean = Simulator { program, mutant: None, jobs: options.jobs, report };
-        let found = clean.sweep(Sweep { scenario: None, from: 0, seeds: CLEAN_SEEDS })?;
+        let found = clean.sweep(Sweep { runs: Runs::Dense, from: 0, seeds: CLEAN_SEEDS })?;
         if let Some(failure) = found.failures.first() {
             let what = format!("seed {} fails without any mutant: {}", failure.seed, failure.by);
             return Err(io::Error::other(what));
@@ -215,22 +217,29 @@ impl MutantRunner {
     fn try_one(&self, checkout: &Checkout, at: usize, patch: &Patch) -> io::Result<Row> {
         let started = Instant::now();
         let mutant = self.mutated(checkout, at, patch)?;
-        let share = self.seeds.div_ceil(SCENARIO_SHARE);
-        let mut spent = RunBudget { runs: 0, left: self.seeds };
+        let (seeds, last) = match &patch.condition {
+            Some(condition) => (CONDITION_SEEDS, Runs::Condition(condition)),
+            None => (self.seeds, Runs::Dense),
+        };
+        let mut spent = RunBudget { runs: 0, left: seeds };
         let mut caught = None;
-        for scenario in patch.scenarios.iter().map(|scenario| Some(scenario.as_str())).chain([None]) {
-            let most = if scenario.is_some() { share } else { spent.left };
-            match (find_failure(&mutant, &self.clean, scenario, most, &mut spent), scenario) {
-                (Ok(None), _) => {}
-                (Ok(Some(failure)), _) => {
-                    caught = Some((scenario.unwrap_or("free"), failure));
+        for runs in patch.scenarios.iter().map(|scenario| Runs::Scenario(scenario)).chain([last]) {
+            let (place, most) = match runs {
+                Runs::Scenario(name) => (name, seeds.div_ceil(SCENARIO_SHARE)),
+                Runs::Dense => ("free", seeds),
+                Runs::Condition(_) => ("exploring", seeds),
+            };
+            match find_failure(&mutant, &self.clean, runs, most, &mut spent) {
+                Ok(None) => {}
+                Ok(Some(failure)) => {
+                    caught = Some((place, failure));
                     break;
                 }
                 // Some hazards have no scenario.
-                (Err(error), Some(scenario)) if error.kind() == io::ErrorKind::InvalidInput => {
-                    eprint!("(no scenario {scenario}) ");
+                Err(error) if runs != last && error.kind() == io::ErrorKind::InvalidInput => {
+                    eprint!("(no scenario {place}) ");
                 }
-                (Err(error), _) => return Err(error),
+                Err(error) => return Err(error),
             }
         }
         let (caught_by, run) = match caught {
@@ -252,20 +261,20 @@ impl MutantRunner {
 fn find_failure(
     mutant: &impl Sweeper,
     clean: &impl Sweeper,
-    scenario: Option<&str>,
+    runs: Runs<'_>,
     most: u64,
     spent: &mut RunBudget,
 ) -> io::Result<Option<Failure>> {
     let end = most.min(spent.left);
     let mut from = 0;
     while from < end {
-        let found = mutant.sweep(Sweep { scenario, from, seeds: end - from })?;
+        let found = mutant.sweep(Sweep { runs, from, seeds: end - from })?;
         spent.runs += found.runs;
         spent.left = spent.left.saturating_sub(found.runs);
         let Some(last) = found.failures.last() else { return Ok(None) };
         from = last.seed + 1;
         for failure in found.failures.into_iter().filter(|failure| failure.is_bug) {
-            let same = Sweep { scenario, from: failure.seed, seeds: 1 };
+            let same = Sweep { runs, from: failure.seed, seeds: 1 };
             match clean.sweep(same)?.failures.first() {
                 None => return Ok(Some(failure)),
                 Some(anyway) => eprint!("(seed {} fails without it too: {}) ", failure.seed, anyway.by),
@@ -296,7 +305,7 @@ mod tests {
 
     fn looked(mutant: Fails, clean: Fails, most: u64, left: u64) -> (Option<u64>, u64) {
         let mut spent = RunBudget { runs: 0, left };
-        let caught = find_failure(&mutant, &clean, None, most, &mut spent).unwrap();
+        let caught = find_failure(&mutant, &clean, Runs::Dense, most, &mut spent).unwrap();
         assert_eq!(spent.runs + spent.left, left);
         (caught.map(|failure| failure.seed), spent.runs)
     }

@@ -7,6 +7,7 @@
 //!   Hazard: 37 fsync-error
 //!   Invariants: I8-candidate-completeness, I1-durability      those expected to catch it
 //!   Scenarios: fsync-error                                    those tried first
+//!   Condition: missing-volume                                 instead of scenarios: exploration alone must find it
 //!
 //!   diff --git …
 //! ```
@@ -30,6 +31,8 @@ pub struct Patch {
     pub hazard: (u8, String),
     pub invariants: Vec<String>,
     pub scenarios: Vec<String>,
+    /// The condition of the explorations that must find it. Such a mutant has no scenarios.
+    pub condition: Option<String>,
     /// Hash of the diff alone, so that the header can change without a new run.
     pub hash: String,
 }
@@ -51,10 +54,11 @@ impl Patch {
         let Some(at) = text.find("\ndiff --git ") else { return Err("the file contains no diff".to_owned()) };
         let (head, diff) = text.split_at(at + 1);
         let mut fields = fields(head)?;
+        let (scenarios, condition) = (fields.remove("Scenarios"), fields.remove("Condition"));
         let mut take =
             |field: &str| fields.remove(field).ok_or_else(|| format!("the field {field} is missing"));
         let (rule, hazard) = (take("Rule")?, take("Hazard")?);
-        let (invariants, scenarios) = (list(&take("Invariants")?), list(&take("Scenarios")?));
+        let (invariants, scenarios) = (list(&take("Invariants")?), list(&scenarios.unwrap_or_default()));
         if let Some(unknown) = fields.keys().next() {
             return Err(format!("unknown field {unknown}"));
         }
@@ -62,11 +66,19 @@ impl Patch {
             .split_once(' ')
             .and_then(|(number, name)| Some((number.parse::<u8>().ok()?, name.to_owned())))
             .ok_or_else(|| format!("{hazard:?} is not the number and name of a hazard"))?;
-        if invariants.is_empty() || scenarios.is_empty() {
-            return Err("it names no invariant or no scenario that should catch it".to_owned());
+        if invariants.is_empty() || scenarios.is_empty() != condition.is_some() {
+            return Err("it must name an invariant, and either scenarios or a condition".to_owned());
         }
-        let patch =
-            Patch { name, path: path.to_owned(), rule, hazard, invariants, scenarios, hash: hash(diff) };
+        let patch = Patch {
+            name,
+            path: path.to_owned(),
+            rule,
+            hazard,
+            invariants,
+            scenarios,
+            condition,
+            hash: hash(diff),
+        };
         let named = format!("{:02}-", patch.hazard.0);
         match patch.flag().is_some() || patch.name.starts_with(&named) {
             true => Ok(patch),
@@ -163,6 +175,7 @@ diff --git a/x b/x
             ("37-x.patch", TEXT.replace("Rule", "Rules"), "Rule is missing"),
             ("37-x.patch", TEXT.replace("Hazard: 37", "Hazard: many"), "number and name"),
             ("37-x.patch", TEXT.replace("\ndiff", "Rule: again\n\ndiff"), "twice"),
+            ("37-x.patch", TEXT.replace("\ndiff", "Condition: deaf-node\n\ndiff"), "either"),
             ("36-x.patch", TEXT.to_owned(), "begins with neither"),
         ] {
             let error = parse(name, &text).unwrap_err();

@@ -32,11 +32,20 @@ pub struct Simulator {
     pub report: PathBuf,
 }
 
+/// Kind of the runs of a sweep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Runs<'a> {
+    Scenario(&'a str),
+    /// Explorations with `--dense`.
+    Dense,
+    /// The usual explorations, as far as they draw this condition.
+    Condition(&'a str),
+}
+
 /// A range of seeds: `seeds` of them, beginning at `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sweep<'a> {
-    /// `None` for free exploration.
-    pub scenario: Option<&'a str>,
+    pub runs: Runs<'a>,
     pub from: u64,
     pub seeds: u64,
 }
@@ -68,7 +77,11 @@ impl Sweeper for Simulator {
         command
             .args(["sweep", "--stop-after", "1", "--seeds", &sweep.seeds.to_string()])
             .args(["--from", &sweep.from.to_string(), "--jobs", &self.jobs.to_string()])
-            .args(sweep.scenario.map_or(vec!["--dense"], |scenario| vec!["--scenario", scenario]))
+            .args(match sweep.runs {
+                Runs::Scenario(name) => vec!["--scenario", name],
+                Runs::Dense => vec!["--dense"],
+                Runs::Condition(name) => vec!["--condition", name],
+            })
             .arg("--json")
             .arg(&self.report)
             .env(SWITCH, self.mutant.unwrap_or(0).to_string())

@@ -11,6 +11,7 @@ const HEAD: &str = "\
 Bugs planted on purpose ([sim/mutants](mutants/README.md)) and what caught each of them. `cargo xtask mutants` writes this page.
 
 *In* is the scenario, or \"free\" for exploration with `--dense`, and the seed that failed; the same seed passes without the mutant.
+\"exploring\" is the usual exploration from seed 0 on, of which only the seeds with the mutant's condition were run.
 *Runs* is the number of runs until then, scenarios first. *Patch* is a hash of the diff.
 
 | Mutant | Hazard | Caught by | In | Runs | Seconds | Patch |
@@ -107,6 +108,7 @@ mod tests {
             hazard: (37, String::new()),
             invariants: Vec::new(),
             scenarios: Vec::new(),
+            condition: None,
             hash: "0123456789abcdef".to_owned(),
         }
     }

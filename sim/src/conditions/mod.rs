@@ -1,0 +1,59 @@
+//! Conditions: circumstances that last and need several steps to come about, such as a missing volume or an
+//! operator at work. An exploration draws at most one. Its usual faults happen at the same time, and the
+//! oracle is the same.
+//!
+//! A scenario waits for one exact state in a cluster of its own choice. A condition takes the cluster and the
+//! clients that the seed drew, and draws its own targets and times.
+
+use crate::harness::Harness;
+use crate::run_plan::RunPlan;
+use crate::seeds::Seed;
+use crate::world::Failure;
+use rand::RngExt;
+use std::time::Duration;
+
+/// Shorter explorations have no condition, because a condition may last for minutes.
+pub const SHORTEST_EXPLORATION: Duration = Duration::from_secs(20);
+/// Each condition takes one of this many equal shares of the seeds. A new one takes a free share, and leaves the
+/// seeds of the others alone.
+const SHARES: usize = 25;
+
+#[derive(Debug)]
+pub struct Condition {
+    pub name: &'static str,
+    pub about: &'static str,
+    /// Adapts the drawn plan before the cluster forms.
+    pub setup: fn(&mut RunPlan, Seed),
+    /// Runs from the start of the phase with faults, which lasts at least until it returns. It ends
+    /// everything that it has begun, unless [`Harness::heal`] does.
+    pub script: fn(&mut Harness<'_>, Seed) -> Result<(), Failure>,
+    /// Further checks, once the cluster has recovered and the clients have ended.
+    pub check: fn(&mut Harness<'_>, Seed) -> Result<(), Failure>,
+}
+
+impl Condition {
+    /// Does nothing. Conditions take from it the steps that they do not need.
+    pub const NONE: Condition =
+        Condition { name: "", about: "", setup: |_, _| {}, script: |_, _| Ok(()), check: |_, _| Ok(()) };
+}
+
+/// All conditions, each with the number of its share.
+pub const ALL: &[(usize, Condition)] = &[];
+
+/// The condition of the exploration with this seed.
+pub fn of(seed: u64) -> Option<&'static Condition> {
+    let drawn = Seed::new(seed).fork("condition").rng().random_range(0..SHARES);
+    ALL.iter().find(|(share, _)| *share == drawn).map(|(_, condition)| condition)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn every_condition_is_drawn_by_some_seed() {
+        let drawn: BTreeSet<&str> = (0..500).filter_map(of).map(|condition| condition.name).collect();
+        assert_eq!(drawn.len(), ALL.len(), "{drawn:?}");
+    }
+}
