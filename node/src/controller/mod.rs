@@ -15,7 +15,6 @@ pub use operations::Move;
 pub use replace::awaited;
 
 use crate::context::Context;
-use crate::controller::settings;
 use crate::env::clock::every;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
