@@ -1,6 +1,6 @@
 //! The service `Access`: users, access rules, and questions about them.
 
-use super::front::{self, Caller};
+use super::login::{self, Caller};
 use super::produce::MAX_THROTTLE;
 use super::{Answer, convert};
 use crate::access::quota::{self, Traffic};
@@ -236,7 +236,7 @@ pub(super) async fn gateway_caller(
     let identity = match authorization {
         "" => Identity::anonymous(host).at(Door::Http),
         header => {
-            let Some(credentials) = front::credentials(header) else {
+            let Some(credentials) = login::credentials(header) else {
                 return Ok(Err("the authorization header is neither `Basic …` nor `Bearer …`".to_owned()));
             };
             match context.access.log_in_at(credentials, host, Door::Http).await {
@@ -397,7 +397,7 @@ impl Access for AccessFront {
         if has_quota {
             let bytes = usize::try_from(request.bytes).unwrap_or(usize::MAX);
             context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms());
-            front::wait_for_quota(context, traffic, client, MAX_THROTTLE).await;
+            login::wait_for_quota(context, traffic, client, MAX_THROTTLE).await;
         }
         Ok(Response::new(CountTrafficResponse { error: None, has_quota }))
     }

@@ -1,7 +1,7 @@
 //! The fetch stream. Each request waits separately until it has enough bytes, an error, or its time is up, so
 //! that a quiet partition does not delay others.
 
-use super::front::{Caller, login_ended};
+use super::login::{Caller, login_ended};
 use super::produce::MAX_THROTTLE;
 use super::stream_rights::StreamRights;
 use super::{MAX_LISTED, convert};

@@ -1,6 +1,6 @@
 //! Consumer group requests of the SDK.
 
-use super::front::Caller;
+use super::login::Caller;
 use super::{Answer, GrpcFront, check_listed, convert};
 use crate::access::Resource;
 use crate::error::ServeError;

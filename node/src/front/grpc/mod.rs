@@ -6,8 +6,8 @@ mod access;
 mod body;
 mod convert;
 mod fetch;
-mod front;
 mod groups;
+mod login;
 mod metadata;
 mod operations;
 mod produce;
@@ -17,7 +17,7 @@ mod rules;
 mod stream_rights;
 
 pub use access::AccessFront;
-pub use front::FrontLayer;
+pub use login::FrontLayer;
 pub use operations::OperationsFront;
 pub use registry::RegistryFront;
 
@@ -29,8 +29,8 @@ use crate::controller::{Controller, NewTopic};
 use crate::error::ServeError;
 use crate::group::Groups;
 use crate::partition::broker::Broker;
-use front::Caller;
 use futures::Stream;
+use login::Caller;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The service `Operations`: replicas, leadership and nodes, for the person who runs the cluster.
 
-use super::front::Caller;
+use super::login::Caller;
 use super::{Answer, Out, convert, metadata};
 use crate::access::Resource;
 use crate::context::Context;

@@ -3,7 +3,7 @@
 //! in flight on the whole node, and the quota of its user. Beyond any of them the stream is not read, so that
 //! HTTP/2 flow control stops the client.
 
-use super::front::{Caller, login_ended};
+use super::login::{Caller, login_ended};
 use super::stream_rights::StreamRights;
 use super::{MAX_LISTED, convert};
 use crate::access::quota::Traffic;

@@ -1,7 +1,7 @@
 //! The service `Registry`: schemas, subjects and their settings. `crate::registry` decides.
 
 use super::access::gateway_caller;
-use super::front::Caller;
+use super::login::Caller;
 use super::{Answer, convert};
 use crate::access::Resource;
 use crate::context::Context;

@@ -1,8 +1,8 @@
 //! The rights that each method of the gRPC services needs: the same operation on the same resource as Kafka's
 //! request for the same thing. A method without a row is refused.
 //!
-//! [`Front`](super::front::Front) checks rights on the cluster before it reads the request. Rights on topics
-//! and groups are checked by the method, which knows their names, through [`Caller`](super::front::Caller);
+//! [`Front`](super::login::Front) checks rights on the cluster before it reads the request. Rights on topics
+//! and groups are checked by the method, which knows their names, through [`Caller`](super::login::Caller);
 //! the caller takes the operation from this table.
 
 use Needs::{Cluster, Group, GroupAndTopics, GroupOrCluster, Login, Produce, Topic, TopicOrCluster};

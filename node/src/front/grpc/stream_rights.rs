@@ -1,7 +1,7 @@
 //! The rights of a long stream: each topic is checked once, until users or rules change.
 
 use super::convert;
-use super::front::Caller;
+use super::login::Caller;
 use crate::context::Context;
 use crate::error::ServeError;
 use std::collections::BTreeMap;
