@@ -17,7 +17,7 @@ impl Partition {
                     following.flushed(self.tp, end);
                     Effects::default()
                 }
-                RoleState::Idle(_) => Effects::default(),
+                RoleState::Idle => Effects::default(),
             };
             self.follow_up(&mut state, effects, &mut deferred);
         }

@@ -4,9 +4,7 @@ use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};
 use crate::partition::replica::Fetcher;
 use bytes::Bytes;
 use std::sync::Arc;
-use strandline_core::partition::{
-    Action, FetchOutcome, FetchResponse, Follower, FollowerStart, OffsetChanges,
-};
+use strandline_core::partition::{Action, FetchOutcome, FetchResponse, Follower, OffsetChanges};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use strandline_storage::AppendError;
 use strandline_wire::peer::replica_data_partition::Outcome as Wire;
@@ -17,9 +15,9 @@ pub struct Following {
     pub leader: BrokerId,
     fetcher: Arc<Fetcher>,
     /// The flushed end, if it has moved beyond the one in the outstanding request. The fetcher sends it.
-    acknowledge: Option<Offset>,
-    /// The leader is to be told that this replica cannot append what it was sent.
-    complain: bool,
+    unsent_ack: Option<Offset>,
+    /// Whether the leader must be told that this replica cannot append its batches.
+    must_report_failure: bool,
     /// The disk does not answer, so the leader has been told not to wait for this replica.
     paused: bool,
     /// Key of the problem that was reported when the last append failed.
@@ -46,7 +44,7 @@ impl Following {
         if stalled == self.paused {
             return;
         }
-        (self.paused, self.complain) = (stalled, stalled);
+        (self.paused, self.must_report_failure) = (stalled, stalled);
         if !stalled {
             // The leader has forgotten the outstanding request.
             self.core.disconnected();
@@ -57,7 +55,7 @@ impl Following {
     /// Notes that the log is durable up to `end`, and asks the fetcher to acknowledge it.
     pub fn flushed(&mut self, tp: TopicPartition, end: Offset) {
         if let Some(acknowledged) = self.core.flushed(self.core.flush_token(), end) {
-            self.acknowledge = Some(acknowledged);
+            self.unsent_ack = Some(acknowledged);
             self.fetcher.mark_dirty(tp);
         }
     }
@@ -68,29 +66,11 @@ impl Partition {
         &self,
         state: &mut State,
         leader: BrokerId,
-        epoch: LeaderEpoch,
         agreed: &strandline_metadata::Partition,
     ) {
+        self.context.meters.partitions.followed.inc();
         let Some(broker_epoch) = self.context.broker_epoch() else { return };
-        // Retention must not move the log start offset while the new role is built from it.
-        self.log.set_retention_bound(Offset::ZERO);
-        let (log_start, log_end) = (self.log.log_start(), self.log.log_end());
-        let mut start = FollowerStart {
-            tp: self.tp,
-            leader,
-            epoch,
-            broker_epoch,
-            unclean_epoch: agreed.unclean_epoch,
-            is_member: agreed.isr.contains(&self.context.id) || agreed.elr.contains(&self.context.id),
-            log_start,
-            log_end,
-            last_epoch: self.log.last_epoch(),
-            flushed: self.log.flushed_end(),
-            high_watermark: state.high_watermark.clamp(log_start, log_end),
-            high_watermark_epoch: state.high_watermark_epoch,
-            truncations: state.truncations,
-            last_number: state.last_request,
-        };
+        let mut start = state.replica.follower_start(leader, agreed, broker_epoch, self.hold_log());
         if start.must_restart_at_zero() {
             if let Err(error) = self.log.reset_to(Offset::ZERO) {
                 tracing::error!(partition = %self.tp, %error, "cannot reset the log");
@@ -99,26 +79,23 @@ impl Partition {
             }
             start = start.restarted_at_zero();
         }
-        let core = Follower::new(start);
-        self.log.set_retention_bound(core.high_watermark());
         let Some(this) = self.this.upgrade() else { return };
+        let core = state.replica.follow(start);
+        self.log.set_retention_bound(core.high_watermark());
         let fetcher = self.fetchers.attach(leader, this);
         state.role = RoleState::Follower(Box::new(Following {
             core,
             leader,
             fetcher,
-            acknowledge: None,
-            complain: false,
+            unsent_ack: None,
+            must_report_failure: false,
             paused: false,
             problem: None,
         }));
     }
 
     pub(super) fn end_following(&self, state: &mut State, following: Following) {
-        state.high_watermark = following.core.high_watermark();
-        state.high_watermark_epoch = following.core.high_watermark_epoch();
-        state.truncations = following.core.truncations();
-        state.last_request = following.core.last_number();
+        state.replica.stop_following(&following.core);
         following.fetcher.detach(self.tp);
         if let Some(key) = &following.problem {
             self.context.problems.clear(key);
@@ -145,7 +122,7 @@ impl Partition {
             leader_epoch: following.core.epoch().0,
             ..Default::default()
         };
-        if std::mem::take(&mut following.complain) {
+        if std::mem::take(&mut following.must_report_failure) {
             // This message may have taken the place of a request that was due.
             following.fetcher.retry_much_later(self.tp);
             return Some(ReplicaFetchPartition { stop: true, cannot_append: true, ..blank });
@@ -154,7 +131,7 @@ impl Partition {
             return None;
         }
         if let Some(request) = following.core.request() {
-            following.acknowledge = None;
+            following.unsent_ack = None;
             return Some(ReplicaFetchPartition {
                 number: request.number,
                 next_offset: request.next_offset.0,
@@ -163,7 +140,7 @@ impl Partition {
                 ..blank
             });
         }
-        let flushed_end = following.acknowledge.take()?;
+        let flushed_end = following.unsent_ack.take()?;
         let number = following.core.outstanding()?;
         Some(ReplicaFetchPartition { ack_only: true, number, flushed_end: flushed_end.0, ..blank })
     }
@@ -174,9 +151,9 @@ impl Partition {
             && following.leader == leader
         {
             following.core.disconnected();
-            following.acknowledge = None;
-            // The complaint may have been lost with the stream.
-            following.complain = following.paused;
+            following.unsent_ack = None;
+            // That report may have been lost with the stream.
+            following.must_report_failure = following.paused;
         }
     }
 
@@ -239,7 +216,7 @@ impl Partition {
                     Ok(_) => NextFetch::Now,
                     Err(error) => {
                         if matches!(error, AppendError::StorageFull) {
-                            following.complain = true;
+                            following.must_report_failure = true;
                             following.fetcher.mark_dirty(self.tp);
                         }
                         NextFetch::AfterLongPause
@@ -292,7 +269,7 @@ impl Partition {
             Ok(()) => {
                 following.core.truncated(self.log.log_end(), self.log.last_epoch());
                 self.log.set_retention_bound(following.core.high_watermark());
-                following.acknowledge = None;
+                following.unsent_ack = None;
                 NextFetch::Now
             }
             Err(error) => {
@@ -320,7 +297,7 @@ impl Partition {
 fn visible_end(state: &State) -> Option<Offset> {
     match &state.role {
         RoleState::Follower(following) => Some(following.core.high_watermark()),
-        RoleState::Leader(_) | RoleState::Idle(_) => None,
+        RoleState::Leader(_) | RoleState::Idle => None,
     }
 }
 

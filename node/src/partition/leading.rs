@@ -105,8 +105,8 @@ impl Partition {
             RoleState::Follower(following) => {
                 Err(ServeError::NotLeader { leader: Some(following.leader), epoch: following.core.epoch() })
             }
-            RoleState::Idle(_) => {
-                if state.damage.is_some()
+            RoleState::Idle => {
+                if state.replica.is_damaged()
                     && let Some(from) = self.log.damaged()
                 {
                     return Err(ServeError::Damaged(from));

@@ -40,7 +40,7 @@ impl Partition {
         let (leader_epoch, leading) = {
             let state = self.state.lock();
             match &state.role {
-                RoleState::Idle(_) => (None, None),
+                RoleState::Idle => (None, None),
                 RoleState::Follower(following) => (Some(following.core.epoch()), None),
                 RoleState::Leader(leading) => {
                     let states = leading.core.replica_states(self.context.now_ms());

@@ -51,9 +51,7 @@ use schema_ids::AcceptedIds;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use strandline_core::partition::{
-    Damage, Effects, IdleReason, Leader, LeaderConfig, LeaderStart, Role, desired_role,
-};
+use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role, RoleChange};
 use strandline_metadata::configs::TopicSettings;
 use strandline_metadata::{Command, Image, Response, Topic};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
@@ -82,22 +80,9 @@ pub struct Partition {
 }
 
 struct State {
+    replica: Replica,
     role: RoleState,
     settings: TopicSettings,
-    /// High watermark that this process has learnt, kept across roles.
-    high_watermark: Offset,
-    /// The leader epoch in which `high_watermark` was learnt; 0: in none yet.
-    high_watermark_epoch: LeaderEpoch,
-    /// High watermark from before the restart. A leader begins with it if this process has learnt none.
-    saved_high_watermark: Option<KnownHighWatermark>,
-    damage: Option<Damage>,
-    reported_at_ms: Option<u64>,
-    truncations: u64,
-    /// Number of the last fetch request. The numbers grow across roles.
-    last_request: u64,
-    /// The newest leader epoch in which this process stopped leading. It never leads in that epoch again: the
-    /// second leader state would not know the proposals of the first.
-    led_until: Option<LeaderEpoch>,
     /// Raft index of the newest image that was applied.
     image_index: u64,
     /// When to apply the image again although it has not changed.
@@ -107,22 +92,9 @@ struct State {
 }
 
 enum RoleState {
-    Idle(IdleReason),
+    Idle,
     Leader(Box<Leading>),
     Follower(Box<Following>),
-}
-
-impl State {
-    /// The high watermark with which this replica begins to lead.
-    fn known_high_watermark(&self) -> KnownHighWatermark {
-        let learnt = KnownHighWatermark { epoch: self.high_watermark_epoch, offset: self.high_watermark };
-        self.saved_high_watermark.filter(|_| learnt.epoch == LeaderEpoch(0)).unwrap_or(learnt)
-    }
-
-    /// Whether this process has stopped leading in `epoch`.
-    fn has_led(&self, epoch: LeaderEpoch) -> bool {
-        !matches!(self.role, RoleState::Leader(_)) && self.led_until.is_some_and(|until| epoch <= until)
-    }
 }
 
 /// Consequences of an event, carried out after the lock is released.
@@ -153,7 +125,8 @@ impl Partition {
             .store
             .open_log(tp, &settings.log)
             .map_err(|error| ServeError::NotOpened(error.to_string()))?;
-        let damage = log.damaged().map(|_| Damage { found_in: None });
+        let saved = context.store.saved_high_watermark(tp).map(|saved| (saved.offset, saved.epoch));
+        let replica = Replica::new(context.id, tp, log.log_start(), saved, log.damaged().is_some());
         let deduplicates = AtomicBool::new(settings.log.dedup.is_some());
         let meters = context.meters.topic(&topic.name);
         let partition = Arc::new_cyclic(|this: &Weak<Partition>| Partition {
@@ -161,16 +134,9 @@ impl Partition {
             topic: topic.name.clone(),
             fetchers,
             state: Mutex::new(State {
-                role: RoleState::Idle(IdleReason::NotRegistered),
+                replica,
+                role: RoleState::Idle,
                 settings,
-                high_watermark: log.log_start(),
-                high_watermark_epoch: LeaderEpoch(0),
-                saved_high_watermark: context.store.saved_high_watermark(tp),
-                damage,
-                reported_at_ms: None,
-                truncations: 0,
-                last_request: 0,
-                led_until: None,
                 image_index: 0,
                 retry_role_at_ms: None,
                 waiters: Waiters::default(),
@@ -216,127 +182,84 @@ impl Partition {
             if let Some(topic) = image.topics.get(&self.tp.topic) {
                 self.apply_settings(&mut state, topic, agreed);
             }
-            self.note_damage(&mut state, Some(image));
-            let registered = self.context.broker_epoch();
-            let desired = desired_role(self.context.id, registered, image, self.tp, state.damage);
-            let desired = match desired {
-                // The image is older than the event that ended this leadership.
-                Role::Leader { epoch } if state.has_led(epoch) => Role::Idle(IdleReason::NoLeader),
-                desired => desired,
-            };
-            let desired = match desired {
-                Role::Leader { epoch } | Role::Follower { epoch, .. } if state.damage.is_none() => {
-                    self.check_leader_epochs(&mut state, image, epoch);
-                    match state.damage {
-                        // Idle until the report is committed: see `damage_reported`.
-                        Some(_) => Role::Idle(IdleReason::Damaged),
-                        None => desired,
-                    }
-                }
-                desired => desired,
-            };
-            if state.damage.is_some() && matches!(desired, Role::Follower { .. } | Role::Leader { .. }) {
-                self.end_role(&mut state, IdleReason::Damaged, &mut deferred);
-                self.repair(&mut state, matches!(desired, Role::Follower { .. }));
-            }
-            // A log that could not be repaired takes no role.
-            let desired = match state.damage {
-                Some(_) => Role::Idle(IdleReason::Damaged),
-                None => desired,
-            };
-            let effects = match (&mut state.role, desired) {
-                (RoleState::Leader(leading), Role::Leader { epoch }) if leading.core.epoch() == epoch => {
-                    Some(leading.core.image(image, now_ms))
-                }
-                (RoleState::Follower(following), Role::Follower { leader, epoch })
-                    if following.core.epoch() == epoch && following.leader == leader =>
-                {
-                    None
-                }
-                (RoleState::Idle(reason), Role::Idle(desired)) => {
-                    *reason = desired;
-                    None
-                }
-                _ => self.change_role(&mut state, image, agreed, desired, now_ms, &mut deferred),
-            };
-            if let Some(effects) = effects {
-                self.follow_up(&mut state, effects, &mut deferred);
-            }
+            self.note_damage(&mut state, image);
+            self.update_role(&mut state, image, agreed, now_ms, &mut deferred);
             self.report_damage(&mut state, agreed, now_ms, &mut deferred);
         }
         self.carry_out(deferred);
     }
 
-    fn change_role(
+    fn update_role(
         &self,
         state: &mut State,
         image: &Image,
         agreed: &strandline_metadata::Partition,
-        desired: Role,
         now_ms: u64,
         deferred: &mut DeferredActions,
-    ) -> Option<Effects> {
-        self.end_role(state, IdleReason::NoLeader, deferred);
-        tracing::debug!(partition = %self.tp, topic = %self.topic, role = ?desired, "taking a role");
-        match desired {
-            Role::Idle(reason) => {
-                state.role = RoleState::Idle(reason);
-                None
+    ) {
+        let registered = self.context.broker_epoch();
+        let role = loop {
+            match state.replica.image(image, registered, |epoch| self.log.epoch_start_above(epoch)) {
+                RoleChange::Take(role) => break role,
+                RoleChange::Keep => {
+                    if let RoleState::Leader(leading) = &mut state.role {
+                        let effects = leading.core.image(image, now_ms);
+                        self.follow_up(state, effects, deferred);
+                    }
+                    return;
+                }
+                RoleChange::MarkDamaged { from } => self.mark_damaged(from, agreed.leader_epoch),
+                RoleChange::Repair { follows } => {
+                    self.end_role(state, deferred);
+                    // A log that could not be repaired takes no role.
+                    if !self.repair(state, follows) {
+                        return;
+                    }
+                }
             }
-            Role::Leader { epoch } => {
-                self.context.meters.partitions.led.inc();
-                // The new role may know a lower high watermark than the last one. Until it is known,
-                // retention, which runs concurrently, must not move the log start offset that the role begins
-                // with.
-                self.log.set_retention_bound(Offset::ZERO);
-                let known = state.known_high_watermark();
-                let core = Leader::new(LeaderStart {
-                    me: self.context.id,
-                    tp: self.tp,
-                    image,
-                    config: LeaderConfig {
-                        lag_max_ms: self.context.config.replica_lag_time_max.as_millis() as u64,
-                        ..LeaderConfig::default()
-                    },
-                    log_start: self.log.log_start(),
-                    log_end: self.log.log_end(),
-                    flushed: self.log.flushed_end(),
-                    high_watermark: known.offset.min(self.log.log_end()),
-                    high_watermark_epoch: known.epoch,
-                    truncations: state.truncations,
-                    now_ms,
-                });
-                state.high_watermark = core.high_watermark();
-                state.high_watermark_epoch = epoch;
-                self.log.set_retention_bound(state.high_watermark);
-                state.role = RoleState::Leader(Box::new(Leading::new(core)));
-                Some(Effects::default())
-            }
-            Role::Follower { leader, epoch } => {
-                self.context.meters.partitions.followed.inc();
-                self.begin_following(state, leader, epoch, agreed);
-                None
-            }
+        };
+        self.end_role(state, deferred);
+        tracing::debug!(partition = %self.tp, topic = %self.topic, ?role, "taking a role");
+        match role {
+            Role::Idle(_) => {}
+            Role::Leader { .. } => self.begin_leading(state, image, now_ms),
+            Role::Follower { leader, .. } => self.begin_following(state, leader, agreed),
+        }
+    }
+
+    fn begin_leading(&self, state: &mut State, image: &Image, now_ms: u64) {
+        self.context.meters.partitions.led.inc();
+        let lag_max_ms = self.context.config.replica_lag_time_max.as_millis() as u64;
+        let config = LeaderConfig { lag_max_ms, ..LeaderConfig::default() };
+        let core = state.replica.lead(image, config, self.hold_log(), now_ms);
+        self.log.set_retention_bound(core.high_watermark());
+        state.role = RoleState::Leader(Box::new(Leading::new(core)));
+    }
+
+    /// Returns the offsets with which a role begins, and stops retention, which runs concurrently, until the role
+    /// sets its bound. The new role may know a lower high watermark than the last one.
+    fn hold_log(&self) -> LogState {
+        self.log.set_retention_bound(Offset::ZERO);
+        LogState {
+            start: self.log.log_start(),
+            end: self.log.log_end(),
+            flushed: self.log.flushed_end(),
+            last_epoch: self.log.last_epoch(),
         }
     }
 
     /// Ends the current role and everything that waits on it.
-    fn end_role(&self, state: &mut State, reason: IdleReason, deferred: &mut DeferredActions) {
+    fn end_role(&self, state: &mut State, deferred: &mut DeferredActions) {
         self.log.set_tombstone_bound(Offset::ZERO);
-        match std::mem::replace(&mut state.role, RoleState::Idle(reason)) {
-            RoleState::Idle(_) => {}
+        match std::mem::replace(&mut state.role, RoleState::Idle) {
+            RoleState::Idle => return,
             RoleState::Leader(leading) => {
-                state.led_until = state.led_until.max(Some(leading.core.epoch()));
-                state.high_watermark = leading.core.high_watermark();
-                state.high_watermark_epoch = leading.core.epoch();
+                state.replica.stop_leading(&leading.core);
                 leading.abandon(&mut deferred.done);
-                deferred.wake.extend(state.waiters.take());
             }
-            RoleState::Follower(following) => {
-                self.end_following(state, *following);
-                deferred.wake.extend(state.waiters.take());
-            }
+            RoleState::Follower(following) => self.end_following(state, *following),
         }
+        deferred.wake.extend(state.waiters.take());
     }
 
     fn apply_settings(&self, state: &mut State, topic: &Topic, agreed: &strandline_metadata::Partition) {
@@ -363,7 +286,7 @@ impl Partition {
         }
         if let Some(why) = effects.deposed {
             tracing::debug!(partition = %self.tp, ?why, "lost leadership");
-            self.end_role(state, IdleReason::NoLeader, deferred);
+            self.end_role(state, deferred);
         }
     }
 
@@ -410,7 +333,7 @@ impl Partition {
     /// Stops following after a failure of the local log. The role begins again after a pause.
     fn give_up_following(&self, state: &mut State) {
         let mut deferred = DeferredActions::default();
-        self.end_role(state, IdleReason::NoLeader, &mut deferred);
+        self.end_role(state, &mut deferred);
         assert!(deferred.done.is_empty(), "a follower answers no producer");
         state.retry_role_at_ms = Some(self.context.now_ms() + ROLE_RETRY_MS);
     }
@@ -466,10 +389,10 @@ impl Partition {
                     self.log.set_retention_bound(following.core.high_watermark());
                     Effects::default()
                 }
-                RoleState::Idle(_) => Effects::default(),
+                RoleState::Idle => Effects::default(),
             };
             self.follow_up(&mut state, effects, &mut deferred);
-            if state.damage.is_some()
+            if state.replica.is_damaged()
                 && let Some(agreed) = self.context.image().partition(self.tp)
             {
                 self.report_damage(&mut state, agreed, now_ms, &mut deferred);
@@ -481,16 +404,14 @@ impl Partition {
     /// The high watermark that this replica knows, to be saved for the next start of the node.
     pub fn known_high_watermark(&self) -> KnownHighWatermark {
         let state = self.state.lock();
-        match &state.role {
-            RoleState::Leader(leading) => {
-                KnownHighWatermark { epoch: leading.core.epoch(), offset: leading.core.high_watermark() }
-            }
+        let (offset, epoch) = match &state.role {
+            RoleState::Leader(leading) => (leading.core.high_watermark(), leading.core.epoch()),
             RoleState::Follower(following) if following.core.high_watermark_epoch() > LeaderEpoch(0) => {
-                let core = &following.core;
-                KnownHighWatermark { epoch: core.high_watermark_epoch(), offset: core.high_watermark() }
+                (following.core.high_watermark(), following.core.high_watermark_epoch())
             }
-            RoleState::Follower(_) | RoleState::Idle(_) => state.known_high_watermark(),
-        }
+            RoleState::Follower(_) | RoleState::Idle => state.replica.known_high_watermark(),
+        };
+        KnownHighWatermark { epoch, offset }
     }
 
     /// Loads what the next append needs from disk, so that the append itself does not wait for it.
@@ -549,7 +470,7 @@ impl Partition {
         {
             let mut state = self.state.lock();
             state.stopped = true;
-            self.end_role(&mut state, IdleReason::UnknownPartition, &mut deferred);
+            self.end_role(&mut state, &mut deferred);
             deferred.wake.extend(state.waiters.take());
         }
         self.carry_out(deferred);

@@ -38,7 +38,7 @@ impl Partition {
     pub fn offsets(&self) -> PartitionOffsets {
         let state = self.state.lock();
         let (role, high_watermark, maximal_isr) = match &state.role {
-            RoleState::Idle(_) => (ReplicaRole::Idle, state.high_watermark, Vec::new()),
+            RoleState::Idle => (ReplicaRole::Idle, state.replica.high_watermark(), Vec::new()),
             RoleState::Leader(leading) => (
                 ReplicaRole::Leader { epoch: leading.core.epoch() },
                 leading.core.high_watermark(),
@@ -68,7 +68,7 @@ impl Partition {
         let state = self.state.lock();
         let image = self.context.image();
         let agreed = image.partition(self.tp).filter(|agreed| agreed.leader.is_none())?;
-        if state.stopped || !matches!(state.role, RoleState::Idle(_)) {
+        if state.stopped || !matches!(state.role, RoleState::Idle) {
             return None;
         }
         let end = self.log.damaged().unwrap_or_else(|| self.log.log_end());

@@ -66,7 +66,7 @@ impl Partition {
                     self.answer_follower(leading, session, fetch, decision);
                     effects
                 }
-                RoleState::Follower(_) | RoleState::Idle(_) => {
+                RoleState::Follower(_) | RoleState::Idle => {
                     if !fetch.ack_only && !fetch.stop {
                         session.answer(refusal(fetch, Outcome::NotLeader));
                     }

@@ -60,7 +60,7 @@ impl World {
         for id in partition.isr.iter().chain(&partition.elr) {
             let node = &self.nodes[id];
             let flush_later = self.profile.flush != "ack";
-            let unreported = node.damage.is_some();
+            let unreported = node.replica.is_damaged();
             // After a power loss a node counts as live once it is registered.
             let lost = node.registered != self.agreed().broker(*id).map(|broker| broker.epoch) || !node.up;
             if unreported || flush_later && lost {
@@ -84,8 +84,7 @@ impl World {
     /// I2 and I5: every record below any high watermark is the committed one.
     fn high_watermarks_are_true(&self) -> Check {
         for node in self.nodes.values() {
-            let (high_watermark, _) = node.high_watermark();
-            let end = high_watermark.get();
+            let end = node.high_watermark().get();
             holds(end <= self.committed.end(), || format!("I5: {} has {end}", node.id))?;
             let lacks = self.lacks(node.log.start, i64::MAX, node.log.records());
             let lacks = lacks.filter(|&offset| offset < end);
@@ -177,7 +176,7 @@ impl World {
         let end = self.nodes[&leader].log.end();
         for id in &replicas {
             let node = &self.nodes[id];
-            let state = (node.log.end(), node.high_watermark().0.get());
+            let state = (node.log.end(), node.high_watermark().get());
             holds(state == (end, end), || format!("I19: {id} is at {state:?}, not at {end}"))?;
         }
         Ok(())

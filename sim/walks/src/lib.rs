@@ -1,5 +1,5 @@
-//! Random walks of a small cluster: four brokers and one partition with the real `Leader`, `Follower`,
-//! `desired_role` and `machine::apply`. Messages and proposals are lost, duplicated and reordered, images
+//! Random walks of a small cluster: four brokers and one partition with the real `Replica`, `Leader`,
+//! `Follower` and `machine::apply`. Messages and proposals are lost, duplicated and reordered, images
 //! lag, power fails, flushes complete in any order, and there are damage, retention and reassignment. After
 //! every step the invariants of hazards.md are checked against an oracle that records what every high
 //! watermark has passed.
@@ -59,11 +59,11 @@ pub fn explore(profile: &'static Profile, walks: Range<u64>) -> Result<Stats, Bo
         let numbers: Vec<u64> = (0..profile.steps as u64)
             .map(|step| mix(walk.wrapping_mul(0x1_0000).wrapping_add(step)))
             .collect();
-        match run_walk(profile, &numbers, false) {
-            Ok(stats) => total.add(&stats),
+        match run_walk(profile, &numbers, total, false) {
+            Ok(stats) => total = stats,
             Err(_) => {
-                let told = run_walk(profile, &numbers, true);
-                let (what, steps) = told.expect_err("a walk ends as it did before");
+                let described = run_walk(profile, &numbers, Stats::default(), true);
+                let (what, steps) = described.expect_err("a walk ends as it did before");
                 let (what, steps) = shorten(profile, numbers, what, steps);
                 return Err(Box::new(FailedWalk { profile: profile.name, walk, what, steps }));
             }
@@ -75,9 +75,15 @@ pub fn explore(profile: &'static Profile, walks: Range<u64>) -> Result<Stats, Bo
 /// The violation and the steps before it.
 type Failure = (String, Vec<String>);
 
-/// Runs the whole walk, then stops all faults and checks that the cluster recovers.
-fn run_walk(profile: &'static Profile, numbers: &[u64], describes: bool) -> Result<Stats, Failure> {
-    let mut world = World::new(profile, describes);
+/// Runs the whole walk, then stops all faults and checks that the cluster recovers. Adds its events to
+/// `stats`.
+fn run_walk(
+    profile: &'static Profile,
+    numbers: &[u64],
+    stats: Stats,
+    describes: bool,
+) -> Result<Stats, Failure> {
+    let mut world = World::new(profile, stats, describes);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         for &number in numbers {
             world.step(number);
@@ -109,7 +115,7 @@ fn shorten(profile: &'static Profile, mut numbers: Vec<u64>, what: String, steps
         while at < numbers.len() {
             let mut fewer = numbers.clone();
             fewer.drain(at..(at + chunk).min(numbers.len()));
-            match run_walk(profile, &fewer, true) {
+            match run_walk(profile, &fewer, Stats::default(), true) {
                 Err(failure) if kind(&failure.0) == kind(&shortest.0) => {
                     (numbers, shortest) = (fewer, failure)
                 }

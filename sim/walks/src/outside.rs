@@ -2,7 +2,6 @@
 
 use crate::steps::Dice;
 use crate::world::{Message, Position, TP, World};
-use strandline_core::partition::Damage;
 use strandline_metadata::{Command, Election};
 use strandline_record::{BrokerId, Offset};
 
@@ -32,7 +31,7 @@ impl World {
     pub fn clean_stop(&mut self, dice: &mut Dice) -> Option<String> {
         let id = dice.broker();
         let node = self.nodes.get_mut(&id)?;
-        if !node.up || node.damage.is_some() {
+        if !node.up || node.replica.is_damaged() {
             return None;
         }
         node.log.durable = node.log.end();
@@ -86,17 +85,14 @@ impl World {
 
     pub fn damage(&mut self, dice: &mut Dice) -> Option<String> {
         let (id, at) = (dice.broker(), dice.below(64));
-        let leader_epoch = self.image(id).partition(TP)?.leader_epoch;
         let node = self.nodes.get_mut(&id)?;
-        if !node.up || node.damage.is_some() || node.log.durable == node.log.start {
+        if !node.up || node.replica.is_damaged() || node.log.durable == node.log.start {
             return None;
         }
         let from = node.log.start + (at as i64) % (node.log.durable - node.log.start);
         node.leave_role();
         node.cut(from);
-        // Before the first image the epoch is unknown, as at recovery.
-        let found_in = node.registered.is_some().then_some(leader_epoch);
-        node.damage = Some(Damage { found_in });
+        node.replica.note_damage(true, &self.history[node.image]);
         self.stats.damages += 1;
         self.damage_happened = true;
         Some(format!("{id} finds damage from {from}"))

@@ -4,8 +4,7 @@ use crate::log::Record;
 use crate::world::{BROKERS, Message, Position, TP, World, mix};
 use std::fmt;
 use strandline_core::partition::{
-    Acks, Action, Damage, FetchDecision, FetchOutcome, FetchResponse, FollowerAck, FollowerFetch,
-    ProduceRefusal,
+    Acks, Action, FetchDecision, FetchOutcome, FetchResponse, FollowerAck, FollowerFetch, ProduceRefusal,
 };
 use strandline_metadata::{Command, Response};
 use strandline_record::{BrokerId, Offset};
@@ -108,11 +107,7 @@ impl World {
     fn flush_start(&mut self, dice: &mut Dice) -> Option<String> {
         let id = dice.broker();
         let node = self.nodes.get_mut(&id)?;
-        let token = match &node.position {
-            Position::Idle => return None,
-            Position::Leader(leader) => leader.flush_token(),
-            Position::Follower(follower) => follower.flush_token(),
-        };
+        let token = node.flush_token()?;
         (node.log.flushes.len() < 3).then(|| node.log.start_flush(token))?;
         Some(format!("{id} begins to flush up to {}", node.log.end()))
     }
@@ -126,11 +121,7 @@ impl World {
     /// Flushes everything at once.
     pub fn flush_all(&mut self, id: BrokerId) {
         let node = self.node(id);
-        let token = match &node.position {
-            Position::Idle => return,
-            Position::Leader(leader) => leader.flush_token(),
-            Position::Follower(follower) => follower.flush_token(),
-        };
+        let Some(token) = node.flush_token() else { return };
         node.log.start_flush(token);
         while !self.nodes[&id].log.flushes.is_empty() {
             self.flush_completes(id, 0);
@@ -145,9 +136,9 @@ impl World {
         // The node keeps the flushed end for its next role.
         let truncations = match &node.position {
             Position::Follower(follower) => follower.truncations(),
-            _ => node.truncations,
+            _ => node.replica.truncations(),
         };
-        if flush.token.truncations == truncations {
+        if flush.token.truncations == truncations && !node.replica.is_damaged() {
             node.flushed = node.flushed.max(flush.end());
         }
         match &mut node.position {
@@ -450,7 +441,7 @@ impl World {
                 // Recovery finds damage.
                 let from = node.log.start + (found as i64) % (node.log.durable - node.log.start);
                 node.cut(from);
-                node.damage = Some(Damage { found_in: None });
+                node.reopen(true);
                 self.stats.damages += 1;
                 self.damage_happened = true;
                 return Some(format!("{id} starts and finds damage from {from}"));
@@ -467,9 +458,7 @@ impl World {
             return Some(format!("{id} registers (clean: {clean_epoch:?}), answer lost: {answer_lost}"));
         }
         let epoch = agreed.epoch;
-        if let (Some(damage), Some(partition)) = (node.damage, partition)
-            && !strandline_core::partition::damage_reported(id, epoch, damage, &partition)
-        {
+        if partition.is_some_and(|partition| node.replica.has_unreported_damage(epoch, &partition)) {
             let from = Offset(node.log.end());
             self.proposals.push(Command::ReplicaDamaged { id, epoch, tp: TP, from });
             return Some(format!("{id} reports its damage"));

@@ -5,8 +5,8 @@ use crate::log::{Log, Record};
 use crate::profile::Profile;
 use std::collections::BTreeMap;
 use strandline_core::partition::{
-    Damage, Effects, FetchResponse, Follower, FollowerAck, FollowerRequest, FollowerStart, Leader,
-    LeaderConfig, LeaderStart, Role, desired_role,
+    Effects, FetchResponse, FlushToken, Follower, FollowerAck, FollowerRequest, IdleReason, Leader,
+    LeaderConfig, LogState, Replica, Role, RoleChange,
 };
 use strandline_metadata::{
     BrokerEndpoints, Command, Delta, Image, MetadataVersion, Partition, Rejection, Response, machine,
@@ -50,14 +50,11 @@ pub struct Node {
     /// Written to disk by a clean stop and erased by the next start.
     pub clean_epoch: Option<BrokerEpoch>,
     pub position: Position,
-    // State that passes from one role of the process to the next.
+    pub replica: Replica,
+    /// Flushed end with which the next role begins.
     pub flushed: i64,
-    pub high_watermark: Offset,
-    pub high_watermark_epoch: LeaderEpoch,
-    pub truncations: u64,
-    pub number: u64,
+    /// Last epoch in which any process of the node led; only for checks.
     pub last_led: LeaderEpoch,
-    pub damage: Option<Damage>,
     /// Requests that wait at this leader for records, with their numbers and positions.
     pub waiting: BTreeMap<BrokerId, (u64, Offset)>,
 }
@@ -90,6 +87,23 @@ pub enum Message {
 }
 
 impl Node {
+    fn new(id: BrokerId) -> Self {
+        Node {
+            id,
+            up: true,
+            life: 0,
+            log: Log::default(),
+            image: 0,
+            registered: None,
+            clean_epoch: None,
+            position: Position::Idle,
+            replica: Replica::new(id, TP, Offset::ZERO, None, false),
+            flushed: 0,
+            last_led: LeaderEpoch(0),
+            waiting: BTreeMap::new(),
+        }
+    }
+
     pub fn leader(&self) -> Option<&Leader> {
         match &self.position {
             Position::Leader(leader) if leader.deposed().is_none() => Some(leader),
@@ -97,50 +111,67 @@ impl Node {
         }
     }
 
-    pub fn high_watermark(&self) -> (Offset, LeaderEpoch) {
+    pub fn high_watermark(&self) -> Offset {
         match &self.position {
-            Position::Idle => (self.high_watermark, self.high_watermark_epoch),
-            Position::Leader(leader) => (leader.high_watermark(), leader.high_watermark_epoch()),
-            Position::Follower(follower) => (follower.high_watermark(), follower.high_watermark_epoch()),
+            // The replica learns of a cut with the repair.
+            Position::Idle => self.replica.high_watermark().min(Offset(self.log.end())),
+            Position::Leader(leader) => leader.high_watermark(),
+            Position::Follower(follower) => follower.high_watermark(),
         }
     }
 
-    /// Saves the state from which the next role starts.
-    pub fn leave_role(&mut self) {
-        (self.high_watermark, self.high_watermark_epoch) = self.high_watermark();
-        if let Position::Follower(follower) = &self.position {
-            self.number = follower.last_number();
-            self.truncations = follower.truncations();
+    /// The token for a flush that begins now; `None` without a role.
+    pub fn flush_token(&self) -> Option<FlushToken> {
+        match &self.position {
+            Position::Idle => None,
+            Position::Leader(leader) => Some(leader.flush_token()),
+            Position::Follower(follower) => Some(follower.flush_token()),
         }
-        self.position = Position::Idle;
+    }
+
+    pub fn leave_role(&mut self) {
+        match std::mem::replace(&mut self.position, Position::Idle) {
+            Position::Idle => {}
+            Position::Leader(leader) => self.replica.stop_leading(&leader),
+            Position::Follower(follower) => self.replica.stop_following(&follower),
+        }
         self.waiting.clear();
     }
 
     /// Ends the process. Everything that is not on disk is lost.
     pub fn stop(&mut self) {
+        self.leave_role();
         self.up = false;
         self.life += 1;
-        self.position = Position::Idle;
-        self.waiting.clear();
         self.log.flushes.clear();
         self.registered = None;
-        self.high_watermark = Offset(self.log.start);
-        self.high_watermark_epoch = LeaderEpoch(0);
-        self.truncations = 0;
-        self.number = 0;
         self.flushed = self.log.durable;
+        self.reopen(self.replica.is_damaged());
     }
 
+    /// Replaces the replica's state by that of a new process.
+    pub fn reopen(&mut self, is_damaged: bool) {
+        self.replica = Replica::new(self.id, TP, Offset(self.log.start), None, is_damaged);
+    }
+
+    /// Removes damaged records at once, because nothing can read them until the repair.
     pub fn cut(&mut self, end: i64) {
         self.log.truncate(end);
         self.flushed = self.flushed.min(end);
-        self.high_watermark = self.high_watermark.min(Offset(end));
-        self.truncations += 1;
+    }
+
+    fn repaired(&mut self) {
+        self.replica.repaired(Offset(self.log.start), Offset(self.log.end()));
+    }
+
+    fn log_state(&self) -> LogState {
+        let (start, end) = (Offset(self.log.start), Offset(self.log.end()));
+        LogState { start, end, flushed: Offset(self.flushed), last_epoch: self.log.last_epoch() }
     }
 }
 
 impl World {
-    pub fn new(profile: &'static Profile, describes: bool) -> Self {
+    pub fn new(profile: &'static Profile, stats: Stats, describes: bool) -> Self {
         let mut world = World {
             profile,
             now_ms: 1_000,
@@ -154,7 +185,7 @@ impl World {
             next_value: 0,
             high_watermarks: BTreeMap::new(),
             damage_happened: false,
-            stats: Stats::default(),
+            stats,
             trace: vec![],
             describes,
         };
@@ -248,80 +279,55 @@ impl World {
         if !node.up {
             return;
         }
-        let image = self.history[node.image].clone();
-        let role = desired_role(id, node.registered, &image, TP, node.damage);
-        let mut effects = Effects::default();
-        match (role, &mut node.position) {
-            // A leader learns of every change, also of the end of its leadership.
-            (role, Position::Leader(leader)) if role.epoch().is_none_or(|epoch| epoch == leader.epoch()) => {
-                if matches!(role, Role::Leader { .. }) {
-                    effects = leader.image(&image, now_ms);
-                } else {
-                    node.leave_role();
+        // Until now, a deposed leader has refused everything itself.
+        if node.leader().is_none() && matches!(node.position, Position::Leader(_)) {
+            node.leave_role();
+        }
+        let image = &self.history[node.image];
+        let role = loop {
+            let start_above = |epoch| (node.log.last_epoch() > Some(epoch)).then_some(Offset(node.log.start));
+            match node.replica.image(image, node.registered, start_above) {
+                RoleChange::Take(role) => break role,
+                RoleChange::Keep => {
+                    let Position::Leader(leader) = &mut node.position else { return };
+                    let effects = leader.image(image, now_ms);
+                    return self.carry_out(id, effects);
                 }
+                RoleChange::MarkDamaged { .. } => panic!("{id} has records of a later epoch"),
+                RoleChange::Repair { .. } => node.repaired(),
             }
-            (Role::Follower { epoch, .. }, Position::Follower(follower)) if follower.epoch() == epoch => {}
-            (Role::Idle(_), _) => node.leave_role(),
-            (Role::Leader { epoch }, _) => {
-                node.leave_role();
-                node.repair();
+        };
+        node.leave_role();
+        match role {
+            Role::Idle(IdleReason::NotReplica) => {
+                node.log.reset(0);
+                node.flushed = 0;
+                node.repaired();
+            }
+            Role::Idle(_) => {}
+            Role::Leader { epoch } => {
                 assert!(epoch > node.last_led, "{id} would lead epoch {epoch} again");
                 node.last_led = epoch;
-                let leader = Leader::new(LeaderStart {
-                    me: id,
-                    tp: TP,
-                    image: &image,
-                    config: LeaderConfig { lag_max_ms: 1_000, resend_ms: 100 },
-                    log_start: Offset(node.log.start),
-                    log_end: Offset(node.log.end()),
-                    flushed: Offset(node.flushed),
-                    high_watermark: node.high_watermark,
-                    high_watermark_epoch: node.high_watermark_epoch,
-                    truncations: node.truncations,
-                    now_ms,
-                });
-                effects.high_watermark = Some(leader.high_watermark());
+                let config = LeaderConfig { lag_max_ms: 1_000, resend_ms: 100 };
+                let leader = node.replica.lead(image, config, node.log_state(), now_ms);
+                let high_watermark = leader.high_watermark();
                 self.stats.leaders += 1;
                 self.stats.restarted_leaders += u64::from(node.registered > Some(BrokerEpoch(9)));
                 node.position = Position::Leader(leader);
+                self.passed(id, high_watermark);
             }
-            (Role::Follower { leader, epoch }, _) => {
-                node.leave_role();
-                node.repair();
-                let partition = image.partition(TP).expect("it has a role in it");
-                let mut start = FollowerStart {
-                    tp: TP,
-                    leader,
-                    epoch,
-                    broker_epoch: node.registered.expect("it has a role"),
-                    unclean_epoch: partition.unclean_epoch,
-                    is_member: partition.isr.contains(&id) || partition.elr.contains(&id),
-                    log_start: Offset(node.log.start),
-                    log_end: Offset(node.log.end()),
-                    last_epoch: node.log.last_epoch(),
-                    flushed: Offset(node.flushed),
-                    high_watermark: node.high_watermark,
-                    high_watermark_epoch: node.high_watermark_epoch,
-                    truncations: node.truncations,
-                    last_number: node.number,
-                };
+            Role::Follower { leader, .. } => {
+                let agreed = image.partition(TP).expect("it has a role in it");
+                let registered = node.registered.expect("it has a role");
+                let mut start = node.replica.follower_start(leader, agreed, registered, node.log_state());
                 if start.must_restart_at_zero() {
                     node.log.reset(0);
                     node.flushed = 0;
                     start = start.restarted_at_zero();
                 }
-                node.position = Position::Follower(Follower::new(start));
+                node.position = Position::Follower(node.replica.follow(start));
             }
         }
-        let holds_nothing = role == Role::Idle(strandline_core::partition::IdleReason::NotReplica);
-        if holds_nothing {
-            let node = self.node(id);
-            node.log.reset(0);
-            (node.flushed, node.high_watermark) = (0, Offset(0));
-            node.truncations += 1;
-            node.damage = None;
-        }
-        self.carry_out(id, effects);
     }
 
     /// Carries out the decisions of a leader.
@@ -372,39 +378,11 @@ impl World {
     }
 }
 
-impl Node {
-    fn new(id: BrokerId) -> Self {
-        Node {
-            id,
-            up: true,
-            life: 0,
-            log: Log::default(),
-            image: 0,
-            registered: None,
-            clean_epoch: None,
-            position: Position::Idle,
-            flushed: 0,
-            high_watermark: Offset(0),
-            high_watermark_epoch: LeaderEpoch(0),
-            truncations: 0,
-            number: 0,
-            last_led: LeaderEpoch(0),
-            damage: None,
-            waiting: BTreeMap::new(),
-        }
-    }
-
-    /// The image has the damage report (else there would be no role), and the damaged records are already
-    /// truncated here.
-    fn repair(&mut self) {
-        self.damage = None;
-    }
-}
-
 /// Counts of the events that the walks have reached.
 #[derive(Debug, Default)]
 pub struct Stats {
     pub commits: u64,
+    /// Commits in a later epoch than the first.
     pub committed_later: u64,
     pub truncations: u64,
     pub resets: u64,
@@ -415,13 +393,19 @@ pub struct Stats {
     pub isr_grows: u64,
     pub elr_elections: u64,
     pub rejected_alters: u64,
+    /// Proposals made while others were pending.
     pub proposals_again: u64,
+    /// Power losses with unflushed records.
     pub lost_tails: u64,
+    /// Flushes that completed after a truncation.
     pub late_flushes: u64,
     pub not_enough_replicas: u64,
+    /// Stale responses that a follower ignored.
     pub ignored: u64,
+    /// Acknowledgements between two fetches.
     pub acks: u64,
     pub damages: u64,
+    /// Damaged replicas that came back into the ISR.
     pub repaired: u64,
     pub replicas_added: u64,
     pub replicas_removed: u64,
@@ -443,32 +427,6 @@ impl Stats {
         self.unclean += u64::from(after.unclean_epoch > before.unclean_epoch);
         self.replicas_added += u64::from(after.replicas.len() > before.replicas.len());
         self.replicas_removed += u64::from(after.replicas.len() < before.replicas.len());
-    }
-
-    pub fn add(&mut self, other: &Stats) {
-        self.commits += other.commits;
-        self.committed_later += other.committed_later;
-        self.truncations += other.truncations;
-        self.resets += other.resets;
-        self.leaders += other.leaders;
-        self.restarted_leaders += other.restarted_leaders;
-        self.two_leaders += other.two_leaders;
-        self.isr_shrinks += other.isr_shrinks;
-        self.isr_grows += other.isr_grows;
-        self.elr_elections += other.elr_elections;
-        self.rejected_alters += other.rejected_alters;
-        self.proposals_again += other.proposals_again;
-        self.lost_tails += other.lost_tails;
-        self.late_flushes += other.late_flushes;
-        self.not_enough_replicas += other.not_enough_replicas;
-        self.ignored += other.ignored;
-        self.acks += other.acks;
-        self.damages += other.damages;
-        self.repaired += other.repaired;
-        self.replicas_added += other.replicas_added;
-        self.replicas_removed += other.replicas_removed;
-        self.deletions += other.deletions;
-        self.unclean += other.unclean;
     }
 }
 

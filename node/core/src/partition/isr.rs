@@ -46,10 +46,6 @@ impl Isr {
         self.committed.iter().chain(additions).copied()
     }
 
-    pub fn is_pending(&self) -> bool {
-        self.pending.is_some()
-    }
-
     /// Handles a partition epoch seen in the image or in an answer. If it is above the known one, it ends all
     /// pending proposals, and `true` is returned.
     pub fn adopt(&mut self, committed: &BTreeSet<BrokerId>, epoch: PartitionEpoch) -> bool {
@@ -110,7 +106,7 @@ mod tests {
         assert_eq!(maximal(&isr), set(&[1, 2, 3]));
         assert!(isr.adopt(&set(&[1, 3]), PartitionEpoch(6)));
         assert_eq!(maximal(&isr), set(&[1, 3]));
-        assert!(!isr.is_pending());
+        assert!(isr.pending.is_none());
     }
 
     #[test]

@@ -11,7 +11,7 @@
 //!       │      │  image: another leads   ┌──────────┐  request ─▶ response
 //!       │      └───────────────────────▶ │ Follower │ ─▶ Action {append, truncate, reset, …}
 //!       └─────────────────────────────── └──────────┘
-//!         ([`desired_role`] decides; a new epoch is a new Leader or Follower value)
+//!         ([`Replica`] decides; a new epoch is a new Leader or Follower value)
 //! ```
 //!
 //! # Order of the offsets
@@ -27,6 +27,7 @@ mod high_watermark;
 mod isr;
 mod leader;
 mod progress;
+mod replica;
 mod role;
 
 pub use flush::{Durability, FlushToken};
@@ -38,7 +39,8 @@ pub use leader::{
     LeaderStart, ProduceRefusal, ReadCheck, Refusal,
 };
 pub use progress::ReplicaState;
-pub use role::{Damage, IdleReason, Role, damage_reported, desired_role};
+pub use replica::{DamageChange, LogState, Replica, RoleChange};
+pub use role::{IdleReason, Role};
 
 /// Looks up a leader epoch in a log's epoch cache. The result is the largest epoch at or below the given one,
 /// and the offset where it ends (the start of the next epoch, or the log end); `None` if there is no such

@@ -14,15 +14,6 @@ pub enum Role {
     Idle(IdleReason),
 }
 
-impl Role {
-    pub fn epoch(&self) -> Option<LeaderEpoch> {
-        match *self {
-            Role::Leader { epoch } | Role::Follower { epoch, .. } => Some(epoch),
-            Role::Idle(_) => None,
-        }
-    }
-}
-
 /// Reason why a broker has no role for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdleReason {

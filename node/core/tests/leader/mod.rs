@@ -205,7 +205,7 @@ fn the_high_watermark_does_not_move_while_the_isr_is_below_the_minimum() {
     led.cluster.fence(2);
     led.cluster.fence(3);
     let _ = led.sees_image();
-    assert!(led.leader.under_min_isr());
+    assert!(led.leader.committed_isr().len() < led.leader.min_insync());
     assert_eq!(advanced(&led.write(9)), None);
     assert_eq!(
         led.leader.check_produce(Acks::All),
@@ -479,5 +479,5 @@ fn describing_shows_each_replica() {
             (3, false, None, None, Some(200)),
         ]
     );
-    assert!(led.leader.under_replicated());
+    assert!(states.iter().any(|state| !state.in_isr));
 }

@@ -103,7 +103,6 @@ pub struct Leader {
     log_start: Offset,
     /// ≤ `high_watermark` ≤ `log_end`.
     high_watermark: Offset,
-    high_watermark_epoch: LeaderEpoch,
     /// ≤ `log_end`.
     flushed: Offset,
     log_end: Offset,
@@ -170,7 +169,6 @@ impl Leader {
             rules: TopicRules::read(image, tp, partition),
             log_start,
             high_watermark: start.high_watermark,
-            high_watermark_epoch: start.high_watermark_epoch,
             flushed,
             log_end,
             truncations,
@@ -403,10 +401,6 @@ impl Leader {
     }
 
     /// A peer named a leader epoch. A higher one than this leader's ends its leadership.
-    pub fn observe_epoch(&mut self, leader_epoch: LeaderEpoch) -> Effects {
-        self.depose_if_newer(leader_epoch)
-    }
-
     fn depose_if_newer(&mut self, seen: LeaderEpoch) -> Effects {
         if self.deposed.is_none() && seen > self.epoch {
             return self.depose(DeposeReason::Epoch(seen));
@@ -457,7 +451,6 @@ impl Leader {
         let moved = advanced > self.high_watermark;
         if moved {
             self.high_watermark = advanced;
-            self.high_watermark_epoch = self.epoch;
         }
         moved.then_some(advanced)
     }

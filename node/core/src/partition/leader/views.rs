@@ -3,29 +3,15 @@
 use super::{DeposeReason, Leader, LeaderEpoch, Offset};
 use crate::partition::progress::{Progress, ReplicaState};
 use std::collections::BTreeSet;
-use strandline_record::{BrokerId, PartitionEpoch};
+use strandline_record::BrokerId;
 
 impl Leader {
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
-    /// Log end when the epoch began.
-    pub fn epoch_start(&self) -> Offset {
-        self.epoch_start
-    }
-
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
-    }
-
-    /// Leader epoch in which the high watermark was learnt. The next role starts with both.
-    pub fn high_watermark_epoch(&self) -> LeaderEpoch {
-        self.high_watermark_epoch
-    }
-
-    pub fn truncations(&self) -> u64 {
-        self.truncations
     }
 
     pub fn log_start(&self) -> Offset {
@@ -62,26 +48,6 @@ impl Leader {
     /// The committed ISR and every pending addition.
     pub fn maximal_isr(&self) -> BTreeSet<BrokerId> {
         self.isr.maximal().collect()
-    }
-
-    /// The partition epoch of the committed ISR.
-    pub fn partition_epoch(&self) -> PartitionEpoch {
-        self.isr.epoch()
-    }
-
-    /// Whether the committed ISR is below the effective `min.insync.replicas`.
-    pub fn under_min_isr(&self) -> bool {
-        self.isr.committed().len() < self.min_insync()
-    }
-
-    /// Whether some replica is not in the committed ISR.
-    pub fn under_replicated(&self) -> bool {
-        self.isr.committed().len() < self.followers.len() + 1
-    }
-
-    /// Whether the outcome of an AlterPartition proposal is still open.
-    pub fn alter_is_pending(&self) -> bool {
-        self.isr.is_pending()
     }
 
     /// All replicas, the leader first.
