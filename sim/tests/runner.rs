@@ -114,7 +114,9 @@ fn scenarios_are_listed_with_what_they_are_about() {
     let listed = said(&["list"], 0);
     let scenarios = strandline_sim::scenarios::all();
     let without = strandline_sim::scenarios::not_yet();
+    let (listed, conditions) = listed.split_once("\n\n").expect("two lists");
     assert_eq!(listed.lines().count(), scenarios.len() + without.len());
+    assert!(strandline_sim::conditions::ALL.iter().all(|(_, condition)| conditions.contains(condition.name)));
     assert!(without.iter().all(|hazard| listed.contains(hazard.name) && listed.contains(hazard.why)));
     assert!(
         scenarios.iter().all(|scenario| listed.contains(scenario.name) && listed.contains(scenario.about))
