@@ -451,6 +451,22 @@ fn auxiliary_requests_of_kafkas_tools_are_answered() {
 }
 
 #[test]
+fn no_transactions_are_listed_and_none_can_be_started() {
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        let init = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text("t"))));
+        assert_eq!(wire.ask(4, &init).await.error_code, TransactionalIdAuthorizationFailed.code());
+        let states = vec![text("Ongoing"), text("Sleeping")];
+        let listed = wire.ask(1, &ListTransactionsRequest::default().with_state_filters(states)).await;
+        assert_eq!((listed.error_code, listed.transaction_states.len()), (0, 0));
+        assert_eq!(listed.unknown_state_filters, [text("Sleeping")]);
+        // Keys 24 to 28, AddPartitionsToTxn to TxnOffsetCommit, would tell clients that transactions work.
+        let advertised = wire.ask(0, &ApiVersionsRequest::default()).await.api_keys;
+        assert!(!advertised.iter().any(|key| (24..=28).contains(&key.api_key)));
+    });
+}
+
+#[test]
 fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
     use delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
     on_one_node(async |node| {

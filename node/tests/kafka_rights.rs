@@ -206,6 +206,10 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             .ask(0, &UnregisterBrokerRequest::default().with_broker_id(BrokerId(99)))
             .await
             .error_code),
+        ApiKey::ListTransactions => {
+            let answer = wire.ask(1, &ListTransactionsRequest::default()).await;
+            (vec![answer.error_code], answer.transaction_states.len())
+        }
         ApiKey::ConsumerGroupHeartbeat => {
             let request =
                 ConsumerGroupHeartbeatRequest::default().with_group_id(group()).with_member_id(text("m"));
@@ -253,7 +257,9 @@ fn every_request_is_refused_without_rights_and_served_with_them() {
                 let (codes, listed) = try_request(&mut eve, key).await;
                 match key {
                     // Answered with what the client may see, which is nothing.
-                    ApiKey::ListGroups | ApiKey::DescribeCluster => assert_eq!((codes, listed), (vec![0], 0)),
+                    ApiKey::ListGroups | ApiKey::DescribeCluster | ApiKey::ListTransactions => {
+                        assert_eq!((codes, listed), (vec![0], 0))
+                    }
                     _ => assert!(
                         !codes.is_empty() && codes.iter().all(|code| refusals.contains(code)),
                         "{key:?} is answered with {codes:?} to a user without rights"

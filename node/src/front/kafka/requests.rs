@@ -15,6 +15,7 @@
 
 use super::api::{
     acls, admin, cluster, commits, configs, consumer_group, groups, offsets, quorum, quotas, replicas, scram,
+    transactions,
 };
 use super::call::{Call, Refusal};
 use super::frame::Answer;
@@ -261,6 +262,10 @@ requests! { |call|
     UnregisterBroker(UnregisterBrokerRequest), versions 0..=0, flexible 0, needs [Alter Cluster],
         shape { int32 }
         => quorum::unregister(call, &call.decode()?).await;
+    ListTransactions(ListTransactionsRequest), versions 0..=1, flexible 0, needs [Describe TransactionalId],
+        note "others are not listed",
+        shape { [string], [int64], int64(1+) }
+        => transactions::list(call.decode()?);
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest), versions 0..=1, flexible 0,
         needs [Read Group, Describe Topic],
         shape {

@@ -16,6 +16,7 @@ pub mod quorum;
 pub mod quotas;
 pub mod replicas;
 pub mod scram;
+pub mod transactions;
 
 use crate::access::Resource;
 use crate::error::ServeError;
