@@ -35,6 +35,6 @@ pub async fn handle(call: Call) -> Result<(Answer, Duration), Refusal> {
         return Ok((answer, throttled));
     }
     call.context().meters.kafka.called(key);
-    let span = spans::call("kafka", || call.name().to_owned());
+    let span = spans::call("kafka", || format!("{key:?}"));
     Ok((requests::answer(&call, key).instrument(span).await?, Duration::ZERO))
 }
