@@ -4,6 +4,7 @@
 use serde_json::json;
 use std::fmt::Display;
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 use strandline_client::schemas::code;
 use strandline_client::{Error, ErrorCode, ErrorKind};
@@ -111,6 +112,11 @@ impl Failure {
     pub fn hint(mut self, hint: impl Display) -> Self {
         self.hint = Some(hint.to_string());
         self
+    }
+
+    /// A failed operation on a file or directory: "cannot `verb` `path`: `error`".
+    pub fn file(verb: &str, path: &Path, error: &std::io::Error) -> Self {
+        Failure::new(Exit::Failure, format_args!("cannot {verb} {}: {error}", path.display()))
     }
 
     /// A failure to write to standard output.

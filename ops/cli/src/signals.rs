@@ -1,5 +1,6 @@
 //! SIGINT and SIGTERM as futures.
 
+use crate::exit::{Exit, Failure};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
@@ -42,14 +43,15 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Takes over both signals, which no longer end the process by themselves. Must be called inside a
+    /// Takes over both signals, which then no longer end the process. Must be called inside a
     /// runtime.
-    pub fn listen() -> std::io::Result<Signals> {
-        Ok(Signals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            last: None,
-        })
+    pub fn listen() -> Result<Signals, Failure> {
+        let listen = |kind| {
+            signal(kind)
+                .map_err(|error| Failure::new(Exit::Failure, error).context("cannot listen for signals"))
+        };
+        let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+        Ok(Signals { interrupt, terminate, last: None })
     }
 
     /// Waits for the next signal, apart from repetitions of the last one.

@@ -52,7 +52,7 @@ impl DemoArgs {
 }
 
 pub async fn run(args: DemoArgs, global: &Global, out: Output) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
+    let mut signals = Signals::listen()?;
     let client = connect(global).await?;
     let plan = Plan {
         rate_per_minute: args.rate,

@@ -53,9 +53,7 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
     let format = if out.json { LogFormat::Json } else { LogFormat::Text };
     logging::for_node(&args.log_level, format, traces.as_ref())?;
     runtime.block_on(async {
-        let signals = Signals::listen().map_err(|error| {
-            Failure::new(Exit::Failure, format_args!("cannot listen for signals: {error}"))
-        })?;
+        let signals = Signals::listen()?;
         let listener = https::listen(&config, &address).await?;
         let client = client_with(&gateway, global.client()?).map_err(name_bootstrap)?;
         let host = Host {

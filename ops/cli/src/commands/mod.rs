@@ -72,7 +72,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
 fn run_on_one_thread(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(no_runtime)?.block_on(async {
-        let mut signals = Signals::listen().map_err(no_runtime)?;
+        let mut signals = Signals::listen()?;
         tokio::select! {
             biased;
             _ = signals.next() => Err(Failure::interrupted("interrupted; the operation may have taken effect")),

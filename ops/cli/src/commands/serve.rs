@@ -59,9 +59,7 @@ pub fn run(args: &ServeArgs, out: Output) -> Result<(), Failure> {
     logging::for_node(&config.log_level, format, traces.as_ref())?;
     fit_descriptors(&mut config)?;
     let done = runtime.block_on(async {
-        let signals = Signals::listen().map_err(|error| {
-            Failure::new(Exit::Failure, format_args!("cannot listen for signals: {error}"))
-        })?;
+        let signals = Signals::listen()?;
         match config.listen_http.clone() {
             Some(address) => with_gateway(config, &address, stopped_within(signals, timeout)).await,
             None => run_node(config, |_| {}, stopped_within(signals, timeout)).await,
@@ -162,7 +160,7 @@ pub fn runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
         .thread_name("strandline")
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(Exit::Failure, format_args!("cannot start the runtime: {error}")))
+        .map_err(super::no_runtime)
 }
 
 /// Reports a state to systemd, for units of `Type=notify`; does nothing without systemd. A node is ready when

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use strandline_client::{AclFilter, Admin};
 
-/// Characters of generated passwords: letters and digits that are hard to confuse.
+/// Characters of generated passwords: letters and digits that are hard to confuse, and need no quotes
+/// in any format of client settings.
 const ALPHABET: &[u8] = b"abcdefghijkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
 /// Length of generated passwords: 139 bits.
 const GENERATED: usize = 24;
@@ -86,7 +87,7 @@ pub struct PasswordArgs {
 impl PasswordArgs {
     fn read(&self, user: &str) -> Result<String, Failure> {
         if self.generate {
-            return Ok(generate());
+            return Ok(generate_password());
         }
         let Some(path) = &self.new_password_file else { return prompt::new_password(user) };
         read_file(path)
@@ -108,7 +109,7 @@ fn read_file(path: &Path) -> Result<String, Failure> {
     }
 }
 
-fn generate() -> String {
+pub fn generate_password() -> String {
     use rand::RngExt;
     let mut rng = rand::rng();
     (0..GENERATED).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())])).collect()
@@ -214,7 +215,7 @@ mod tests {
 
     #[test]
     fn generated_passwords_differ_and_need_no_quotes() {
-        let [first, second] = [generate(), generate()];
+        let [first, second] = [generate_password(), generate_password()];
         assert_ne!(first, second);
         assert!(first.len() == GENERATED && first.bytes().all(|byte| byte.is_ascii_alphanumeric()));
     }

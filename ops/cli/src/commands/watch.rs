@@ -1,7 +1,6 @@
 //! Commands that order work in the cluster and then show its progress. A signal ends only the display, so
 //! each command says beforehand what goes on without it, and how to stop that.
 
-use super::no_runtime;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
 use crate::signals::Signals;
@@ -74,7 +73,7 @@ impl Watch {
 /// Runs a command until it ends or a signal arrives.
 pub async fn until_signal(command: impl AsyncFnOnce(&Watch) -> Result<(), Failure>) -> Result<(), Failure> {
     let watch = Watch::default();
-    let mut signals = Signals::listen().map_err(no_runtime)?;
+    let mut signals = Signals::listen()?;
     tokio::select! {
         biased;
         _ = signals.next() => Err(watch.interrupted()),

@@ -1,6 +1,6 @@
 //! The metrics of this process and of its node, and the page that documents all metrics.
 
-mod process;
+pub mod process;
 
 pub use process::ProcessMetrics;
 

@@ -29,7 +29,7 @@ impl Source for ProcessMetrics {
     fn gather(&self, page: &mut Page) {
         page.add(&BUILD, &[&env!("CARGO_PKG_VERSION"), &crate::version::COMMIT], 1_u64);
         if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse) {
-            page.add(&CPU, &[], stat.cpu_ticks as f64 / ticks_per_second());
+            page.add(&CPU, &[], stat.cpu_seconds());
             page.add(&THREADS, &[], stat.threads);
             page.add(&VIRTUAL, &[], stat.virtual_bytes);
             page.add(&RESIDENT, &[], stat.resident_pages * page_bytes());
@@ -47,9 +47,9 @@ impl Source for ProcessMetrics {
     }
 }
 
-/// Fields of `/proc/self/stat` (proc_pid_stat(5)).
+/// Fields of `/proc/PID/stat` (proc_pid_stat(5)).
 #[derive(Debug, PartialEq, Eq)]
-struct Stat {
+pub struct Stat {
     cpu_ticks: u64,
     threads: u64,
     started_ticks: u64,
@@ -58,7 +58,7 @@ struct Stat {
 }
 
 impl Stat {
-    fn parse(text: &str) -> Option<Stat> {
+    pub fn parse(text: &str) -> Option<Stat> {
         // The second field is the name in parentheses, which may itself contain spaces and parentheses.
         let fields: Vec<&str> = text.rsplit_once(')')?.1.split_ascii_whitespace().collect();
         // `fields` starts with field 3.
@@ -70,6 +70,11 @@ impl Stat {
             virtual_bytes: field(23)?,
             resident_pages: field(24)?,
         })
+    }
+
+    /// CPU time used, user and system together.
+    pub fn cpu_seconds(&self) -> f64 {
+        self.cpu_ticks as f64 / ticks_per_second()
     }
 }
 
@@ -83,7 +88,7 @@ fn ticks_per_second() -> f64 {
     unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1) as f64
 }
 
-fn page_bytes() -> u64 {
+pub fn page_bytes() -> u64 {
     // SAFETY: sysconf takes no pointers.
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.max(0) as u64
 }

@@ -152,20 +152,17 @@ impl TopicBackup {
     }
 }
 
-/// Converts an error of the file system.
-pub fn cannot(what: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Failure, format_args!("cannot {what} {}: {error}", path.display()))
-}
-
 /// Makes the names in a directory durable.
 fn sync_directory(path: &Path) -> Result<(), Failure> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(|error| cannot("sync", path, &error))
+    File::open(path)
+        .and_then(|directory| directory.sync_all())
+        .map_err(|error| Failure::file("sync", path, &error))
 }
 
 /// Creates the directory of a new backup. It may exist if it is empty.
 pub fn create_directory(path: &Path) -> Result<(), Failure> {
-    std::fs::create_dir_all(path).map_err(|error| cannot("create", path, &error))?;
-    let mut files = std::fs::read_dir(path).map_err(|error| cannot("read", path, &error))?;
+    std::fs::create_dir_all(path).map_err(|error| Failure::file("create", path, &error))?;
+    let mut files = std::fs::read_dir(path).map_err(|error| Failure::file("read", path, &error))?;
     if files.next().is_some() {
         let message = format!("{} is not empty; nothing was backed up", path.display());
         return Err(Failure::usage(message).hint("name a new directory for each backup"));
@@ -176,7 +173,7 @@ pub fn create_directory(path: &Path) -> Result<(), Failure> {
 /// Removes the files of a topic that is not in the backup after all.
 pub fn remove_topic(directory: &Path, topic: &str) -> Result<(), Failure> {
     let path = directory.join("topics").join(topic);
-    std::fs::remove_dir_all(&path).map_err(|error| cannot("remove", &path, &error))
+    std::fs::remove_dir_all(&path).map_err(|error| Failure::file("remove", &path, &error))
 }
 
 /// Returns the file of a partition.
@@ -230,7 +227,7 @@ impl Manifest {
         File::create_new(&partial)
             .and_then(|mut file| file.write_all(&text).and_then(|()| file.sync_all()))
             .and_then(|()| std::fs::rename(&partial, &path))
-            .map_err(|error| cannot("write", &path, &error))?;
+            .map_err(|error| Failure::file("write", &path, &error))?;
         sync_directory(directory)
     }
 
@@ -244,7 +241,7 @@ impl Manifest {
                 Failure::new(Exit::Failure, message)
                     .hint("a backup that was interrupted cannot be restored; take a new one")
             }
-            _ => cannot("read", &path, &error),
+            _ => Failure::file("read", &path, &error),
         })?;
         let damaged = |error: &dyn std::fmt::Display| {
             Failure::new(Exit::Failure, format_args!("{} is damaged: {error}", path.display()))
@@ -284,13 +281,13 @@ impl BatchWriter {
         let parent = path.parent().expect("it lies in a directory");
         // A first attempt may have left a part.
         let file = std::fs::create_dir_all(parent).and_then(|()| File::create(&path));
-        let file = file.map_err(|error| cannot("create", &path, &error))?;
+        let file = file.map_err(|error| Failure::file("create", &path, &error))?;
         Ok(BatchWriter { path, file, digest: Sha256::new(), bytes: 0, records: 0 })
     }
 
     /// Appends whole batches with this number of records.
     pub fn append(&mut self, batches: &[u8], records: u64) -> Result<(), Failure> {
-        self.file.write_all(batches).map_err(|error| cannot("write", &self.path, &error))?;
+        self.file.write_all(batches).map_err(|error| Failure::file("write", &self.path, &error))?;
         self.digest.update(batches);
         self.bytes += batches.len() as u64;
         self.records += records;
@@ -300,7 +297,7 @@ impl BatchWriter {
     /// Removes all batches.
     pub fn clear(&mut self) -> Result<(), Failure> {
         let cleared = self.file.set_len(0).and_then(|()| self.file.rewind());
-        cleared.map_err(|error| cannot("write", &self.path, &error))?;
+        cleared.map_err(|error| Failure::file("write", &self.path, &error))?;
         (self.digest, self.bytes, self.records) = (Sha256::new(), 0, 0);
         Ok(())
     }
@@ -310,7 +307,7 @@ impl BatchWriter {
         let BatchWriter { path, file, digest, bytes, records } = self;
         // On a thread of its own, because it may take seconds and other partitions are being copied.
         let synced = tokio::task::spawn_blocking(move || file.sync_all()).await;
-        synced.map_err(io::Error::other).flatten().map_err(|error| cannot("sync", &path, &error))?;
+        synced.map_err(io::Error::other).flatten().map_err(|error| Failure::file("sync", &path, &error))?;
         Ok(PartitionBackup { start, end, records, bytes, sha256: hex(&digest.finalize()), missing: None })
     }
 }
@@ -335,7 +332,7 @@ impl BatchReader {
         about: &PartitionBackup,
     ) -> Result<BatchReader, Failure> {
         let path = batches_path(directory, topic, partition);
-        let file = File::open(&path).map_err(|error| cannot("open", &path, &error))?;
+        let file = File::open(&path).map_err(|error| Failure::file("open", &path, &error))?;
         Ok(BatchReader { path, file: BufReader::with_capacity(BUFFER_BYTES, file), left: about.bytes })
     }
 
@@ -357,7 +354,7 @@ impl BatchReader {
                     bytes += read as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(cannot("read", &self.path, &error)),
+                Err(error) => return Err(Failure::file("read", &self.path, &error)),
             }
         }
         if bytes != about.bytes {

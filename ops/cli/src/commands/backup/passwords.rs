@@ -1,7 +1,7 @@
 //! The file `passwords.json` of a backup: the salted hashes of the users' passwords. They are enough to test guesses of
 //! a password, so they have a file of their own, which only its owner can read.
 
-use super::format::{cannot, hex};
+use super::format::hex;
 use crate::exit::{Exit, Failure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ pub fn write(directory: &Path, users: &[StoredUser], warnings: &mut Vec<String>)
         file.sync_all()?;
         Ok(file.metadata()?.permissions().mode())
     };
-    let mode = write().map_err(|error| cannot("write", &path, &error))?;
+    let mode = write().map_err(|error| Failure::file("write", &path, &error))?;
     if mode & STRANGERS != 0 {
         warnings.push(format!(
             "others may read the hashes of passwords in {}, because its file system ignores file modes; protect the \
@@ -90,7 +90,7 @@ pub fn write(directory: &Path, users: &[StoredUser], warnings: &mut Vec<String>)
 /// Reads the file, which must have the checksum of the manifest.
 pub fn read(directory: &Path, sha256: &str) -> Result<Vec<StoredUser>, Failure> {
     let path = directory.join(FILE);
-    let users = std::fs::read(&path).map_err(|error| cannot("read", &path, &error)).and_then(|text| {
+    let users = std::fs::read(&path).map_err(|error| Failure::file("read", &path, &error)).and_then(|text| {
         // The parser's message could quote a key.
         let users: Option<Vec<UserBackup>> =
             if hex(&Sha256::digest(&text)) == sha256 { serde_json::from_slice(&text).ok() } else { None };

@@ -10,7 +10,7 @@ use crate::output::{Output, grouped, human_bytes};
 use crate::signals::Signals;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_client::{AutoOffsetReset, Consumer, OffsetSpec, TopicPartition};
+use strandline_client::{AutoOffsetReset, Consumer, TopicPartition};
 use tokio::time::Instant;
 
 /// Maximum number of records of one poll.
@@ -21,25 +21,18 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 const DRAW_EVERY: Duration = Duration::from_millis(500);
 
 pub async fn run(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
+    let mut signals = Signals::listen()?;
     let client = connect(global).await?;
     let admin = client.admin();
     let target = Target::find(&admin, &args.topic).await?;
-    let all: Vec<_> =
-        (0..target.partitions as i32).map(|p| TopicPartition::new(args.topic.as_str(), p)).collect();
-    let latest = all.iter().map(|tp| (tp.clone(), OffsetSpec::Latest)).collect::<Vec<_>>();
-    let ends = admin.list_offsets(latest).await?;
-    let ends: BTreeMap<TopicPartition, i64> = ends
-        .into_iter()
-        .map(|(tp, listed)| (tp, listed.offset.unwrap_or(0)))
-        .filter(|(_, end)| *end > 0)
-        .collect();
+    let mut ends = target.end_offsets(&admin).await?;
+    ends.retain(|_, end| *end > 0);
     if ends.is_empty() {
         return Err(Failure::new(Exit::NotFound, format_args!("topic {} has no records", args.topic))
             .hint("`strandline bench produce` writes some"));
     }
     let mut consumer = client.consumer().auto_offset_reset(AutoOffsetReset::Earliest).build()?;
-    consumer.assign(all)?;
+    consumer.assign(target.all_partitions())?;
 
     let mut reading = Reading { ends, records: 0, bytes: 0, waits: Times::new() };
     let cpu = CpuTime::now(&args.cpu)?;
@@ -54,18 +47,8 @@ pub async fn run(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(),
     consumer.close().await?;
     let Reading { records, bytes, waits, .. } = reading;
     let report = Report {
-        benchmark: "consume",
-        target,
-        acks: None,
-        record_bytes: bytes.checked_div(records).unwrap_or(0),
-        records,
-        bytes,
-        seconds,
-        records_per_second: records as f64 / seconds,
-        bytes_per_second: bytes as f64 / seconds,
-        failed: 0,
         latency: BTreeMap::from([("waited", waits.quantiles())]),
-        cpu: cpu.used_since(&args.cpu, bytes)?,
+        ..Report::new("consume", target, records, bytes, seconds, cpu.used_since(&args.cpu, bytes)?)
     };
     report.show(out)
 }

@@ -2,6 +2,7 @@
 
 use super::CpuArgs;
 use crate::exit::{Exit, Failure};
+use crate::metrics::process::{Stat, page_bytes};
 use std::path::Path;
 
 /// Seconds of CPU time (user and system) up to now.
@@ -57,14 +58,12 @@ impl CpuTime {
 
     /// Resident memory of all watched nodes in bytes. Nodes that have just ended count as 0.
     pub fn memory(&self) -> Option<u64> {
-        // SAFETY: sysconf takes no pointers.
-        let page = u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096);
         let of = |pid: &u32| {
             let text = std::fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
             text.split_whitespace().nth(1)?.parse::<u64>().ok()
         };
         let pages: u64 = self.nodes.iter().filter_map(|(pid, _)| of(pid)).sum();
-        (!self.nodes.is_empty()).then_some(pages * page)
+        (!self.nodes.is_empty()).then_some(pages * page_bytes())
     }
 }
 
@@ -87,21 +86,8 @@ fn of_process(pid: u32) -> Result<f64, Failure> {
             format_args!("cannot read the CPU time of process {pid} ({path}): {error}"),
         )
     })?;
-    // SAFETY: sysconf takes no pointers.
-    let ticks_per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) } as f64;
-    let ticks =
-        ticks(&text).ok_or_else(|| Failure::new(Exit::Failure, format_args!("cannot parse {path}")))?;
-    Ok(ticks as f64 / ticks_per_second)
-}
-
-/// Sum of utime and stime, the fields 14 and 15 counted from 1. The second field is the program's name in
-/// parentheses, which may itself contain spaces and parentheses.
-fn ticks(stat: &str) -> Option<u64> {
-    let after_name = &stat[stat.rfind(')')? + 1..];
-    let mut fields = after_name.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+    let seconds = Stat::parse(&text).map(|stat| stat.cpu_seconds());
+    seconds.ok_or_else(|| Failure::new(Exit::Failure, format_args!("cannot parse {path}")))
 }
 
 /// Pids of the nodes that `strandline dev` runs in a directory.
@@ -128,13 +114,6 @@ fn pids_in(dir: &Path) -> Result<Vec<u32>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ticks_are_read_after_any_program_name() {
-        let stat = "42 (a (b) c) S 1 42 42 0 -1 4194560 100 0 0 0 250 150 0 0 20 0 3 0 1 2 3";
-        assert_eq!(ticks(stat), Some(400));
-        assert_eq!(ticks("42 (x"), None);
-    }
 
     #[test]
     fn getrusage_and_proc_agree_on_the_cpu_time_of_this_process() {

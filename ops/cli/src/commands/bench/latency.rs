@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use strandline_client::{AutoOffsetReset, Consumer, OffsetSpec, Producer, Record, TopicPartition};
+use strandline_client::{AutoOffsetReset, Consumer, OffsetSpec, Producer, Record};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ const DRAW_EVERY: Duration = Duration::from_millis(500);
 pub async fn run(args: &LatencyArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let size = usize::try_from(args.size).ok().filter(|size| *size >= NUMBER_BYTES);
     let size = size.ok_or_else(|| Failure::usage(format_args!("--size must be at least {NUMBER_BYTES}")))?;
-    let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
+    let mut signals = Signals::listen()?;
     let client = connect(global).await?;
     let target = Target::prepare(&client.admin(), &args.topic).await?;
     let producer = client.producer().acks(args.acks).linger(Duration::ZERO).build()?;
@@ -60,21 +60,14 @@ pub async fn run(args: &LatencyArgs, global: &Global, out: Output) -> Result<(),
     let records = shared.acknowledged.load(Relaxed);
     let bytes = records * args.size;
     let report = Report {
-        benchmark: "latency",
-        target,
         acks: Some(name_of(args.acks)),
         record_bytes: args.size,
-        records,
-        bytes,
-        seconds,
-        records_per_second: records as f64 / seconds,
-        bytes_per_second: bytes as f64 / seconds,
         failed: shared.failed.load(Relaxed),
         latency: BTreeMap::from([
             ("acknowledged", acknowledged.quantiles()),
             ("arrived", arrived.quantiles()),
         ]),
-        cpu: cpu.used_since(&args.cpu, bytes)?,
+        ..Report::new("latency", target, records, bytes, seconds, cpu.used_since(&args.cpu, bytes)?)
     };
     report.show(out)?;
     first_error.map_or(Ok(()), |error| Err(error.into()))
@@ -82,14 +75,11 @@ pub async fn run(args: &LatencyArgs, global: &Global, out: Output) -> Result<(),
 
 /// Creates a consumer that reads every record produced from now on.
 async fn at_the_end(client: &strandline_client::Client, target: &Target) -> Result<Consumer, Failure> {
-    let all: Vec<_> =
-        (0..target.partitions as i32).map(|p| TopicPartition::new(target.topic.as_str(), p)).collect();
-    let latest = all.iter().map(|tp| (tp.clone(), OffsetSpec::Latest)).collect::<Vec<_>>();
-    let ends = client.admin().list_offsets(latest).await?;
+    let ends = target.end_offsets(&client.admin()).await?;
     let consumer = client.consumer().auto_offset_reset(AutoOffsetReset::Latest).build()?;
-    consumer.assign(all)?;
+    consumer.assign(target.all_partitions())?;
     for (tp, end) in ends {
-        consumer.seek(&tp, OffsetSpec::Offset(end.offset.unwrap_or(0)))?;
+        consumer.seek(&tp, OffsetSpec::Offset(end))?;
     }
     Ok(consumer)
 }

@@ -15,9 +15,10 @@ use crate::cli::{Global, parse_pair, parse_size, parse_time};
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::producer_args::ProducerArgs;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_client::{Admin, ErrorCode, NewTopic};
+use strandline_client::{Admin, ErrorCode, NewTopic, OffsetSpec, TopicPartition};
 
 /// Measure throughput and latency of a cluster, or put load on it
 #[derive(Debug, clap::Subcommand)]
@@ -181,6 +182,16 @@ impl Target {
             replicas: described.partitions.first().map_or(0, |p| p.replicas.len()),
             flush: flush.unwrap_or_default(),
         })
+    }
+
+    fn all_partitions(&self) -> Vec<TopicPartition> {
+        (0..self.partitions as i32).map(|p| TopicPartition::new(self.topic.as_str(), p)).collect()
+    }
+
+    async fn end_offsets(&self, admin: &Admin) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
+        let latest = self.all_partitions().into_iter().map(|tp| (tp, OffsetSpec::Latest));
+        let listed = admin.list_offsets(latest.collect::<Vec<_>>()).await?;
+        Ok(listed.into_iter().map(|(tp, listed)| (tp, listed.offset.unwrap_or(0))).collect())
     }
 
     /// Creates the topic first, if it does not exist.

@@ -36,7 +36,7 @@ pub struct Shared {
 pub async fn run(args: &ProduceArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let admin = connect(global).await?.admin();
     let target = Target::prepare(&admin, &args.topic).await?;
-    let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
+    let mut signals = Signals::listen()?;
     let size = usize::try_from(args.size).map_err(|_| Failure::usage("--size is too large"))?;
 
     let mut producers = Vec::new();
@@ -91,18 +91,11 @@ pub async fn run(args: &ProduceArgs, global: &Global, out: Output) -> Result<(),
     let records = shared.acknowledged.load(Relaxed);
     let bytes = records * args.size;
     let report = Report {
-        benchmark: "produce",
-        target,
         acks: Some(name_of(args.producer.acks)),
         record_bytes: args.size,
-        records,
-        bytes,
-        seconds,
-        records_per_second: records as f64 / seconds,
-        bytes_per_second: bytes as f64 / seconds,
         failed: shared.failed.load(Relaxed),
         latency: BTreeMap::from([("acknowledged", times.quantiles())]),
-        cpu: cpu.used_since(&args.cpu, bytes)?,
+        ..Report::new("produce", target, records, bytes, seconds, cpu.used_since(&args.cpu, bytes)?)
     };
     report.show(out)?;
     match first_error {

@@ -91,6 +91,31 @@ pub struct Report {
 }
 
 impl Report {
+    /// A report of what was moved in `seconds`, without acknowledgements, failures or latencies.
+    pub fn new(
+        benchmark: &'static str,
+        target: Target,
+        records: u64,
+        bytes: u64,
+        seconds: f64,
+        cpu: CpuUsed,
+    ) -> Report {
+        Report {
+            benchmark,
+            target,
+            acks: None,
+            record_bytes: bytes.checked_div(records).unwrap_or(0),
+            records,
+            bytes,
+            seconds,
+            records_per_second: records as f64 / seconds,
+            bytes_per_second: bytes as f64 / seconds,
+            failed: 0,
+            latency: BTreeMap::new(),
+            cpu,
+        }
+    }
+
     pub fn show(&self, out: Output) -> Result<(), Failure> {
         out.show(self, || self.text())
     }
@@ -150,24 +175,17 @@ mod tests {
     fn a_report_names_the_topic_and_shows_the_figures() {
         let mut times = Times::new();
         (1..=1000).for_each(|ms| times.record(Duration::from_millis(ms)));
+        let target = Target { topic: "t".into(), partitions: 12, replicas: 3, flush: "ack".into() };
+        let cpu = CpuUsed {
+            client_seconds: 1.0,
+            cluster_seconds: Some(2.0),
+            client_seconds_per_gb: 0.98,
+            cluster_seconds_per_gb: Some(1.95),
+        };
         let report = Report {
-            benchmark: "produce",
-            target: Target { topic: "t".into(), partitions: 12, replicas: 3, flush: "ack".into() },
             acks: Some("all"),
-            record_bytes: 1024,
-            records: 1_000_000,
-            bytes: 1_024_000_000,
-            seconds: 2.0,
-            records_per_second: 500_000.0,
-            bytes_per_second: 512e6,
-            failed: 0,
             latency: BTreeMap::from([("acknowledged", times.quantiles()), ("arrived", None)]),
-            cpu: CpuUsed {
-                client_seconds: 1.0,
-                cluster_seconds: Some(2.0),
-                client_seconds_per_gb: 0.98,
-                cluster_seconds_per_gb: Some(1.95),
-            },
+            ..Report::new("produce", target, 1_000_000, 1_024_000_000, 2.0, cpu)
         };
         let text = report.text();
         for part in [

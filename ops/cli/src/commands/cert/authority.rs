@@ -111,7 +111,7 @@ impl Authority {
                 "a new authority would make all certificates of the old one useless; choose another --dir",
             ));
         }
-        std::fs::create_dir_all(dir).map_err(|error| unusable(dir, &error))?;
+        std::fs::create_dir_all(dir).map_err(|error| Failure::file("use", dir, &error))?;
         let key = new_key()?;
         // Programs look for an authority by its name, so that two with the same name could not be told apart.
         let number: String = authority_params(name, days)?.key_identifier(&key)[..4]
@@ -130,7 +130,7 @@ impl Authority {
         let text = |file: &str| {
             let path = dir.join(file);
             std::fs::read_to_string(&path).map_err(|error| {
-                let failure = unusable(&path, &error);
+                let failure = Failure::file("use", &path, &error);
                 match error.kind() {
                     std::io::ErrorKind::NotFound => failure
                         .hint("`strandline cert authority` creates an authority; --dir names its directory"),
@@ -247,7 +247,8 @@ impl Authority {
 
     /// Returns the certificates beside the authority that it has issued, and its own.
     pub fn issued(&self) -> Result<Vec<(PathBuf, Inspected)>, Failure> {
-        let entries = std::fs::read_dir(&self.dir).map_err(|error| unusable(&self.dir, &error))?;
+        let entries =
+            std::fs::read_dir(&self.dir).map_err(|error| Failure::file("use", &self.dir, &error))?;
         let mut paths: Vec<PathBuf> = entries
             .filter_map(|entry| Some(entry.ok()?.path()))
             .filter(|path| {
@@ -278,10 +279,6 @@ fn authority_params(name: &str, days: u32) -> Result<CertificateParams, Failure>
     Ok(params)
 }
 
-pub fn unusable(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format_args!("cannot use {}: {error}", path.display()))
-}
-
 /// Replaces a file in one step. A secret is readable by its owner only, from the first moment on.
 pub fn write(path: &Path, text: &str, secret: bool) -> Result<(), Failure> {
     use std::os::unix::fs::OpenOptionsExt;
@@ -297,7 +294,7 @@ pub fn write(path: &Path, text: &str, secret: bool) -> Result<(), Failure> {
         file.sync_all()?;
         std::fs::rename(&temporary, path)
     })();
-    written.map_err(|error| unusable(path, &error))
+    written.map_err(|error| Failure::file("use", path, &error))
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Shows the contents of a certificate file.
 
-use super::authority::unusable;
 use crate::exit::Failure;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -54,7 +53,7 @@ impl Inspected {
 
 /// Reads all certificates of a PEM file; there is at least one.
 pub fn read(path: &Path) -> Result<Vec<Inspected>, Failure> {
-    let text = std::fs::read(path).map_err(|error| unusable(path, &error))?;
+    let text = std::fs::read(path).map_err(|error| Failure::file("use", path, &error))?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let found = found
         .map_err(|error| Failure::usage(format_args!("{} is not valid PEM: {error}", path.display())))?;

@@ -10,7 +10,6 @@ use authority::{Authority, Request};
 use inspect::Inspected;
 use serde_json::json;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const DAY_MS: i64 = 86_400_000;
 const DEFAULT_DAYS: u32 = 365;
@@ -169,8 +168,7 @@ fn renew(files: Vec<PathBuf>, within: u32, life: &Life, out: Output) -> Result<(
 }
 
 fn days_left(certificate: &Inspected) -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    (certificate.valid_until_ms - i64::try_from(now).unwrap_or(i64::MAX)).div_euclid(DAY_MS)
+    (certificate.valid_until_ms - jiff::Timestamp::now().as_millisecond()).div_euclid(DAY_MS)
 }
 
 /// Says which files were written.

@@ -95,7 +95,7 @@ pub struct ConsumeArgs {
 }
 
 pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
+    let mut signals = Signals::listen()?;
     let mut writer = Writer::new(&args, out, writer::standard_output()?)?;
     let prepared = tokio::select! {
         biased;

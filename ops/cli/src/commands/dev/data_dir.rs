@@ -52,7 +52,7 @@ impl DataDir {
     /// Creates and locks the directory if it did not exist.
     pub fn create(&mut self) -> Result<(), Failure> {
         if self.lock.is_none() {
-            std::fs::create_dir_all(&self.path).map_err(|error| unusable(&self.path, &error))?;
+            std::fs::create_dir_all(&self.path).map_err(|error| Failure::file("use", &self.path, &error))?;
             self.lock()?;
         }
         Ok(())
@@ -61,7 +61,7 @@ impl DataDir {
     fn lock(&mut self) -> Result<(), Failure> {
         let path = self.path.join("dev.lock");
         let file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path);
-        let mut file = file.map_err(|error| unusable(&path, &error))?;
+        let mut file = file.map_err(|error| Failure::file("use", &path, &error))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -73,11 +73,11 @@ impl DataDir {
                     "nothing was started; stop the other one, or choose another --data-dir and other ports",
                 ));
             }
-            Err(TryLockError::Error(error)) => return Err(unusable(&path, &error)),
+            Err(TryLockError::Error(error)) => return Err(Failure::file("use", &path, &error)),
         }
         // Tells a second `dev` who holds the lock.
         let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-        written.map_err(|error| unusable(&path, &error))?;
+        written.map_err(|error| Failure::file("use", &path, &error))?;
         self.lock = Some(file);
         Ok(())
     }
@@ -92,10 +92,10 @@ impl DataDir {
         let entries = match std::fs::read_dir(&self.path) {
             Ok(entries) => entries,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(states),
-            Err(error) => return Err(unusable(&self.path, &error)),
+            Err(error) => return Err(Failure::file("use", &self.path, &error)),
         };
         for entry in entries {
-            let entry = entry.map_err(|error| unusable(&self.path, &error))?;
+            let entry = entry.map_err(|error| Failure::file("use", &self.path, &error))?;
             let name = entry.file_name();
             let Some(id) = name.to_str().and_then(|name| name.strip_prefix("node-")?.parse().ok()) else {
                 continue;
@@ -113,7 +113,7 @@ impl DataDir {
             return Ok(Some(NodeState::Removed));
         }
         let meta = dir.join("meta");
-        let text = text_of(&meta).map_err(|error| unusable(&meta, &error))?;
+        let text = text_of(&meta).map_err(|error| Failure::file("use", &meta, &error))?;
         let joins = dir.join("joins").exists();
         Ok(match text {
             Some(text) if text.lines().any(|line| line.starts_with("cluster ")) => Some(NodeState::Member),
@@ -139,12 +139,8 @@ impl DataDir {
         let dir = self.node_dir(id);
         let path = dir.join(name);
         let written = std::fs::create_dir_all(&dir).and_then(|()| std::fs::write(&path, text));
-        written.map_err(|error| unusable(&path, &error))
+        written.map_err(|error| Failure::file("use", &path, &error))
     }
-}
-
-fn unusable(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format_args!("cannot use {}: {error}", path.display()))
 }
 
 /// Reads a small text file; `None` if it does not exist.

@@ -113,15 +113,12 @@ pub fn run(args: DevArgs, _global: &Global, out: Output) -> Result<(), Failure> 
         }
     }
     // Single-threaded on purpose: the kernel kills a node when the thread that started it ends.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(super::no_runtime)?;
     runtime.block_on(async {
-        let signals = Signals::listen().map_err(cannot_start)?;
+        let signals = Signals::listen()?;
         Supervisor::start(plan, dir, !args.no_restart, out)?.watch(signals).await
     })
-}
-
-fn cannot_start(error: std::io::Error) -> Failure {
-    Failure::new(Exit::Failure, format_args!("cannot start the runtime: {error}"))
 }
 
 /// Events that the supervisor handles.

@@ -12,11 +12,12 @@
 //! A directory with `security/` stays secured, whatever the flags of later starts say.
 
 use super::plan::NodePlan;
-use crate::commands::cert::authority::{Authority, Request, unusable, write};
+use crate::commands::cert::authority::{Authority, Request, write};
 use crate::commands::cert::inspect;
-use crate::exit::{Exit, Failure};
+use crate::commands::user::generate_password;
+use crate::exit::Failure;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use strandline_client::{AclOperation, AclResource, AclRule, Client, ClientBuilder, Settings};
 use strandline_node::config::COMMON_NAME;
 
@@ -28,9 +29,6 @@ const AUTHORITY_DAYS: u32 = 3650;
 const NODE_DAYS: u32 = 365;
 /// A node's certificate is renewed at a start when less time is left.
 const RENEW_MS: i64 = 30 * 86_400_000;
-/// Characters of passwords. Each is valid in all formats of client settings without quotes.
-const ALPHABET: &[u8] = b"abcdefghijkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
-const PASSWORD: usize = 24;
 /// Time in which the new cluster must accept its users. It upgrades its metadata meanwhile.
 const USERS_WITHIN: Duration = Duration::from_secs(30);
 const TRY_AGAIN: Duration = Duration::from_millis(20);
@@ -45,7 +43,8 @@ impl Security {
     /// Returns the security of a data directory; `None` if it has none and none is asked for. `has_data` says
     /// whether nodes have run there.
     pub fn of(data_dir: &Path, secure: bool, convert: bool, has_data: bool) -> Result<Option<Self>, Failure> {
-        let data_dir = std::path::absolute(data_dir).map_err(|error| unusable(data_dir, &error))?;
+        let data_dir =
+            std::path::absolute(data_dir).map_err(|error| Failure::file("use", data_dir, &error))?;
         let security = Security { data_dir };
         if security.dir().join("ca.pem").exists() {
             return Ok(Some(security));
@@ -94,7 +93,7 @@ impl Security {
         for user in [ADMIN, LIMITED] {
             let path = self.password_file(user);
             if !path.exists() {
-                write(&path, &random_password(), true)?;
+                write(&path, &generate_password(), true)?;
             }
         }
         self.write_settings(ADMIN, &self.client_dir(), nodes)?;
@@ -102,10 +101,9 @@ impl Security {
     }
 
     fn is_due(&self, node: u64) -> bool {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let path = self.dir().join(format!("node-{node}.pem"));
         let until = inspect::read(&path).map_or(0, |found| found[0].valid_until_ms);
-        !path.with_extension("key").exists() || until < i64::try_from(now).unwrap_or(i64::MAX) + RENEW_MS
+        !path.with_extension("key").exists() || until < jiff::Timestamp::now().as_millisecond() + RENEW_MS
     }
 
     fn password_file(&self, user: &str) -> PathBuf {
@@ -114,7 +112,7 @@ impl Security {
 
     fn password(&self, user: &str) -> Result<String, Failure> {
         let path = self.password_file(user);
-        let text = std::fs::read_to_string(&path).map_err(|error| unusable(&path, &error))?;
+        let text = std::fs::read_to_string(&path).map_err(|error| Failure::file("use", &path, &error))?;
         Ok(text.trim().to_owned())
     }
 
@@ -139,7 +137,8 @@ impl Security {
     fn write_settings(&self, user: &str, dir: &Path, nodes: &[NodePlan]) -> Result<(), Failure> {
         private_dir(dir)?;
         let authority = self.dir().join("ca.pem");
-        let pem = std::fs::read_to_string(&authority).map_err(|error| unusable(&authority, &error))?;
+        let pem =
+            std::fs::read_to_string(&authority).map_err(|error| Failure::file("use", &authority, &error))?;
         let ca = dir.join("ca.pem");
         write(&ca, &pem, false)?;
         let (ca, password) = (ca.display(), self.password(user)?);
@@ -239,18 +238,12 @@ impl Security {
     }
 }
 
-fn random_password() -> String {
-    use rand::RngExt;
-    let mut rng = rand::rng();
-    (0..PASSWORD).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())])).collect()
-}
-
 /// Creates a directory that only its owner may enter.
 fn private_dir(dir: &Path) -> Result<(), Failure> {
     use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.and_then(|()| std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700)))
-        .map_err(|error| Failure::new(Exit::Failure, format_args!("cannot use {}: {error}", dir.display())))
+        .map_err(|error| Failure::file("use", dir, &error))
 }
 
 #[cfg(test)]

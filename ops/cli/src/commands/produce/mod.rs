@@ -121,7 +121,7 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         (None, false) if is_pipeline => Input::Events,
         (kind, _) => kind.unwrap_or(Input::Lines),
     };
-    let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
+    let mut signals = Signals::listen()?;
     let client = connect(global).await?;
     let encoder = Encoder::fetch(&args.schemas, &args.topic, &client).await?;
     let producer = args.producer.build(&client)?;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use strandline_client::schemas::{Compatibility, GLOBAL_SCOPE, Mode, ScopeSettings};
 
 /// The settings, by their names in the HTTP API and in the SDK.
-const KEYS: [(&str, &str); 11] = [
+pub const KEYS: [(&str, &str); 11] = [
     ("compatibility", "compatibility"),
     ("compatibilityPolicy", "compatibility_policy"),
     ("compatibilityGroup", "compatibility_group"),
@@ -145,7 +145,7 @@ fn set(settings: &mut ScopeSettings, field: &str, value: &str) -> Result<(), Fai
 }
 
 /// Returns the settings that are set, in the order of [`KEYS`].
-fn values(settings: &ScopeSettings) -> Vec<(&'static str, Value)> {
+pub fn values(settings: &ScopeSettings) -> Vec<(&'static str, Value)> {
     let object = |json: &Option<String>| json!(json.as_deref().and_then(|json| json.parse::<Value>().ok()));
     let values = [
         json!(settings.compatibility.map(|level| level.as_str())),

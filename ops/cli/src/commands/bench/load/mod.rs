@@ -159,8 +159,7 @@ pub async fn run(args: &LoadArgs, global: &Global, out: Output) -> Result<(), Fa
         (Via::Grpc | Via::Kafka, _) => Shape::Value,
     };
     let size = usize::try_from(args.size).map_err(|_| Failure::usage("--size is too large"))?;
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let started_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
+    let started_ms = jiff::Timestamp::now().as_millisecond();
     let events = Events::new(shape, size, args.keys, started_ms).map_err(Failure::usage)?;
     let args = &with_addresses(args.clone(), global).await?;
     match args.via {
@@ -243,16 +242,14 @@ async fn measure<S: Slot>(
     slots: Vec<S>,
 ) -> Result<(), Failure> {
     let parameters = parameters(args, global);
-    let signals = Signals::listen().map_err(|error| Failure::new(Exit::Failure, error))?;
+    let signals = Signals::listen()?;
     let mut generator =
         Generator { args, timeout: global.timeout, out, parameters, signals, slots: Some(slots) };
     let report =
         if args.find_limit { generator.find_limit().await? } else { generator.step(args.rate).await? };
     let json = || serde_json::to_string(&report).expect("our own types serialise");
     let write = |path: &PathBuf, text: String| {
-        std::fs::write(path, text).map_err(|error| {
-            Failure::new(Exit::Failure, format_args!("cannot write {}: {error}", path.display()))
-        })
+        std::fs::write(path, text).map_err(|error| Failure::file("write", path, &error))
     };
     args.json_file.as_ref().map_or(Ok(()), |path| write(path, json() + "\n"))?;
     args.html.as_ref().map_or(Ok(()), |path| write(path, html::page(&report)))?;

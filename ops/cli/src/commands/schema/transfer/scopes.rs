@@ -1,26 +1,17 @@
 //! Settings under the names of Confluent's HTTP API.
 
-use serde_json::{Map, Value, json};
+use crate::commands::schema::scope::{KEYS, values};
+use serde_json::{Map, Value};
 use strandline_client::schemas::ScopeSettings;
 
-/// The names of the settings that this registry has, and the SDK's names for them.
-const NAMES: [(&str, &str); 11] = [
-    ("compatibilityLevel", "compatibility"),
-    ("compatibilityPolicy", "compatibility_policy"),
-    ("compatibilityGroup", "compatibility_group"),
-    ("normalize", "normalize"),
-    ("alias", "alias"),
-    ("validateFields", "validate_fields"),
-    ("validateRules", "validate_rules"),
-    ("defaultMetadata", "default_metadata"),
-    ("overrideMetadata", "override_metadata"),
-    ("defaultRuleSet", "default_rule_set"),
-    ("overrideRuleSet", "override_rule_set"),
-];
+/// Returns the name under which the API shows a setting.
+fn shown_as(key: &str) -> &str {
+    if key == "compatibility" { "compatibilityLevel" } else { key }
+}
 
 /// Returns the SDK's name of a setting.
 pub fn field(name: &str) -> Option<&'static str> {
-    NAMES.iter().find(|known| known.0 == name).map(|known| known.1)
+    KEYS.iter().find(|(key, _)| shown_as(key) == name).map(|(_, field)| *field)
 }
 
 /// Returns the members of another registry's settings that are set and have a meaning here.
@@ -33,21 +24,7 @@ pub fn known(mut members: Map<String, Value>) -> Map<String, Value> {
 }
 
 pub fn to_members(settings: &ScopeSettings) -> Map<String, Value> {
-    let object = |text: &Option<String>| json!(text.as_deref().and_then(|text| text.parse::<Value>().ok()));
-    let values = [
-        json!(settings.compatibility.map(|level| level.as_str())),
-        json!(settings.compatibility_policy.map(|policy| policy.as_str())),
-        json!(settings.compatibility_group),
-        json!(settings.normalize),
-        json!(settings.alias),
-        json!(settings.validate_fields),
-        json!(settings.validate_rules),
-        object(&settings.default_metadata),
-        object(&settings.override_metadata),
-        object(&settings.default_rule_set),
-        object(&settings.override_rule_set),
-    ];
-    known(NAMES.iter().map(|(name, _)| (*name).to_owned()).zip(values).collect())
+    values(settings).into_iter().map(|(key, value)| (shown_as(key).to_owned(), value)).collect()
 }
 
 /// Returns settings of which only `name` is set.

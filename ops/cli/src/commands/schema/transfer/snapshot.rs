@@ -260,9 +260,7 @@ impl Snapshot {
             std::fs::rename(&partial, &path)?;
             File::open(directory)?.sync_all()
         };
-        write().map_err(|error| {
-            Failure::new(Exit::Failure, format_args!("cannot write {}: {error}", path.display()))
-        })?;
+        write().map_err(|error| Failure::file("write", &path, &error))?;
         Ok(Sha256::digest(&text).into())
     }
 
@@ -270,7 +268,7 @@ impl Snapshot {
     pub fn read(directory: &Path) -> Result<(Snapshot, [u8; 32]), Failure> {
         let path = directory.join(FILE);
         let bytes = std::fs::read(&path).map_err(|error| {
-            Failure::new(Exit::Failure, format_args!("cannot read {}: {error}", path.display()))
+            Failure::file("read", &path, &error)
                 .hint("`strandline schema export` writes this file; the URL of a registry begins with http:// or https://")
         })?;
         let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
