@@ -1,5 +1,4 @@
 //! A backup of a cluster in use, restored into another cluster.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::access::{ADMIN_PASSWORD, Secured};
 use crate::common::{Dev, Single, wait_for};

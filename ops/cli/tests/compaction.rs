@@ -1,7 +1,6 @@
 //! A compacted topic on real nodes: only the last value of each key remains, on every leader.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes and time")]
 
-use crate::common::{Dev, wait_for};
+use crate::common::{Dev, partitions, wait_for};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{Client, Record};
@@ -27,9 +26,7 @@ fn last_values(dev: &Dev) -> BTreeMap<String, (u64, String)> {
 }
 
 fn leader(dev: &Dev) -> u16 {
-    let topic = serde_json::from_str::<serde_json::Value>(&dev.ok(&["--json", "topic", "describe", "t"]));
-    let leader = topic.expect("a JSON document")["partitions"][0]["leader"].as_u64();
-    leader.expect("somebody leads") as u16
+    partitions(&dev.cli(), "t")[0]["leader"].as_u64().expect("a leader") as u16
 }
 
 #[tokio::test]

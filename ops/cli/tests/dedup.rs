@@ -1,6 +1,5 @@
 //! Idempotency keys on real nodes: a record is written once, even if it is sent again to another node after a
 //! crash.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common::http::{get, post, try_request};
 use crate::common::{Dev, Single, wait_for};

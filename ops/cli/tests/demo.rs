@@ -1,5 +1,4 @@
 //! The demonstration in real processes: over HTTP from two gateways, from the command line, and with nodes that are killed.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common;
 use crate::common::{Dev, Gateway, http, wait_for};

@@ -1,12 +1,11 @@
 //! Disks that are full, hang or cannot be written to, and few file descriptors.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
-use crate::common::{BIN, Cli, Node, NodeFlags, free_ports, wait_for};
+use crate::common::{Cli, Node, NodeFlags, Process, free_bytes, free_ports, wait_for};
 use serde_json::Value;
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Generous, for a machine that runs many tests at once.
@@ -61,25 +60,10 @@ impl Drop for Mounted {
     }
 }
 
-fn free_bytes(path: &Path) -> usize {
-    let path = std::ffi::CString::new(path.to_str().expect("a path")).expect("a path");
-    let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the path ends with a zero; the call fills `stat` when it succeeds.
-    let stat = unsafe {
-        assert_eq!(libc::statvfs(path.as_ptr(), stat.as_mut_ptr()), 0);
-        stat.assume_init()
-    };
-    (stat.f_bavail * stat.f_frsize) as usize
-}
-
 /// Three nodes that form a cluster, with the flags of each.
 pub fn trio(dir: &Path, more: &[&str]) -> (Vec<NodeFlags>, Cli) {
-    let nodes: Vec<NodeFlags> =
-        (1..=3).map(|id| NodeFlags::new(id, dir.join(format!("node-{id}")), more)).collect();
-    let form: Vec<String> = nodes.iter().map(|node| format!("{}=127.0.0.1:{}", node.id, node.peer)).collect();
-    let bootstrap: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.grpc)).collect();
-    let nodes = nodes.iter().map(|node| node.with(&["--form-cluster", &form.join(",")])).collect();
-    (nodes, Cli { bootstrap: bootstrap.join(",") })
+    let nodes = NodeFlags::cluster::<3>(dir, more);
+    (nodes.to_vec(), Cli::of(&nodes))
 }
 
 fn create(cli: &Cli, topic: &str, partitions: &str) {
@@ -131,7 +115,7 @@ fn leadership_leaves_a_node_whose_disk_fills_up_and_a_restart_does_not_bring_it_
     create(&cli, "t", "3");
     wait_for("each node to lead", LIMIT, || leaders(&cli, "t").contains(&3));
     // Something else uses up the disk, but for a part of the reserve.
-    let other = vec![1_u8; free_bytes(&disk.0).saturating_sub(12 << 20)];
+    let other = vec![1_u8; free_bytes(&disk.0).saturating_sub(12 << 20) as usize];
     std::fs::write(disk.0.join("other"), other).expect("there is space");
     wait_for("the full node to give up its leadership", LIMIT, || {
         let leaders = leaders(&cli, "t");
@@ -233,13 +217,10 @@ fn a_disk_that_is_mounted_read_only_is_named_as_the_cause() {
 }
 
 /// Starts a node that may open only this many files and connections.
-fn start_limited(flags: &NodeFlags, descriptors: u64) -> Ended {
+fn start_limited(flags: &NodeFlags, descriptors: u64) -> Process {
     let log = std::fs::File::create(flags.dir.with_extension("log")).expect("a log");
-    let mut command = Command::new(BIN);
-    command.args(["serve", "--node-id", &flags.id.to_string(), "--data-dir"]).arg(&flags.dir);
-    command.args(["--listen-grpc", &format!("127.0.0.1:{}", flags.grpc)]);
-    command.args(["--listen-peer", &format!("127.0.0.1:{}", flags.peer)]);
-    command.args(&flags.more).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    let mut command = flags.command();
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let limit = libc::rlimit { rlim_cur: descriptors, rlim_max: descriptors };
     // SAFETY: setrlimit may be called between fork and exec.
     unsafe {
@@ -248,17 +229,7 @@ fn start_limited(flags: &NodeFlags, descriptors: u64) -> Ended {
             _ => Err(std::io::Error::last_os_error()),
         });
     }
-    Ended(command.spawn().expect("strandline serve starts"))
-}
-
-/// A process, killed when dropped.
-struct Ended(Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    Process(command.spawn().expect("strandline serve starts"))
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Failed commands say what to do and have an exit code that scripts can rely on, and nothing that was
 //! acknowledged is lost.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
-use crate::common::{Cli, Dev, Node, NodeFlags, Single, free_ports, signal, wait_for};
+use crate::common::{Cli, Dev, Node, NodeFlags, Single, free_bytes, free_ports, signal, wait_for};
 use std::fs::File;
 use std::io::Write;
 use std::net::TcpListener;
@@ -433,16 +432,6 @@ impl Filler {
     }
 }
 
-fn free_bytes(path: &Path) -> u64 {
-    let path = std::ffi::CString::new(path.to_str().unwrap()).unwrap();
-    // SAFETY: all zeros is a valid statvfs; the call gets a terminated path and a struct to write.
-    unsafe {
-        let mut stat: libc::statvfs = std::mem::zeroed();
-        assert_eq!(libc::statvfs(path.as_ptr(), &raw mut stat), 0);
-        stat.f_bavail * stat.f_frsize
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     // All sizes are relative to the space that is free now, with a margin for other users of the disk.
@@ -550,9 +539,7 @@ fn with_fewer_replicas_than_the_minimum_writes_are_refused_and_other_topics_go_o
 #[test]
 fn nodes_that_stop_cleanly_report_no_fault_of_raft_or_the_controller() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = [1, 2, 3].map(|id| NodeFlags::new(id, dir.path().join(id.to_string()), &[]));
-    let form = flags.each_ref().map(|flags| format!("{}=127.0.0.1:{}", flags.id, flags.peer)).join(",");
-    let flags = flags.map(|flags| flags.with(&["--form-cluster", &form]));
+    let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     let nodes = flags.each_ref().map(Node::start);
     let create = ["topic", "create", "t", "--replication", "3", "--if-not-exists"];

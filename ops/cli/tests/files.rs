@@ -1,6 +1,5 @@
 //! Files and requests as people and programs send them: each gives the events that are in it, or a message
 //! that names the cause.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common::http::{get, post, request};
 use crate::common::{Cli, Gateway, Single, wait_for};

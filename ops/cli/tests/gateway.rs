@@ -1,5 +1,4 @@
 //! The HTTP gateway as real processes: in each node of `strandline dev`, and alone in front of them.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common;
 use crate::common::{Dev, Gateway, http};

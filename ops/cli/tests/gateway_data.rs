@@ -1,5 +1,4 @@
 //! Events over HTTP on real nodes: records can be read back from any gateway, and errors say what is wrong.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common;
 use crate::common::http::{Answer, get, post, request};

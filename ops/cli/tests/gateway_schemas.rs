@@ -1,5 +1,4 @@
 //! Records with schemas over HTTP: written from JSON, and read as JSON.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common::{Gateway, Single, http, wait_for};
 use base64::Engine;

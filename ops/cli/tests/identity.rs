@@ -1,5 +1,4 @@
 //! Which process is which node: copied data directories, moved nodes, directories of other clusters.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::common::{Cli, Node, NodeFlags, signal, wait_for};
 use serde_json::Value;
@@ -41,8 +40,7 @@ impl Cluster {
 
     /// Addresses the nodes that were started with `flags`.
     pub fn cli(&self) -> Cli {
-        let all: Vec<String> = self.flags.iter().map(|node| format!("127.0.0.1:{}", node.grpc)).collect();
-        Cli { bootstrap: all.join(",") }
+        Cli::of(&self.flags)
     }
 
     pub fn kill(&mut self, id: usize) {

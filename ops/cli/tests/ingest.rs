@@ -1,6 +1,5 @@
 //! The ingest pipeline with real processes: the page's examples as they are written, two gateways at once, dead letters,
 //! and PostgreSQL shared by gateways of which one is killed.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common::{Dev, Gateway, Single, http, wait_for};
 use crate::postgres;

@@ -1,5 +1,4 @@
 //! The ingest pipeline with schemas of the registry, with real processes.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common::{Gateway, Single, http, wait_for};
 use serde_json::{Value, json};

@@ -1,5 +1,4 @@
 //! `strandline bench load` against real processes: its figures match the records in the log exactly.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common;
 use crate::common::{Dev, Gateway, http};

@@ -1,12 +1,12 @@
 //! The main job with real processes: records go into a replicated topic, nodes are killed, and everything
 //! acknowledged comes out, once, in order.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::common;
 use crate::common::Dev;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Write;
 use std::process::Stdio;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use strandline_client::{AutoOffsetReset, Client, Record, TopicPartition};
 
@@ -44,35 +44,35 @@ fn read_back(dev: &Dev, topic: &str) -> String {
     dev.ok(&["consume", topic, "--from", "earliest", "--exit-at-end", "--format", "%k:%v"])
 }
 
+/// Sends `text` to the topic `text` in pieces, with a pause after each. The thread returns whether every line
+/// was acknowledged.
+fn produce_slowly(dev: &Dev, text: String, pieces: usize, pause: Duration) -> JoinHandle<bool> {
+    let mut command = dev.command(&["produce", "text", "--key-separator", ":"]);
+    let mut producer = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    std::thread::spawn(move || {
+        for piece in text.as_bytes().chunks(text.len() / pieces) {
+            producer.stdin.as_mut().unwrap().write_all(piece).unwrap();
+            std::thread::sleep(pause);
+        }
+        // `wait` closes the input first.
+        producer.wait().unwrap().success()
+    })
+}
+
 #[test]
 fn a_text_survives_nodes_killed_one_after_another_once_and_in_order() {
     let dev = Dev::start(3);
     dev.ok(&["topic", "create", "text", "--partitions", "12", "--replication", "3"]);
     let text = text(120_000, 1000);
-    let mut producer = dev
-        .command(&["produce", "text", "--key-separator", ":"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::inherit())
-        .spawn()
-        .unwrap();
-    let mut input = producer.stdin.take().unwrap();
     // Slowly enough for three kills meanwhile.
-    let fed = text.clone();
-    let feeder = std::thread::spawn(move || {
-        for chunk in fed.as_bytes().chunks(fed.len() / 120) {
-            input.write_all(chunk).unwrap();
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    });
+    let producer = produce_slowly(&dev, text.clone(), 120, Duration::from_millis(100));
     for node in [1, 2, 3] {
         std::thread::sleep(Duration::from_millis(1500));
         let old = dev.kill(node);
         dev.wait_restarted(node, old);
         dev.wait_in_sync();
     }
-    feeder.join().unwrap();
-    assert!(producer.wait().unwrap().success(), "every line was acknowledged");
+    assert!(producer.join().unwrap(), "every line was acknowledged");
     check(&text, &read_back(&dev, "text"));
 }
 
@@ -84,28 +84,13 @@ fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
     assert!(dev.produce(&["text", "--key-separator", ":"], &before).status.success());
     // Under load: this producer's lines go on while everything dies and comes back.
     let during: String = (0..20_000).map(|n| format!("during-{}:{n}\n", n % 50)).collect();
-    let mut producer = dev
-        .command(&["produce", "text", "--key-separator", ":"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::inherit())
-        .spawn()
-        .unwrap();
-    let mut input = producer.stdin.take().unwrap();
-    let fed = during.clone();
-    let feeder = std::thread::spawn(move || {
-        for chunk in fed.as_bytes().chunks(fed.len() / 20) {
-            input.write_all(chunk).unwrap();
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    });
+    let producer = produce_slowly(&dev, during.clone(), 20, Duration::from_millis(50));
     std::thread::sleep(Duration::from_millis(400));
     let old: Vec<i32> = (1..=3).map(|node| dev.kill(node)).collect();
     for (node, old) in (1..=3).zip(old) {
         dev.wait_restarted(node, old);
     }
-    feeder.join().unwrap();
-    assert!(producer.wait().unwrap().success(), "every line was acknowledged in the end");
+    assert!(producer.join().unwrap(), "every line was acknowledged in the end");
     dev.wait_in_sync();
     check(&(before + &during), &read_back(&dev, "text"));
 }

@@ -1,8 +1,7 @@
 //! Nodes join, leave and stop while the cluster serves, and every acknowledged record stays readable.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::common;
-use crate::common::{Cli, Dev, Node, NodeFlags, signal, wait_for};
+use crate::common::{Cli, Dev, Node, NodeFlags, ids, partitions, signal, sorted, wait_for};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -17,14 +16,6 @@ fn status(cli: &Cli) -> Value {
     cli.json(&["cluster", "status"])
 }
 
-fn ids(list: &Value) -> BTreeSet<u64> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_u64).collect()
-}
-
-fn partitions(cli: &Cli, topic: &str) -> Vec<Value> {
-    cli.json(&["topic", "describe", topic])["partitions"].as_array().cloned().unwrap_or_default()
-}
-
 fn replicas(cli: &Cli, topic: &str) -> BTreeSet<u64> {
     partitions(cli, topic).iter().flat_map(|partition| ids(&partition["replicas"])).collect()
 }
@@ -32,12 +23,6 @@ fn replicas(cli: &Cli, topic: &str) -> BTreeSet<u64> {
 fn serves(cli: &Cli, node: u64) -> bool {
     let status = status(cli);
     status["brokers"].as_array().unwrap().iter().any(|b| b["id"] == node && b["fenced"] == false)
-}
-
-fn sorted(text: &str) -> Vec<&str> {
-    let mut lines: Vec<&str> = text.lines().collect();
-    lines.sort_unstable();
-    lines
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,5 @@
 //! `/metrics` of real processes: counters are exact, every metric is documented, and Prometheus's own checker
 //! accepts the output.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common::{Dev, Gateway, http, wait_for};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,9 @@
 //! An operator's commands on real processes: replicas are restored, moved and counted, leadership is handed over,
 //! and every acknowledged record stays readable.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
-use crate::common::{Cli, Dev, Node, NodeFlags, wait_for};
+use crate::common::{Cli, Dev, Node, NodeFlags, ids, partitions, wait_for};
 use crate::identity::Cluster;
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
@@ -53,14 +51,6 @@ impl Writer {
         read.sort_unstable();
         assert!(read.iter().copied().eq(0..written), "{} of {written} lines: lost or doubled", read.len());
     }
-}
-
-fn partitions(cli: &Cli, topic: &str) -> Vec<Value> {
-    cli.json(&["topic", "describe", topic])["partitions"].as_array().cloned().unwrap_or_default()
-}
-
-fn ids(list: &Value) -> BTreeSet<u64> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_u64).collect()
 }
 
 fn broker(cli: &Cli, node: u64) -> Value {

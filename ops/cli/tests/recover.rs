@@ -1,9 +1,8 @@
 //! `strandline cluster recover`: two of three disks are lost, and one copy is left.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
-use crate::common::{Cli, Node, NodeFlags, wait_for};
+use crate::common::{Cli, Node, NodeFlags, sorted, wait_for};
 use crate::identity::{Cluster, copy};
-use crate::secure::{certificate_flags, three_nodes};
+use crate::secure::certificate_flags;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -139,7 +138,7 @@ fn a_working_cluster_with_tls_between_its_nodes_is_not_recovered() {
     let certificate = certificate_flags(dir.path());
     let tls: Vec<&str> =
         ["--tls-listeners", "peer"].into_iter().chain(certificate.iter().map(String::as_str)).collect();
-    let flags: Vec<NodeFlags> = three_nodes(dir.path()).iter().map(|flags| flags.with(&tls)).collect();
+    let flags = NodeFlags::cluster::<3>(dir.path(), &tls).to_vec();
     let mut nodes: Vec<Node> = flags.iter().map(Node::start).collect();
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     cli.ok(&["cluster", "status", "--wait=40s"]);
@@ -182,10 +181,4 @@ fn is_up(cluster: &Cluster, id: usize) -> bool {
     let status = status(cluster);
     let brokers = status["brokers"].as_array().cloned().unwrap_or_default();
     brokers.iter().any(|broker| broker["id"] == id && broker["fenced"] == false)
-}
-
-fn sorted(text: &str) -> Vec<&str> {
-    let mut lines: Vec<&str> = text.lines().collect();
-    lines.sort_unstable();
-    lines
 }

@@ -1,5 +1,4 @@
 //! What a node remembers across a restart.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::common::{Node, wait_for};
 use crate::disks::trio;

@@ -1,5 +1,4 @@
 //! Deleted records leave a line in the log of their leader.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::common::{Single, wait_for};
 use std::time::Duration;

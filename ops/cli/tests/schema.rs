@@ -1,8 +1,7 @@
 //! `strandline schema`, records with schemas, and rules for subjects, with real processes.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::access::Secured;
-use crate::common::{Cli, Single};
+use crate::common::{Cli, Single, assert_says};
 use serde_json::{Value, json};
 
 const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]}"#;
@@ -33,12 +32,6 @@ impl Files {
 }
 
 #[track_caller]
-fn assert_says(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "{part:?} is missing in:\n{text}");
-    }
-}
-
 #[test]
 fn files_are_checked_without_a_cluster() {
     // No command here may connect: it would refuse this address.

@@ -1,5 +1,4 @@
 //! Topics that check schema ids: callers that share a gateway, and backups.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes")]
 
 use crate::common::{Dev, http};
 use serde_json::{Value, json};

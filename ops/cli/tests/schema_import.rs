@@ -1,13 +1,12 @@
 //! `strandline schema import` and `export`, and schemas in backups, with real processes.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::access::{ADMIN_PASSWORD, Secured};
-use crate::common::{Cli, Single, free_ports, http, wait_for};
+use crate::common::{Cli, Process, Single, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -212,22 +211,13 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
     }
 }
 
-/// Ends its process when a test fails.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
-}
-
 #[test]
 fn an_import_follows_its_source_until_the_mode_is_readwrite() {
     let (source, target) = (Registry::start(), Registry::start());
     source.register("orders", fixed(1));
     source.call("PUT", "/config/orders", json!({"compatibility": "NONE"}));
     let mut command = target.node.cli.command(&["schema", "import", "--follow", "--from", &source.url()]);
-    let mut follower = Running(command.stdin(Stdio::null()).spawn().unwrap());
+    let mut follower = Process(command.stdin(Stdio::null()).spawn().unwrap());
     wait_for("the first round", LIMIT, || target.get("/config/orders")["compatibilityLevel"] == "NONE");
     let early = http::post(&target.address, "/subjects/other/versions", &fixed(9).to_string());
     assert_eq!(early.expect(422)["error_code"], 42205);

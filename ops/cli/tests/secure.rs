@@ -1,7 +1,6 @@
 //! Clusters with TLS and users.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
-use crate::common::{BIN, Cli, Dev, Node, NodeFlags, free_ports, wait_for};
+use crate::common::{BIN, Cli, Dev, Node, NodeFlags, free_ports, run_with_input, wait_for};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -16,10 +15,7 @@ use std::time::Duration;
 fn with_settings(dir: &Path, args: &[&str], input: &str) -> (bool, String) {
     let mut command = Command::new(BIN);
     command.arg("--client-config").arg(dir.join("env")).args(args);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("strandline runs");
-    let _ = child.stdin.take().expect("piped").write_all(input.as_bytes());
-    let output = child.wait_with_output().expect("it ends");
+    let output = run_with_input(command, input);
     let text = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8_lossy(&text).into_owned())
 }
@@ -84,20 +80,6 @@ fn one_command_gives_a_secured_cluster_and_settings_for_its_clients() {
         https(&dev.http(1), &admin.join("ca.pem"), "/healthz").1 != before
     });
     ok(&limited, &["produce", "demo.a"], "second\n");
-}
-
-/// Flags of three nodes that form a cluster.
-pub fn three_nodes(dir: &Path) -> Vec<NodeFlags> {
-    let ports = free_ports(6);
-    let form: Vec<String> = (0..3).map(|n| format!("{}=127.0.0.1:{}", n + 1, ports + 2 * n + 1)).collect();
-    let flags = |n: u16| NodeFlags {
-        id: u64::from(n) + 1,
-        dir: dir.join(format!("node-{}", n + 1)),
-        grpc: ports + 2 * n,
-        peer: ports + 2 * n + 1,
-        more: vec!["--form-cluster".to_owned(), form.join(",")],
-    };
-    (0..3).map(flags).collect()
 }
 
 /// Issues a certificate for nodes on this machine. Returns the flags that name it.
@@ -208,7 +190,7 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
     serves(3);
     node.kill();
 
-    let flags = three_nodes(dir.path());
+    let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     let flags: Vec<_> =
         flags.iter().enumerate().map(|(n, flags)| with_tls(n, flags, "grpc,http,peer")).collect();
     let mut nodes: Vec<Option<Node>> = flags.iter().map(|flags| Some(Node::start(flags))).collect();
@@ -303,7 +285,7 @@ fn nodes_of_a_running_cluster_change_to_tls_one_by_one_and_back() {
         ["--tls-listeners", "peer"].into_iter().chain(certificate.iter().map(String::as_str)).collect();
     let both = [&tls[..], &["--tls-optional-listeners", "peer"]].concat();
 
-    let flags = three_nodes(dir.path());
+    let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     let bootstrap: Vec<String> = flags.iter().map(|flags| format!("127.0.0.1:{}", flags.grpc)).collect();
     let cli = Cli { bootstrap: bootstrap.join(",") };
     let mut nodes: Vec<Option<Node>> = flags.iter().map(|flags| Some(Node::start(flags))).collect();

@@ -1,6 +1,5 @@
 //! Planned work on real processes: settings that change without a restart, the suspension of automatic replacement,
 //! and whether a node can stop.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and time")]
 
 use crate::access::Secured;
 use crate::common::{Cli, Dev, Single, signal, wait_for};

@@ -1,6 +1,5 @@
 //! `produce` and `consume` when they are interrupted, when the other end of a pipe stalls, and when their topic
 //! changes.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes and time")]
 
 use crate::common::{Cli, Dev, Single, signal, wait_for};
 use serde_json::{Value, json};

@@ -1,5 +1,4 @@
 //! Traces of real processes, received by a real OTLP receiver.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common;
 use crate::common::{Dev, http};

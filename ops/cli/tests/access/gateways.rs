@@ -92,9 +92,7 @@ fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_log
     let password = directory.path().join("password").display().to_string();
     std::fs::write(&password, ADMIN_PASSWORD).expect("it is written");
     let admin = ["--super-users", "User:admin", "--super-user-password-file", &password];
-    let flags = [1, 2].map(|id| NodeFlags::new(id, directory.path().join(format!("{id}")), &admin));
-    let form = format!("1=127.0.0.1:{},2=127.0.0.1:{}", flags[0].peer, flags[1].peer);
-    let flags = flags.map(|flags| flags.with(&["--form-cluster", &form]));
+    let flags = NodeFlags::cluster::<2>(directory.path(), &admin);
     let (_open, secured) = (Node::start(&flags[0]), Node::start(&flags[1].with(&DEMANDS)));
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     let login = ["--user", "admin", "--password-file", &password];
@@ -116,9 +114,7 @@ fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_log
 #[test]
 fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
     let directory = tempfile::tempdir().expect("a directory");
-    let flags = [1, 2].map(|id| NodeFlags::new(id, directory.path().join(format!("{id}")), &[]));
-    let form = format!("1=127.0.0.1:{},2=127.0.0.1:{}", flags[0].peer, flags[1].peer);
-    let flags = flags.map(|flags| flags.with(&["--form-cluster", &form]));
+    let flags = NodeFlags::cluster::<2>(directory.path(), &[]);
     let address = format!("127.0.0.1:{}", free_ports(1));
     let first = flags[0].with(&["--listen-http", &address]);
     let serves = |path: &str| {
@@ -138,10 +134,8 @@ fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
 #[test]
 fn gateways_demand_logins_as_soon_as_one_node_of_the_cluster_does() {
     let directory = tempfile::tempdir().expect("a directory");
-    let flags = [1, 2].map(|id| NodeFlags::new(id, directory.path().join(format!("{id}")), &[]));
-    let form = format!("1=127.0.0.1:{},2=127.0.0.1:{}", flags[0].peer, flags[1].peer);
+    let flags = NodeFlags::cluster::<2>(directory.path(), &[]);
     let address = format!("127.0.0.1:{}", free_ports(1));
-    let flags = flags.map(|flags| flags.with(&["--form-cluster", &form]));
     let first = flags[0].with(&["--listen-http", &address]);
     let (node, other) = (Node::start(&first), Node::start(&flags[1]));
     let alone = Gateway::start(&format!("127.0.0.1:{}", first.grpc));

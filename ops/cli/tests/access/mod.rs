@@ -1,5 +1,4 @@
 //! Logins and access rules with real processes, through every listener.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 use crate::common::{Cli, Gateway, Node, NodeFlags, free_ports, wait_for};
 use std::path::Path;

@@ -1,12 +1,12 @@
 //! A real cluster of real processes for tests: `strandline dev` on free ports in a directory of its own.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
-#![allow(dead_code, reason = "each test program uses its own part")]
 
 pub mod http;
 
+use serde_json::Value;
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
@@ -156,12 +156,12 @@ impl Dev {
     pub fn wait_in_sync(&self) {
         wait_for("all replicas to be in sync", Duration::from_secs(60), || {
             let output = self.run(&["--json", "cluster", "status"]);
-            let Ok(status) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else {
+            let Ok(status) = serde_json::from_slice::<Value>(&output.stdout) else {
                 return false;
             };
-            let brokers = status["brokers"].as_array().map_or(0, |all| {
-                all.iter().filter(|broker| broker["fenced"] == serde_json::Value::Bool(false)).count()
-            });
+            let brokers = status["brokers"]
+                .as_array()
+                .map_or(0, |all| all.iter().filter(|broker| broker["fenced"] == false).count());
             status["under_replicated"] == 0 && status["leaderless"] == 0 && brokers == usize::from(self.nodes)
         });
     }
@@ -198,6 +198,11 @@ pub struct Cli {
 }
 
 impl Cli {
+    pub fn of(nodes: &[NodeFlags]) -> Cli {
+        let all: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.grpc)).collect();
+        Cli { bootstrap: all.join(",") }
+    }
+
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(BIN);
         command.args(args).env("STRANDLINE_BOOTSTRAP", &self.bootstrap);
@@ -222,7 +227,7 @@ impl Cli {
     }
 
     /// Runs a command that must succeed with `--json`, and returns the document.
-    pub fn json(&self, args: &[&str]) -> serde_json::Value {
+    pub fn json(&self, args: &[&str]) -> Value {
         serde_json::from_str(&self.ok(&[&["--json"], args].concat())).expect("a JSON document")
     }
 
@@ -260,16 +265,33 @@ impl Cli {
 }
 
 /// Runs a command with `input` on its standard input, which it need not read to the end.
-fn run_with_input(mut command: Command, input: &str) -> Output {
+pub fn run_with_input(mut command: Command, input: &str) -> Output {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("strandline runs");
     let _ = child.stdin.take().expect("piped").write_all(input.as_bytes());
     child.wait_with_output().expect("it ends")
 }
 
+/// A process that is killed when dropped.
+pub struct Process(pub Child);
+
+impl Process {
+    /// Stops the process with SIGTERM and returns its exit code.
+    fn stop(&mut self) -> Option<i32> {
+        signal(self.0.id() as i32, libc::SIGTERM);
+        self.0.wait().expect("it can be waited for").code()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
 /// One `strandline serve`, killed when dropped.
 pub struct Node {
-    child: Child,
+    process: Process,
     log: PathBuf,
 }
 
@@ -280,32 +302,31 @@ impl Node {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(&log).expect("a log");
         let mut command = flags.command();
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file).spawn();
-        Node { child: child.expect("strandline serve starts"), log }
+        Node { process: Process(child.expect("strandline serve starts")), log }
     }
 
     /// Stops the node with SIGTERM and returns its exit code.
     pub fn stop(mut self) -> Option<i32> {
-        signal(self.child.id() as i32, libc::SIGTERM);
-        self.child.wait().expect("it can be waited for").code()
+        self.process.stop()
     }
 
     /// Waits for the node to end by itself, and returns its exit code and its log.
     pub fn wait(mut self, limit: Duration) -> (Option<i32>, String) {
         let mut status = None;
         wait_for("the node to end by itself", limit, || {
-            status = self.child.try_wait().expect("it can be waited for");
+            status = self.process.0.try_wait().expect("it can be waited for");
             status.is_some()
         });
         (status.and_then(|status| status.code()), self.log())
     }
 
     pub fn pid(&self) -> i32 {
-        self.child.id() as i32
+        self.process.0.id() as i32
     }
 
     pub fn kill(mut self) {
-        self.child.kill().expect("it can be killed");
-        self.child.wait().expect("it can be waited for");
+        self.process.0.kill().expect("it can be killed");
+        self.process.0.wait().expect("it can be waited for");
     }
 
     pub fn log(&self) -> String {
@@ -318,8 +339,6 @@ impl Drop for Node {
         if std::thread::panicking() {
             eprintln!("--- {}\n{}", self.log.display(), self.log());
         }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -341,13 +360,21 @@ impl NodeFlags {
         NodeFlags { id, dir: dir.into(), grpc, peer: grpc + 1, more }
     }
 
+    /// Flags of `N` nodes that form a cluster, with their data in `dir`.
+    pub fn cluster<const N: usize>(dir: &Path, more: &[&str]) -> [NodeFlags; N] {
+        let nodes: [NodeFlags; N] =
+            std::array::from_fn(|n| NodeFlags::new(n as u64 + 1, dir.join(format!("node-{}", n + 1)), more));
+        let form = nodes.each_ref().map(|node| format!("{}=127.0.0.1:{}", node.id, node.peer)).join(",");
+        nodes.map(|node| node.with(&["--form-cluster", &form]))
+    }
+
     pub fn with(&self, more: &[&str]) -> NodeFlags {
         let mut flags = self.clone();
         flags.more.extend(more.iter().map(|flag| (*flag).to_owned()));
         flags
     }
 
-    fn command(&self) -> Command {
+    pub fn command(&self) -> Command {
         let mut command = Command::new(BIN);
         command
             .args(["serve", "--node-id", &self.id.to_string()])
@@ -376,15 +403,13 @@ impl NodeFlags {
         let output = child.wait_with_output().expect("it ends");
         let message = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{message}");
-        for part in says {
-            assert!(message.contains(part), "the node should say {part:?}:\n{message}");
-        }
+        assert_says(&message, says);
     }
 }
 
 /// One `strandline gateway`, killed when dropped.
 pub struct Gateway {
-    child: Child,
+    process: Process,
     /// Working directory of the gateway, which holds its ingest store.
     _directory: tempfile::TempDir,
     pub address: String,
@@ -404,7 +429,7 @@ impl Gateway {
             .args(flags)
             .spawn()
             .expect("strandline gateway starts");
-        let gateway = Gateway { child, _directory: directory, address };
+        let gateway = Gateway { process: Process(child), _directory: directory, address };
         wait_for("the gateway to answer", Duration::from_secs(20), || {
             http::try_request(&gateway.address, "GET", "/healthz", &[], "").is_ok()
         });
@@ -413,15 +438,7 @@ impl Gateway {
 
     /// Stops the gateway with SIGTERM and returns its exit code.
     pub fn stop(mut self) -> Option<i32> {
-        signal(self.child.id() as i32, libc::SIGTERM);
-        self.child.wait().expect("it can be waited for").code()
-    }
-}
-
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.stop()
     }
 }
 
@@ -436,9 +453,7 @@ pub struct Single {
 impl Single {
     pub fn start(flags: &[&str]) -> Single {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let plain = NodeFlags::new(1, dir.path().join("node-1"), flags);
-        let form = format!("1=127.0.0.1:{}", plain.peer);
-        let flags = plain.with(&["--form-cluster", &form]);
+        let [flags] = NodeFlags::cluster(dir.path(), flags);
         let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags.grpc) };
         let mut single = Single { node: None, flags, cli, dir };
         single.start_again();
@@ -449,7 +464,7 @@ impl Single {
         self.node = Some(Node::start(&self.flags));
         wait_for("the node to serve", Duration::from_secs(20), || {
             let status = self.cli.run(&["--json", "--timeout", "1s", "cluster", "status"]);
-            serde_json::from_slice::<serde_json::Value>(&status.stdout)
+            serde_json::from_slice::<Value>(&status.stdout)
                 .is_ok_and(|status| status["brokers"][0]["fenced"] == false)
         });
     }
@@ -507,5 +522,35 @@ pub fn wait_for(what: &str, limit: Duration, mut done: impl FnMut() -> bool) {
     while !done() {
         assert!(Instant::now() < deadline, "waited {limit:?} for {what}");
         std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+pub fn free_bytes(path: &Path) -> u64 {
+    let path = std::ffi::CString::new(path.to_str().unwrap()).unwrap();
+    // SAFETY: all zeros is a valid statvfs; the call gets a terminated path and a struct to write.
+    unsafe {
+        let mut stat: libc::statvfs = std::mem::zeroed();
+        assert_eq!(libc::statvfs(path.as_ptr(), &raw mut stat), 0);
+        stat.f_bavail * stat.f_frsize
+    }
+}
+
+pub fn partitions(cli: &Cli, topic: &str) -> Vec<Value> {
+    cli.json(&["topic", "describe", topic])["partitions"].as_array().cloned().unwrap_or_default()
+}
+
+pub fn ids(list: &Value) -> BTreeSet<u64> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_u64).collect()
+}
+
+pub fn sorted(text: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = text.lines().collect();
+    lines.sort_unstable();
+    lines
+}
+
+pub fn assert_says(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in:\n{text}");
     }
 }

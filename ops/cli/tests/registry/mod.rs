@@ -1,5 +1,4 @@
 //! The HTTP API of the schema registry, with real processes.
-#![allow(clippy::disallowed_methods, reason = "tests drive real processes, files and ports")]
 
 mod levels;
 mod transcript;
