@@ -289,12 +289,6 @@ impl RaftHandle {
         }
     }
 
-    /// Takes a snapshot now, after which the log is purged.
-    pub async fn trigger_snapshot(&self) {
-        // An error means that Raft has stopped, which `failed` reports.
-        let _ = self.inner.raft.trigger().snapshot().await;
-    }
-
     /// Stops Raft on this node. Written data stays; the workers end with their host.
     pub async fn shutdown(&self) {
         // Raft may be waiting for space on a full disk.

@@ -87,11 +87,6 @@ impl RaftHandle {
         self.change_membership(change, true).await
     }
 
-    /// Makes learners voters. Leader only.
-    pub async fn promote(&self, ids: BTreeSet<u64>) -> Result<(), MembershipError> {
-        self.change_membership(ChangeMembers::AddVoterIds(ids), true).await
-    }
-
     /// Replaces the voters; former ones stay as learners. Leader only.
     pub async fn change_voters(&self, ids: BTreeSet<u64>) -> Result<(), MembershipError> {
         self.change_membership(ChangeMembers::ReplaceAllVoters(ids), true).await

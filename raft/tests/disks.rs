@@ -33,7 +33,7 @@ fn a_learner_added_after_the_log_was_purged_catches_up_by_snapshot() {
         cluster.node(4).start();
         assert_eq!(brokers(&cluster.up_to_date(4)), (1..=100).collect::<Vec<_>>());
         let leader = cluster.handle(cluster.leader());
-        cluster.runtime.block_on(leader.promote(BTreeSet::from([4]))).unwrap();
+        cluster.runtime.block_on(leader.change_voters(BTreeSet::from([1, 2, 3, 4]))).unwrap();
         assert_eq!(leader.membership().voters, BTreeSet::from([1, 2, 3, 4]));
     }
 }

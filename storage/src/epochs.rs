@@ -35,11 +35,6 @@ impl EpochCache {
         }
     }
 
-    pub fn start_of(&self, epoch: LeaderEpoch) -> Option<Offset> {
-        let at = self.entries.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok()?;
-        Some(self.entries[at].1)
-    }
-
     /// Returns the epoch of the batch that holds `offset`. Batches are checked against it, since the epoch in
     /// a batch's header lies outside the checksum.
     pub fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
@@ -123,7 +118,7 @@ mod tests {
         let mut cache = cache(&[(3, 10)]);
         assert!(!cache.assign(LeaderEpoch(2), Offset(20)));
         assert!(cache.assign(LeaderEpoch(3), Offset(20)));
-        assert_eq!(cache.start_of(LeaderEpoch(3)), Some(Offset(10)));
+        assert_eq!(cache.start_above(LeaderEpoch(2)), Some(Offset(10)));
     }
 
     #[test]

@@ -1,14 +1,13 @@
 //! Bulk that is synced in its segments: a sync that does not return holds up no append.
 
+use crate::common::forward::forward_to_disk;
 use crate::common::{Node, ROOT, batch, log_config, store_config, tp};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use strandline_record::{LeaderEpoch, Offset};
-use strandline_storage::disk::{
-    DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, SimDisk,
-};
+use strandline_storage::disk::{Disk, DiskCondition, DiskFile, OpenMode, SimDisk};
 use strandline_storage::worker::ThreadHost;
 use strandline_storage::{CommitMode, Store, StoreConfig};
 
@@ -23,30 +22,6 @@ impl Disk for SlowDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.disk.open(path, mode)
     }
-    fn read_file(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-        self.disk.read_file(path, max_bytes)
-    }
-    fn write_file_atomically(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.disk.write_file_atomically(path, content)
-    }
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.disk.create_dir_all(path)
-    }
-    fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.disk.read_dir(path)
-    }
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.disk.exists(path)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove_file(path)
-    }
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove_dir_all(path)
-    }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.disk.sync_dir(path)
     }
@@ -60,12 +35,7 @@ impl Disk for SlowDisk {
     fn condition(&self) -> Option<DiskCondition> {
         Some(DiskCondition::default())
     }
-    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        self.disk.space(path)
-    }
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        self.disk.lock(path)
-    }
+    forward_to_disk!();
 }
 
 #[test]
@@ -91,7 +61,6 @@ fn records_are_durable_although_the_sync_of_the_segments_does_not_return() {
         end = log.check_and_append(&batch(1, 3, 500), LeaderEpoch(1), 0).unwrap().last_offset.plus(1);
         while flushed.recv_timeout(Duration::from_secs(20)).expect("the append becomes durable") < end {}
     }
-    log.clear_flush_listener();
     drop((log, store, host));
     disk.power_loss();
     let node = Node::open(&disk);

@@ -3,15 +3,11 @@
 
 use crate::common::*;
 use proptest::prelude::*;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::disk::sim::UnsyncedData;
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 use strandline_storage::{AppendError, CommitMode, OpenError, ReadError, RecoveryReport, ScrubCursor};
-
-fn files(disk: &SimDisk, contains: &str) -> Vec<(PathBuf, u64)> {
-    disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().contains(contains)).collect()
-}
 
 /// Returns a store with a checkpoint and one log: ten batches of two records in several closed segments and
 /// an active one.
@@ -376,19 +372,7 @@ proptest! {
         place in prop_oneof![Just("journal/"), Just("logs/"), Just(".log"), Just(".index"), Just("/data/")],
         power_loss: bool,
     ) {
-        let mut it = Modelled::open(&SimDisk::new(seed)).unwrap();
-        for (log, count, size, then) in appends {
-            it.append(log, count, size).unwrap();
-            match then {
-                0 | 1 => it.flush().unwrap(),
-                2 => it.checkpoint().unwrap(),
-                3 => {
-                    let end = it.logs[&log].current().as_ref().map_or(0, |state| state.end);
-                    it.truncate(log, end - 2).unwrap();
-                }
-                _ => {}
-            }
-        }
+        let it = Modelled::after(seed, appends);
         let logs = it.logs.clone();
         let disk = if power_loss { it.node.power_loss() } else { it.node.kill() };
         disk.rot(place, flips);
@@ -420,10 +404,7 @@ proptest! {
                 }
             }
             let found = check_consistent(&log);
-            let known = history.states.iter().flatten().any(|state| {
-                state.start <= found.start && found.batches.iter().all(|batch| state.batches.contains(batch))
-            });
-            prop_assert!(known, "log {n} came back as {found:#?}");
+            prop_assert!(history.had_all_of(&found), "log {n} came back as {found:#?}");
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Checks the tests themselves: a disk that reports syncs it has not done must make a store seem to lose
 //! acknowledged records.
 
+use crate::common::forward::forward_to_disk;
 use crate::common::{COMMIT_MODE, Modelled, Node};
 use std::io::{self, IoSlice};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use strandline_storage::CommitMode;
-use strandline_storage::disk::{DirEntry, Disk, DiskFile, DiskLock, DiskSpace, OpenMode, SimDisk};
+use strandline_storage::disk::{Disk, DiskFile, OpenMode, SimDisk};
 
 /// The operation that the disk reports as done but skips.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,9 +39,6 @@ impl Disk for LyingDisk {
             || self.lie == Lie::SyncSegments && name.ends_with(".log");
         Ok(Arc::new(LyingFile { file: self.disk.open(path, mode)?, syncs: !lies }))
     }
-    fn read_file(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-        self.disk.read_file(path, max_bytes)
-    }
     fn write_file_atomically(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         if self.lie == Lie::KeepTheOldCheckpoint && path.to_string_lossy().contains("checkpoint") {
             // The new content is visible but does not survive a power loss.
@@ -49,24 +47,6 @@ impl Disk for LyingDisk {
             return file.write_all_at(&[IoSlice::new(content)], 0);
         }
         self.disk.write_file_atomically(path, content)
-    }
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.disk.create_dir_all(path)
-    }
-    fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.disk.read_dir(path)
-    }
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.disk.exists(path)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove_file(path)
-    }
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove_dir_all(path)
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         if self.lie == Lie::SyncLogDirs && path.to_string_lossy().contains("logs") {
@@ -80,12 +60,7 @@ impl Disk for LyingDisk {
             _ => self.disk.sync_filesystem(path),
         }
     }
-    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        self.disk.space(path)
-    }
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        self.disk.lock(path)
-    }
+    forward_to_disk!();
 }
 
 impl DiskFile for LyingFile {

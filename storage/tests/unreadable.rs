@@ -12,10 +12,6 @@ use strandline_storage::{AppendError, CommitMode, OpenError, ReadError, ScrubCur
 
 const PAGE: u64 = 4096;
 
-pub fn files(disk: &SimDisk, contains: &str) -> Vec<(PathBuf, u64)> {
-    disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().contains(contains)).collect()
-}
-
 pub fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log")
 }
@@ -446,19 +442,7 @@ proptest! {
         place in prop_oneof![Just("journal/"), Just("logs/"), Just(".log"), Just(".index"), Just("checkpoint.copy")],
         power_loss: bool,
     ) {
-        let mut it = Modelled::open(&SimDisk::new(seed)).unwrap();
-        for (log, count, size, then) in appends {
-            it.append(log, count, size).unwrap();
-            match then {
-                0 | 1 => it.flush().unwrap(),
-                2 => it.checkpoint().unwrap(),
-                3 => {
-                    let end = it.logs[&log].current().as_ref().map_or(0, |state| state.end);
-                    it.truncate(log, end - 2).unwrap();
-                }
-                _ => {}
-            }
-        }
+        let it = Modelled::after(seed, appends);
         let logs = it.logs.clone();
         let disk = if power_loss { it.node.power_loss() } else { it.node.kill() };
         disk.spoil_randomly(place, pages, None);
@@ -481,10 +465,7 @@ proptest! {
                 }
             }
             let found = check_consistent(&log);
-            let known = history.states.iter().flatten().any(|state| {
-                state.start <= found.start && found.batches.iter().all(|batch| state.batches.contains(batch))
-            });
-            prop_assert!(known, "log {n} came back as {found:#?}");
+            prop_assert!(history.had_all_of(&found), "log {n} came back as {found:#?}");
         }
         for n in logs.keys() {
             node.log(*n).check_and_append(&batch(5000, 1, 300), LeaderEpoch(1000), NOW).unwrap();

@@ -1,7 +1,7 @@
 //! A data directory on several file systems, and volumes that are not mounted.
 
-use crate::common::{Node, ROOT, check_consistent, tp};
-use crate::unreadable::{append, checkpointed, files, pass, read_all};
+use crate::common::{Node, ROOT, check_consistent, files, tp};
+use crate::unreadable::{append, checkpointed, pass, read_all};
 use std::path::{Path, PathBuf};
 use strandline_record::Offset;
 use strandline_storage::disk::sim::UnsyncedData;

@@ -1,7 +1,7 @@
 //! Writes that fail late or silently: the store notices before it relies on them.
 
-use crate::common::{COMMIT_MODE, NOW, Node, ROOT, batch, check_consistent, store_config};
-use crate::unreadable::{append, files, is_segment, read_all};
+use crate::common::{COMMIT_MODE, NOW, Node, ROOT, batch, check_consistent, files, store_config};
+use crate::unreadable::{append, is_segment, read_all};
 use std::path::Path;
 use std::sync::Arc;
 use strandline_record::{LeaderEpoch, Offset};

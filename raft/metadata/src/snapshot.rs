@@ -15,7 +15,7 @@
 //!
 //! The encoding of [`Image`] and of all types in it never changes, because nodes of several versions send
 //! each other snapshots. Mark the new field `#[serde(skip)]` and add a part for it, with the next free
-//! number, in [`parts`] and [`set_part`]. While the field has its default, older versions can read the
+//! number, to `part_table!` in this file. While the field has its default, older versions can read the
 //! snapshot; after that they refuse it. The state store stores the parts too.
 
 use crate::image::{CommitOrigin, CommittedOffset, Image};
@@ -54,89 +54,85 @@ pub enum SnapshotError {
     Inconsistent(String),
 }
 
-/// The fields added to [`Image`] after its release, each with its number; `None` for those that have their
-/// default.
-pub fn parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
-    vec![
-        (1, part(&image.metadata_version)),
-        (3, part(&image.fenced_at)),
-        (4, part(&image.deleted_topics)),
-        (5, part(&image.offset_clock)),
-        (6, part(&image.offsets_expire)),
-        (7, part(&image.cordoned)),
-        (8, part(&image.processes)),
-        (9, part(&image.access_changed_at)),
-        (10, part(&image.standby)),
-        (12, part(&image.recoveries)),
-        (13, part(&image.node_configs)),
-    ]
-}
+/// Defines the functions that encode and decode the parts, from their numbers and fields.
+macro_rules! part_table {
+    (small { $($number:literal $field:ident,)* } large { $($large_number:literal $large_field:ident,)* }) => {
+        /// The small fields added to [`Image`] after its release, each with its number; `None` for those that have
+        /// their default.
+        pub fn parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
+            vec![$(($number, part(&image.$field))),*]
+        }
 
-/// Parts that grow with the number of partitions, groups, topics, users, rules or schemas. The state store stores
-/// these fields with the items that they belong to.
-fn large_parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
-    let origins: Vec<CommitOrigin> = image.offsets.values().map(|offset| offset.origin).collect();
-    let origins = origins.iter().any(|origin| *origin != CommitOrigin::default()).then_some(origins);
-    vec![
-        (2, part(&image.former_members)),
-        (11, part(&image.new_replicas)),
-        (100, part(&origins)),
-        (101, part(&image.empty_since)),
-        (102, part(&image.replication)),
-        (103, part(&image.users)),
-        (104, part(&image.acls)),
-        (105, part(&image.access_changes)),
-        (106, part(&image.awaited_replicas)),
-        (107, part(&image.given_up)),
-        (108, part(&image.inherited_configs)),
-        (109, part(&image.registry)),
-    ]
-}
+        fn large_parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
+            let mut parts = vec![(ORIGINS, origins(image)), $(($large_number, part(&image.$large_field))),*];
+            parts.sort_by_key(|(number, _)| *number);
+            parts
+        }
 
-/// Sets a part of the image to a value returned by [`parts`] for another one.
-pub fn set_part(image: &mut Image, number: u32, value: &[u8]) -> Result<(), SnapshotError> {
-    match number {
-        1 => {
-            image.metadata_version = decode_all(value)?;
+        /// Sets a part of the image to a value returned by [`parts`] for another one.
+        pub fn set_part(image: &mut Image, number: u32, value: &[u8]) -> Result<(), SnapshotError> {
+            match number {
+                $($number => image.$field = decode_all(value)?,)*
+                $($large_number => image.$large_field = decode_all(value)?,)*
+                ORIGINS => set_origins(image, value)?,
+                number => return Err(SnapshotError::UnknownPart(number)),
+            }
             if image.metadata_version > MetadataVersion::LATEST {
                 return Err(SnapshotError::UnknownMetadataVersion(image.metadata_version));
             }
+            Ok(())
         }
-        2 => image.former_members = decode_all(value)?,
-        3 => image.fenced_at = decode_all(value)?,
-        4 => image.deleted_topics = decode_all(value)?,
-        5 => image.offset_clock = decode_all(value)?,
-        6 => image.offsets_expire = decode_all(value)?,
-        7 => image.cordoned = decode_all(value)?,
-        8 => image.processes = decode_all(value)?,
-        9 => image.access_changed_at = decode_all(value)?,
-        10 => image.standby = decode_all(value)?,
-        11 => image.new_replicas = decode_all(value)?,
-        12 => image.recoveries = decode_all(value)?,
-        13 => image.node_configs = decode_all(value)?,
-        101 => image.empty_since = decode_all(value)?,
-        102 => image.replication = decode_all(value)?,
-        103 => image.users = decode_all(value)?,
-        104 => image.acls = decode_all(value)?,
-        105 => image.access_changes = decode_all(value)?,
-        106 => image.awaited_replicas = decode_all(value)?,
-        107 => image.given_up = decode_all(value)?,
-        108 => image.inherited_configs = decode_all(value)?,
-        109 => image.registry = decode_all(value)?,
-        // In the order of the offsets.
-        100 => {
-            let origins: Option<Vec<CommitOrigin>> = decode_all(value)?;
-            let origins = origins.unwrap_or_default();
-            if origins.len() != image.offsets.size() {
-                return Err(SnapshotError::Length);
-            }
-            let marked = image.offsets.iter().zip(origins);
-            let marked = marked
-                .map(|((key, offset), origin)| (key.clone(), CommittedOffset { origin, ..offset.clone() }));
-            image.offsets = marked.collect();
-        }
-        number => return Err(SnapshotError::UnknownPart(number)),
+    };
+}
+
+part_table! {
+    small {
+        1 metadata_version,
+        3 fenced_at,
+        4 deleted_topics,
+        5 offset_clock,
+        6 offsets_expire,
+        7 cordoned,
+        8 processes,
+        9 access_changed_at,
+        10 standby,
+        12 recoveries,
+        13 node_configs,
     }
+    // These grow with the number of partitions, groups, topics, users, rules or schemas. The state store stores them
+    // with the items that they belong to.
+    large {
+        2 former_members,
+        11 new_replicas,
+        101 empty_since,
+        102 replication,
+        103 users,
+        104 acls,
+        105 access_changes,
+        106 awaited_replicas,
+        107 given_up,
+        108 inherited_configs,
+        109 registry,
+    }
+}
+
+/// The large part with the origins of the committed offsets, in the order of the offsets.
+const ORIGINS: u32 = 100;
+
+fn origins(image: &Image) -> Option<Vec<u8>> {
+    let origins: Vec<CommitOrigin> = image.offsets.values().map(|offset| offset.origin).collect();
+    part(&origins.iter().any(|origin| *origin != CommitOrigin::default()).then_some(origins))
+}
+
+fn set_origins(image: &mut Image, value: &[u8]) -> Result<(), SnapshotError> {
+    let origins = decode_all::<Option<Vec<CommitOrigin>>>(value)?.unwrap_or_default();
+    if origins.len() != image.offsets.size() {
+        return Err(SnapshotError::Length);
+    }
+    let marked = image.offsets.iter().zip(origins);
+    let marked =
+        marked.map(|((key, offset), origin)| (key.clone(), CommittedOffset { origin, ..offset.clone() }));
+    image.offsets = marked.collect();
     Ok(())
 }
 

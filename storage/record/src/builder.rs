@@ -120,12 +120,6 @@ impl BatchBuilder {
         self
     }
 
-    /// Gives all records this timestamp (`LogAppendTime`), ms since the Unix epoch.
-    pub fn set_append_time(&mut self, timestamp_ms: Option<i64>) -> &mut Self {
-        self.append_time = timestamp_ms;
-        self
-    }
-
     /// Sets the time from which compaction may remove the batch's tombstones, ms since the Unix epoch
     /// (KIP-534). It is stored in place of the base timestamp.
     ///

@@ -66,10 +66,22 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     }
     /// Reads a small file completely. `NotFound` if it is missing; `InvalidData` if it is longer than
     /// `max_bytes`.
-    fn read_file(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>>;
+    fn read_file(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+        let file = self.open(path, OpenMode::Read)?;
+        let len = file.len()?;
+        if len > max_bytes {
+            let reason = format!("it has {len} bytes, but at most {max_bytes} are allowed");
+            return Err(failure::failed("read", path, io::Error::new(io::ErrorKind::InvalidData, reason)));
+        }
+        let mut content = vec![0; len as usize];
+        file.read_exact_at(&mut content, 0)?;
+        Ok(content)
+    }
     /// Replaces a small file atomically: writes a temporary file (name + [`TEMPORARY_SUFFIX`]), syncs it,
     /// renames it and syncs the directory. Only one writer per path at a time.
-    fn write_file_atomically(&self, path: &Path, content: &[u8]) -> io::Result<()>;
+    fn write_file_atomically(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        replace_file(self, path, content)
+    }
     /// Creates a directory and its missing parents. Each is durable once *its* parent is synced.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory, sorted by name.
@@ -178,7 +190,7 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
 pub trait DiskLock: Send + Sync + std::fmt::Debug {}
 
 /// Implements [`Disk::write_file_atomically`] with the other operations.
-fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
+fn replace_file(disk: &(impl Disk + ?Sized), path: &Path, content: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(TEMPORARY_SUFFIX);
     let temporary = path.with_file_name(name);
@@ -205,13 +217,4 @@ fn assert_blocks(bufs: &[io::IoSlice<'_>], offset: u64) {
     let whole =
         bufs.iter().all(|buf| buf.as_ptr().addr().is_multiple_of(BLOCK) && buf.len().is_multiple_of(BLOCK));
     assert!(whole && offset.is_multiple_of(BLOCK as u64), "whole blocks are written directly");
-}
-
-/// Checks the limit of [`Disk::read_file`] before anything is allocated.
-fn check_small(path: &Path, len: u64, max_bytes: u64) -> io::Result<()> {
-    if len <= max_bytes {
-        return Ok(());
-    }
-    let reason = format!("it has {len} bytes, but at most {max_bytes} are allowed");
-    Err(failure::failed("read", path, io::Error::new(io::ErrorKind::InvalidData, reason)))
 }

@@ -5,10 +5,7 @@ use super::failure::{failed, is_device_error};
 use super::pending::{self, InProgress};
 use super::spare::Spares;
 use super::syncfs::{Watched, is_ext4, is_syncfs_reliable, sync_tree, syncfs};
-use super::{
-    DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks, check_small,
-    replace_file,
-};
+use super::{DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -115,19 +112,6 @@ impl Disk for RealDisk {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.open(path, mode),
             Err(error) => Err(error),
         }
-    }
-
-    fn read_file(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-        let file = self.open(path, OpenMode::Read)?;
-        let len = file.len()?;
-        check_small(path, len, max_bytes)?;
-        let mut content = vec![0; len as usize];
-        file.read_exact_at(&mut content, 0)?;
-        Ok(content)
-    }
-
-    fn write_file_atomically(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        replace_file(self, path, content)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

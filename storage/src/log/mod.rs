@@ -296,11 +296,6 @@ impl PartitionLog {
         self.lock().epochs.start_above(epoch)
     }
 
-    /// Returns the offset of the first batch with exactly this epoch.
-    pub fn epoch_start(&self, epoch: LeaderEpoch) -> Option<Offset> {
-        self.lock().epochs.start_of(epoch)
-    }
-
     /// Size of all batches on disk, in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.lock().segments.iter().map(|segment| segment.bytes).sum()
@@ -344,10 +339,6 @@ impl PartitionLog {
 
     pub fn set_flush_listener(&self, listener: FlushListener) {
         *self.listener.lock() = Some(listener);
-    }
-
-    pub fn clear_flush_listener(&self) {
-        *self.listener.lock() = None;
     }
 
     /// Limits retention to records below `bound` (the high watermark).

@@ -1,10 +1,12 @@
 //! A store on a simulated disk, and a model of its logs to compare it with.
 #![allow(dead_code)]
 
+pub mod forward;
+
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_record::{
     BatchBuilder, BatchIter, BrokerId, Compression, DecodeLimits, LeaderEpoch, Offset, PartitionId,
@@ -42,6 +44,10 @@ pub fn store_config() -> StoreConfig {
         commit_mode: COMMIT_MODE.get(),
         ..StoreConfig::new(BrokerId(1), Uuid::from_u128(77))
     }
+}
+
+pub fn files(disk: &SimDisk, contains: &str) -> Vec<(PathBuf, u64)> {
+    disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().contains(contains)).collect()
 }
 
 pub fn log_config() -> LogConfig {
@@ -278,6 +284,13 @@ impl History {
         start_known && states.any(|(at, state)| state.as_ref().is_some_and(|state| explains(at, state)))
     }
 
+    /// Whether some state of the log had all of these batches.
+    pub fn had_all_of(&self, found: &LogState) -> bool {
+        self.states.iter().flatten().any(|state| {
+            state.start <= found.start && found.batches.iter().all(|batch| state.batches.contains(batch))
+        })
+    }
+
     pub fn goes_on_from(&mut self, found: Option<LogState>) {
         *self =
             History { states: vec![found], durable: 0, os: self.os, resets: vec![], unsynced: self.unsynced };
@@ -301,6 +314,24 @@ impl Modelled {
     pub fn open(disk: &SimDisk) -> Result<Modelled, DiskCrashed> {
         let node = Node::try_open(disk).map_err(|_| DiskCrashed)?;
         Ok(Modelled { node, logs: BTreeMap::new(), next_id: 1, epoch: 1, mixed: false })
+    }
+
+    /// Returns a store after these appends: log, records, size, and a number that selects what follows.
+    pub fn after(seed: u64, appends: Vec<(i32, i32, usize, u8)>) -> Modelled {
+        let mut it = Modelled::open(&SimDisk::new(seed)).unwrap();
+        for (log, count, size, then) in appends {
+            it.append(log, count, size).unwrap();
+            match then {
+                0 | 1 => it.flush().unwrap(),
+                2 => it.checkpoint().unwrap(),
+                3 => {
+                    let end = it.logs[&log].current().as_ref().map_or(0, |state| state.end);
+                    it.truncate(log, end - 2).unwrap();
+                }
+                _ => {}
+            }
+        }
+        it
     }
 
     fn history(&mut self, n: i32) -> &mut History {

@@ -6,10 +6,7 @@ use super::image::FileState;
 use super::names::{Inode, ROOT};
 use super::state::{Content, State, UNLIMITED, Verdict, components, crashed};
 use crate::disk::failure::failed;
-use crate::disk::{
-    DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks, check_small,
-    replace_file,
-};
+use crate::disk::{DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks};
 use parking_lot::MutexGuard;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -58,19 +55,6 @@ impl Disk for SimDisk {
 
     fn open_direct(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.open_file(path, mode, true)
-    }
-
-    fn read_file(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-        let file = self.open(path, OpenMode::Read)?;
-        let len = file.len()?;
-        check_small(path, len, max_bytes)?;
-        let mut content = vec![0; len as usize];
-        file.read_exact_at(&mut content, 0)?;
-        Ok(content)
-    }
-
-    fn write_file_atomically(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        replace_file(self, path, content)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

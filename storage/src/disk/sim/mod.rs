@@ -162,10 +162,6 @@ impl SimDisk {
         self.state.lock().latency = latency;
     }
 
-    pub fn latency(&self) -> SimLatency {
-        self.state.lock().latency
-    }
-
     /// Returns how long the operations since the last call would have taken. The host of a worker sleeps for
     /// that long, in simulated time, after each run.
     pub fn take_latency(&self) -> Duration {
