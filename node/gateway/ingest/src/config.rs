@@ -2,16 +2,16 @@
 
 use super::normalise::{Rules, RulesConfig, RulesVersion};
 use super::schemas::SchemaRule;
+use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 /// Location of the event store.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
 pub enum StoreLocation {
     /// A file that only this gateway uses: `sqlite:PATH`.
     Sqlite(PathBuf),
@@ -46,18 +46,8 @@ impl TryFrom<String> for StoreLocation {
     }
 }
 
-impl From<StoreLocation> for String {
-    fn from(location: StoreLocation) -> String {
-        match location {
-            StoreLocation::Sqlite(path) => format!("sqlite:{}", path.display()),
-            StoreLocation::Postgres(url) if url.starts_with("postgres") => url,
-            StoreLocation::Postgres(keywords) => format!("postgres:{keywords}"),
-        }
-    }
-}
-
 /// Keys of the table `[ingest]`. Missing keys have their default.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct IngestConfig {
     /// Location of the event store. Ingestion is disabled without one.
@@ -190,10 +180,9 @@ mod tests {
         assert_eq!((config.attempts, config.wait_ms), (3, 5_000));
         assert_eq!(config.rules.default_client.as_deref(), Some("nobody"));
         config.compile().unwrap();
-        for text in ["postgres://u:p@db/events?sslmode=require", "postgres:host=db dbname=events", "sqlite:a"]
-        {
-            assert_eq!(String::from(text.parse::<StoreLocation>().unwrap()), text);
-        }
+        let url = "postgres://u:p@db/events?sslmode=require";
+        assert_eq!(url.parse(), Ok(StoreLocation::Postgres(url.into())));
+        assert_eq!("postgres:host=db user=a".parse(), Ok(StoreLocation::Postgres("host=db user=a".into())));
         let with_rule = format!("{text}\n[[ingest.schemas]]\nsubject = \"s\"");
         let rule = SchemaRule { subject: "s".into(), ..SchemaRule::default() };
         assert_eq!(

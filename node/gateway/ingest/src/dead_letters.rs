@@ -61,7 +61,7 @@ fn digest(key: &str) -> u64 {
 }
 
 impl Letters {
-    fn take(&mut self, record: &ConsumerRecord) {
+    fn add(&mut self, record: &ConsumerRecord) {
         let Some(key) = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok()) else { return };
         match DeadLetter::read(record) {
             None if record.value.is_none() => {
@@ -77,11 +77,11 @@ impl Letters {
             None => {
                 tracing::warn!(partition = %record.topic_partition(), record.offset, "skipping a record that is not a dead letter")
             }
-            Some(letter) => self.take_letter(key, letter, record.timestamp_ms),
+            Some(letter) => self.add_letter(key, letter, record.timestamp_ms),
         }
     }
 
-    fn take_letter(&mut self, key: &str, letter: DeadLetter, failed_ms: i64) {
+    fn add_letter(&mut self, key: &str, letter: DeadLetter, failed_ms: i64) {
         if let Some(found) = self.found.get_mut(key) {
             found.records += 1;
             return;
@@ -106,12 +106,12 @@ impl Letters {
     }
 
     /// Whether open letters were left out although there is room for them now.
-    fn is_worth_another_look(&self) -> bool {
+    fn needs_second_pass(&self) -> bool {
         self.more && !self.redriven.is_empty()
     }
 
     /// Initial state for reading the topic again.
-    fn begin_again(self) -> Letters {
+    fn for_second_pass(self) -> Letters {
         Letters { done: self.done, ..Letters::default() }
     }
 }
@@ -140,8 +140,8 @@ pub async fn read_letters(client: &Client, patience: Duration) -> Result<Letters
         ends.await?.into_iter().map(|(tp, listed)| (tp, listed.offset.unwrap_or(0))).collect();
     all.retain(|_, end| *end > 0);
     letters = read_to(client, all.clone(), letters, deadline).await?;
-    if letters.is_worth_another_look() {
-        letters = read_to(client, all, letters.begin_again(), deadline).await?;
+    if letters.needs_second_pass() {
+        letters = read_to(client, all, letters.for_second_pass(), deadline).await?;
     }
     Ok(letters)
 }
@@ -157,7 +157,7 @@ async fn read_to(
     while !ends.is_empty() {
         let left = deadline.saturating_duration_since(Instant::now());
         let records = consumer.poll(RECORDS, left.min(Duration::from_millis(100))).await?;
-        records.iter().for_each(|record| letters.take(record));
+        records.iter().for_each(|record| letters.add(record));
         // Offsets without a record, because of compaction or control batches, count as read.
         ends.retain(|partition, end| consumer.position(partition).is_none_or(|at| at < *end));
         if left.is_zero() && !ends.is_empty() {
@@ -223,7 +223,7 @@ mod tests {
             record(4, &again, Some("v2")),
             record(5, "no letter", Some("v")),
         ] {
-            letters.take(&record);
+            letters.add(&record);
         }
         let shown = |key: &str| {
             let found = &letters.found[key];
@@ -246,10 +246,10 @@ mod tests {
         let marks = keys[..2 * MAX_LETTERS].iter().map(|key| record(0, key, None));
         let topic: Vec<ConsumerRecord> = written.chain(marks).collect();
         let mut letters = Letters::default();
-        topic.iter().for_each(|record| letters.take(record));
-        assert!(letters.is_worth_another_look());
-        letters = letters.begin_again();
-        topic.iter().for_each(|record| letters.take(record));
+        topic.iter().for_each(|record| letters.add(record));
+        assert!(letters.needs_second_pass());
+        letters = letters.for_second_pass();
+        topic.iter().for_each(|record| letters.add(record));
         let open: BTreeSet<&String> =
             letters.found.iter().filter(|(_, found)| !found.redriven).map(|(key, _)| key).collect();
         assert_eq!(open, keys[2 * MAX_LETTERS..].iter().collect());

@@ -10,7 +10,7 @@ use super::normalise::{Event, EventId, Normalised, Rejection, composed};
 use super::pipeline::{Ingest, Stage};
 use super::store::{EventLookup, Status};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ const TURN: Duration = Duration::from_millis(2);
 const OPEN_EVERY: Duration = Duration::from_millis(20);
 
 /// An entry of `[[ingest.schemas]]`: the events that must match a subject's schema.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaRule {
     /// The subject in the registry.

@@ -13,14 +13,10 @@ use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use bytes::Bytes;
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::Full;
-use serde::ser::SerializeSeq;
+use http_body_util::{BodyExt, Full};
 use serde::{Deserialize, Serialize, Serializer};
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_client::{ConsumerRecord, OffsetSpec, Page, ReadOptions, TopicPartition};
 use utoipa::{IntoParams, ToSchema};
@@ -94,12 +90,11 @@ pub(crate) struct Records<'a> {
 
 impl Serialize for Records<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut sequence = serializer.serialize_seq(Some(self.records.len()))?;
-        for (index, record) in self.records.iter().enumerate() {
-            let decoded = self.decoded.get(index);
-            sequence.serialize_element(&RecordDocument { record, decoded, place: self.place })?;
-        }
-        sequence.end()
+        serializer.collect_seq(self.records.iter().enumerate().map(|(index, record)| RecordDocument {
+            record,
+            decoded: self.decoded.get(index),
+            place: self.place,
+        }))
     }
 }
 
@@ -168,7 +163,7 @@ async fn read(
         _ => return Err(Problem::invalid("offset and timestamp must not be negative")),
     };
     let options = ReadOptions {
-        max_records: at_most("max", params.max.unwrap_or(DEFAULT_MAX), MOST)?,
+        max_records: max_records(params.max)?,
         max_bytes: PAGE_BYTES,
         max_wait: wait(params.wait_ms)?,
     };
@@ -200,6 +195,11 @@ async fn decode(app: &App, page: &mut Page) -> Result<Vec<DecodedRecord>, Proble
     Ok(decoded)
 }
 
+/// Checks `max` and applies its default.
+pub(crate) fn max_records(max: Option<usize>) -> Result<usize, Problem> {
+    at_most("max", max.unwrap_or(DEFAULT_MAX), MOST)
+}
+
 /// Checks `wait_ms` and converts it to a duration.
 pub(crate) fn wait(wait_ms: Option<u64>) -> Result<Duration, Problem> {
     let wait_ms = wait_ms.unwrap_or(0);
@@ -221,33 +221,12 @@ pub(crate) fn at_most(name: &str, number: usize, most: usize) -> Result<usize, P
 /// disconnected.
 pub(crate) fn guarded_json(answer: &impl Serialize, permit: Permit) -> Response {
     let json = serde_json::to_vec(answer).unwrap_or_default();
-    let mut response =
-        Response::new(Body::new(GuardedBody { body: Full::new(json.into()), _permit: permit }));
+    // The body owns this function, and with it the permit.
+    let hold_permit = move |never: Infallible| {
+        let _held = &permit;
+        never
+    };
+    let mut response = Response::new(Body::new(Full::new(Bytes::from(json)).map_err(hold_permit)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
-}
-
-struct GuardedBody {
-    body: Full<Bytes>,
-    _permit: Permit,
-}
-
-impl HttpBody for GuardedBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }

@@ -2,7 +2,7 @@
 //! HTTP clients ([`super::instances`]).
 
 use super::access;
-use super::consume::{Records, at_most, guarded_json, wait};
+use super::consume::{Records, guarded_json, max_records, wait};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::problem::Problem;
 use super::typed::{DecodedRecord, Decoder};
@@ -20,9 +20,6 @@ use strandline_client::{
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
-/// Default and maximum number of records in the answer to a poll.
-const DEFAULT_MAX: usize = 100;
-const MOST: usize = 10_000;
 /// A poll returns as soon as its records reach this size.
 const POLL_BYTES: usize = 1 << 20;
 /// Prefetch buffer of one consumer.
@@ -364,7 +361,7 @@ pub(crate) async fn poll(
     QueryParams(params): QueryParams<PollParams>,
     ReadRequest(permit): ReadRequest,
 ) -> Result<Response, Problem> {
-    let max = at_most("max", params.max.unwrap_or(DEFAULT_MAX), MOST)?;
+    let max = max_records(params.max)?;
     let wait = wait(params.wait_ms)?;
     let instance = app.instances.get(&group, &id)?;
     access::topics(instance.topics()).await?;

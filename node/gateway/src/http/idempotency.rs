@@ -21,10 +21,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -123,12 +124,8 @@ impl IdempotencyCache {
         IdempotencyCache { window, max_keys, known: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn begin(&self, key: Key, digest: Digest) -> Lookup {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.forget(Instant::now(), self.window, self.max_keys);
         if let Some(entry) = known.entries.get(&key) {
             return match entry.digest == digest {
@@ -157,7 +154,7 @@ impl IdempotencyCache {
                 short => PROBLEM_BYTES * short,
             },
         };
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let keep = match &outcome {
             Ok(_) => true,
             Err(problem) => problem.is_in_doubt(),
@@ -374,7 +371,7 @@ mod tests {
             let problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "x", "y").with("results", results);
             answers.finish(ticket, Err(problem.may_have_happened(true)));
         }
-        assert!(answers.known().bytes < 100_000);
+        assert!(answers.known.lock().bytes < 100_000);
         let first = again(&answers, "0").await.unwrap_err();
         assert!(first.is_in_doubt() && first.to_value().get("results").is_none());
         let short = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "x", "y".repeat(50_000));
@@ -383,9 +380,9 @@ mod tests {
                 self::first(&answers, &number.to_string()),
                 Err(short.clone().may_have_happened(true)),
             );
-            assert!(answers.known().bytes <= MAX_BYTES);
+            assert!(answers.known.lock().bytes <= MAX_BYTES);
         }
-        assert!(again(&answers, "399").await.is_err() && answers.known().entries.len() < 200);
+        assert!(again(&answers, "399").await.is_err() && answers.known.lock().entries.len() < 200);
     }
 
     #[tokio::test]
@@ -396,9 +393,9 @@ mod tests {
         }
         assert!(again(&answers, "c").await.is_ok());
         first(&answers, "a");
-        assert_eq!(answers.known().entries.len(), 2);
+        assert_eq!(answers.known.lock().entries.len(), 2);
         answers.finish(first(&answers, "large"), told(vec![0; MAX_BYTES]));
         first(&answers, "next");
-        assert!(answers.known().bytes < 1000, "{}", answers.known().bytes);
+        assert!(answers.known.lock().bytes < 1000, "{}", answers.known.lock().bytes);
     }
 }

@@ -8,9 +8,10 @@
 use super::access;
 use super::problem::Problem;
 use axum::http::StatusCode;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline_client::Consumer;
 use tokio::time::Instant;
@@ -49,10 +50,6 @@ impl Instances {
         Instances { max, idle, kept: Mutex::default(), next: AtomicU64::new(1) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, BTreeMap<Name, Arc<Instance>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a consumer of the caller and returns its id. `now_ms` makes the id differ from those issued
     /// before a restart.
     pub(crate) fn keep(
@@ -62,7 +59,7 @@ impl Instances {
         topics: Vec<String>,
         now_ms: i64,
     ) -> Result<String, Problem> {
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         if kept.len() >= self.max {
             let detail = format!(
                 "this gateway already runs {} consumers, the maximum (http.max.consumers)",
@@ -82,7 +79,7 @@ impl Instances {
 
     /// Finds a consumer of the caller.
     pub(crate) fn get(&self, group: &str, id: &str) -> Result<Arc<Instance>, Problem> {
-        let found = self.kept().get(&(group.to_owned(), id.to_owned())).cloned();
+        let found = self.kept.lock().get(&(group.to_owned(), id.to_owned())).cloned();
         if found.as_ref().is_some_and(|instance| instance.owner != access::principal()) {
             let detail = format!("consumer {id} belongs to another user");
             return Err(Problem::new(StatusCode::FORBIDDEN, "access-denied", detail)
@@ -99,7 +96,7 @@ impl Instances {
     /// Removes a consumer, which leaves its group.
     pub(crate) async fn remove(&self, group: &str, id: &str) -> Result<(), Problem> {
         let instance = self.get(group, id)?;
-        self.kept().remove(&(group.to_owned(), id.to_owned()));
+        self.kept.lock().remove(&(group.to_owned(), id.to_owned()));
         instance.leave().await;
         Ok(())
     }
@@ -110,9 +107,9 @@ impl Instances {
             tokio::time::sleep(SWEEP.min(self.idle)).await;
             let now = Instant::now();
             let idle: Vec<(Name, Arc<Instance>)> = {
-                let mut kept = self.kept();
+                let mut kept = self.kept.lock();
                 let idle = |instance: &Instance| {
-                    let silent = now.saturating_duration_since(*instance.used());
+                    let silent = now.saturating_duration_since(*instance.used.lock());
                     silent >= self.idle && instance.consumer.try_lock().is_ok()
                 };
                 let names: Vec<Name> = kept
@@ -131,16 +128,12 @@ impl Instances {
 
     /// Removes all consumers when the gateway stops.
     pub(crate) async fn close(&self) {
-        let all = std::mem::take(&mut *self.kept());
+        let all = std::mem::take(&mut *self.kept.lock());
         futures::future::join_all(all.values().map(|instance| instance.leave())).await;
     }
 }
 
 impl Instance {
-    fn used(&self) -> MutexGuard<'_, Instant> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Topics that the consumer reads.
     pub(crate) fn topics(&self) -> impl Iterator<Item = &str> {
         self.topics.iter().map(String::as_str)
@@ -163,9 +156,9 @@ impl Instance {
                 "this consumer has left its group",
             ));
         };
-        *self.used() = Instant::now();
+        *self.used.lock() = Instant::now();
         let done = act(consumer).await;
-        *self.used() = Instant::now();
+        *self.used.lock() = Instant::now();
         done
     }
 

@@ -205,7 +205,7 @@ async fn ingest_and_wait(
     let results: Vec<_> =
         submitted.into_iter().enumerate().map(|(index, one)| document(index, one)).collect();
     if let Some(error) = error {
-        return Err(partly(error, any_written, &results));
+        return Err(partly_written(error, any_written, &results));
     }
     let count = |wanted: &[&str]| results.iter().filter(|result| wanted.contains(&result.status)).count();
     let (processed, pending) = (count(&["processed"]), count(&["accepted"]));
@@ -232,7 +232,7 @@ fn delivery(request: &WriteRequest, rules: &Rules) -> Option<String> {
 }
 
 /// The problem for a request of which at least one event could not be written.
-fn partly(error: Error, any_written: bool, results: &[ResultDocument]) -> Problem {
+fn partly_written(error: Error, any_written: bool, results: &[ResultDocument]) -> Problem {
     let doubtful = any_written || results.iter().any(|result| result.may_have_happened == Some(true));
     Problem::from(error)
         .may_have_happened(doubtful)
@@ -291,34 +291,26 @@ async fn register_one(
     let Some(one) = ingest.submit(&events, options).await?.pop() else {
         return Err(no_events());
     };
-    match one {
-        Submitted { outcome: Outcome::Unwritten(error), .. } => Err(error.into()),
-        Submitted { id, rejection: Some(rejection), .. } => {
-            Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "event-rejected", rejection.to_string())
-                .hint("the event is kept for audit: GET /api/events?status=rejected")
-                .with("id", id.to_string()))
+    let Submitted { id, rejection, outcome } = one;
+    let (status, topic, partition, offset) = match (outcome, rejection) {
+        (Outcome::Unwritten(error), _) => return Err(error.into()),
+        (_, Some(rejection)) => {
+            return Err(Problem::new(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                "event-rejected",
+                rejection.to_string(),
+            )
+            .hint("the event is kept for audit: GET /api/events?status=rejected")
+            .with("id", id.to_string()));
         }
-        Submitted { id, outcome: Outcome::Accepted(delivery), .. } => {
-            let registered = Registered {
-                id: id.to_string(),
-                status: "accepted",
-                topic: delivery.topic.to_string(),
-                partition: delivery.partition,
-                offset: delivery.offset,
-            };
-            Ok((StatusCode::ACCEPTED, Json(registered)))
+        (Outcome::Accepted(delivery), None) => {
+            ("accepted", delivery.topic.to_string(), delivery.partition, delivery.offset)
         }
-        Submitted { id, outcome: Outcome::Settled { event, .. }, .. } => {
-            let registered = Registered {
-                id: id.to_string(),
-                status: event.status.name(),
-                topic: event.topic,
-                partition: event.partition,
-                offset: Some(event.offset),
-            };
-            Ok((StatusCode::ACCEPTED, Json(registered)))
+        (Outcome::Settled { event, .. }, None) => {
+            (event.status.name(), event.topic, event.partition, Some(event.offset))
         }
-    }
+    };
+    Ok((StatusCode::ACCEPTED, Json(Registered { id: id.to_string(), status, topic, partition, offset })))
 }
 
 fn simulate_failure(ingest: &Ingest, uri: &Uri) -> Result<bool, Problem> {

@@ -76,21 +76,16 @@ fn pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
     })
 }
 
-/// The store; `None` if nothing was ever ingested.
-fn store(ingest: &Ingest) -> Result<Option<Arc<dyn Store>>, Problem> {
-    let not_yet = |why: String| unavailable(format!("the store is not open yet: {why}"));
-    match ingest.stage() {
-        Stage::Open(store) => Ok(Some(store)),
-        Stage::Idle => Ok(None),
-        Stage::Starting => Err(not_yet("the gateway has not found the ingest topics yet".into())),
-        Stage::Opening(why) => Err(not_yet(why)),
-    }
-}
-
 /// The store, once it has all past events. While it is being rebuilt from the log, aggregates would be too
-/// small.
+/// small. `None` if nothing was ever ingested.
 async fn complete_store(ingest: &Ingest) -> Result<Option<Arc<dyn Store>>, Problem> {
-    let Some(store) = store(ingest)? else { return Ok(None) };
+    let not_yet = |why: &str| Err(unavailable(format!("the store is not open yet: {why}")));
+    let store = match ingest.stage() {
+        Stage::Open(store) => store,
+        Stage::Idle => return Ok(None),
+        Stage::Starting => return not_yet("the gateway has not found the ingest topics yet"),
+        Stage::Opening(why) => return not_yet(&why),
+    };
     if store.shared() {
         ingest.progress.refresh(&*store).await.map_err(of_store)?;
     }

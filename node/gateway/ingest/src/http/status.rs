@@ -50,7 +50,7 @@ struct StoreDocument {
     error: Option<String>,
 }
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 #[schema(as = IngestCounts)]
 struct Counts {
     processed: u64,
@@ -58,13 +58,6 @@ struct Counts {
     failed: u64,
     /// Duplicates: those that this gateway has recognised since its start, and those that the store found.
     duplicates: u64,
-}
-
-impl From<Totals> for Counts {
-    fn from(totals: Totals) -> Self {
-        let Totals { processed, rejected, failed, duplicates } = totals;
-        Counts { processed, rejected, failed, duplicates }
-    }
 }
 
 #[derive(Serialize, ToSchema)]
@@ -179,9 +172,9 @@ pub(super) async fn get(mounted: Mounted, _: ReadRequest) -> Result<Json<Answer>
     };
     let lag = partitions.iter().map(|partition| partition.lag).sum::<Option<i64>>();
     let lag = lag.filter(|_| missing_topics.is_empty());
-    let counts = counts.map(|totals| {
-        let resent = ingest.resent.load(Ordering::Relaxed);
-        Counts::from(Totals { duplicates: totals.duplicates + resent, ..totals })
+    let counts = counts.map(|Totals { processed, rejected, failed, duplicates }| {
+        let duplicates = duplicates + ingest.resent.load(Ordering::Relaxed);
+        Counts { processed, rejected, failed, duplicates }
     });
     let version = ingest.topics.version().await?;
     let hint = (version < RulesVersion::LATEST).then(|| outdated(version));

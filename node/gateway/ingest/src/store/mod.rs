@@ -14,6 +14,7 @@
 mod bucket;
 mod plan;
 mod postgres;
+mod rows;
 mod sqlite;
 mod time_range;
 
@@ -21,6 +22,7 @@ use super::normalise::{Amount, Event, EventId};
 use async_trait::async_trait;
 pub use bucket::Bucket;
 pub use postgres::PostgresStore;
+use rows::unexpected;
 pub use sqlite::SqliteStore;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -87,8 +89,8 @@ impl Status {
         self as i16
     }
 
-    fn from_number(number: i16) -> Option<Self> {
-        Self::ALL.get(usize::try_from(number).ok()?).copied()
+    fn from_number(number: i16) -> Result<Self, StoreError> {
+        Self::ALL.into_iter().find(|status| status.number() == number).ok_or_else(|| unexpected("a status"))
     }
 }
 
@@ -124,6 +126,32 @@ impl Verdict {
             Verdict::Failed { .. } => Status::Failed,
         }
     }
+
+    fn event(&self) -> Option<&Event> {
+        match self {
+            Verdict::Processed(event) | Verdict::Failed { event, .. } => Some(event),
+            Verdict::Rejected { .. } => None,
+        }
+    }
+
+    fn client(&self) -> Option<&str> {
+        match self {
+            Verdict::Processed(event) | Verdict::Failed { event, .. } => Some(&event.client),
+            Verdict::Rejected { client, .. } => client.as_deref(),
+        }
+    }
+
+    fn reason(&self) -> Option<&str> {
+        match self {
+            Verdict::Processed(_) => None,
+            Verdict::Rejected { reason, .. } | Verdict::Failed { error: reason, .. } => Some(reason),
+        }
+    }
+
+    fn attempts(&self) -> Option<i32> {
+        let Verdict::Failed { attempts, .. } = self else { return None };
+        Some(i32::try_from(*attempts).unwrap_or(i32::MAX))
+    }
 }
 
 /// One record of a [`Batch`].
@@ -149,10 +177,7 @@ pub struct Write {
 impl Write {
     /// Time under which the row is stored: that of the event, or the arrival of a rejected one.
     fn time_ms(&self) -> i64 {
-        match &self.verdict {
-            Verdict::Processed(event) | Verdict::Failed { event, .. } => event.time_ms,
-            Verdict::Rejected { .. } => self.received_ms,
-        }
+        self.verdict.event().map_or(self.received_ms, |event| event.time_ms)
     }
 
     fn kept_original(&self) -> Option<&str> {

@@ -13,11 +13,17 @@ pub(super) struct Plan<'a> {
     /// Events to add to buckets.
     pub(super) counted: Vec<&'a Event>,
     /// Amounts to add to the totals.
-    pub(super) added: Totals,
-    /// Number of failed events that were redriven, to be subtracted from the failed ones.
-    pub(super) revived: u64,
+    added: Totals,
     /// Records whose content is not what the store holds for their event.
     pub(super) mismatched_offsets: Vec<(Source, i64)>,
+}
+
+impl Plan<'_> {
+    /// Changes of the totals of processed, rejected, failed and duplicate events.
+    pub(super) fn totals(&self) -> [i64; 4] {
+        let Totals { processed, rejected, failed, duplicates } = self.added;
+        [processed as i64, rejected as i64, failed as i64 - self.revive.len() as i64, duplicates as i64]
+    }
 }
 
 /// The writes at or after the next offset of their source in the store (`next_offsets`, one per batch), with
@@ -50,10 +56,7 @@ pub(super) fn plan<'a>(
         }
         match found {
             None => plan.insert.push((at, write)),
-            Some(Status::Failed) if write.redriven && status == Status::Processed => {
-                plan.revive.push(write);
-                plan.revived += 1;
-            }
+            Some(Status::Failed) if write.redriven && status == Status::Processed => plan.revive.push(write),
             Some(_) => {
                 plan.added.duplicates += 1;
                 continue;

@@ -6,8 +6,8 @@
 //! because of others.
 
 use super::ClientKey;
+use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// Buckets with a capacity of `burst` tokens that refill at `rate` tokens per second.
@@ -53,7 +53,7 @@ impl Buckets {
 
     /// Takes a token at time `now`, or returns how long to wait for one.
     pub(super) fn take(&self, client: ClientKey, now: Duration) -> Result<(), Duration> {
-        let mut clients = self.clients.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         while clients.order.first().is_some_and(|(full_at, _)| *full_at <= now) {
             clients.forget_first();
         }
@@ -109,7 +109,7 @@ mod tests {
                 let client = ClientKey::Named((n * 1000 + at % 1000).to_le_bytes().into());
                 assert_eq!(buckets.take(client, ms(at)), Ok(()), "2000 clients, each once a second");
             }
-            assert!(buckets.clients.lock().unwrap().full_at.len() <= 100);
+            assert!(buckets.clients.lock().full_at.len() <= 100);
         }
     }
 
@@ -122,7 +122,7 @@ mod tests {
             assert_eq!(buckets.take(client(n), ms(5000)), Ok(()));
         }
         assert_eq!(buckets.take(client(1), ms(5500)), Err(ms(500)));
-        let clients = buckets.clients.lock().unwrap();
+        let clients = buckets.clients.lock();
         assert_eq!((clients.full_at.len(), clients.order.len()), (2, 2));
     }
 }

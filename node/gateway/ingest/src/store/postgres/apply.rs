@@ -11,7 +11,7 @@ use futures::try_join;
 // anew.
 const LOCK: &str = "SELECT topic_id, partition, source, next_offset FROM strandline_ingest.sources \
     WHERE (topic_id, partition) IN (SELECT * FROM unnest($1::bytea[], $2::integer[])) ORDER BY source FOR UPDATE";
-const BEGIN: &str = "INSERT INTO strandline_ingest.sources (topic_id, partition, topic, next_offset) \
+const ADD_SOURCES: &str = "INSERT INTO strandline_ingest.sources (topic_id, partition, topic, next_offset) \
     SELECT topic_id, partition, topic, 0 FROM unnest($1::bytea[], $2::integer[], $3::text[]) \
     AS new (topic_id, partition, topic) ORDER BY topic_id, partition ON CONFLICT DO NOTHING";
 const KNOWN: &str = "SELECT id, status FROM strandline_ingest.events WHERE id = ANY($1)";
@@ -48,38 +48,34 @@ struct Found {
 }
 
 /// Locks the sources, then looks up which events exist.
-async fn look(client: &Client, batches: &[Batch]) -> Result<Found, StoreError> {
+async fn lock_and_look_up(client: &Client, batches: &[Batch]) -> Result<Found, StoreError> {
     let topics: Vec<&[u8]> = batches.iter().map(|batch| batch.source.topic_id.as_slice()).collect();
     let partitions: Vec<i32> = batches.iter().map(|batch| batch.source.partition).collect();
     let ids: Vec<&[u8]> =
         batches.iter().flat_map(|batch| &batch.writes).map(|write| write.id.bytes().as_slice()).collect();
-    let by_place: [(&(dyn ToSql + Sync), Type); 2] =
-        [(&topics, Type::BYTEA_ARRAY), (&partitions, Type::INT4_ARRAY)];
-    let by_id: [(&(dyn ToSql + Sync), Type); 1] = [(&ids, Type::BYTEA_ARRAY)];
+    let by_place: [Parameter<'_>; 2] = [(&topics, Type::BYTEA_ARRAY), (&partitions, Type::INT4_ARRAY)];
+    let by_id: [Parameter<'_>; 1] = [(&ids, Type::BYTEA_ARRAY)];
     let (locked, rows) = try_join!(client.query_typed(LOCK, &by_place), client.query_typed(KNOWN, &by_id))?;
     let mut sources = BTreeMap::new();
     for row in locked {
-        let topic_id: &[u8] = row.try_get(0)?;
-        let topic_id = topic_id.try_into().map_err(|_| odd("a topic id"))?;
-        sources.insert(Source { topic_id, partition: row.try_get(1)? }, (row.try_get(2)?, row.try_get(3)?));
+        sources.insert(rows::source(&row)?, (row.try_get(2)?, row.try_get(3)?));
     }
     let mut known = BTreeMap::new();
     for row in rows {
-        let id = EventId::from_bytes(row.try_get(0)?).ok_or_else(|| odd("an event id"))?;
-        known.insert(id, Status::from_number(row.try_get(1)?).ok_or_else(|| odd("a status"))?);
+        known.insert(rows::event_id(row.try_get(0)?)?, Status::from_number(row.try_get(1)?)?);
     }
     Ok(Found { sources, known })
 }
 
 /// Inserts unknown sources, at offset 0.
-async fn begin(client: &Client, batches: &[Batch], found: &Found) -> Result<(), StoreError> {
+async fn add_sources(client: &Client, batches: &[Batch], found: &Found) -> Result<(), StoreError> {
     let new = || batches.iter().filter(|batch| !found.sources.contains_key(&batch.source));
     let topics: Vec<&[u8]> = new().map(|batch| batch.source.topic_id.as_slice()).collect();
     let partitions: Vec<i32> = new().map(|batch| batch.source.partition).collect();
     let names: Vec<&str> = new().map(|batch| &*batch.topic).collect();
-    let values: [(&(dyn ToSql + Sync), Type); 3] =
+    let values: [Parameter<'_>; 3] =
         [(&topics, Type::BYTEA_ARRAY), (&partitions, Type::INT4_ARRAY), (&names, Type::TEXT_ARRAY)];
-    client.execute_typed(BEGIN, &values).await?;
+    client.execute_typed(ADD_SOURCES, &values).await?;
     Ok(())
 }
 
@@ -88,16 +84,16 @@ pub(super) async fn apply(
     epochs: bool,
     batches: &[Batch],
 ) -> Result<Vec<(Source, i64)>, StoreError> {
-    let mut found = look(client, batches).await?;
+    let mut found = lock_and_look_up(client, batches).await?;
     if found.sources.len() < batches.len() {
-        begin(client, batches, &found).await?;
-        found = look(client, batches).await?;
+        add_sources(client, batches, &found).await?;
+        found = lock_and_look_up(client, batches).await?;
     }
     let mut sources = Vec::with_capacity(batches.len());
     let mut next_offsets = Vec::with_capacity(batches.len());
     for batch in batches {
         let (source, next_offset) =
-            *found.sources.get(&batch.source).ok_or_else(|| odd("a source that vanishes"))?;
+            *found.sources.get(&batch.source).ok_or_else(|| unexpected("a source that vanishes"))?;
         if next_offset < batch.from {
             return Err(StoreError::Behind { of: batch.source, next: next_offset });
         }
@@ -130,7 +126,7 @@ pub(super) async fn rewind(
          WHERE topic_id = $2 AND partition = $3 AND next_offset > $1"
     );
     let topic_id = source.topic_id.as_slice();
-    let values: [(&(dyn ToSql + Sync), Type); 3] =
+    let values: [Parameter<'_>; 3] =
         [(&next, Type::INT8), (&topic_id, Type::BYTEA), (&source.partition, Type::INT4)];
     client.execute_typed(&update, &values).await?;
     Ok(())
@@ -163,18 +159,15 @@ async fn advance(
     let numbers: Vec<i32> = moved().map(|((_, source), _)| *source).collect();
     let next: Vec<i64> = moved().map(|((batch, _), _)| batch.next).collect();
     let epoch: Vec<i32> = moved().map(|((batch, _), _)| batch.epoch).collect();
-    let values: [(&(dyn ToSql + Sync), Type); 3] =
+    let values: [Parameter<'_>; 3] =
         [(&numbers, Type::INT4_ARRAY), (&next, Type::INT8_ARRAY), (&epoch, Type::INT4_ARRAY)];
     client.execute_typed(if epochs { ADVANCE_WITH_EPOCH } else { ADVANCE }, &values).await?;
     Ok(())
 }
 
 async fn add_to_totals(client: &Client, plan: &Plan<'_>) -> Result<(), StoreError> {
-    let (added, int) = (plan.added, |count: u64| i64::try_from(count).unwrap_or(i64::MAX));
-    let failed = int(added.failed) - int(plan.revived);
-    let (processed, rejected, duplicates) =
-        (int(added.processed), int(added.rejected), int(added.duplicates));
-    let values: [(&(dyn ToSql + Sync), Type); 4] =
+    let [processed, rejected, failed, duplicates] = plan.totals();
+    let values: [Parameter<'_>; 4] =
         [(&processed, Type::INT8), (&rejected, Type::INT8), (&failed, Type::INT8), (&duplicates, Type::INT8)];
     client.execute_typed(TOTALS, &values).await?;
     Ok(())
@@ -185,45 +178,21 @@ async fn insert(client: &Client, plan: &Plan<'_>, sources: &[i32]) -> Result<(),
         return Ok(());
     }
     let writes = || plan.insert.iter().map(|(_, write)| *write);
-    let events = || {
-        writes().map(|write| match &write.verdict {
-            Verdict::Processed(event) | Verdict::Failed { event, .. } => Some(event),
-            Verdict::Rejected { .. } => None,
-        })
-    };
+    let events = || writes().map(|write| write.verdict.event());
     let ids: Vec<&[u8]> = writes().map(|write| write.id.bytes().as_slice()).collect();
     let statuses: Vec<i16> = writes().map(|write| write.verdict.status().number()).collect();
-    let clients: Vec<Option<&str>> = writes()
-        .map(|write| match &write.verdict {
-            Verdict::Processed(event) | Verdict::Failed { event, .. } => Some(event.client.as_str()),
-            Verdict::Rejected { client, .. } => client.as_deref(),
-        })
-        .collect();
+    let clients: Vec<Option<&str>> = writes().map(|write| write.verdict.client()).collect();
     let metrics: Vec<Option<&str>> = events().map(|event| event.map(|event| event.metric.as_str())).collect();
     let amounts: Vec<Option<String>> =
         events().map(|event| event.map(|event| event.amount.to_string())).collect();
-    let times: Vec<i64> = writes()
-        .zip(events())
-        .map(|(write, event)| event.map_or(write.received_ms, |event| event.time_ms))
-        .collect();
+    let times: Vec<i64> = writes().map(Write::time_ms).collect();
     let received: Vec<i64> = writes().map(|write| write.received_ms).collect();
     let from: Vec<i32> = plan.insert.iter().map(|(batch, _)| sources[*batch]).collect();
     let positions: Vec<i64> = writes().map(|write| write.offset).collect();
-    let reasons: Vec<Option<&str>> = writes()
-        .map(|write| match &write.verdict {
-            Verdict::Processed(_) => None,
-            Verdict::Rejected { reason, .. } => Some(reason.as_str()),
-            Verdict::Failed { error, .. } => Some(error.as_str()),
-        })
-        .collect();
-    let attempts: Vec<Option<i32>> = writes()
-        .map(|write| match &write.verdict {
-            Verdict::Failed { attempts, .. } => Some(i32::try_from(*attempts).unwrap_or(i32::MAX)),
-            _ => None,
-        })
-        .collect();
+    let reasons: Vec<Option<&str>> = writes().map(|write| write.verdict.reason()).collect();
+    let attempts: Vec<Option<i32>> = writes().map(|write| write.verdict.attempts()).collect();
     let originals: Vec<Option<&str>> = writes().map(Write::kept_original).collect();
-    let values: [(&(dyn ToSql + Sync), Type); 12] = [
+    let values: [Parameter<'_>; 12] = [
         (&ids, Type::BYTEA_ARRAY),
         (&statuses, Type::INT2_ARRAY),
         (&clients, Type::TEXT_ARRAY),
@@ -258,7 +227,7 @@ async fn add_to_buckets(
     let least: Vec<Option<String>> = buckets.values().map(|bucket| text(&bucket.min)).collect();
     let greatest: Vec<Option<String>> = buckets.values().map(|bucket| text(&bucket.max)).collect();
     // Rows are locked in the order of the keys, which is the same in the transactions of all members.
-    let values: [(&(dyn ToSql + Sync), Type); 8] = [
+    let values: [Parameter<'_>; 8] = [
         (&levels, Type::INT2_ARRAY),
         (&starts, Type::INT8_ARRAY),
         (&clients, Type::TEXT_ARRAY),

@@ -44,6 +44,9 @@ const KEEPALIVE_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
 const QUERY_CONNECTIONS: usize = 4;
 const LOOKUP_CONNECTIONS: usize = 2;
 
+/// A parameter of a statement, with its type.
+type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+
 /// A store in a database that all gateways share.
 pub struct PostgresStore {
     config: Config,
@@ -167,11 +170,6 @@ fn describe(error: &tokio_postgres::Error) -> String {
         Some(why) => format!("{error}: {why}"),
         None => format!("{error}: {source}"),
     }
-}
-
-/// An error for unexpected content of the database.
-fn odd(what: &str) -> StoreError {
-    StoreError::Unavailable(format!("the database contains {what} that this version did not write"))
 }
 
 /// Parses the connection string and sets the options that it leaves open.
@@ -307,10 +305,7 @@ impl PostgresStore {
             }
             result
         };
-        match tokio::time::timeout(self.deadline, all).await {
-            Ok(result) => result,
-            Err(_) => Err(StoreError::Late(self.deadline)),
-        }
+        tokio::time::timeout(self.deadline, all).await.unwrap_or(Err(StoreError::Late(self.deadline)))
     }
 
     async fn write<T>(

@@ -155,24 +155,10 @@ fn keywords(text: &str) -> Option<Pairs> {
     }
 }
 
-/// Replaces `%XX` by the byte that it stands for.
+/// Decodes a name or value of a URL's query, by letting the driver read it as the name of a database.
 fn decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        let hex = after.get(..2).filter(|_| first == b'%').and_then(|hex| std::str::from_utf8(hex).ok());
-        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(first);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8(bytes).ok()
+    let config: Config = format!("postgres://user@?dbname={text}").parse().ok()?;
+    config.get_dbname().map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use super::super::time_range::split_time_range;
 use super::*;
-use tokio_postgres::Row;
 
 const COLUMNS: &str = "SELECT e.id, e.status, e.client, e.metric, e.amount::text, e.time_ms, e.received_ms, e.reason, \
      e.attempts, e.original, s.topic, s.partition, e.position \
@@ -32,7 +31,7 @@ impl Conditions {
         self.add(&format!("{what} {place}"));
     }
 
-    fn values(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
+    fn values(&self) -> Vec<Parameter<'_>> {
         self.values.iter().map(|(value, is)| (&**value as &(dyn ToSql + Sync), is.clone())).collect()
     }
 }
@@ -41,23 +40,12 @@ pub(super) async fn positions(client: &Client) -> Result<BTreeMap<Source, Positi
     // Reading the column through JSON works even if it does not exist.
     let select = "SELECT topic_id, partition, next_offset, coalesce((to_jsonb(sources) ->> 'epoch')::integer, -1) \
                   FROM strandline_ingest.sources";
-    let rows = client.query_typed(select, &[]).await?;
-    rows.iter()
-        .map(|row| {
-            let topic_id: &[u8] = row.try_get(0)?;
-            let topic_id = topic_id.try_into().map_err(|_| odd("a topic id"))?;
-            let position = Position { next: row.try_get(2)?, epoch: row.try_get(3)? };
-            Ok((Source { topic_id, partition: row.try_get(1)? }, position))
-        })
-        .collect()
+    client.query_typed(select, &[]).await?.iter().map(rows::position).collect()
 }
 
 pub(super) async fn totals(client: &Client) -> Result<Totals, StoreError> {
-    let row = client
-        .query_typed_one("SELECT processed, rejected, failed, duplicates FROM strandline_ingest.totals", &[])
-        .await?;
-    let count = |at: usize| Ok::<_, StoreError>(row.try_get::<_, i64>(at)?.max(0) as u64);
-    Ok(Totals { processed: count(0)?, rejected: count(1)?, failed: count(2)?, duplicates: count(3)? })
+    let select = "SELECT processed, rejected, failed, duplicates FROM strandline_ingest.totals";
+    rows::totals(&client.query_typed_one(select, &[]).await?)
 }
 
 pub(super) async fn get(
@@ -67,7 +55,7 @@ pub(super) async fn get(
     let ids: Vec<&[u8]> = events.iter().map(|sought| sought.id.bytes().as_slice()).collect();
     let rows =
         client.query_typed(&format!("{COLUMNS} WHERE e.id = ANY($1)"), &[(&ids, Type::BYTEA_ARRAY)]).await?;
-    rows.iter().map(|row| event(row).map(|event| (event.id, event))).collect()
+    rows.iter().map(|row| rows::event(row).map(|event| (event.id, event))).collect()
 }
 
 pub(super) async fn list(client: &Client, filter: &EventFilter) -> Result<Vec<StoredEvent>, StoreError> {
@@ -89,7 +77,7 @@ pub(super) async fn list(client: &Client, filter: &EventFilter) -> Result<Vec<St
     let skip = conditions.value(i64::from(filter.skip), Type::INT8);
     let sql =
         format!("{COLUMNS}{} ORDER BY e.time_ms DESC, e.id DESC LIMIT {limit} OFFSET {skip}", conditions.sql);
-    client.query_typed(&sql, &conditions.values()).await?.iter().map(event).collect()
+    client.query_typed(&sql, &conditions.values()).await?.iter().map(rows::event).collect()
 }
 
 pub(super) async fn aggregate(
@@ -142,37 +130,5 @@ pub(super) async fn aggregate(
     if rows.len() > MAX_GROUPS {
         return Err(StoreError::TooManyGroups);
     }
-    rows.iter()
-        .map(|row| {
-            let amount = |at: usize| Amount::from_stored(row.try_get(at)?).ok_or_else(|| odd("an amount"));
-            let count: i64 = row.try_get(2)?;
-            let bucket = Bucket {
-                count: u64::try_from(count).map_err(|_| odd("a count"))?,
-                sum: amount(3)?,
-                min: Some(amount(4)?),
-                max: Some(amount(5)?),
-            };
-            Ok(((row.try_get(0)?, row.try_get(1)?), bucket))
-        })
-        .collect()
-}
-
-fn event(row: &Row) -> Result<StoredEvent, StoreError> {
-    let amount: Option<&str> = row.try_get(4)?;
-    let attempts: Option<i32> = row.try_get(8)?;
-    Ok(StoredEvent {
-        id: EventId::from_bytes(row.try_get(0)?).ok_or_else(|| odd("an event id"))?,
-        status: Status::from_number(row.try_get(1)?).ok_or_else(|| odd("a status"))?,
-        client: row.try_get(2)?,
-        metric: row.try_get(3)?,
-        amount: amount.map(|text| Amount::from_stored(text).ok_or_else(|| odd("an amount"))).transpose()?,
-        time_ms: row.try_get(5)?,
-        received_ms: row.try_get(6)?,
-        reason: row.try_get(7)?,
-        attempts: attempts.map(|attempts| attempts.max(0) as u32),
-        original: row.try_get(9)?,
-        topic: row.try_get(10)?,
-        partition: row.try_get(11)?,
-        offset: row.try_get(12)?,
-    })
+    rows.iter().map(|row| Ok(((row.try_get(0)?, row.try_get(1)?), rows::bucket(row, 2)?))).collect()
 }

@@ -43,10 +43,8 @@ pub(super) fn apply(
                 }
                 Verdict::Rejected { .. } => refused.query_row([id], |row| row.get(0)),
             };
-            let status = status.optional()?;
-            if let Some(number) = status {
-                let status = Status::from_number(number).ok_or_else(|| odd("a status"))?;
-                known.insert(write.id, status);
+            if let Some(number) = status.optional()? {
+                known.insert(write.id, Status::from_number(number)?);
             }
         }
     }
@@ -54,21 +52,15 @@ pub(super) fn apply(
     // In storage order.
     plan.insert.sort_unstable_by_key(|(_, write)| (write.time_ms(), write.id));
     write_rows(&transaction, &plan, &sources)?;
-    if note(&transaction, &plan)? > MAX_FRESH {
+    if append_fresh(&transaction, &plan)? > MAX_FRESH {
         merge(&transaction)?;
     }
-    let added = plan.added;
     transaction
         .prepare_cached(
             "UPDATE totals SET processed = processed + ?, rejected = rejected + ?, failed = failed + ?, \
          duplicates = duplicates + ?",
         )?
-        .execute(params![
-            added.processed as i64,
-            added.rejected as i64,
-            added.failed as i64 - plan.revived as i64,
-            added.duplicates as i64
-        ])?;
+        .execute(plan.totals())?;
     for ((batch, source), _) in
         batches.iter().zip(&sources).zip(&next_offsets).filter(|((b, _), at)| b.next > **at)
     {
@@ -114,25 +106,19 @@ fn write_rows(transaction: &Transaction<'_>, plan: &Plan<'_>, sources: &[i64]) -
     let mut undated =
         transaction.prepare_cached("INSERT OR IGNORE INTO undated (id, time_ms) VALUES (?, ?)")?;
     for (batch, write) in &plan.insert {
-        let (event, client, reason, attempts) = match &write.verdict {
-            Verdict::Processed(event) => (Some(event), Some(&event.client), None, None),
-            Verdict::Rejected { client, reason } => (None, client.as_ref(), Some(reason), None),
-            Verdict::Failed { event, error, attempts } => {
-                (Some(event), Some(&event.client), Some(error), Some(*attempts))
-            }
-        };
+        let event = write.verdict.event();
         insert.execute(params![
             write.time_ms(),
             write.id.bytes().as_slice(),
             write.verdict.status().number(),
-            client,
+            write.verdict.client(),
             event.map(|event| &event.metric),
             event.map(|event| event.amount.to_string()),
             write.received_ms,
             sources[*batch],
             write.offset,
-            reason,
-            attempts,
+            write.verdict.reason(),
+            write.verdict.attempts(),
             write.kept_original(),
         ])?;
         if write.undated {
@@ -154,7 +140,7 @@ fn write_rows(transaction: &Transaction<'_>, plan: &Plan<'_>, sources: &[i64]) -
 }
 
 /// Appends new events to `fresh` and returns its number of rows.
-fn note(transaction: &Transaction<'_>, plan: &Plan<'_>) -> Result<i64, StoreError> {
+fn append_fresh(transaction: &Transaction<'_>, plan: &Plan<'_>) -> Result<i64, StoreError> {
     let mut insert = transaction.prepare_cached(
         "INSERT INTO fresh (time_ms, id, client, metric, amount, listed, counted) VALUES (?, ?, ?, ?, ?, ?, ?)",
     )?;
@@ -162,12 +148,8 @@ fn note(transaction: &Transaction<'_>, plan: &Plan<'_>) -> Result<i64, StoreErro
     let mut last = 0;
     for (write, listed) in new.chain(plan.revive.iter().map(|write| (write, false))) {
         let counted = write.verdict.status() == Status::Processed;
-        let (event, client) = match &write.verdict {
-            Verdict::Processed(event) | Verdict::Failed { event, .. } => (Some(event), Some(&event.client)),
-            Verdict::Rejected { client, .. } => (None, client.as_ref()),
-        };
-        let Some(client) = client else { continue };
-        let event = event.filter(|_| counted);
+        let Some(client) = write.verdict.client() else { continue };
+        let event = write.verdict.event().filter(|_| counted);
         last = insert.insert(params![
             write.time_ms(),
             write.id.bytes().as_slice(),
@@ -195,7 +177,7 @@ fn merge(transaction: &Transaction<'_>) -> Result<(), StoreError> {
             .prepare_cached("SELECT client, metric, amount, time_ms FROM fresh WHERE counted = 1")?;
         let mut rows = select.query([])?;
         while let Some(row) = rows.next()? {
-            let amount = queries::amount(row, 2)?;
+            let amount = rows::amount(row, 2)?;
             events.push(Event { client: row.get(0)?, metric: row.get(1)?, amount, time_ms: row.get(3)? });
         }
     }
@@ -228,9 +210,7 @@ pub(super) fn add_to(
     for (key, added) in buckets {
         let level = key.level.number();
         let found = select
-            .query_row(params![level, key.start_ms, key.client, key.metric], |row| {
-                Ok(queries::bucket(row, 0))
-            })
+            .query_row(params![level, key.start_ms, key.client, key.metric], |row| Ok(rows::bucket(row, 0)))
             .optional()?
             .transpose()?;
         let mut bucket = added.clone();

@@ -126,11 +126,6 @@ impl From<rusqlite::Error> for StoreError {
     }
 }
 
-/// An error for unexpected content of the file.
-fn odd(what: &str) -> StoreError {
-    StoreError::Unavailable(format!("the file contains {what} that this version did not write"))
-}
-
 #[async_trait]
 impl Store for SqliteStore {
     fn shared(&self) -> bool {

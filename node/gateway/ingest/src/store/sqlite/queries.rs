@@ -4,7 +4,7 @@ use super::super::bucket::Level;
 use super::super::time_range::{Segment, split_time_range};
 use super::*;
 use rusqlite::types::Value;
-use rusqlite::{Row, params, params_from_iter};
+use rusqlite::{params, params_from_iter};
 
 /// Selects events. Time and id are read from `key`, a table that has them in the requested order.
 fn select(key: &str) -> String {
@@ -34,29 +34,13 @@ impl Conditions {
 pub(super) fn positions(connection: &Connection) -> Result<BTreeMap<Source, Position>, StoreError> {
     let mut select =
         connection.prepare_cached("SELECT topic_id, partition, next_offset, epoch FROM sources")?;
-    let mut rows = select.query([])?;
-    let mut positions = BTreeMap::new();
-    while let Some(row) = rows.next()? {
-        let topic_id: Vec<u8> = row.get(0)?;
-        let topic_id = topic_id.try_into().map_err(|_| odd("a topic id"))?;
-        let position = Position { next: row.get(2)?, epoch: row.get(3)? };
-        positions.insert(Source { topic_id, partition: row.get(1)? }, position);
-    }
-    Ok(positions)
+    select.query_and_then([], |row| rows::position(row))?.collect()
 }
 
 pub(super) fn totals(connection: &Connection) -> Result<Totals, StoreError> {
     let mut select =
         connection.prepare_cached("SELECT processed, rejected, failed, duplicates FROM totals")?;
-    let count = |row: &Row<'_>, at| Ok::<_, rusqlite::Error>(row.get::<_, i64>(at)?.max(0) as u64);
-    Ok(select.query_row([], |row| {
-        Ok(Totals {
-            processed: count(row, 0)?,
-            rejected: count(row, 1)?,
-            failed: count(row, 2)?,
-            duplicates: count(row, 3)?,
-        })
-    })?)
+    rows::totals(select.query([])?.next()?.ok_or(rusqlite::Error::QueryReturnedNoRows)?)
 }
 
 pub(super) fn get(
@@ -76,11 +60,11 @@ pub(super) fn get(
             None => refused.query([id.bytes().as_slice()])?,
         };
         if let Some(row) = rows.next()? {
-            found.insert(*id, event(row)?);
+            found.insert(*id, rows::event(row)?);
         } else if time_ms.is_none()
             && let Some(row) = undated.query([id.bytes().as_slice()])?.next()?
         {
-            found.insert(*id, event(row)?);
+            found.insert(*id, rows::event(row)?);
         }
     }
     Ok(found)
@@ -124,12 +108,7 @@ pub(super) fn list(connection: &Connection, filter: &EventFilter) -> Result<Vec<
     };
     conditions.values.extend([i64::from(filter.limit).into(), i64::from(filter.skip).into()]);
     let mut select = connection.prepare_cached(&sql)?;
-    let mut rows = select.query(params_from_iter(conditions.values))?;
-    let mut events = Vec::new();
-    while let Some(row) = rows.next()? {
-        events.push(event(row)?);
-    }
-    Ok(events)
+    select.query_and_then(params_from_iter(conditions.values), |row| rows::event(row))?.collect()
 }
 
 pub(super) fn aggregate(
@@ -178,48 +157,11 @@ pub(super) fn aggregate(
                 if wanted { row.get::<_, String>(at).map(Some) } else { Ok(None) }
             };
             let key = (name(query.by_client, 0)?, name(query.by_metric, 1)?);
-            groups.entry(key).or_default().merge(&bucket(row, 2)?);
+            groups.entry(key).or_default().merge(&rows::bucket(row, 2)?);
             if groups.len() > MAX_GROUPS {
                 return Err(StoreError::TooManyGroups);
             }
         }
     }
     Ok(groups)
-}
-
-pub(super) fn amount(row: &Row<'_>, at: usize) -> Result<Amount, StoreError> {
-    let text = row.get_ref(at)?.as_str().map_err(|_| odd("an amount"))?;
-    Amount::from_stored(text).ok_or_else(|| odd("an amount"))
-}
-
-/// Reads count, sum, min and max, starting at column `at`.
-pub(super) fn bucket(row: &Row<'_>, at: usize) -> Result<Bucket, StoreError> {
-    let amount = |at| amount(row, at);
-    let count: i64 = row.get(at)?;
-    Ok(Bucket {
-        count: u64::try_from(count).map_err(|_| odd("a count"))?,
-        sum: amount(at + 1)?,
-        min: Some(amount(at + 2)?),
-        max: Some(amount(at + 3)?),
-    })
-}
-
-fn event(row: &Row<'_>) -> Result<StoredEvent, StoreError> {
-    let id: Vec<u8> = row.get(0)?;
-    let amount: Option<String> = row.get(4)?;
-    Ok(StoredEvent {
-        id: EventId::from_bytes(&id).ok_or_else(|| odd("an event id"))?,
-        status: Status::from_number(row.get(1)?).ok_or_else(|| odd("a status"))?,
-        client: row.get(2)?,
-        metric: row.get(3)?,
-        amount: amount.map(|text| Amount::from_stored(&text).ok_or_else(|| odd("an amount"))).transpose()?,
-        time_ms: row.get(5)?,
-        received_ms: row.get(6)?,
-        reason: row.get(7)?,
-        attempts: row.get(8)?,
-        original: row.get(9)?,
-        topic: row.get(10)?,
-        partition: row.get(11)?,
-        offset: row.get(12)?,
-    })
 }

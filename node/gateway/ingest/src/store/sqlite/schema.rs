@@ -26,7 +26,7 @@
 
 use super::super::bucket::{Bucket, BucketKey, Level};
 use super::apply::add_to;
-use super::{StoreError, queries};
+use super::{StoreError, rows, unexpected};
 use rusqlite::{Connection, Transaction};
 use std::collections::BTreeMap;
 
@@ -81,19 +81,6 @@ CREATE TABLE fresh (
     counted INTEGER NOT NULL
 ) STRICT;
 
-CREATE TABLE buckets (
-    level    INTEGER NOT NULL,
-    start_ms INTEGER NOT NULL,
-    client   TEXT NOT NULL,
-    metric   TEXT NOT NULL,
-    count    INTEGER NOT NULL,
-    sum      TEXT NOT NULL,
-    min      TEXT NOT NULL,
-    max      TEXT NOT NULL,
-    PRIMARY KEY (level, start_ms, client, metric)
-) STRICT, WITHOUT ROWID;
-CREATE INDEX buckets_by_client ON buckets (client, level, start_ms);
-
 CREATE TABLE totals (
     processed  INTEGER NOT NULL,
     rejected   INTEGER NOT NULL,
@@ -104,8 +91,8 @@ CREATE TABLE totals (
 INSERT INTO totals VALUES (0, 0, 0, 0, 0);
 ";
 
-const SUMS: &str = "
-CREATE TABLE IF NOT EXISTS sums (
+/// Columns of `buckets` and of `sums`.
+const BUCKET_COLUMNS: &str = "(
     level    INTEGER NOT NULL,
     start_ms INTEGER NOT NULL,
     client   TEXT NOT NULL,
@@ -115,8 +102,7 @@ CREATE TABLE IF NOT EXISTS sums (
     min      TEXT NOT NULL,
     max      TEXT NOT NULL,
     PRIMARY KEY (level, start_ms, client, metric)
-) STRICT, WITHOUT ROWID;
-";
+) STRICT, WITHOUT ROWID";
 
 const UNDATED: &str = "
 CREATE TABLE IF NOT EXISTS undated (
@@ -143,13 +129,9 @@ pub(super) fn prepare(connection: &mut Connection) -> Result<(), StoreError> {
             transaction.execute_batch(
                 "DROP TABLE events; DROP TABLE buckets; DROP TABLE totals; DROP TABLE sources;",
             )?;
-            transaction.execute_batch(TABLES)?;
-            transaction.pragma_update(None, "user_version", VERSION)?;
+            create_tables(&transaction)?;
         }
-        (0, 0) => {
-            transaction.execute_batch(TABLES)?;
-            transaction.pragma_update(None, "user_version", VERSION)?;
-        }
+        (0, 0) => create_tables(&transaction)?,
         _ => {
             let what = format!(
                 "the file has version {version} of the ingest store, and this program reads versions 1 to {VERSION}; \
@@ -162,7 +144,7 @@ pub(super) fn prepare(connection: &mut Connection) -> Result<(), StoreError> {
     if transaction.query_row(has_epochs, [], |row| row.get::<_, i64>(0))? == 0 {
         transaction.execute_batch("ALTER TABLE sources ADD COLUMN epoch INTEGER NOT NULL DEFAULT -1")?;
     }
-    transaction.execute_batch(SUMS)?;
+    transaction.execute_batch(&format!("CREATE TABLE IF NOT EXISTS sums {BUCKET_COLUMNS}"))?;
     transaction.execute_batch(UNDATED)?;
     let counted = |table: &str| {
         let all =
@@ -170,14 +152,21 @@ pub(super) fn prepare(connection: &mut Connection) -> Result<(), StoreError> {
         transaction.query_row(&all, [], |row| row.get::<_, i64>(0))
     };
     if counted("sums")? != counted("buckets")? {
-        add_up(&transaction)?;
+        compute_sums(&transaction)?;
     }
     transaction.commit()?;
     Ok(())
 }
 
+fn create_tables(transaction: &Transaction<'_>) -> rusqlite::Result<()> {
+    transaction.execute_batch(TABLES)?;
+    transaction.execute_batch(&format!("CREATE TABLE buckets {BUCKET_COLUMNS}"))?;
+    transaction.execute_batch("CREATE INDEX buckets_by_client ON buckets (client, level, start_ms)")?;
+    transaction.pragma_update(None, "user_version", VERSION)
+}
+
 /// Computes `sums` from `buckets`, reading these in storage order.
-fn add_up(transaction: &Transaction<'_>) -> Result<(), StoreError> {
+fn compute_sums(transaction: &Transaction<'_>) -> Result<(), StoreError> {
     tracing::info!("computing the totals of all clients in the ingest store; this happens once");
     transaction.execute("DELETE FROM sums", [])?;
     let mut select = transaction.prepare(
@@ -189,7 +178,7 @@ fn add_up(transaction: &Transaction<'_>) -> Result<(), StoreError> {
     let write = |current: Option<(i16, i64)>, metrics: &BTreeMap<String, Bucket>| {
         let Some((level, start_ms)) = current else { return Ok(()) };
         let level = Level::ALL.into_iter().find(|known| known.number() == level);
-        let level = level.ok_or_else(|| super::odd("a bucket"))?;
+        let level = level.ok_or_else(|| unexpected("a bucket"))?;
         let key = |metric| BucketKey { level, start_ms, client: "", metric };
         let sums = metrics.iter().map(|(metric, bucket)| (key(metric.as_str()), bucket.clone())).collect();
         add_to(transaction, "sums", &sums)
@@ -201,7 +190,7 @@ fn add_up(transaction: &Transaction<'_>) -> Result<(), StoreError> {
             metrics.clear();
             current = next;
         }
-        metrics.entry(row.get(2)?).or_default().merge(&queries::bucket(row, 3)?);
+        metrics.entry(row.get(2)?).or_default().merge(&rows::bucket(row, 3)?);
     }
     write(current, &metrics)
 }

@@ -15,9 +15,15 @@ pub(super) async fn run_aside<T: Send + 'static>(
     job: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
     let (answer, answered) = oneshot::channel();
-    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || _ = answer.send(job()));
-    thread.map_err(|error| StoreError::Unavailable(format!("cannot start the thread {name}: {error}")))?;
+    spawn(name, move || _ = answer.send(job()))?;
     answered.await.map_err(|_| StoreError::Unavailable(format!("{name} panicked")))?
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), StoreError> {
+    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(work);
+    thread
+        .map(drop)
+        .map_err(|error| StoreError::Unavailable(format!("cannot start the thread {name}: {error}")))
 }
 
 type Job = Box<dyn FnOnce(&mut Connection) + Send>;
@@ -43,9 +49,7 @@ impl Worker {
                 }
             }
         };
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
-        thread
-            .map_err(|error| StoreError::Unavailable(format!("cannot start the thread {name}: {error}")))?;
+        spawn(name, run)?;
         Ok(Worker { jobs, deadline })
     }
 
@@ -69,9 +73,6 @@ impl Worker {
                 .map_err(|_| StoreError::Unavailable("the store thread has ended".into()))?;
             answered.await.map_err(|_| StoreError::Unavailable("the call panicked".into()))?
         };
-        match tokio::time::timeout(self.deadline, all).await {
-            Ok(result) => result,
-            Err(_) => Err(StoreError::Late(self.deadline)),
-        }
+        tokio::time::timeout(self.deadline, all).await.unwrap_or(Err(StoreError::Late(self.deadline)))
     }
 }
