@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::strangers::request_frame;
-use crate::common::wire::{Wire, asks, batch, built, fetch, produce, text, topic};
+use crate::common::wire::{Wire, batch, built};
 use crate::common::{Node, cluster};
 use bytes::{Buf, Bytes};
 use kafka_protocol::error::ResponseError::*;
@@ -15,6 +15,7 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Decodable;
+use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 use strandline_node::fuzzing::{SERVED, request_body};
 use strandline_record::{BatchHeader, Compression};
 use tokio::io::AsyncWriteExt;
@@ -67,7 +68,7 @@ fn any_request_may_be_large_on_a_new_connection_and_unsupported_ones_end_it() {
         let committed = |n| {
             let partition = OffsetCommitRequestPartition::default().with_partition_index(0);
             let partitions = vec![partition.with_committed_offset(1)];
-            let name = topic(&format!("{}{n}", "a-long-name.".repeat(8)));
+            let name = topic_name(&format!("{}{n}", "a-long-name.".repeat(8)));
             OffsetCommitRequestTopic::default().with_name(name).with_partitions(partitions)
         };
         let commit = OffsetCommitRequest::default().with_group_id(GroupId(text("g")));
@@ -97,13 +98,13 @@ fn records_are_written_and_read_in_every_version() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         assert_eq!(wire.create_topic("t", -1, &[]).await, 0);
-        let metadata = wire.ask(12, &asks("t")).await;
+        let metadata = wire.ask(12, &metadata_of("t")).await;
         let id = metadata.topics[0].topic_id;
         let mut expected = 0;
         for version in 3..=13 {
             let mut request = produce("t", 0, -1, batch(&["one", "two"]));
             if version == 13 {
-                request.topic_data[0].name = topic("");
+                request.topic_data[0].name = topic_name("");
                 request.topic_data[0].topic_id = id;
             }
             let taken = wire.produce_until_taken(version, &request).await;
@@ -114,7 +115,7 @@ fn records_are_written_and_read_in_every_version() {
         for version in 4..=18 {
             let mut request = fetch("t", 0, 2);
             if version >= 13 {
-                request.topics[0].topic = topic("");
+                request.topics[0].topic = topic_name("");
                 request.topics[0].topic_id = id;
             }
             let fetched = wire.ask(version, &request).await;
@@ -176,20 +177,26 @@ fn a_missing_topic_is_created_if_node_and_client_allow_it() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut wire = Wire::introduced(&nodes[0]).await;
-        let consumer = asks("made").with_allow_auto_topic_creation(false);
+        let consumer = metadata_of("made").with_allow_auto_topic_creation(false);
         let unknown = UnknownTopicOrPartition.code();
         assert_eq!(wire.ask(12, &consumer).await.topics[0].error_code, unknown);
-        let made = wire.ask(12, &asks("made")).await.topics.remove(0);
+        let made = wire.ask(12, &metadata_of("made")).await.topics.remove(0);
         assert_eq!((made.error_code, made.partitions.len()), (0, 3));
         assert_eq!(made.partitions[0].replica_nodes.len(), 1, "as many replicas as there are nodes");
         assert_eq!(wire.produce_until_taken(9, &produce("made", 2, -1, batch(&["a"]))).await.error_code, 0);
         // Up to version 4, clients cannot refuse the creation of topics.
-        assert_eq!(wire.ask(1, &asks("old")).await.topics[0].partitions.len(), 3);
-        assert_eq!(wire.ask(12, &asks("no/name")).await.topics[0].error_code, InvalidTopicException.code());
+        assert_eq!(wire.ask(1, &metadata_of("old")).await.topics[0].partitions.len(), 3);
+        assert_eq!(
+            wire.ask(12, &metadata_of("no/name")).await.topics[0].error_code,
+            InvalidTopicException.code()
+        );
     });
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
-        assert_eq!(wire.ask(12, &asks("made")).await.topics[0].error_code, UnknownTopicOrPartition.code());
+        assert_eq!(
+            wire.ask(12, &metadata_of("made")).await.topics[0].error_code,
+            UnknownTopicOrPartition.code()
+        );
     });
 }
 
@@ -256,7 +263,8 @@ fn a_repeated_batch_of_an_idempotent_producer_gets_the_first_offset() {
         assert_eq!(fenced.error_code, InvalidProducerEpoch.code());
 
         let of = |partition| {
-            let named = TopicRequest::default().with_name(topic("t")).with_partition_indexes(vec![partition]);
+            let named =
+                TopicRequest::default().with_name(topic_name("t")).with_partition_indexes(vec![partition]);
             DescribeProducersRequest::default().with_topics(vec![named])
         };
         let described = wire.ask(0, &of(0)).await.topics[0].partitions[0].clone();
@@ -315,7 +323,7 @@ fn offsets_are_listed_by_time_and_by_special_timestamps() {
         ] {
             let place =
                 ListOffsetsPartition::default().with_timestamp(timestamp).with_current_leader_epoch(-1);
-            let place = ListOffsetsTopic::default().with_name(topic("t")).with_partitions(vec![place]);
+            let place = ListOffsetsTopic::default().with_name(topic_name("t")).with_partitions(vec![place]);
             let asked = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![place]);
             let found = wire.ask(9, &asked).await.topics[0].partitions[0].clone();
             assert_eq!((found.error_code, found.offset, found.timestamp), (0, offset, at), "{timestamp}");
@@ -330,7 +338,7 @@ fn the_end_of_an_epoch_whose_records_were_deleted_is_the_start_of_the_next() {
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 1, &[]).await;
         wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["a", "b"]))).await;
-        let epoch = wire.ask(9, &asks("t")).await.topics[0].partitions[0].leader_epoch;
+        let epoch = wire.ask(9, &metadata_of("t")).await.topics[0].partitions[0].leader_epoch;
         assert!(epoch > 0, "epochs begin with 1");
         // A consumer that got -1 here took it for a truncation, and skipped newer records.
         for (asked, told) in
@@ -338,7 +346,8 @@ fn the_end_of_an_epoch_whose_records_were_deleted_is_the_start_of_the_next() {
         {
             let place =
                 OffsetForLeaderPartition::default().with_leader_epoch(asked).with_current_leader_epoch(-1);
-            let place = OffsetForLeaderTopic::default().with_topic(topic("t")).with_partitions(vec![place]);
+            let place =
+                OffsetForLeaderTopic::default().with_topic(topic_name("t")).with_partitions(vec![place]);
             let request =
                 OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![place]);
             let end = wire.ask(3, &request).await.topics[0].partitions[0].clone();
@@ -410,8 +419,8 @@ fn auxiliary_requests_of_kafkas_tools_are_answered() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 1, &[]).await;
-        let asked = asks("t").with_include_topic_authorized_operations(true);
-        for (request, operations) in [(asks("t"), i32::MIN), (asked, 0b1101_1111_1000)] {
+        let asked = metadata_of("t").with_include_topic_authorized_operations(true);
+        for (request, operations) in [(metadata_of("t"), i32::MIN), (asked, 0b1101_1111_1000)] {
             let told = wire.ask(12, &request).await.topics[0].topic_authorized_operations;
             assert_eq!(told, operations);
         }
@@ -422,7 +431,8 @@ fn auxiliary_requests_of_kafkas_tools_are_answered() {
         assert_eq!(wire.ask(3, &DescribeAclsRequest::default()).await.error_code, SecurityDisabled.code());
 
         let of = PartitionData::default();
-        let of = TopicData::default().with_topic_name(topic("__cluster_metadata")).with_partitions(vec![of]);
+        let of =
+            TopicData::default().with_topic_name(topic_name("__cluster_metadata")).with_partitions(vec![of]);
         let quorum = wire.ask(2, &DescribeQuorumRequest::default().with_topics(vec![of])).await;
         let metadata = &quorum.topics[0].partitions[0];
         assert_eq!(
@@ -477,7 +487,7 @@ fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
             wire.create_topic(name, 1, &[("cleanup.policy", policy)]).await;
             wire.produce_until_taken(9, &produce(name, 0, -1, batch(&["a"]))).await;
             let of = DeleteRecordsPartition::default().with_offset(-1);
-            let of = DeleteRecordsTopic::default().with_name(topic(name)).with_partitions(vec![of]);
+            let of = DeleteRecordsTopic::default().with_name(topic_name(name)).with_partitions(vec![of]);
             let request = DeleteRecordsRequest::default().with_topics(vec![of]).with_timeout_ms(1000);
             let deleted = wire.ask(2, &request).await.topics[0].partitions[0].clone();
             let low_watermark = if code == 0 { 1 } else { -1 };

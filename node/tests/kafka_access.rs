@@ -1,25 +1,21 @@
 //! Logins and rights on the Kafka listener.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::wire::{Wire, asks, batch, fetch, produce, text};
-use crate::secured::{
-    ADMIN, ALLOW, ANY, DENY, LITERAL, PREFIXED, TOPIC, WRITE, add_rules, admin, begin, log_in,
-    on_a_secured_node, rule, set_password, try_send,
-};
-use aws_lc_rs::pbkdf2;
+use crate::common::wire::{Wire, batch};
+use crate::secured::{ADMIN, add_rules, admin, begin, log_in, on_a_secured_node, set_password, try_send};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
-use aws_lc_rs::{digest, hmac};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
-use kafka_protocol::messages::alter_user_scram_credentials_request::{
-    ScramCredentialDeletion, ScramCredentialUpsertion,
-};
+use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::*;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use strandline_core::access::scram::{decode, encode};
+use strandline_core::access::scram::encode;
+use strandline_kafka::acl::{ALLOW, ANY, DENY, LITERAL, PREFIXED, TOPIC, WRITE, rule};
+use strandline_kafka::requests::{fetch, metadata_of, produce, text};
+use strandline_kafka::sasl::{Login, Scram, ScramMechanism, upsertion};
 use strandline_storage::disk::Disk;
 use tokio::io::AsyncWriteExt;
 
@@ -34,27 +30,16 @@ async fn plain(wire: &mut Wire, user: &str, password: &str) -> SaslAuthenticateR
 
 /// The client's side of SCRAM. Returns the last answer.
 async fn scram(wire: &mut Wire, sha512: bool, user: &str, password: &str) -> SaslAuthenticateResponse {
-    let (name, kdf, mac, hash) = match sha512 {
-        true => ("SCRAM-SHA-512", pbkdf2::PBKDF2_HMAC_SHA512, hmac::HMAC_SHA512, &digest::SHA512),
-        false => ("SCRAM-SHA-256", pbkdf2::PBKDF2_HMAC_SHA256, hmac::HMAC_SHA256, &digest::SHA256),
-    };
-    begin(wire, name).await;
-    let bare = format!("n={user},r=nonce");
-    let answer = send(wire, format!("n,,{bare}").as_bytes()).await;
+    let mechanism = if sha512 { ScramMechanism::ScramSha512 } else { ScramMechanism::ScramSha256 };
+    let scram = Scram { mechanism, user, password, nonce: "nonce" };
+    let login = Login::Scram(scram);
+    begin(wire, login.mechanism()).await;
+    let answer = send(wire, login.first_message().as_bytes()).await;
     assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
-    let first = String::from_utf8(answer.auth_bytes.to_vec()).unwrap();
-    let field = |name: &str| first.split(',').find_map(|field| field.strip_prefix(name)).unwrap().to_owned();
-    let (nonce, salt, rounds) =
-        (field("r="), decode(&field("s=")).unwrap(), field("i=").parse::<u32>().unwrap());
-    let mut salted = vec![0; hash.output_len()];
-    pbkdf2::derive(kdf, rounds.try_into().unwrap(), &salt, password.as_bytes(), &mut salted);
-    let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(mac, key), text.as_bytes());
-    let client_key = sign(&salted, "Client Key");
-    let stored = digest::digest(hash, client_key.as_ref());
-    let without_proof = format!("c=biws,r={nonce}");
-    let signed = sign(stored.as_ref(), &format!("{bare},{first},{without_proof}"));
-    let proof: Vec<u8> = client_key.as_ref().iter().zip(signed.as_ref()).map(|(a, b)| a ^ b).collect();
-    send(wire, format!("{without_proof},p={}", encode(&proof)).as_bytes()).await
+    let (proof, verifier) = scram.prove(&String::from_utf8_lossy(&answer.auth_bytes)).unwrap();
+    let answer = send(wire, proof.as_bytes()).await;
+    assert!(answer.error_code != 0 || answer.auth_bytes == verifier, "{answer:?}");
+    answer
 }
 
 #[test]
@@ -147,20 +132,7 @@ fn a_password_of_one_mechanism_is_enough_for_plain() {
             let mut admin = admin(node).await;
             set_password(&mut admin, "alice", "old").await;
             // `kafka-configs` sets the mechanisms that it is told.
-            let mut salted = vec![0; 64];
-            pbkdf2::derive(
-                pbkdf2::PBKDF2_HMAC_SHA512,
-                4096.try_into().unwrap(),
-                b"salt",
-                b"new",
-                &mut salted,
-            );
-            let upsertion = ScramCredentialUpsertion::default()
-                .with_name(text("alice"))
-                .with_mechanism(2)
-                .with_iterations(4096)
-                .with_salt(Bytes::from_static(b"salt"))
-                .with_salted_password(salted.into());
+            let upsertion = upsertion(ScramMechanism::ScramSha512, "alice", "new", b"salt");
             let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
             assert_eq!(admin.ask(0, &request).await.results[0].error_code, 0);
             for (password, works) in [("new", true), ("old", true), ("other", false)] {
@@ -244,7 +216,7 @@ fn rules_apply_to_open_connections_as_soon_as_they_change() {
                 listed.topics.iter().map(|topic| topic.name.as_ref().unwrap().to_string()).collect();
             assert_eq!(names, ["app.orders"]);
             assert_eq!(listed.topics[0].topic_authorized_operations, 1 << 4 | 1 << 8, "write and describe");
-            assert_eq!(alice.ask(12, &asks("hidden")).await.topics[0].error_code, denied);
+            assert_eq!(alice.ask(12, &metadata_of("hidden")).await.topics[0].error_code, denied);
             let read = alice.ask(11, &fetch("app.orders", 0, 0)).await;
             assert_eq!(read.responses[0].partitions[0].error_code, denied);
             // A rule that denies wins over the one that allows.

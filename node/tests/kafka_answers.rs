@@ -12,11 +12,10 @@
 //! The test compares whole responses, except for identifiers, addresses, times and the wording of messages.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets, files and wait")]
 
-use crate::common::wire::{Wire, batch, fetch, produce, text, topic};
+use crate::common::wire::{Wire, batch};
 use crate::common::{Node, cluster};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -30,12 +29,13 @@ use kafka_protocol::messages::offset_delete_request::{
 };
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::{Decodable, HeaderVersion, Request};
+use kafka_protocol::protocol::Request;
 use regex::Regex;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
+use strandline_kafka::requests::{create_topic, fetch, produce, text, topic_name};
 use strandline_record::{BatchBuilder, Compression, ProducerEpoch, ProducerId, ProducerStamp};
 
 /// Deliberate differences from Kafka: the label of the request, and the reason.
@@ -125,20 +125,16 @@ impl Conversation {
     }
 
     async fn quietly<Q: Request>(&mut self, version: i16, request: &Q) -> Option<Q::Response> {
-        self.wire.send(version, request).await;
-        let Some(mut bytes) = self.wire.frame().await else {
+        let response = self.wire.try_ask(version, request).await;
+        if response.is_none() {
             self.wire = Wire::introduced_to(&self.address).await;
-            return None;
-        };
-        ResponseHeader::decode(&mut bytes, Q::Response::header_version(version)).unwrap();
-        let response = Q::Response::decode(&mut bytes, version).unwrap();
-        assert_eq!(bytes.remaining(), 0, "the answer has bytes left over");
-        Some(response)
+        }
+        response
     }
 
     /// Creates a topic, and waits until its first partition has a leader.
     async fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
-        let created = self.quietly(7, &creates(name, partitions, 1, configs)).await.unwrap();
+        let created = self.quietly(7, &create_topic(name, partitions, 1, configs)).await.unwrap();
         assert_eq!(created.topics[0].error_code, 0, "{created:?}");
         for _ in 0..300 {
             let end = self.quietly(7, &offsets(name, 0, -1)).await.unwrap();
@@ -151,30 +147,18 @@ impl Conversation {
     }
 }
 
-fn creates(name: &str, partitions: i32, replicas: i16, configs: &[(&str, &str)]) -> CreateTopicsRequest {
-    let configs = configs.iter().map(|(key, value)| {
-        CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
-    });
-    let creatable = CreatableTopic::default()
-        .with_name(topic(name))
-        .with_num_partitions(partitions)
-        .with_replication_factor(replicas)
-        .with_configs(configs.collect());
-    CreateTopicsRequest::default().with_topics(vec![creatable]).with_timeout_ms(10_000)
-}
-
 fn offsets(name: &str, partition: i32, timestamp: i64) -> ListOffsetsRequest {
     let place = ListOffsetsPartition::default()
         .with_partition_index(partition)
         .with_timestamp(timestamp)
         .with_current_leader_epoch(-1);
-    let place = ListOffsetsTopic::default().with_name(topic(name)).with_partitions(vec![place]);
+    let place = ListOffsetsTopic::default().with_name(topic_name(name)).with_partitions(vec![place]);
     ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![place])
 }
 
 fn deletes(name: &str, partition: i32, offset: i64) -> DeleteRecordsRequest {
     let place = DeleteRecordsPartition::default().with_partition_index(partition).with_offset(offset);
-    let place = DeleteRecordsTopic::default().with_name(topic(name)).with_partitions(vec![place]);
+    let place = DeleteRecordsTopic::default().with_name(topic_name(name)).with_partitions(vec![place]);
     DeleteRecordsRequest::default().with_topics(vec![place]).with_timeout_ms(10_000)
 }
 
@@ -193,7 +177,7 @@ fn alters(name: &str, key: &str, operation: i8, value: Option<&str>) -> Incremen
 
 fn commits(group: &str, member: &str, generation: i32, name: &str, offset: i64) -> OffsetCommitRequest {
     let place = OffsetCommitRequestPartition::default().with_committed_offset(offset);
-    let place = OffsetCommitRequestTopic::default().with_name(topic(name)).with_partitions(vec![place]);
+    let place = OffsetCommitRequestTopic::default().with_name(topic_name(name)).with_partitions(vec![place]);
     OffsetCommitRequest::default()
         .with_group_id(GroupId(text(group)))
         .with_member_id(text(member))
@@ -202,7 +186,8 @@ fn commits(group: &str, member: &str, generation: i32, name: &str, offset: i64) 
 }
 
 fn committed(group: &str, name: &str) -> OffsetFetchRequest {
-    let place = OffsetFetchRequestTopics::default().with_name(topic(name)).with_partition_indexes(vec![0]);
+    let place =
+        OffsetFetchRequestTopics::default().with_name(topic_name(name)).with_partition_indexes(vec![0]);
     let group = OffsetFetchRequestGroup::default()
         .with_group_id(GroupId(text(group)))
         .with_member_epoch(-1)
@@ -249,32 +234,35 @@ fn idempotent(producer: i64, epoch: i16, sequence: i32) -> Bytes {
 
 async fn topics(client: &mut Conversation) {
     for (label, request) in [
-        ("create without partitions", creates("bad", 0, 1, &[])),
-        ("create with too many replicas", creates("bad", 1, 9, &[])),
-        ("create with a slash in the name", creates("a/b", 1, 1, &[])),
-        ("create with an unknown configuration", creates("bad", 1, 1, &[("no.such.key", "1")])),
-        ("create with a value that is no number", creates("bad", 1, 1, &[("retention.ms", "soon")])),
-        ("create with a negative segment size", creates("bad", 1, 1, &[("segment.bytes", "-5")])),
-        ("create with compression", creates("lz4", 1, 1, &[("compression.type", "lz4")])),
-        ("create with jitter", creates("jitter", 1, 1, &[("segment.jitter.ms", "100")])),
-        ("create with flush.messages", creates("flushing", 1, 1, &[("flush.messages", "5")])),
+        ("create without partitions", create_topic("bad", 0, 1, &[])),
+        ("create with too many replicas", create_topic("bad", 1, 9, &[])),
+        ("create with a slash in the name", create_topic("a/b", 1, 1, &[])),
+        ("create with an unknown configuration", create_topic("bad", 1, 1, &[("no.such.key", "1")])),
+        ("create with a value that is no number", create_topic("bad", 1, 1, &[("retention.ms", "soon")])),
+        ("create with a negative segment size", create_topic("bad", 1, 1, &[("segment.bytes", "-5")])),
+        ("create with compression", create_topic("lz4", 1, 1, &[("compression.type", "lz4")])),
+        ("create with jitter", create_topic("jitter", 1, 1, &[("segment.jitter.ms", "100")])),
+        ("create with flush.messages", create_topic("flushing", 1, 1, &[("flush.messages", "5")])),
         (
             "create with more in-sync replicas than replicas",
-            creates("isr", 1, 1, &[("min.insync.replicas", "3")]),
+            create_topic("isr", 1, 1, &[("min.insync.replicas", "3")]),
         ),
-        ("create with a limit of 200 bytes", creates("tiny", 1, 1, &[("max.message.bytes", "200")])),
-        ("create with compact and delete", creates("both", 1, 1, &[("cleanup.policy", "compact,delete")])),
+        ("create with a limit of 200 bytes", create_topic("tiny", 1, 1, &[("max.message.bytes", "200")])),
+        (
+            "create with compact and delete",
+            create_topic("both", 1, 1, &[("cleanup.policy", "compact,delete")]),
+        ),
     ] {
         let answer = client.quietly(7, &request).await.unwrap();
         let created = &answer.topics[0];
         client.note(label, &(created.error_code, created.num_partitions, created.replication_factor));
     }
-    let again = client.quietly(7, &creates("lz4", 1, 1, &[])).await.unwrap();
+    let again = client.quietly(7, &create_topic("lz4", 1, 1, &[])).await.unwrap();
     client.note("create what exists", &again.topics[0].error_code);
-    let only_tried = creates("tried", 1, 1, &[]).with_validate_only(true);
+    let only_tried = create_topic("tried", 1, 1, &[]).with_validate_only(true);
     let tried = client.quietly(7, &only_tried).await.unwrap();
     client.note("create, only to validate", &tried.topics[0].error_code);
-    let invalid = creates("a/b", 1, 1, &[]).with_validate_only(true);
+    let invalid = create_topic("a/b", 1, 1, &[]).with_validate_only(true);
     let refused = client.quietly(7, &invalid).await.unwrap();
     client.note("create with a slash in the name, only to validate", &refused.topics[0].error_code);
 
@@ -300,13 +288,15 @@ async fn topics(client: &mut Conversation) {
         ("add partitions to a topic that does not exist", "none", 3),
         ("add a partition", "t", 3),
     ] {
-        let grown =
-            CreatePartitionsTopic::default().with_name(topic(name)).with_count(count).with_assignments(None);
+        let grown = CreatePartitionsTopic::default()
+            .with_name(topic_name(name))
+            .with_count(count)
+            .with_assignments(None);
         let request = CreatePartitionsRequest::default().with_topics(vec![grown]).with_timeout_ms(10_000);
         client.ask(label, 3, &request).await;
     }
     let request =
-        DeleteTopicsRequest::default().with_topic_names(vec![topic("none")]).with_timeout_ms(10_000);
+        DeleteTopicsRequest::default().with_topic_names(vec![topic_name("none")]).with_timeout_ms(10_000);
     client.ask("delete a topic that does not exist", 5, &request).await;
 }
 
@@ -442,7 +432,7 @@ async fn descriptions(client: &mut Conversation) {
         .with_permission_type(1);
     client.ask("describe access rules without an authorizer", 3, &acls).await;
     let named = |name: &str| {
-        let named = metadata_request::MetadataRequestTopic::default().with_name(Some(topic(name)));
+        let named = metadata_request::MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         MetadataRequest::default().with_topics(Some(vec![named])).with_allow_auto_topic_creation(false)
     };
     for (label, name) in [("metadata of a topic", "d"), ("metadata of a topic that does not exist", "none")] {
@@ -516,7 +506,7 @@ async fn groups(client: &mut Conversation) {
         .await;
     client.ask("commit without a member id to a group with members", 8, &commits("j", "", -1, "r", 1)).await;
     let place = OffsetDeleteRequestTopic::default()
-        .with_name(topic("r"))
+        .with_name(topic_name("r"))
         .with_partitions(vec![OffsetDeleteRequestPartition::default()]);
     let forget = OffsetDeleteRequest::default().with_group_id(group.clone()).with_topics(vec![place]);
     client.ask("delete an offset of a group with members", 0, &forget).await;

@@ -2,12 +2,9 @@
 //! protocol.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::wire::{Wire, text, topic};
+use crate::common::wire::Wire;
 use crate::common::{Node, cluster};
-use crate::secured::{
-    ALLOW, GROUP, LITERAL, PREFIXED, READ, TOPIC, add_rules, admin, log_in, on_a_secured_node, rule,
-    set_password,
-};
+use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
@@ -21,6 +18,8 @@ use kafka_protocol::messages::offset_delete_request::{
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
+use strandline_kafka::acl::{ALLOW, GROUP, LITERAL, PREFIXED, READ, TOPIC, rule};
+use strandline_kafka::requests::{text, topic_name};
 use strandline_wire::assign::{Assignment, Subscription};
 
 fn on_one_node(test: impl AsyncFnOnce(&Node)) {
@@ -40,7 +39,7 @@ fn join(member: &str) -> ConsumerGroupHeartbeatRequest {
         .with_member_id(text(member))
         .with_member_epoch(0)
         .with_rebalance_timeout_ms(10_000)
-        .with_subscribed_topic_names(Some(vec![topic("t")]))
+        .with_subscribed_topic_names(Some(vec![topic_name("t")]))
         .with_topic_partitions(Some(vec![]))
 }
 
@@ -55,7 +54,7 @@ fn beat(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
 fn commit(member: &str, epoch: i32) -> OffsetCommitRequest {
     let place =
         OffsetCommitRequestPartition::default().with_committed_offset(3).with_committed_leader_epoch(-1);
-    let places = OffsetCommitRequestTopic::default().with_name(topic("t")).with_partitions(vec![place]);
+    let places = OffsetCommitRequestTopic::default().with_name(topic_name("t")).with_partitions(vec![place]);
     OffsetCommitRequest::default()
         .with_group_id(group())
         .with_member_id(text(member))
@@ -133,7 +132,7 @@ fn members_receive_and_hand_over_partitions_commit_and_leave() {
         assert_eq!((described[0].group_epoch, described[0].assignment_epoch), (2, 2));
         let members: Vec<_> = described[0].members.iter().map(|m| (&*m.member_id, m.member_epoch)).collect();
         assert_eq!(members, [("m1", 2), ("m2", 2)]);
-        assert_eq!(&*described[0].members[0].assignment.topic_partitions[0].topic_name, &topic("t"));
+        assert_eq!(&*described[0].members[0].assignment.topic_partitions[0].topic_name, &topic_name("t"));
         assert_eq!(described[1].error_code, GroupIdNotFound.code());
         let listed = wire.ask(5, &ListGroupsRequest::default()).await.groups;
         assert_eq!((&*listed[0].group_type, &*listed[0].group_state), ("consumer", "Stable"));
@@ -142,7 +141,7 @@ fn members_receive_and_hand_over_partitions_commit_and_leave() {
         wire.create_topic("u", 1, &[]).await;
         let of = |name| {
             let partition = OffsetDeleteRequestPartition::default().with_partition_index(0);
-            OffsetDeleteRequestTopic::default().with_name(topic(name)).with_partitions(vec![partition])
+            OffsetDeleteRequestTopic::default().with_name(topic_name(name)).with_partitions(vec![partition])
         };
         let delete =
             OffsetDeleteRequest::default().with_group_id(group()).with_topics(vec![of("t"), of("u")]);

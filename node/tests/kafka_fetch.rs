@@ -1,13 +1,14 @@
 //! Conversations with the Kafka listener about Fetch.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::wire::{Wire, asks, batch, built, fetch, produce, topic};
+use crate::common::wire::{Wire, batch, built};
 use crate::kafka::on_one_node;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::fetch_request::ForgottenTopic;
 use kafka_protocol::messages::*;
 use std::time::Instant;
+use strandline_kafka::requests::{fetch, metadata_of, produce, topic_name};
 use strandline_record::{BatchBuilder, BatchHeader, Compression, DecodeLimits, decode_batch};
 
 #[test]
@@ -30,8 +31,8 @@ fn a_fetch_returns_whole_batches_and_the_first_one_whatever_its_size() {
         for version in [4, 11, 12, 16] {
             let mut request = fetch("t", 1, 3);
             if version >= 13 {
-                request.topics[0].topic_id = wire.ask(12, &asks("t")).await.topics[0].topic_id;
-                request.topics[0].topic = topic("");
+                request.topics[0].topic_id = wire.ask(12, &metadata_of("t")).await.topics[0].topic_id;
+                request.topics[0].topic = topic_name("");
             }
             let fetched = wire.ask(version, &request).await;
             assert_eq!(fetched.responses[0].partitions[0].records, Some(Bytes::new()), "version {version}");
@@ -129,7 +130,7 @@ fn a_fetch_session_returns_only_changes_and_has_its_own_errors() {
         let news = wire.ask(12, &next(2)).await;
         assert_eq!((news.responses.len(), news.responses[0].partitions[0].partition_index), (1, 1));
         // Partition 1 was forgotten explicitly, so it does not occur any more.
-        let forget = ForgottenTopic::default().with_topic(topic("t")).with_partitions(vec![1]);
+        let forget = ForgottenTopic::default().with_topic(topic_name("t")).with_partitions(vec![1]);
         let forgotten = wire.ask(12, &next(3).with_forgotten_topics_data(vec![forget])).await;
         assert_eq!(forgotten.responses.len(), 0);
 

@@ -1,7 +1,7 @@
 //! Groups, offsets and administration over the Kafka listener, also together with gRPC.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::wire::{Wire, batch, produce, text, topic};
+use crate::common::wire::{Wire, batch};
 use crate::common::{Node, client, cluster};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
@@ -17,6 +17,7 @@ use kafka_protocol::messages::offset_fetch_request::{
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
+use strandline_kafka::requests::{produce, text, topic_name};
 use strandline_wire::v1;
 
 fn on_one_node(test: impl AsyncFnOnce(&Node)) {
@@ -46,7 +47,7 @@ fn commit(member: &str, generation: i32, name: &str, offset: i64) -> OffsetCommi
         .with_committed_offset(offset)
         .with_committed_leader_epoch(-1)
         .with_committed_metadata(Some(text("a note")));
-    let places = OffsetCommitRequestTopic::default().with_name(topic(name)).with_partitions(vec![place]);
+    let places = OffsetCommitRequestTopic::default().with_name(topic_name(name)).with_partitions(vec![place]);
     OffsetCommitRequest::default()
         .with_group_id(group("g"))
         .with_member_id(text(member))
@@ -142,13 +143,13 @@ fn offsets_committed_over_one_protocol_are_visible_over_the_other() {
         };
         assert_eq!(sdk.offset_commit(request).await.unwrap().into_inner().error, None);
         let named =
-            OffsetFetchRequestTopic::default().with_name(topic("t")).with_partition_indexes(vec![0, 7]);
+            OffsetFetchRequestTopic::default().with_name(topic_name("t")).with_partition_indexes(vec![0, 7]);
         let request = OffsetFetchRequest::default().with_group_id(group("g")).with_topics(Some(vec![named]));
         let fetched = wire.ask(5, &request).await.topics[0].partitions.clone();
         assert_eq!((fetched[0].committed_offset, fetched[0].metadata.as_deref()), (2, Some("another")));
         assert_eq!((fetched[1].committed_offset, fetched[1].error_code), (-1, 0), "nothing there");
         let topics =
-            OffsetFetchRequestTopics::default().with_name(topic("t")).with_partition_indexes(vec![0]);
+            OffsetFetchRequestTopics::default().with_name(topic_name("t")).with_partition_indexes(vec![0]);
         let one =
             OffsetFetchRequestGroup::default().with_group_id(group("g")).with_topics(Some(vec![topics]));
         let everything = OffsetFetchRequestGroup::default().with_group_id(group("g")).with_topics(None);
@@ -238,7 +239,7 @@ fn topics_have_the_defaults_and_key_names_of_kafka() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         let creatable = CreatableTopic::default()
-            .with_name(topic("t"))
+            .with_name(topic_name("t"))
             .with_num_partitions(-1)
             .with_replication_factor(-1);
         let create =
@@ -249,13 +250,15 @@ fn topics_have_the_defaults_and_key_names_of_kafka() {
         let retention = defaults.iter().find(|c| &*c.name == "retention.ms").unwrap();
         assert_eq!((retention.value.as_deref(), retention.config_source), (Some("604800000"), 5));
         assert_eq!(wire.ask(7, &create).await.topics[0].error_code, TopicAlreadyExists.code());
-        let too_many = creatable.clone().with_name(topic("u")).with_replication_factor(3);
+        let too_many = creatable.clone().with_name(topic_name("u")).with_replication_factor(3);
         let create = CreateTopicsRequest::default().with_topics(vec![too_many]).with_timeout_ms(1000);
         assert_eq!(wire.ask(7, &create).await.topics[0].error_code, InvalidReplicationFactor.code());
         assert_eq!(wire.create_topic("v", 1, &[("no.such.key", "1")]).await, InvalidConfig.code());
         assert_eq!(wire.create_topic("bad name", 1, &[]).await, InvalidTopicException.code());
-        let twice = CreateTopicsRequest::default()
-            .with_topics(vec![creatable.clone().with_name(topic("w")), creatable.with_name(topic("w"))]);
+        let twice = CreateTopicsRequest::default().with_topics(vec![
+            creatable.clone().with_name(topic_name("w")),
+            creatable.with_name(topic_name("w")),
+        ]);
         let twice = wire.ask(7, &twice).await.topics;
         assert_eq!((twice.len(), twice[0].error_code), (1, InvalidRequest.code()));
 

@@ -3,7 +3,7 @@
 
 use crate::common;
 use crate::common::cluster;
-use crate::common::wire::{Wire, asks, batch, fetch, produce, text, topic};
+use crate::common::wire::{Wire, batch};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
@@ -14,12 +14,13 @@ use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::*;
 use std::time::{Duration, Instant};
+use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 use strandline_record::BatchHeader;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn partition(wire: &mut Wire) -> MetadataResponsePartition {
-    wire.ask(12, &asks("t")).await.topics[0].partitions[0].clone()
+    wire.ask(12, &metadata_of("t")).await.topics[0].partitions[0].clone()
 }
 
 /// Repeats the request until the partition meets the condition.
@@ -49,7 +50,7 @@ fn kafkas_tools_can_move_replicas_and_choose_leaders() {
 
         let move_to = |replicas: Option<Vec<BrokerId>>| {
             let of = ReassignablePartition::default().with_replicas(replicas);
-            let of = ReassignableTopic::default().with_name(topic("t")).with_partitions(vec![of]);
+            let of = ReassignableTopic::default().with_name(topic_name("t")).with_partitions(vec![of]);
             AlterPartitionReassignmentsRequest::default().with_timeout_ms(10_000).with_topics(vec![of])
         };
         let idle = wire.ask(0, &move_to(None)).await.responses[0].partitions[0].error_code;
@@ -69,7 +70,7 @@ fn kafkas_tools_can_move_replicas_and_choose_leaders() {
         assert!(wire.ask(0, &ongoing).await.topics.is_empty());
 
         let elect = |partition| {
-            let of = TopicPartitions::default().with_topic(topic("t")).with_partitions(vec![partition]);
+            let of = TopicPartitions::default().with_topic(topic_name("t")).with_partitions(vec![partition]);
             ElectLeadersRequest::default().with_topic_partitions(Some(vec![of])).with_timeout_ms(10_000)
         };
         // The preferred replica may lead already, or may still have to catch up.
@@ -102,7 +103,7 @@ fn a_consumer_is_referred_to_a_follower_in_its_rack_and_reads_from_it() {
         common::client(&nodes[0], 3).await;
         let mut any = Wire::introduced(&nodes[0]).await;
         assert_eq!(any.create_topic("t", 1, &[]).await, 0);
-        let partition = any.ask(12, &asks("t")).await.topics[0].partitions[0].clone();
+        let partition = any.ask(12, &metadata_of("t")).await.topics[0].partitions[0].clone();
         assert_eq!(partition.replica_nodes.len(), 3);
         let leader = partition.leader_id.0 as usize - 1;
         let follower = (leader + 1) % 3;
@@ -136,7 +137,7 @@ fn a_consumer_is_referred_to_a_follower_in_its_rack_and_reads_from_it() {
         }
         assert_eq!(BatchHeader::parse(&records).unwrap().next_offset().get(), 2);
         // Kafka's tools ask every replica for its producers.
-        let of = TopicRequest::default().with_name(topic("t")).with_partition_indexes(vec![0]);
+        let of = TopicRequest::default().with_name(topic_name("t")).with_partition_indexes(vec![0]);
         let producers = following.ask(0, &DescribeProducersRequest::default().with_topics(vec![of])).await;
         assert_eq!(producers.topics[0].partitions[0].error_code, 0);
         // A waiting fetch on the follower returns when the leader's high watermark passes new records.

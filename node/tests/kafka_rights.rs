@@ -1,14 +1,13 @@
 //! Every request of the Kafka listener, once without rights and once with them.
 
-use crate::common::wire::{Wire, asks, batch, fetch, produce, text, topic};
-use crate::secured::{
-    ALLOW, ANY, CLUSTER, GROUP, LITERAL, READ, TOPIC, add_rules, admin, log_in, on_a_secured_node, rule,
-    set_password,
-};
+use crate::common::wire::{Wire, batch};
+use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::*;
+use strandline_kafka::acl::{ALLOW, ANY, CLUSTER, GROUP, LITERAL, READ, TOPIC, rule};
+use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 
 /// Asks for something with the request of this key. Returns the error codes in the answer, and how much it
 /// lists.
@@ -38,14 +37,15 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
         ApiKey::Fetch => one(wire.ask(11, &fetch("t", 0, 0)).await.responses[0].partitions[0].error_code),
         ApiKey::ListOffsets => {
             let place = ListOffsetsPartition::default().with_timestamp(-1);
-            let of = ListOffsetsTopic::default().with_name(topic("t")).with_partitions(vec![place]);
+            let of = ListOffsetsTopic::default().with_name(topic_name("t")).with_partitions(vec![place]);
             let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![of]);
             one(wire.ask(6, &request).await.topics[0].partitions[0].error_code)
         }
-        ApiKey::Metadata => one(wire.ask(12, &asks("t")).await.topics[0].error_code),
+        ApiKey::Metadata => one(wire.ask(12, &metadata_of("t")).await.topics[0].error_code),
         ApiKey::OffsetCommit => {
             let place = OffsetCommitRequestPartition::default().with_committed_offset(0);
-            let of = OffsetCommitRequestTopic::default().with_name(topic("t")).with_partitions(vec![place]);
+            let of =
+                OffsetCommitRequestTopic::default().with_name(topic_name("t")).with_partitions(vec![place]);
             let request = OffsetCommitRequest::default().with_group_id(group()).with_topics(vec![of]);
             one(wire.ask(8, &request.with_generation_id_or_member_epoch(-1)).await.topics[0].partitions[0]
                 .error_code)
@@ -79,12 +79,12 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
         }
         ApiKey::CreateTopics => one(wire.create_topic("new", 1, &[]).await),
         ApiKey::DeleteTopics => {
-            let request = DeleteTopicsRequest::default().with_topic_names(vec![topic("new")]);
+            let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name("new")]);
             one(wire.ask(5, &request.with_timeout_ms(5000)).await.responses[0].error_code)
         }
         ApiKey::DeleteRecords => {
             let place = DeleteRecordsPartition::default().with_offset(0);
-            let of = DeleteRecordsTopic::default().with_name(topic("t")).with_partitions(vec![place]);
+            let of = DeleteRecordsTopic::default().with_name(topic_name("t")).with_partitions(vec![place]);
             let request = DeleteRecordsRequest::default().with_topics(vec![of]);
             one(wire.ask(2, &request).await.topics[0].partitions[0].error_code)
         }
@@ -96,7 +96,7 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
                 .error_code)
         }
         ApiKey::OffsetForLeaderEpoch => {
-            let of = OffsetForLeaderTopic::default().with_topic(topic("t"));
+            let of = OffsetForLeaderTopic::default().with_topic(topic_name("t"));
             let of = of.with_partitions(vec![OffsetForLeaderPartition::default()]);
             let request =
                 OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![of]);
@@ -144,8 +144,10 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             one(wire.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).await.error_code)
         }
         ApiKey::CreatePartitions => {
-            let of =
-                CreatePartitionsTopic::default().with_name(topic("t")).with_count(2).with_assignments(None);
+            let of = CreatePartitionsTopic::default()
+                .with_name(topic_name("t"))
+                .with_count(2)
+                .with_assignments(None);
             let request = CreatePartitionsRequest::default().with_topics(vec![of]).with_timeout_ms(5000);
             one(wire.ask(3, &request).await.results[0].error_code)
         }
@@ -187,7 +189,7 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
         }
         ApiKey::DescribeQuorum => {
             use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
-            let of = TopicData::default().with_topic_name(topic("__cluster_metadata"));
+            let of = TopicData::default().with_topic_name(topic_name("__cluster_metadata"));
             let of = of.with_partitions(vec![PartitionData::default()]);
             one(wire.ask(1, &DescribeQuorumRequest::default().with_topics(vec![of])).await.error_code)
         }
@@ -198,7 +200,7 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             (vec![answer.error_code], answer.cluster_authorized_operations as usize)
         }
         ApiKey::DescribeProducers => {
-            let of = ProducersOf::default().with_name(topic("t")).with_partition_indexes(vec![0]);
+            let of = ProducersOf::default().with_name(topic_name("t")).with_partition_indexes(vec![0]);
             let request = DescribeProducersRequest::default().with_topics(vec![of]);
             one(wire.ask(0, &request).await.topics[0].partitions[0].error_code)
         }
@@ -224,7 +226,7 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
         }
         ApiKey::DescribeTopicPartitions => {
             let request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(10);
-            let request = request.with_topics(vec![TopicRequest::default().with_name(topic("t"))]);
+            let request = request.with_topics(vec![TopicRequest::default().with_name(topic_name("t"))]);
             one(wire.ask(0, &request.with_cursor(None)).await.topics[0].error_code)
         }
         other => panic!("{other:?} is served, and this test does not try it"),

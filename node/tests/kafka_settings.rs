@@ -1,13 +1,14 @@
 //! Settings of running brokers, changed by Kafka clients.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::wire::{Wire, text};
+use crate::common::wire::Wire;
 use crate::common::{self, cluster};
 use kafka_protocol::error::ResponseError::InvalidConfig;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use std::time::{Duration, Instant};
+use strandline_kafka::requests::text;
 
 const COPY: &str = "replica.copy.bytes.per.second";
 const BROKER: i8 = 4;

@@ -1,7 +1,7 @@
 //! Answers that Kafka's administration tools show, compare or compute with.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::wire::{Wire, text, topic};
+use crate::common::wire::Wire;
 use crate::common::{self, cluster};
 use crate::kafka::on_one_node;
 use kafka_protocol::error::ResponseError::*;
@@ -11,6 +11,7 @@ use kafka_protocol::messages::describe_configs_response::DescribeConfigsResource
 use kafka_protocol::messages::describe_quorum_response::{PartitionData, ReplicaState};
 use kafka_protocol::messages::*;
 use std::time::{Duration, Instant};
+use strandline_kafka::requests::{text, topic_name};
 
 /// Resource types.
 const TOPIC: i8 = 2;
@@ -88,7 +89,7 @@ fn a_topic_accepts_the_newest_keys_of_kafka_and_names_the_brokers_keys_as_synony
         assert_eq!(value(&configs, "message.timestamp.after.max.ms").0, i64::MAX.to_string());
 
         // Scripts search the output of kafka-topics for Kafka's words.
-        let again = CreatableTopic::default().with_name(topic("t"));
+        let again = CreatableTopic::default().with_name(topic_name("t"));
         let again = again.with_num_partitions(-1).with_replication_factor(-1);
         let refused =
             wire.ask(7, &CreateTopicsRequest::default().with_topics(vec![again])).await.topics.remove(0);
@@ -102,7 +103,7 @@ fn a_topic_accepts_the_newest_keys_of_kafka_and_names_the_brokers_keys_as_synony
 /// Repeats DescribeQuorum until the answer meets the condition. No answer may give a voter a negative lag.
 async fn quorum(wire: &mut Wire, is_so: impl Fn(&PartitionData) -> bool) -> PartitionData {
     use describe_quorum_request::{PartitionData as Asked, TopicData};
-    let of = TopicData::default().with_topic_name(topic("__cluster_metadata"));
+    let of = TopicData::default().with_topic_name(topic_name("__cluster_metadata"));
     let request =
         DescribeQuorumRequest::default().with_topics(vec![of.with_partitions(vec![Asked::default()])]);
     let deadline = Instant::now() + Duration::from_secs(60);

@@ -1,17 +1,17 @@
 //! Quotas of users through gRPC. The account is the one that Kafka clients have, too.
 #![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
-use crate::common::wire::{Wire, asks, batch, produce, text};
+use crate::common::wire::{Wire, batch};
 use crate::common::{Node, client, cluster};
-use crate::secured::{
-    ALLOW, LITERAL, READ, TOPIC, WRITE, add_rules, admin, log_in, on_a_secured_node, rule, set_password,
-};
+use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kafka_protocol::messages::AlterClientQuotasRequest;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use std::time::{Duration, Instant};
+use strandline_kafka::acl::{ALLOW, LITERAL, READ, TOPIC, WRITE, rule};
+use strandline_kafka::requests::{metadata_of, produce, text};
 use strandline_wire::v1::access_client::AccessClient;
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
@@ -61,7 +61,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
             let mut admin = admin(node).await;
             assert_eq!(admin.create_topic("t", 1, &[]).await, 0);
             admin.produce_until_taken(9, &produce("t", 0, -1, batch(&["first"]))).await;
-            let topic_id = admin.ask(12, &asks("t")).await.topics[0].topic_id;
+            let topic_id = admin.ask(12, &metadata_of("t")).await.topics[0].topic_id;
             let topic_id = Bytes::copy_from_slice(topic_id.as_bytes());
             for user in ["alice", "bob"] {
                 set_password(&mut admin, user, "x").await;

@@ -1,7 +1,7 @@
 //! Topics that refuse records whose schema id is wrong.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::wire::{Wire, asks, produce, text};
+use crate::common::wire::Wire;
 use crate::common::{self, Node, cluster};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
@@ -11,6 +11,7 @@ use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use std::time::{Duration, Instant};
+use strandline_kafka::requests::{metadata_of, produce, text};
 use strandline_record::{BatchBuilder, Compression, ProducerEpoch, ProducerId, ProducerStamp, RecordHeader};
 use strandline_wire::v1;
 use strandline_wire::v1::registry_client::RegistryClient;
@@ -155,7 +156,7 @@ async fn wrong_records_are_named_and_nothing_of_their_batch_is_stored(user: &mut
 
 async fn the_grpc_front_refuses_them_too(user: &mut User, node: &Node) {
     let id = user.register("t-value", "Value").await.id;
-    let topic_id = user.wire.ask(12, &asks("t")).await.topics[0].topic_id;
+    let topic_id = user.wire.ask(12, &metadata_of("t")).await.topics[0].topic_id;
     let topic_id = Bytes::copy_from_slice(topic_id.as_bytes());
     let partitions = [UNKNOWN_ID, id].map(|id| v1::ProducePartition {
         topic_id: topic_id.clone(),
@@ -248,7 +249,8 @@ fn without_a_majority_an_unknown_id_is_postponed_and_later_batches_do_not_overta
         let mut user = User::of(&nodes[0], 3).await;
         let gone = user.register("t-value", "Gone").await.id;
         user.create("t", &[VALUES]).await;
-        let leader = user.wire.ask(12, &asks("t")).await.topics[0].partitions[0].leader_id.0 as usize - 1;
+        let leader =
+            user.wire.ask(12, &metadata_of("t")).await.topics[0].partitions[0].leader_id.0 as usize - 1;
         let mut user = User::of(&nodes[leader], 3).await;
         assert!(user.accepts("t", earlier(0, gone)).await);
         user.delete("t-value", false).await;

@@ -4,6 +4,7 @@
 //! and random numbers come from the caller and time comes from tokio, so the simulation controls all of them.
 //! The caller also finds leaders and retries.
 
+pub mod acl;
 mod connection;
 pub mod frame;
 pub mod requests;

@@ -4,13 +4,17 @@ use crate::requests::text;
 use crate::{Connection, RequestError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use std::num::NonZeroU32;
 use std::time::Duration;
-pub use strandline_client::scram::{Keys, ScramMechanism};
+use strandline_client::scram::Keys;
+pub use strandline_client::scram::ScramMechanism;
 
 /// Maximum number of iterations that a broker may demand. They block the caller's thread.
 const ITERATIONS_MAX: u32 = 1_000_000;
+/// Iterations for a new password: the fewest that brokers accept.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
 /// A mechanism with its credentials.
 pub enum Login<'a> {
@@ -67,6 +71,21 @@ impl Scram<'_> {
         let (proof, verifier) = keys.sign(&format!("{},{challenge},{last}", self.first_message_bare()));
         Some((format!("{last},p={}", STANDARD.encode(proof)), format!("v={}", STANDARD.encode(verifier))))
     }
+}
+
+/// The part of `AlterUserScramCredentials` that sets a password.
+pub fn upsertion(
+    mechanism: ScramMechanism,
+    user: &str,
+    password: &str,
+    salt: &[u8],
+) -> ScramCredentialUpsertion {
+    ScramCredentialUpsertion::default()
+        .with_name(text(user))
+        .with_mechanism(if mechanism == ScramMechanism::ScramSha256 { 1 } else { 2 })
+        .with_iterations(ITERATIONS.get() as i32)
+        .with_salt(salt.to_vec().into())
+        .with_salted_password(Keys::derive(mechanism, password, salt, ITERATIONS).salted_password.into())
 }
 
 impl Connection {

@@ -1,17 +1,15 @@
-//! A Kafka client that sends exactly the requests that a test specifies.
+//! A Kafka connection on which a test controls each request and each byte.
 
 use super::Node;
-use bytes::{Buf, Bytes, BytesMut};
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use bytes::Bytes;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
-use kafka_protocol::messages::*;
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+use kafka_protocol::messages::{ApiVersionsRequest, ProduceRequest};
+use kafka_protocol::protocol::Request;
 use std::time::{Duration, Instant};
+use strandline_kafka::frame;
+use strandline_kafka::requests::{create_topic, text};
 use strandline_record::{BatchBuilder, Compression, ProducerEpoch, ProducerId, ProducerStamp};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 /// Longer than anything that a test waits for.
@@ -20,29 +18,6 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub struct Wire {
     pub stream: TcpStream,
     correlation: i32,
-}
-
-pub fn text(string: &str) -> StrBytes {
-    StrBytes::from_string(string.to_owned())
-}
-
-pub fn topic(name: &str) -> TopicName {
-    TopicName(text(name))
-}
-
-/// Encodes a request as a frame with its length.
-pub fn frame<Q: Request>(correlation: i32, version: i16, request: &Q) -> Bytes {
-    let mut body = BytesMut::new();
-    let header = RequestHeader::default()
-        .with_request_api_key(Q::KEY)
-        .with_request_api_version(version)
-        .with_correlation_id(correlation)
-        .with_client_id(Some(text("a-test")));
-    header.encode(&mut body, Q::header_version(version)).unwrap();
-    request.encode(&mut body, version).unwrap();
-    let mut framed = BytesMut::from(&(body.len() as u32).to_be_bytes()[..]);
-    framed.extend_from_slice(&body);
-    framed.freeze()
 }
 
 impl Wire {
@@ -80,48 +55,34 @@ impl Wire {
 
     pub async fn send<Q: Request>(&mut self, version: i16, request: &Q) -> i32 {
         self.correlation += 1;
-        self.stream.write_all(&frame(self.correlation, version, request)).await.unwrap();
+        let frame = frame::encode(self.correlation, version, &text("a-test"), request).unwrap();
+        self.stream.write_all(&frame).await.unwrap();
         self.correlation
     }
 
     /// Receives a whole frame, without its length. Returns `None` if the connection is closed.
     pub async fn frame(&mut self) -> Option<Bytes> {
-        let read = async {
-            let length = self.stream.read_u32().await.ok()?;
-            let mut bytes = vec![0; length as usize];
-            self.stream.read_exact(&mut bytes).await.ok()?;
-            Some(Bytes::from(bytes))
-        };
-        tokio::time::timeout(DEADLINE, read).await.expect("an answer in time")
+        tokio::time::timeout(DEADLINE, frame::read(&mut self.stream)).await.expect("an answer in time")
     }
 
     pub async fn receive<Q: Request>(&mut self, version: i16) -> (i32, Q::Response) {
-        let mut bytes = self.frame().await.expect("an answer");
-        let header_version = Q::Response::header_version(version);
-        let header = ResponseHeader::decode(&mut bytes, header_version).unwrap();
-        let response = Q::Response::decode(&mut bytes, version).unwrap();
-        assert_eq!(bytes.remaining(), 0, "the answer has bytes left over");
-        (header.correlation_id, response)
+        frame::decode::<Q>(version, self.frame().await.expect("an answer")).unwrap()
+    }
+
+    /// Returns `None` if the connection ends without an answer.
+    pub async fn try_ask<Q: Request>(&mut self, version: i16, request: &Q) -> Option<Q::Response> {
+        let sent = self.send(version, request).await;
+        let (correlation, response) = frame::decode::<Q>(version, self.frame().await?).unwrap();
+        assert_eq!(correlation, sent, "answers come in the order of the requests");
+        Some(response)
     }
 
     pub async fn ask<Q: Request>(&mut self, version: i16, request: &Q) -> Q::Response {
-        let sent = self.send(version, request).await;
-        let (correlation, response) = self.receive::<Q>(version).await;
-        assert_eq!(correlation, sent, "answers come in the order of the requests");
-        response
+        self.try_ask(version, request).await.expect("an answer")
     }
 
     pub async fn create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
-        let configs = configs.iter().map(|(key, value)| {
-            CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
-        });
-        let creatable = CreatableTopic::default()
-            .with_name(topic(name))
-            .with_num_partitions(partitions)
-            .with_replication_factor(-1)
-            .with_configs(configs.collect());
-        let request = CreateTopicsRequest::default().with_topics(vec![creatable]).with_timeout_ms(10_000);
-        self.ask(7, &request).await.topics[0].error_code
+        self.ask(7, &create_topic(name, partitions, -1, configs)).await.topics[0].error_code
     }
 
     /// Repeats the request until the partition has a leader that accepts records.
@@ -144,12 +105,6 @@ impl Wire {
     }
 }
 
-/// Request for the metadata of one topic.
-pub fn asks(name: &str) -> MetadataRequest {
-    let named = MetadataRequestTopic::default().with_name(Some(topic(name)));
-    MetadataRequest::default().with_topics(Some(vec![named]))
-}
-
 /// Builds a batch with these values.
 pub fn batch(values: &[&str]) -> Bytes {
     built(Compression::None, None, values)
@@ -166,24 +121,4 @@ pub fn built(codec: Compression, producer: Option<(i64, i16, i32)>, values: &[&s
         builder.append(1_000 + i as i64, Some(b"key"), Some(value.as_bytes()), &[]);
     }
     builder.build()
-}
-
-pub fn produce(name: &str, partition: i32, acks: i16, records: Bytes) -> ProduceRequest {
-    let data = PartitionProduceData::default().with_index(partition).with_records(Some(records));
-    let topic_data = TopicProduceData::default().with_name(topic(name)).with_partition_data(vec![data]);
-    ProduceRequest::default().with_acks(acks).with_timeout_ms(10_000).with_topic_data(vec![topic_data])
-}
-
-/// Request for a single partition, without a session.
-pub fn fetch(name: &str, partition: i32, offset: i64) -> FetchRequest {
-    let place = FetchPartition::default()
-        .with_partition(partition)
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(1 << 20);
-    FetchRequest::default()
-        .with_max_wait_ms(0)
-        .with_min_bytes(1)
-        .with_max_bytes(1 << 20)
-        .with_session_epoch(-1)
-        .with_topics(vec![FetchTopic::default().with_topic(topic(name)).with_partitions(vec![place])])
 }

@@ -1,11 +1,12 @@
 //! Rights on subjects: by rules of their own, by topics, and behind a gateway.
 
 use super::*;
-use crate::secured::{ADMIN, ANY, admin, on_a_secured_node, set_password};
+use crate::secured::{ADMIN, admin, on_a_secured_node, set_password};
 use AclOperation::{Alter, AlterConfigs, ClusterAction, Delete, Describe, DescribeConfigs, Read, Write};
 use AclPermission::{Allow, Deny};
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{DeleteAclsRequest, DescribeAclsRequest};
+use strandline_kafka::acl::ANY;
 use strandline_node::config::{NodeConfig, TopicRights};
 use strandline_wire::v1::access_client::AccessClient;
 

@@ -15,6 +15,15 @@ use std::sync::Arc;
 /// Code that a client runs from each start on.
 pub type ClientSoftware = Arc<dyn Fn(ClientWorld) -> LocalBoxFuture<'static, ()>>;
 
+/// Boxes the code of a client.
+pub fn software(code: impl AsyncFn(ClientWorld) + 'static) -> ClientSoftware {
+    let code = Arc::new(code);
+    Arc::new(move |world| {
+        let code = code.clone();
+        Box::pin(async move { code(world).await })
+    })
+}
+
 /// User and password of a client.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Login {

@@ -12,7 +12,7 @@ mod faults;
 mod node;
 mod recorder;
 
-pub use client::{ClientHost, ClientSoftware, ClientWorld, Login};
+pub use client::{ClientHost, ClientSoftware, ClientWorld, Login, software};
 pub use faults::CrashPoint;
 pub use node::{NodeHost, NodeState};
 pub use recorder::Recorder;

@@ -109,8 +109,14 @@ impl Global {
     }
 
     /// Returns a client of the cluster at `--bootstrap`, with the login and encryption that the options ask
-    /// for. Asks for a missing password if there is a terminal, at the first call.
+    /// for.
     pub fn client(&self) -> Result<ClientBuilder, Failure> {
+        Ok(Client::builder().settings(&self.client_settings()?)?.bootstrap(self.bootstrap.as_str()))
+    }
+
+    /// Returns the settings for login and encryption. Asks for a missing password if there is a terminal, at
+    /// the first call.
+    pub fn client_settings(&self) -> Result<Settings, Failure> {
         let mut settings = self.login.settings()?;
         let has = |name| settings.get(name).is_some();
         let has_token = has("STRANDLINE_TOKEN") || has("STRANDLINE_TOKEN_FILE");
@@ -127,7 +133,7 @@ impl Global {
             })?;
             settings.set("STRANDLINE_PASSWORD", password)?;
         }
-        Ok(Client::builder().settings(&settings)?.bootstrap(self.bootstrap.as_str()))
+        Ok(settings)
     }
 }
 

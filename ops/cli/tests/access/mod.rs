@@ -279,6 +279,17 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
 }
 
 #[test]
+fn the_load_generator_logs_in_at_the_kafka_listener() {
+    let cluster = Secured::start();
+    let brokers = format!("127.0.0.1:{}", cluster.kafka);
+    let load =
+        ["bench", "load", "--via", "kafka", "--brokers", &brokers, "--rate", "50", "--duration", "500ms"];
+    cluster.add_user("alice", "secret");
+    cluster.admin(&load);
+    cluster.refuses("alice", "wrong", &load, 6, &["login refused"]);
+}
+
+#[test]
 fn removing_a_user_opens_no_topic_to_everybody() {
     let cluster = Secured::start_with(|_| vec!["--allow-everyone-if-no-acl-found=true".to_owned()]);
     for user in ["alice", "bob"] {

@@ -109,14 +109,14 @@ async fn each_right_allows_the_same_through_every_listener() {
         admin.add_acls(&rules).await.expect("they are valid");
 
         let client = cluster.client(&user, "x").connect().await.expect("the password is right");
-        let mut wire = doors::kafka_login(&cluster, &user, "x").await;
+        let wire = doors::kafka_login(&cluster, &user, "x").await;
         for (operation, needed) in NEEDS {
             let is_allowed = includes(right, needed) && (on_everything || is_on_cluster(operation));
             let http =
                 |gateway: &str| tokio::task::block_in_place(|| doors::http(gateway, &user, "x", operation));
             for (door, outcome) in [
                 ("gRPC", doors::grpc(&client, operation).await),
-                ("Kafka", doors::kafka(&mut wire, operation).await),
+                ("Kafka", doors::kafka(&wire, operation).await),
                 ("HTTP", http(&cluster.http())),
                 ("a separate gateway", http(&alone.address)),
             ] {

@@ -157,10 +157,10 @@ async fn a_password_in_the_address_of_the_keys_is_neither_logged_nor_described()
     });
     wait_for("the warning", LIMIT, || cluster.log().contains("cannot read the keys for tokens"));
     assert!(!cluster.log().contains("hunter2"), "{}", cluster.log());
-    let mut wire = doors::kafka_login(&cluster, "admin", ADMIN_PASSWORD).await;
+    let wire = doors::kafka_login(&cluster, "admin", ADMIN_PASSWORD).await;
     let broker = DescribeConfigsResource::default().with_resource_type(4).with_resource_name("1".into());
     let request =
         DescribeConfigsRequest::default().with_resources(vec![broker.with_configuration_keys(None)]);
-    let described = format!("{:?}", wire.ask(4, &request).await);
+    let described = format!("{:?}", wire.call(4, &request, doors::DEADLINE).await.expect("an answer"));
     assert!(described.contains("jwks.endpoint.url") && !described.contains("hunter2"), "{described}");
 }

@@ -8,40 +8,26 @@ use super::directory::{Directory, GuestChange, password};
 use super::{Common, GUEST, administrator, ordinary_client};
 use crate::history::{AccessRule, AccessSetting, EventKind, Outcome, Right, Session};
 use crate::seeds::Seed;
-use crate::workload::kafka::{Connection, RequestError, salted_password};
+use crate::workload::kafka::open;
 use crate::workload::{Signal, outcome_of};
 use crate::world::{ClientWorld, Login};
-use bytes::Bytes;
-use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{AlterUserScramCredentialsRequest, CreateAclsRequest, DeleteAclsRequest};
-use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::protocol::Request;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use std::num::NonZeroU32;
 use std::time::Duration;
 use strandline_client::{AclFilter, AclOperation, AclResource, AclRule, Client};
+use strandline_kafka::acl::{
+    ALL, ALLOW, CLUSTER, CLUSTER_ACTION, DENY, GROUP, LITERAL, PREFIXED, READ, TOPIC, WRITE, rule,
+};
+use strandline_kafka::sasl::{ScramMechanism, upsertion};
+use strandline_kafka::{Connection, RequestError};
 
-/// Fewest iterations that the cluster accepts.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
-const SCRAM_SHA_256: i8 = 1;
 /// Deadline of a change. A node waits a shorter time for the cluster to agree.
 const DEADLINE: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_millis(200);
-
-/// Kafka's numbers for resource types, patterns, operations and permissions.
-const TOPIC: i8 = 2;
-const GROUP: i8 = 3;
-const CLUSTER: i8 = 4;
-const LITERAL: i8 = 3;
-const PREFIXED: i8 = 4;
-const ALL: i8 = 2;
-const READ: i8 = 3;
-const WRITE: i8 = 4;
-const CLUSTER_ACTION: i8 = 9;
-const DENY: i8 = 2;
-const ALLOW: i8 = 3;
 
 /// Sends Kafka's administrative requests.
 struct KafkaAdmin {
@@ -73,7 +59,7 @@ impl KafkaAdmin {
             Some(connection) => connection,
             None => {
                 let address = &self.addresses[self.rng.random_range(0..self.addresses.len())];
-                match Connection::open(&self.world, address).await {
+                match open(&self.world, address).await {
                     Ok(connection) => connection,
                     Err(error) => return Outcome::Failed(error.to_string()),
                 }
@@ -96,16 +82,7 @@ impl KafkaAdmin {
     async fn set_password(&mut self, login: &Login) -> Outcome<()> {
         // The same password always gets the same credential, so setting it again changes nothing.
         let salt: [u8; 16] = Seed::new(0).fork(&login.user).fork(&login.password).rng().random();
-        let credential = ScramCredentialUpsertion::default()
-            .with_name(text(&login.user))
-            .with_mechanism(SCRAM_SHA_256)
-            .with_iterations(ITERATIONS.get() as i32)
-            .with_salt(Bytes::copy_from_slice(&salt))
-            .with_salted_password(Bytes::copy_from_slice(&salted_password(
-                &login.password,
-                &salt,
-                ITERATIONS,
-            )));
+        let credential = upsertion(ScramMechanism::ScramSha256, &login.user, &login.password, &salt);
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
         self.change(0, &request, |answer| answer.results.first().map_or(-1, |user| user.error_code)).await
     }
@@ -139,21 +116,6 @@ impl KafkaAdmin {
     }
 }
 
-fn text(string: &str) -> StrBytes {
-    StrBytes::from_string(string.to_owned())
-}
-
-fn rule(user: &str, resource: i8, name: &str, pattern: i8, operation: i8, permission: i8) -> AclCreation {
-    AclCreation::default()
-        .with_resource_type(resource)
-        .with_resource_name(text(name))
-        .with_resource_pattern_type(pattern)
-        .with_principal(text(&format!("User:{user}")))
-        .with_host(text("*"))
-        .with_operation(operation)
-        .with_permission_type(permission)
-}
-
 /// The rule as Kafka's request has it. A guest's number decides how its rules name the topic.
 fn guest_rule(user: &str, topic: &str, AccessRule { right, allows }: AccessRule) -> AclCreation {
     let number: usize = user.strip_prefix(GUEST).and_then(|number| number.parse().ok()).unwrap_or(0);
@@ -163,7 +125,7 @@ fn guest_rule(user: &str, topic: &str, AccessRule { right, allows }: AccessRule)
         _ => (&topic[..2], PREFIXED),
     };
     let operation = if right == Right::Read { READ } else { WRITE };
-    rule(user, TOPIC, name, pattern, operation, if allows { ALLOW } else { DENY })
+    rule(user, TOPIC, pattern, name, operation, if allows { ALLOW } else { DENY })
 }
 
 /// Adds the administrator and the user of the ordinary clients.
@@ -177,7 +139,7 @@ pub async fn add_fixed_users(world: ClientWorld, kafka_bootstrap: &str) {
         // A gateway with a login of its own asks the cluster about the rights of its callers.
         [(TOPIC, "*", ALL), (GROUP, "*", ALL), (CLUSTER, "kafka-cluster", CLUSTER_ACTION)]
     {
-        let rule = rule(&user, resource, name, LITERAL, operation, ALLOW);
+        let rule = rule(&user, resource, LITERAL, name, operation, ALLOW);
         until_done(&world, async || admin.add_rule(rule.clone()).await).await;
     }
 }

@@ -5,16 +5,12 @@
 
 use super::{Addresses, Common};
 use crate::history::{Acks, Admission, EventKind, Outcome, Right, Session, Tp};
-use crate::workload::kafka::{Connection, RequestError};
+use crate::workload::kafka::open;
 use crate::workload::produce::value_of;
 use crate::workload::{Signal, outcome_of};
 use crate::world::{ClientWorld, Login};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::TopicAuthorizationFailed;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{BrokerId, FetchRequest, ProduceRequest, TopicName};
-use kafka_protocol::protocol::StrBytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::VecDeque;
@@ -23,6 +19,8 @@ use strandline_client::{
     AutoOffsetReset, Client, Consumer, Error, ErrorCode, ErrorKind, OffsetSpec, Producer, Record,
     TopicPartition,
 };
+use strandline_kafka::requests::{self, produced};
+use strandline_kafka::{Connection, RequestError};
 
 /// Most SDK clients that a visitor keeps, one for each guest and password.
 const SDK_CLIENTS: usize = 3;
@@ -197,7 +195,7 @@ impl Visitor {
                 let addresses: Vec<&str> = self.bootstrap.kafka.split(',').collect();
                 let address = addresses[self.rng.random_range(0..addresses.len())];
                 let world = self.world.logged_in_as(guest.login.clone());
-                match Connection::open(&world, address).await {
+                match open(&world, address).await {
                     Ok(connection) => (KafkaClient { guest, connection }, request),
                     Err(RequestError::LoginRefused(why)) => {
                         return self.answer(request, Admission::LoginRefused(why));
@@ -235,27 +233,15 @@ fn refusal(error: &Error) -> Admission {
 
 /// Returns the error code for the partition.
 async fn fetch(connection: &Connection, tp: &Tp) -> Result<Option<i16>, RequestError> {
-    let partition = FetchPartition::default().with_partition(tp.partition).with_partition_max_bytes(1);
-    let topic = FetchTopic::default().with_topic(name(tp)).with_partitions(vec![partition]);
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_bytes(1)
-        // No fetch session.
-        .with_session_epoch(-1)
-        .with_topics(vec![topic]);
+    let mut request = requests::fetch(&tp.topic, tp.partition, 0).with_min_bytes(0).with_max_bytes(1);
+    request.topics[0].partitions[0].partition_max_bytes = 1;
     let answer = connection.call(12, &request, KAFKA_DEADLINE).await?;
     Ok(answer.responses.first().and_then(|topic| Some(topic.partitions.first()?.error_code)))
 }
 
 /// Sends a produce request without records, which is refused after the check of the rights.
 async fn produce_nothing(connection: &Connection, tp: &Tp) -> Result<Option<i16>, RequestError> {
-    let partition = PartitionProduceData::default().with_index(tp.partition).with_records(Some(Bytes::new()));
-    let topic = TopicProduceData::default().with_name(name(tp)).with_partition_data(vec![partition]);
-    let request = ProduceRequest::default().with_acks(1).with_timeout_ms(1_000).with_topic_data(vec![topic]);
+    let request = requests::produce(&tp.topic, tp.partition, 1, Bytes::new()).with_timeout_ms(1_000);
     let answer = connection.call(9, &request, KAFKA_DEADLINE).await?;
-    Ok(answer.responses.first().and_then(|topic| Some(topic.partition_responses.first()?.error_code)))
-}
-
-fn name(tp: &Tp) -> TopicName {
-    TopicName(StrBytes::from_string(tp.topic.to_string()))
+    Ok(produced(&answer).map(|partition| partition.error_code))
 }

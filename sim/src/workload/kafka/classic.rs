@@ -2,7 +2,6 @@
 //! leading member, sends heartbeats, and gives up all partitions at every rebalance.
 
 use super::KafkaMember;
-use super::cluster::text;
 use super::member::Member;
 use crate::history::Tp;
 use crate::workload::Signal;
@@ -20,6 +19,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use strandline_kafka::requests::text;
 use tokio::time::Instant;
 
 const SESSION: Duration = Duration::from_secs(6);

@@ -4,13 +4,12 @@
 //! The known leader epoch of a partition never decreases, whatever an outdated broker answers. Metadata is
 //! refreshed in the background, one request at a time.
 
-use super::wire::{Connection, RequestError};
 use crate::history::Tp;
 use crate::world::ClientWorld;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
-use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use kafka_protocol::protocol::Request;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::cell::{Cell, RefCell};
@@ -18,19 +17,50 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_kafka::requests::topic_name;
+use strandline_kafka::sasl::ScramMechanism::ScramSha256;
+use strandline_kafka::sasl::{Login, Scram};
+use strandline_kafka::{Connection, RequestError};
+use tokio::time::timeout;
 use uuid::Uuid;
 
+/// Time limit for connecting, and for the first response.
+const OPENING: Duration = Duration::from_secs(2);
+/// Deadline of each step of a login.
+const LOGIN: Duration = Duration::from_secs(5);
 /// Deadline of metadata requests, which brokers answer without waiting.
 const METADATA: Duration = Duration::from_secs(2);
 /// Shortest time between two metadata requests.
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub fn text(string: &str) -> StrBytes {
-    StrBytes::from_string(string.to_owned())
-}
-
-pub fn topic_name(name: &str) -> TopicName {
-    TopicName(text(name))
+/// Connects and sends `ApiVersions`. If the client has a login, it logs in with a mechanism that follows from
+/// the seed and the user.
+///
+/// # Errors
+/// [`RequestError::LoginRefused`], otherwise [`RequestError::NotSent`].
+pub async fn open(world: &ClientWorld, address: &str) -> Result<Connection, RequestError> {
+    let not_sent = |why: String| RequestError::NotSent(format!("{address}: {why}"));
+    let io = match timeout(OPENING, world.net.clone().connect(address.to_owned())).await {
+        Ok(io) => io.map_err(|error| not_sent(error.to_string()))?,
+        Err(_) => return Err(not_sent("it does not open".to_owned())),
+    };
+    let connection = Connection::new(io, &world.name, tokio::task::spawn_local);
+    connection
+        .negotiate("strandline-sim", "1", OPENING)
+        .await
+        .map_err(|error| not_sent(error.to_string()))?;
+    let Some(crate::world::Login { user, password }) = &world.login else { return Ok(connection) };
+    let mut rng = world.seed.fork("sasl").fork(user).rng();
+    let (is_scram, nonce) = (rng.random_bool(0.5), format!("{:016x}", rng.random::<u64>()));
+    let login = match is_scram {
+        true => Login::Scram(Scram { mechanism: ScramSha256, user, password, nonce: &nonce }),
+        false => Login::Plain { user, password },
+    };
+    match connection.log_in(&login, LOGIN).await {
+        Ok(()) => Ok(connection),
+        Err(RequestError::LoginRefused(why)) => Err(RequestError::LoginRefused(format!("{address}: {why}"))),
+        Err(error) => Err(not_sent(error.to_string())),
+    }
 }
 
 /// Whether Kafka's clients retry after this error code.
@@ -146,7 +176,7 @@ impl Cluster {
     /// Returns a live connection, opening one if necessary.
     ///
     /// # Errors
-    /// As [`Connection::open`].
+    /// As [`open`].
     pub async fn connect(&self, address: &str, purpose: Purpose) -> Result<Rc<Connection>, RequestError> {
         let slot = self.slots.borrow_mut().entry((address.to_owned(), purpose)).or_default().clone();
         let mut slot = slot.lock().await;
@@ -154,7 +184,7 @@ impl Cluster {
             return Ok(connection.clone());
         }
         *slot = None;
-        let connection = Rc::new(Connection::open(&self.world, address).await?);
+        let connection = Rc::new(open(&self.world, address).await?);
         *slot = Some(connection.clone());
         Ok(connection)
     }
@@ -162,11 +192,16 @@ impl Cluster {
     /// Returns a live connection to this broker.
     ///
     /// # Errors
-    /// As [`Connection::open`], or the broker is unknown.
+    /// As [`open`], or the broker is unknown.
     pub async fn broker(&self, id: i32, purpose: Purpose) -> Result<Rc<Connection>, RequestError> {
         let address = self.known.borrow().brokers.get(&id).cloned();
         let address = address.ok_or_else(|| RequestError::NotSent(format!("broker {id} is unknown")))?;
         self.connect(&address, purpose).await
+    }
+
+    /// Returns a live connection to the leader of a partition, if there is one.
+    pub async fn leader_connection(&self, tp: &Tp) -> Option<Rc<Connection>> {
+        self.broker(self.leader(tp)?.broker?, Purpose::Data).await.ok()
     }
 
     /// Sends a request to the known brokers in random order until one answers.

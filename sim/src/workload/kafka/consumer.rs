@@ -3,7 +3,6 @@
 //! reports that with the next heartbeat.
 
 use super::KafkaMember;
-use super::cluster::{text, topic_name};
 use super::member::Member;
 use crate::history::{EventKind, Tp};
 use crate::workload::Signal;
@@ -15,6 +14,7 @@ use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeart
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use strandline_kafka::requests::{text, topic_name};
 use tokio::time::Instant;
 use uuid::Uuid;
 

@@ -4,19 +4,19 @@
 //! A response counts for a partition only if its position has not changed since the request. Every partition
 //! is fetched again after any response.
 
-use super::cluster::{Cluster, Leader, Purpose, is_retriable, topic_name};
+use super::cluster::{Cluster, Leader, Purpose, is_retriable};
 use super::records::{self, Read};
 use super::session::{FetchDelta, FetchSession, Wanted};
-use super::wire::RequestError;
 use crate::history::{EventKind, Session, Tp};
 use kafka_protocol::error::ResponseError::OffsetOutOfRange;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
+use strandline_kafka::RequestError;
+use strandline_kafka::requests::{text, topic_name};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -355,7 +355,7 @@ fn request(version: i16, rack: &str, said: FetchDelta) -> FetchRequest {
         .with_session_epoch(said.session_epoch)
         .with_topics(topics.collect())
         .with_forgotten_topics_data(gone.collect())
-        .with_rack_id(StrBytes::from_string(rack.to_owned()))
+        .with_rack_id(text(rack))
 }
 
 #[cfg(test)]

@@ -6,21 +6,20 @@
 //! refuses everything would pass otherwise. Each batch has an invented producer id of its own, or none.
 
 use super::batch::{Batch, Entry, Identity, SendResult};
-use super::cluster::{Cluster, Purpose, topic_name};
+use super::cluster::Cluster;
 use super::encode::{HeaderField, RecordField, WrongField};
 use super::records;
-use super::wire::RequestError;
 use crate::history::{Acks, EventKind, Outcome, Tp};
 use crate::workload::Signal;
 use crate::workload::produce::value_of;
 use crate::world::ClientWorld;
 use kafka_protocol::error::ResponseError::{CorruptMessage, InvalidRecord};
-use kafka_protocol::messages::ProduceRequest;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::time::Duration;
+use strandline_kafka::RequestError;
+use strandline_kafka::requests::{self, produced};
 use strandline_record::Compression;
 use tokio::time::Instant;
 
@@ -53,12 +52,7 @@ pub async fn produce(world: ClientWorld, plan: KafkaInvalidProducer, stop: Signa
     let session = world.recorder.new_session();
     while !stop.is_set() {
         let tp = Tp::new(plan.topic.as_str(), rng.random_range(0..plan.partitions));
-        let leader = cluster.leader(&tp).and_then(|leader| leader.broker);
-        let connection = match leader {
-            Some(broker) => cluster.broker(broker, Purpose::Data).await.ok(),
-            None => None,
-        };
-        let Some(connection) = connection else {
+        let Some(connection) = cluster.leader_connection(&tp).await else {
             cluster.refresh_soon();
             tokio::time::sleep(RETRY).await;
             continue;
@@ -76,19 +70,12 @@ pub async fn produce(world: ClientWorld, plan: KafkaInvalidProducer, stop: Signa
             world.recorder.record(&world.name, sent);
         }
         let records = batch.bytes_with(compression, wrong_field);
-        let data = PartitionProduceData::default().with_index(tp.partition).with_records(Some(records));
-        let topic = TopicProduceData::default().with_name(topic_name(&plan.topic));
-        let request = ProduceRequest::default()
-            .with_acks(-1)
-            .with_timeout_ms(TIMEOUT.as_millis() as i32)
-            .with_topic_data(vec![topic.with_partition_data(vec![data])]);
+        let request = requests::produce(&plan.topic, tp.partition, -1, records)
+            .with_timeout_ms(TIMEOUT.as_millis() as i32);
         let answer = match connection.call(VERSION, &request, DEADLINE).await {
-            Ok(answer) => {
-                let of_topic = answer.responses.first().and_then(|topic| topic.partition_responses.first());
-                of_topic
-                    .map(|partition| (partition.error_code, partition.base_offset))
-                    .ok_or(SendResult::MaybeAppended)
-            }
+            Ok(answer) => produced(&answer)
+                .map(|partition| (partition.error_code, partition.base_offset))
+                .ok_or(SendResult::MaybeAppended),
             Err(RequestError::NotSent(_)) => Err(SendResult::NotAppended),
             Err(_) => Err(SendResult::MaybeAppended),
         };

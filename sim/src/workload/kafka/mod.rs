@@ -1,5 +1,5 @@
-//! Clients of the Kafka listener. They use a small client written for the simulation, because no existing one
-//! runs on a simulated network. Their events go into the same history as those of SDK clients.
+//! Clients of the Kafka listener. They are built on `strandline-kafka`, because no existing client runs on a
+//! simulated network. Their events go into the same history as those of SDK clients.
 //!
 //! ```text
 //!   produce, invalid_producer    read    classic, consumer (members)
@@ -7,7 +7,7 @@
 //!      batch, encode              fetch    offsets
 //!            │                    session     │
 //!            └───────────┬──────────┴─────────┘
-//!                     cluster ─▶ wire (sasl) ─▶ the simulated network
+//!                     cluster ─▶ strandline-kafka ─▶ the simulated network
 //! ```
 //!
 //! The client follows Kafka's own rules for retries and unknown outcomes, and believes responses as a Java
@@ -26,20 +26,15 @@ mod offsets;
 mod produce;
 mod read;
 mod records;
-mod sasl;
 mod session;
-mod wire;
 
+pub(super) use cluster::open;
 pub use invalid_producer::{INVALID_PRODUCER, KafkaInvalidProducer};
 pub use produce::KafkaProducer;
 pub use read::KafkaReader;
-pub(super) use sasl::salted_password;
-pub(super) use wire::{Connection, RequestError};
 
 use super::Signal;
-use crate::world::{ClientSoftware, ClientWorld};
-use futures::future::LocalBoxFuture;
-use std::sync::Arc;
+use crate::world::{ClientSoftware, software};
 use std::time::Duration;
 
 /// Prefix of the host names of all Kafka clients.
@@ -86,17 +81,15 @@ impl KafkaUser {
 
     /// Code that its process runs.
     pub fn software(self, stop: Signal) -> ClientSoftware {
-        Arc::new(move |world: ClientWorld| {
-            let (user, stop) = (self.clone(), stop.clone());
-            Box::pin(async move {
-                match user {
-                    KafkaUser::Producer(plan) => produce::produce(world, plan, stop).await,
-                    KafkaUser::InvalidProducer(plan) => invalid_producer::produce(world, plan, stop).await,
-                    KafkaUser::Reader(plan) => read::follow(world, plan, stop).await,
-                    KafkaUser::Classic(plan) => classic::run_member(world, plan, stop).await,
-                    KafkaUser::Consumer(plan) => consumer::run_member(world, plan, stop).await,
-                }
-            }) as LocalBoxFuture<'static, ()>
+        software(async move |world| {
+            let stop = stop.clone();
+            match self.clone() {
+                KafkaUser::Producer(plan) => produce::produce(world, plan, stop).await,
+                KafkaUser::InvalidProducer(plan) => invalid_producer::produce(world, plan, stop).await,
+                KafkaUser::Reader(plan) => read::follow(world, plan, stop).await,
+                KafkaUser::Classic(plan) => classic::run_member(world, plan, stop).await,
+                KafkaUser::Consumer(plan) => consumer::run_member(world, plan, stop).await,
+            }
         })
     }
 }

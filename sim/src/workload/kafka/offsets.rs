@@ -1,7 +1,6 @@
 //! Log start and end offsets, and committed offsets of a group.
 
-use super::cluster::{Cluster, Purpose, text, topic_name};
-use super::wire::{Connection, RequestError};
+use super::cluster::{Cluster, Purpose};
 use crate::history::{EventKind, Outcome, Session, Tp};
 use kafka_protocol::error::ResponseError::{
     CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedMemberEpoch, IllegalGeneration, NotCoordinator,
@@ -21,6 +20,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_kafka::requests::{text, topic_name};
+use strandline_kafka::{Connection, RequestError};
 
 const DEADLINE: Duration = Duration::from_secs(3);
 /// Kafka's special timestamps.

@@ -12,20 +12,20 @@
 //! may have been appended under the old epoch, because the broker would not recognize the duplicate.
 
 use super::batch::{Batch, Entry, Identity, SendResult};
-use super::cluster::{Cluster, Purpose, topic_name};
-use super::wire::RequestError;
+use super::cluster::Cluster;
 use crate::history::{Acks, Attempt, EventKind, Outcome, Session, Tp};
 use crate::workload::Signal;
 use crate::workload::produce::value_of;
 use crate::world::ClientWorld;
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::InitProducerIdRequest;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
-use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest};
 use rand::RngExt;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
+use strandline_kafka::RequestError;
+use strandline_kafka::requests::{self, produced};
 use strandline_record::Compression;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -40,8 +40,6 @@ const DELIVERY: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(6);
 const RETRY: Duration = Duration::from_millis(100);
-/// First version in which requests use topic ids instead of names.
-const TOPIC_IDS: i16 = 13;
 
 /// Behaviour of one producer.
 #[derive(Clone, Debug)]
@@ -247,27 +245,19 @@ impl Partition {
     /// Sends all batches of the window, one request each, and waits for the responses.
     async fn transmit(&self, window: &mut VecDeque<Batch>) -> Vec<SendResult> {
         let plan = &self.shared.plan;
-        let leader = self.shared.cluster.leader(&self.tp).and_then(|leader| leader.broker);
-        let connection = match leader {
-            Some(broker) => self.shared.cluster.broker(broker, Purpose::Data).await.ok(),
-            None => None,
+        let Some(connection) = self.shared.cluster.leader_connection(&self.tp).await else {
+            return vec![SendResult::NotAppended; window.len()];
         };
-        let Some(connection) = connection else { return vec![SendResult::NotAppended; window.len()] };
+        let acks = if plan.acks == Acks::All { -1 } else { 1 };
         let begun: Vec<_> = window
             .iter()
             .map(|batch| {
-                let records = batch.bytes(plan.compression);
-                let data =
-                    PartitionProduceData::default().with_index(self.tp.partition).with_records(Some(records));
-                let topic = TopicProduceData::default().with_partition_data(vec![data]);
-                let topic = match self.shared.cluster.topic_id(&plan.topic) {
-                    Some(id) if plan.version >= TOPIC_IDS => topic.with_topic_id(id),
-                    _ => topic.with_name(topic_name(&plan.topic)),
-                };
-                let request = ProduceRequest::default()
-                    .with_acks(if plan.acks == Acks::All { -1 } else { 1 })
-                    .with_timeout_ms(TIMEOUT.as_millis() as i32)
-                    .with_topic_data(vec![topic]);
+                let mut request =
+                    requests::produce(&plan.topic, self.tp.partition, acks, batch.bytes(plan.compression));
+                request.timeout_ms = TIMEOUT.as_millis() as i32;
+                // From version 13 on, the id is sent instead of the name.
+                request.topic_data[0].topic_id =
+                    self.shared.cluster.topic_id(&plan.topic).unwrap_or_default();
                 connection.begin(plan.version, &request, DEADLINE)
             })
             .collect();
@@ -275,9 +265,7 @@ impl Partition {
         for answer in begun {
             results.push(match answer.await {
                 Ok(answer) => {
-                    let partition =
-                        answer.responses.first().and_then(|topic| topic.partition_responses.first());
-                    partition.map_or(SendResult::MaybeAppended, |partition| self.answered(partition))
+                    produced(&answer).map_or(SendResult::MaybeAppended, |partition| self.answered(partition))
                 }
                 Err(RequestError::NotSent(_)) => SendResult::NotAppended,
                 Err(error) => {

@@ -5,13 +5,11 @@ use super::table::Operation;
 use crate::common::http;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -24,27 +22,20 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use strandline_client::{
     AclFilter, Admin, Client, ErrorCode, NewTopic, OffsetSpec, Quota, QuotaName, ReadOptions, Record, Result,
     TopicPartition,
 };
-use wire::{Wire, asks, batch, fetch, produce, text, topic};
+use strandline_kafka::Connection;
+use strandline_kafka::requests::{create_topic, fetch, metadata_of, produce, text, topic_name};
+use strandline_kafka::sasl::Login;
+use strandline_record::{BatchBuilder, Compression};
 
 mod http_rights;
 
-/// The Kafka client of the node's own tests.
-#[path = "../../../../../node/tests/common/wire.rs"]
-#[allow(dead_code, unused_imports, reason = "the node's tests use the rest")]
-mod wire;
-
-/// Name that this client has for a node.
-pub struct Node(String);
-
-impl Node {
-    fn kafka(&self) -> String {
-        self.0.clone()
-    }
-}
+/// Longer than any Kafka request takes.
+pub const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Topic and group that exist, and names of which nothing exists.
 pub const TOPIC: &str = "table";
@@ -121,13 +112,18 @@ pub async fn grpc(client: &Client, operation: Operation) -> Outcome {
 }
 
 /// A connection of a Kafka client that has logged in with SASL PLAIN.
-pub async fn kafka_login(cluster: &Secured, user: &str, password: &str) -> Wire {
-    let mut wire = Wire::introduced(&Node(format!("127.0.0.1:{}", cluster.kafka))).await;
-    let handshake = SaslHandshakeRequest::default().with_mechanism(text("PLAIN"));
-    assert_eq!(wire.ask(1, &handshake).await.error_code, 0);
-    let token = Bytes::from(format!("\0{user}\0{password}"));
-    let answer = wire.ask(2, &SaslAuthenticateRequest::default().with_auth_bytes(token)).await;
-    assert_eq!(answer.error_code, 0, "{user}: {:?}", answer.error_message);
+pub async fn kafka_login(cluster: &Secured, user: &str, password: &str) -> Connection {
+    let connect = async {
+        loop {
+            match strandline_client::tcp_connector()(format!("127.0.0.1:{}", cluster.kafka)).await {
+                Ok(io) => return io,
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    let io = tokio::time::timeout(DEADLINE, connect).await.expect("the node listens");
+    let wire = Connection::new(io, "a-test", tokio::spawn);
+    wire.log_in(&Login::Plain { user, password }, DEADLINE).await.expect(user);
     wire
 }
 
@@ -135,24 +131,29 @@ pub async fn kafka_login(cluster: &Secured, user: &str, password: &str) -> Wire 
 const DENIED: [&str; 3] = ["error_code: 29", "error_code: 30", "error_code: 31"];
 
 /// Sends a request. Each kind of response has its error codes elsewhere, so they are looked for in its text.
-async fn ask<Q: Request>(wire: &mut Wire, version: i16, request: &Q) -> Outcome
+async fn ask<Q: Request>(wire: &Connection, version: i16, request: &Q) -> Outcome
 where
     Q::Response: std::fmt::Debug,
 {
-    let response = format!("{:?}", wire.ask(version, request).await);
+    let response = format!("{:?}", wire.call(version, request, DEADLINE).await.expect("an answer"));
     let has = |code: &&str| [",", " "].iter().any(|end| response.contains(&format!("{code}{end}")));
     if DENIED.iter().any(has) { Outcome::Denied } else { Outcome::Served }
 }
 
 /// Tries an operation with a request of Kafka's protocol.
-pub async fn kafka(wire: &mut Wire, operation: Operation) -> Outcome {
+pub async fn kafka(wire: &Connection, operation: Operation) -> Outcome {
     use Operation::*;
     match operation {
-        Produce => ask(wire, 9, &produce(TOPIC, 0, -1, batch(&["x"]))).await,
+        Produce => {
+            let mut batch = BatchBuilder::new(Compression::None);
+            batch.append(1_000, None, Some(b"x"), &[]);
+            ask(wire, 9, &produce(TOPIC, 0, -1, batch.build())).await
+        }
         Fetch => ask(wire, 11, &fetch(TOPIC, 0, 0)).await,
         ListOffsets => {
             let partition = ListOffsetsPartition::default().with_timestamp(-1);
-            let named = ListOffsetsTopic::default().with_name(topic(TOPIC)).with_partitions(vec![partition]);
+            let named =
+                ListOffsetsTopic::default().with_name(topic_name(TOPIC)).with_partitions(vec![partition]);
             ask(
                 wire,
                 5,
@@ -162,24 +163,23 @@ pub async fn kafka(wire: &mut Wire, operation: Operation) -> Outcome {
         }
         DeleteRecords => {
             let partitions = vec![DeleteRecordsPartition::default()];
-            let named = DeleteRecordsTopic::default().with_name(topic(TOPIC)).with_partitions(partitions);
+            let named =
+                DeleteRecordsTopic::default().with_name(topic_name(TOPIC)).with_partitions(partitions);
             ask(wire, 2, &DeleteRecordsRequest::default().with_topics(vec![named])).await
         }
-        DescribeTopic => ask(wire, 9, &asks(TOPIC)).await,
+        DescribeTopic => ask(wire, 9, &metadata_of(TOPIC)).await,
         CreateTopic => {
-            let new = CreatableTopic::default().with_name(topic(NOTHING)).with_num_partitions(1);
-            let new = new.with_replication_factor(1);
-            let request = CreateTopicsRequest::default().with_topics(vec![new]).with_validate_only(true);
+            let request = create_topic(NOTHING, 1, 1, &[]).with_validate_only(true);
             // From version 5 on the answer has the configuration, which needs another right.
             ask(wire, 4, &request.with_timeout_ms(5_000)).await
         }
         DeleteTopic => {
-            let named = DeleteTopicState::default().with_name(Some(topic(NOTHING)));
+            let named = DeleteTopicState::default().with_name(Some(topic_name(NOTHING)));
             ask(wire, 6, &DeleteTopicsRequest::default().with_topics(vec![named]).with_timeout_ms(5_000))
                 .await
         }
         AddPartitions => {
-            let named = CreatePartitionsTopic::default().with_name(topic(TOPIC)).with_count(1);
+            let named = CreatePartitionsTopic::default().with_name(topic_name(TOPIC)).with_count(1);
             let request = CreatePartitionsRequest::default().with_topics(vec![named]).with_timeout_ms(5_000);
             ask(wire, 2, &request.with_validate_only(true)).await
         }
@@ -205,18 +205,19 @@ pub async fn kafka(wire: &mut Wire, operation: Operation) -> Outcome {
         CommitOffsets => {
             let partitions = vec![OffsetCommitRequestPartition::default()];
             let named =
-                OffsetCommitRequestTopic::default().with_name(topic(TOPIC)).with_partitions(partitions);
+                OffsetCommitRequestTopic::default().with_name(topic_name(TOPIC)).with_partitions(partitions);
             let request = OffsetCommitRequest::default().with_group_id(GroupId(text(GROUP)));
             ask(wire, 8, &request.with_generation_id_or_member_epoch(-1).with_topics(vec![named])).await
         }
         ElectLeader => {
-            let named = TopicPartitions::default().with_topic(topic(TOPIC)).with_partitions(vec![0]);
+            let named = TopicPartitions::default().with_topic(topic_name(TOPIC)).with_partitions(vec![0]);
             let request = ElectLeadersRequest::default().with_topic_partitions(Some(vec![named]));
             ask(wire, 2, &request.with_timeout_ms(5_000)).await
         }
         Reassign => {
             let partition = ReassignablePartition::default().with_replicas(None);
-            let named = ReassignableTopic::default().with_name(topic(TOPIC)).with_partitions(vec![partition]);
+            let named =
+                ReassignableTopic::default().with_name(topic_name(TOPIC)).with_partitions(vec![partition]);
             ask(wire, 0, &AlterPartitionReassignmentsRequest::default().with_topics(vec![named])).await
         }
         DescribeQuotas => ask(wire, 1, &DescribeClientQuotasRequest::default()).await,

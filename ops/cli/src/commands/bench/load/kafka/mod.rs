@@ -1,7 +1,7 @@
 //! Requests over Kafka's protocol: `Produce`, one batch of records each, straight to the leader of its partition.
 //!
 //! ```text
-//!  slot ─▶ partition (by key, or in turn) ─▶ its leader ─▶ one pipelined connection a node ([`wire`]) ─▶ answer
+//!  slot ─▶ partition (by key, or in turn) ─▶ its leader ─▶ one pipelined connection per node ─▶ answer
 //!            ▲                                  │ not the leader any more: metadata again, and once more
 //!            └──────────────────────────────────┘
 //! ```
@@ -11,26 +11,35 @@
 //! without a producer id could write it twice.
 
 mod requests;
-mod wire;
 
 use super::engine::Slot;
 use super::events::Events;
 use super::stats::Answer;
 use super::{LoadArgs, topic_args};
+use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use kafka_protocol::error::ResponseError;
-use requests::{create_topic, metadata, produce, produced, supported};
+use requests::{PRODUCE, create_topic, metadata, supported};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
-use strandline_client::Acks;
+use strandline_client::{Acks, Connector, Credentials, tcp_connector};
+use strandline_kafka::requests::{produce, produced};
+use strandline_kafka::sasl::ScramMechanism::ScramSha256;
+use strandline_kafka::sasl::{Login, Scram};
+use strandline_kafka::{Connection, RequestError};
 use strandline_record::partition_for_key;
+use tokio::io::BufReader;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use wire::{Wire, WireError};
 
 /// Pause before a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+const CLIENT_ID: &str = "strandline-bench";
+/// Deadline of each step with which a connection is opened.
+const OPENING: Duration = Duration::from_secs(5);
+const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// The nodes of a cluster and the leaders of a topic.
 #[derive(Debug, Default)]
@@ -46,12 +55,19 @@ struct Cluster {
     bootstrap: Vec<String>,
     topic: String,
     layout: RwLock<Arc<Layout>>,
-    /// Open connections by address. Locked while one is opened, so that each address gets only one.
-    wires: Mutex<BTreeMap<String, Arc<Wire>>>,
+    connector: Connector,
+    is_encrypted: bool,
+    credentials: Option<Credentials>,
+    /// Open connections by address.
+    connections: RwLock<BTreeMap<String, Arc<Connection>>>,
+    /// Locked while a connection is opened, so that each address gets only one.
+    opening: Mutex<()>,
     /// Time of the last request for the layout. Slots that wait for this lock share its answer.
     asked: Mutex<Instant>,
-    acks: Acks,
-    timeout: Duration,
+    acks: i16,
+    timeout_ms: i32,
+    /// Deadline of calls. The engine gives a request up before that, which leaves its connection open.
+    deadline: Duration,
     events: Events,
     batch: u64,
 }
@@ -65,31 +81,43 @@ pub struct KafkaSlot {
 /// Connects to the cluster, and creates the topic if it does not exist.
 ///
 /// # Errors
-/// No node answers, the versions do not match, or the topic cannot be created.
-pub async fn prepare(args: &LoadArgs, events: Events, limit: Duration) -> Result<Vec<KafkaSlot>, Failure> {
-    let topic = topic_args(args);
+/// No node answers, the login is refused, the versions do not match, or the topic cannot be created.
+pub async fn prepare(args: &LoadArgs, events: Events, global: &Global) -> Result<Vec<KafkaSlot>, Failure> {
+    let (topic, limit, settings) = (topic_args(args), global.timeout, global.client_settings()?);
+    let tls = settings.tls()?.map(|tls| tls.connector(tcp_connector())).transpose()?;
     let cluster = Arc::new(Cluster {
         bootstrap: args.brokers.clone(),
         topic: topic.topic.clone(),
         layout: RwLock::default(),
-        wires: Mutex::default(),
+        is_encrypted: tls.is_some(),
+        connector: tls.unwrap_or_else(tcp_connector),
+        credentials: settings.credentials()?,
+        connections: RwLock::default(),
+        opening: Mutex::default(),
         asked: Mutex::new(Instant::now()),
-        acks: args.acks,
-        timeout: limit,
+        acks: match args.acks {
+            Acks::All => -1,
+            Acks::Leader => 1,
+            Acks::None => 0,
+        },
+        timeout_ms: i32::try_from(limit.as_millis()).unwrap_or(i32::MAX),
+        deadline: limit.saturating_mul(2),
         events,
         batch: args.batch,
     });
     let refused = |why: String| Failure::new(Exit::Refused, why);
     let prepared = async {
-        let wire = cluster.any().await.map_err(|error| {
-            Failure::new(
+        let connection = cluster.any().await.map_err(|error| match error {
+            RequestError::LoginRefused(_) => refused(error.to_string()),
+            _ => Failure::new(
                 Exit::Unreachable,
                 format_args!("no Kafka listener answers at {}: {error}", args.brokers.join(",")),
             )
-            .hint("start a cluster with `strandline dev`, or name its Kafka listeners with --brokers HOST:9092,…")
+            .hint("start a cluster with `strandline dev`, or name its Kafka listeners with --brokers HOST:9092,…"),
         })?;
-        supported(&wire).await.map_err(refused)?;
-        create_topic(&wire, &topic).await.map_err(refused)?;
+        let versions = connection.negotiate(CLIENT_ID, env!("CARGO_PKG_VERSION"), cluster.deadline).await;
+        supported(&versions.map_err(|error| refused(error.to_string()))?).map_err(refused)?;
+        create_topic(&connection, &topic, cluster.deadline).await.map_err(refused)?;
         // A new topic's leaders are known a moment later.
         while !cluster.has_leaders() {
             if cluster.refresh().await.is_err() || !cluster.has_leaders() {
@@ -118,23 +146,55 @@ impl Cluster {
     }
 
     /// Returns the connection to an address, and opens one if none works.
-    async fn wire(&self, address: &str) -> Result<Arc<Wire>, WireError> {
-        let mut wires = self.wires.lock().await;
-        if let Some(wire) = wires.get(address).filter(|wire| wire.is_open()) {
-            return Ok(wire.clone());
+    async fn connection(&self, address: &str) -> Result<Arc<Connection>, RequestError> {
+        let known = || {
+            let connections = self.connections.read().unwrap_or_else(PoisonError::into_inner);
+            connections.get(address).filter(|connection| !connection.is_dead()).cloned()
+        };
+        if let Some(connection) = known() {
+            return Ok(connection);
         }
-        let wire = Arc::new(Wire::open(address).await?);
-        wires.insert(address.to_owned(), wire.clone());
-        Ok(wire)
+        let _opening = self.opening.lock().await;
+        if let Some(connection) = known() {
+            return Ok(connection);
+        }
+        let connection = Arc::new(self.open(address).await?);
+        let mut connections = self.connections.write().unwrap_or_else(PoisonError::into_inner);
+        connections.insert(address.to_owned(), connection.clone());
+        Ok(connection)
+    }
+
+    /// Connects and logs in.
+    async fn open(&self, address: &str) -> Result<Connection, RequestError> {
+        let io = timeout(OPENING, (self.connector)(address.to_owned())).await;
+        let io = io
+            .unwrap_or_else(|late| Err(late.into()))
+            .map_err(|error| RequestError::NotSent(error.to_string()))?;
+        let connection =
+            Connection::new(BufReader::with_capacity(READ_BUFFER_BYTES, io), CLIENT_ID, tokio::spawn);
+        let Some(credentials) = &self.credentials else { return Ok(connection) };
+        let password =
+            &credentials.secret().map_err(|error| RequestError::LoginRefused(error.to_string()))?;
+        #[allow(clippy::disallowed_methods, reason = "a nonce must be unpredictable")]
+        let nonce = &format!("{:032x}", rand::random::<u128>());
+        let login = match credentials.user() {
+            None => Login::Token(password),
+            // PLAIN works with either kind of stored credential, but sends the password itself.
+            Some(user) if self.is_encrypted => Login::Plain { user, password },
+            Some(user) => Login::Scram(Scram { mechanism: ScramSha256, user, password, nonce }),
+        };
+        connection.log_in(&login, OPENING).await?;
+        Ok(connection)
     }
 
     /// Returns a connection to any node that answers.
-    async fn any(&self) -> Result<Arc<Wire>, WireError> {
+    async fn any(&self) -> Result<Arc<Connection>, RequestError> {
         let layout = self.layout();
-        let mut last = WireError::Lost;
+        let mut last = RequestError::NotSent("no address is known".to_owned());
         for address in self.bootstrap.iter().chain(layout.nodes.values()) {
-            match self.wire(address).await {
-                Ok(wire) => return Ok(wire),
+            match self.connection(address).await {
+                Ok(connection) => return Ok(connection),
+                Err(error @ RequestError::LoginRefused(_)) => return Err(error),
                 Err(error) => last = error,
             }
         }
@@ -148,8 +208,8 @@ impl Cluster {
         if *asked > called {
             return Ok(());
         }
-        let wire = self.any().await.map_err(|error| error.to_string())?;
-        let layout = metadata(&wire, &self.topic).await?;
+        let connection = self.any().await.map_err(|error| error.to_string())?;
+        let layout = metadata(&connection, &self.topic, self.deadline).await?;
         *self.layout.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(layout);
         *asked = Instant::now();
         Ok(())
@@ -173,20 +233,25 @@ impl KafkaSlot {
             None => (n % partitions as u64) as usize,
         };
         let Some(address) = layout.nodes.get(&layout.leaders[partition]) else { return Attempt::Retry };
-        let Ok(wire) = cluster.wire(address).await else { return Attempt::Retry };
+        let Ok(connection) = cluster.connection(address).await else { return Attempt::Retry };
         let batch = requests::batch(&cluster.events, n, cluster.batch, key.as_deref(), document);
-        let request = produce(&cluster.topic, partition as i32, batch, cluster.acks, cluster.timeout);
-        let answer = if cluster.acks == Acks::None {
-            wire.send(&request).await.map(|()| None)
+        let request = produce(&cluster.topic, partition as i32, cluster.acks, batch)
+            .with_timeout_ms(cluster.timeout_ms);
+        let code = if cluster.acks == 0 {
+            connection.send(PRODUCE, &request, cluster.deadline).await.map(|()| Some(0))
         } else {
-            wire.call(&request).await.map(Some)
+            let answer = connection.call(PRODUCE, &request, cluster.deadline).await;
+            answer.map(|answer| produced(&answer).map(|partition| partition.error_code))
         };
-        match answer.map(|answer| answer.map_or(Ok(0), produced)) {
-            Err(WireError::NotSent) => Attempt::Retry,
-            Err(error) => Attempt::Done(Answer::Failed(error.to_string())),
-            Ok(Err(wrong)) => Attempt::Done(Answer::Failed(wrong)),
-            Ok(Ok(0)) => Attempt::Done(Answer::Acknowledged),
-            Ok(Ok(code)) => of_code(code),
+        // The report counts errors by their text, so it has no details.
+        let failed = |why: &str| Attempt::Done(Answer::Failed(why.to_owned()));
+        match code {
+            Ok(Some(0)) => Attempt::Done(Answer::Acknowledged),
+            Ok(Some(code)) => of_code(code),
+            Ok(None) => failed("the answer has no partition"),
+            Err(RequestError::NotSent(_)) => Attempt::Retry,
+            Err(RequestError::Malformed(_)) => failed("the answer cannot be decoded"),
+            Err(_) => failed("connection lost before the answer"),
         }
     }
 }
