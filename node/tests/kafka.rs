@@ -3,7 +3,7 @@
 
 use crate::common::strangers::request_frame;
 use crate::common::wire::{Wire, batch, built};
-use crate::common::{Node, cluster};
+use crate::common::{cluster, on_one_node, runtime};
 use bytes::{Buf, Bytes};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -20,13 +20,6 @@ use strandline_node::fuzzing::{SERVED, request_body};
 use strandline_record::{BatchHeader, Compression};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-
-pub fn on_one_node(test: impl AsyncFnOnce(&Node)) {
-    let mut nodes = cluster(1, 7);
-    nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(test(&nodes[0]));
-}
 
 #[test]
 fn an_unknown_version_of_api_versions_is_answered_in_version_0_and_the_connection_goes_on() {
@@ -135,8 +128,7 @@ fn idle_connections_are_closed_and_connections_per_address_are_limited() {
     nodes[0].config.connections_max_idle = std::time::Duration::from_secs(1);
     nodes[0].config.connections_max_per_ip = 2;
     nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    runtime().block_on(async {
         let (mut first, mut second) = (Wire::introduced(&nodes[0]).await, Wire::connect(&nodes[0]).await);
         let mut third = Wire::connect(&nodes[0]).await;
         assert!(third.frame().await.is_none(), "one too many");
@@ -153,8 +145,7 @@ fn idle_connections_are_closed_and_connections_per_address_are_limited() {
 fn a_node_that_is_still_starting_refuses_connections() {
     let mut nodes = cluster(3, 6);
     nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    runtime().block_on(async {
         let until = std::time::Instant::now() + std::time::Duration::from_secs(30);
         while TcpStream::connect(nodes[0].grpc()).await.is_err() {
             assert!(std::time::Instant::now() < until, "the node does not start");
@@ -174,8 +165,7 @@ fn a_missing_topic_is_created_if_node_and_client_allow_it() {
     nodes[0].config.auto_create_topics_enable = true;
     nodes[0].config.num_partitions = 3;
     nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    runtime().block_on(async {
         let mut wire = Wire::introduced(&nodes[0]).await;
         let consumer = metadata_of("made").with_allow_auto_topic_creation(false);
         let unknown = UnknownTopicOrPartition.code();

@@ -13,7 +13,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests use sockets, files and wait")]
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, cluster};
+use crate::common::{Node, cluster, runtime};
 use bytes::Bytes;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
@@ -537,7 +537,7 @@ async fn converse(address: &str) -> Vec<(String, String)> {
 
 #[test]
 fn responses_match_apache_kafka_except_for_listed_differences() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = runtime();
     if let Ok(address) = std::env::var("KAFKA_ANSWERS_FROM") {
         let answers = runtime.block_on(converse(&address));
         let lines = answers.iter().map(|(label, answer)| format!("{label}\n    {answer}\n"));

@@ -2,8 +2,8 @@
 //! protocol.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
+use crate::common::on_one_node;
 use crate::common::wire::Wire;
-use crate::common::{Node, cluster};
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
@@ -21,13 +21,6 @@ use kafka_protocol::messages::*;
 use strandline_kafka::acl::{ALLOW, GROUP, LITERAL, PREFIXED, READ, TOPIC, rule};
 use strandline_kafka::requests::{text, topic_name};
 use strandline_wire::assign::{Assignment, Subscription};
-
-fn on_one_node(test: impl AsyncFnOnce(&Node)) {
-    let mut nodes = cluster(1, 12);
-    nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(test(&nodes[0]));
-}
 
 fn group() -> GroupId {
     GroupId(text("g"))

@@ -1,8 +1,8 @@
 //! Conversations with the Kafka listener about Fetch.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
+use crate::common::on_one_node;
 use crate::common::wire::{Wire, batch, built};
-use crate::kafka::on_one_node;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::fetch_request::ForgottenTopic;

@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster};
+use crate::common::{client, cluster, on_one_node, runtime};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -19,13 +19,6 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
 use strandline_kafka::requests::{produce, text, topic_name};
 use strandline_wire::v1;
-
-fn on_one_node(test: impl AsyncFnOnce(&Node)) {
-    let mut nodes = cluster(1, 11);
-    nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(test(&nodes[0]));
-}
 
 fn group(name: &str) -> GroupId {
     GroupId(text(name))
@@ -172,8 +165,7 @@ fn a_topic_accepts_all_keys_of_kafka_and_falls_back_to_broker_defaults() {
     nodes[0].config.log_retention = None;
     nodes[0].config.log_flush_mode = strandline_node::config::FlushMode::Os;
     nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    runtime().block_on(async {
         let mut wire = Wire::introduced(&nodes[0]).await;
         // Some tools create topics for clusters of three nodes, but here only one replica can be in sync.
         let configs = [

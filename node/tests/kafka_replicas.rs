@@ -2,8 +2,8 @@
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common;
-use crate::common::cluster;
 use crate::common::wire::{Wire, batch};
+use crate::common::{cluster, runtime};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
@@ -40,8 +40,7 @@ async fn until(wire: &mut Wire, is_so: impl Fn(&MetadataResponsePartition) -> bo
 fn kafkas_tools_can_move_replicas_and_choose_leaders() {
     let mut nodes = cluster(3, 8);
     nodes.iter_mut().for_each(|node| node.start());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    runtime().block_on(async {
         common::client(&nodes[0], 3).await;
         let mut wire = Wire::introduced(&nodes[0]).await;
         assert_eq!(wire.create_topic("t", 1, &[]).await, 0);
@@ -98,8 +97,7 @@ fn a_consumer_is_referred_to_a_follower_in_its_rack_and_reads_from_it() {
         node.config.broker_rack = Some(rack.to_owned());
         node.start();
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    runtime().block_on(async {
         common::client(&nodes[0], 3).await;
         let mut any = Wire::introduced(&nodes[0]).await;
         assert_eq!(any.create_topic("t", 1, &[]).await, 0);

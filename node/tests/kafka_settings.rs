@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::Wire;
-use crate::common::{self, cluster};
+use crate::common::{self, cluster, runtime};
 use kafka_protocol::error::ResponseError::InvalidConfig;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -50,7 +50,7 @@ async fn until(wire: &mut Wire, value: &str, source: i8) {
 fn the_speed_of_copies_changes_without_a_restart_and_survives_one() {
     let mut nodes = cluster(1, 31);
     nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = runtime();
     let usual = runtime.block_on(async {
         common::client(&nodes[0], 1).await;
         let mut wire = Wire::introduced(&nodes[0]).await;

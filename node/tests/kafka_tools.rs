@@ -2,8 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::Wire;
-use crate::common::{self, cluster};
-use crate::kafka::on_one_node;
+use crate::common::{self, cluster, on_one_node, runtime};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -130,7 +129,7 @@ fn voter(quorum: &PartitionData, id: BrokerId) -> &ReplicaState {
 fn every_node_shows_a_dead_voter_of_the_metadata_as_behind() {
     let mut nodes = cluster(3, 12);
     nodes.iter_mut().for_each(|node| node.start());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = runtime();
     let dead = runtime.block_on(async {
         common::client(&nodes[0], 3).await;
         let is_caught_up = |voter: &ReplicaState| {

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests drive real sockets")]
 
 use crate::common::wire::batch;
-use crate::common::{client, cluster};
+use crate::common::{client, cluster, fetch_from};
 use strandline_wire::v1::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -149,12 +149,8 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
         let mut read = [0; PARTITIONS];
         while read != [BATCHES; PARTITIONS] {
             let partitions = read.iter().enumerate().map(|(partition, offset)| FetchPartition {
-                topic_id: topic_id.clone(),
-                partition: partition as i32,
-                offset: *offset as i64,
-                leader_epoch: -1,
-                last_fetched_epoch: -1,
                 max_bytes: 500 << 20,
+                ..fetch_from(&topic_id, partition as i32, *offset as i64)
             });
             let request =
                 FetchRequest { max_bytes: 500 << 20, partitions: partitions.collect(), ..Default::default() };

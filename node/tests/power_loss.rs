@@ -3,7 +3,7 @@
 //! replicas agree.
 #![allow(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
-use crate::common::{Node, client, cluster};
+use crate::common::{Node, client, cluster, fetch_from};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -92,14 +92,7 @@ async fn read(nodes: &[Node], topic: &TopicInfo, partition: i32) -> BTreeMap<i64
     let until = Instant::now() + Duration::from_secs(30);
     loop {
         assert!(Instant::now() < until, "partition {partition} could not be read on from {next}: {last:?}");
-        let wanted = FetchPartition {
-            topic_id: topic.topic_id.clone(),
-            partition,
-            leader_epoch: -1,
-            offset: next,
-            last_fetched_epoch: -1,
-            max_bytes: 1 << 20,
-        };
+        let wanted = fetch_from(&topic.topic_id, partition, next);
         let request = FetchRequest {
             request_id: 1,
             max_wait_ms: 200,

@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster};
+use crate::common::{Node, client, cluster, fetch_from};
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -99,14 +99,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
                 let began = Instant::now();
                 for offset in [1, 2] {
                     let (requests, stream) = tokio::sync::mpsc::channel(1);
-                    let partition = FetchPartition {
-                        topic_id: topic_id.clone(),
-                        offset,
-                        leader_epoch: -1,
-                        last_fetched_epoch: -1,
-                        max_bytes: 1 << 20,
-                        ..Default::default()
-                    };
+                    let partition = fetch_from(&topic_id, 0, offset);
                     let fetch = FetchRequest { partitions: vec![partition], ..Default::default() };
                     requests.send(fetch).await.unwrap();
                     let mut answers = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
@@ -165,14 +158,7 @@ fn quotas_hold_for_clients_without_a_login() {
 
         let began = Instant::now();
         for offset in [0, 1] {
-            let partition = FetchPartition {
-                topic_id: topic_id.clone(),
-                offset,
-                leader_epoch: -1,
-                last_fetched_epoch: -1,
-                max_bytes: 1 << 20,
-                ..Default::default()
-            };
+            let partition = fetch_from(&topic_id, 0, offset);
             reads.send(FetchRequest { partitions: vec![partition], ..Default::default() }).await.unwrap();
             let result = read.message().await.unwrap().unwrap().partitions.remove(0);
             assert!(result.error.is_none() && !result.batches.is_empty(), "{:?}", result.error);

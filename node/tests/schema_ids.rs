@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::Wire;
-use crate::common::{self, Node, cluster};
+use crate::common::{self, Node, cluster, runtime};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
     InvalidConfig, InvalidRecord, OutOfOrderSequenceNumber, RequestTimedOut,
@@ -120,7 +120,7 @@ impl User {
 fn a_topic_accepts_only_the_ids_of_its_subjects() {
     let mut nodes = cluster(1, 61);
     nodes[0].start();
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    runtime().block_on(async {
         let mut user = User::of(&nodes[0], 1).await;
         wrong_records_are_named_and_nothing_of_their_batch_is_stored(&mut user).await;
         the_grpc_front_refuses_them_too(&mut user, &nodes[0]).await;
@@ -242,7 +242,7 @@ async fn a_retry_is_answered_like_its_first_copy_after_the_rules_have_changed(us
 fn without_a_majority_an_unknown_id_is_postponed_and_later_batches_do_not_overtake_it() {
     let mut nodes = cluster(3, 62);
     nodes.iter_mut().for_each(Node::start);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = runtime();
     let earlier =
         |sequence, id| batch_of(ProducerId(8), Compression::None, Some(sequence), &[(None, Some(id))]);
     let (mut user, leader, gone, id) = runtime.block_on(async {

@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
 use crate::common::wire::Wire;
-use crate::common::{Node, cluster};
+use crate::common::{Node, cluster, runtime};
 use bytes::Bytes;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::*;
@@ -27,8 +27,7 @@ pub fn on_a_secured_node(change: impl FnOnce(&mut NodeConfig), test: impl AsyncF
     let password = format!("{ADMIN}\n");
     nodes[0].disk.write_file_atomically(Path::new("/admin.password"), password.as_bytes()).unwrap();
     nodes[0].start();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(test(&nodes[0]));
+    runtime().block_on(test(&nodes[0]));
 }
 
 pub async fn begin(wire: &mut Wire, mechanism: &str) {

@@ -164,6 +164,31 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
         .collect()
 }
 
+/// Returns a runtime for a test's clients.
+pub fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// Runs a test against a cluster of one node.
+pub fn on_one_node(test: impl AsyncFnOnce(&Node)) {
+    let mut nodes = cluster(1, 7);
+    nodes[0].start();
+    runtime().block_on(test(&nodes[0]));
+}
+
+/// Asks for up to 1 MiB from `offset` on, in any leader epoch.
+pub fn fetch_from(topic_id: &bytes::Bytes, partition: i32, offset: i64) -> FetchPartition {
+    let topic_id = topic_id.clone();
+    FetchPartition {
+        topic_id,
+        partition,
+        offset,
+        leader_epoch: -1,
+        last_fetched_epoch: -1,
+        max_bytes: 1 << 20,
+    }
+}
+
 fn free_ports(host: Ipv4Addr, count: usize) -> Vec<u16> {
     // Bound at the same time, so that no port occurs twice.
     let held: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();

@@ -5,7 +5,7 @@ mod cluster;
 mod requests;
 mod rights;
 
-use crate::common::{self, Node};
+use crate::common::{self, Node, runtime};
 use base64::Engine;
 use get_schema_request::By;
 use list_registry_request::Of;
@@ -171,8 +171,4 @@ impl Client {
     async fn alter(&self, name: &str, change: Change) -> Result<(), u32> {
         self.scope(name, Some(change)).await.map(drop)
     }
-}
-
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
