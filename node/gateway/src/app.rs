@@ -135,6 +135,15 @@ impl App {
         }))
     }
 
+    /// A gateway whose connections to the cluster are refused.
+    #[cfg(test)]
+    pub(crate) fn without_cluster() -> AppState {
+        let refuse: strandline_client::Connector =
+            Arc::new(|_| Box::pin(async { Err(std::io::ErrorKind::ConnectionRefused.into()) }));
+        let client = Client::builder().bootstrap("127.0.0.1:1").seed(7).connector(refuse).build().unwrap();
+        App::new(GatewayConfig::default(), client, Host::default()).unwrap()
+    }
+
     /// Topic of requests that do not name one.
     pub fn default_topic(&self) -> &Arc<str> {
         &self.default_topic

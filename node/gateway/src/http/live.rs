@@ -41,8 +41,7 @@ const ENDS: Duration = Duration::from_secs(2);
     tag = "cluster",
     params(("Last-Event-ID" = Option<String>, Header, description = "Id of the last message received")),
     responses(
-        (status = 200, description = "An endless stream of events", body = String, content_type = "text/event-stream"),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
+        (status = 200, description = "An endless stream of events", body = String, content_type = "text/event-stream")
     )
 )]
 pub(crate) async fn stream(
@@ -112,10 +111,7 @@ list!(
     path = "/v1/cluster/topics",
     tag = "cluster",
     params(TopicsParams),
-    responses(
-        (status = 200, description = "Topics, ordered by name", body = TopicsPage),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Topics, ordered by name", body = TopicsPage))
 )]
 pub(crate) async fn topics(
     State(app): State<AppState>,
@@ -150,10 +146,7 @@ pub(crate) enum PartitionState {
     path = "/v1/cluster/partitions",
     tag = "cluster",
     params(PartitionsParams),
-    responses(
-        (status = 200, description = "Partitions, ordered by topic and number", body = PartitionsPage),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Partitions, ordered by topic and number", body = PartitionsPage))
 )]
 pub(crate) async fn partitions(
     State(app): State<AppState>,
@@ -188,10 +181,7 @@ list!(
     path = "/v1/cluster/groups",
     tag = "cluster",
     params(GroupsParams),
-    responses(
-        (status = 200, description = "Groups, ordered by name", body = GroupsPage),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Groups, ordered by name", body = GroupsPage))
 )]
 pub(crate) async fn groups(
     State(app): State<AppState>,
@@ -228,10 +218,7 @@ struct Figure {
     get,
     path = "/v1/cluster/figures",
     tag = "cluster",
-    responses(
-        (status = 200, description = "Nodes, ordered by id", body = ClusterFigures),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Nodes, ordered by id", body = ClusterFigures))
 )]
 pub(crate) async fn figures(
     State(app): State<AppState>,
@@ -271,10 +258,7 @@ struct PartitionLag {
     path = "/v1/groups/{group}/lag",
     tag = "groups",
     params(("group" = String, Path, description = "Name of the group")),
-    responses(
-        (status = 200, description = "Committed offsets, high watermarks and lag", body = GroupLag),
-        (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json")
-    )
+    responses((status = 200, description = "Committed offsets, high watermarks and lag", body = GroupLag))
 )]
 pub(crate) async fn lag(
     State(app): State<AppState>,

@@ -3,27 +3,16 @@
 
 use super::*;
 use crate::app::App;
-use crate::config::GatewayConfig;
 use crate::http::routes;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use axum::response::Response;
-use futures::FutureExt;
 use http_body_util::BodyExt;
 use serde_json::Value;
-use std::io;
-use strandline_client::Client;
 use tower::ServiceExt;
 
 fn app() -> Arc<App> {
-    let refused = || Err(io::Error::from(io::ErrorKind::ConnectionRefused));
-    let client = Client::builder()
-        .bootstrap("127.0.0.1:1")
-        .seed(7)
-        .connector(Arc::new(move |_| async move { refused() }.boxed()))
-        .build()
-        .unwrap();
-    let app = App::new(GatewayConfig::default(), client, crate::app::Host::default()).unwrap();
+    let app = App::without_cluster();
     app.access.assume_open();
     app
 }

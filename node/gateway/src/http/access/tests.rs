@@ -1,22 +1,11 @@
 use super::*;
-use crate::config::GatewayConfig;
 use axum::body::Body;
-use futures::FutureExt;
 use http_body_util::BodyExt;
-use std::io;
-use strandline_client::Client;
 use tower::ServiceExt;
 
 /// A gateway that checks its callers, and whose cluster does not answer.
 fn app() -> AppState {
-    let refused = || Err(io::Error::from(io::ErrorKind::ConnectionRefused));
-    let client = Client::builder()
-        .bootstrap("127.0.0.1:1")
-        .seed(7)
-        .connector(Arc::new(move |_| async move { refused() }.boxed()))
-        .build()
-        .unwrap();
-    let app = App::new(GatewayConfig::default(), client, crate::app::Host::default()).unwrap();
+    let app = App::without_cluster();
     app.access.demands.set(Demands { login: true, rights: true });
     app
 }
