@@ -5,16 +5,15 @@
 //! consumes only its agreed partitions; members learn only agreed state; epochs never decrease. Then the
 //! faults stop, and the group must converge.
 
-use crate::consumer_world::*;
+use crate::group_world::chaos::{self, Protocol};
+use crate::group_world::consumer::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
 use strandline_core::group::*;
-use strandline_metadata::{
-    Command, CommitMember, CommittedOffset, ConsumerGroup, ConsumerMember, Partitions, Response,
-};
-use strandline_record::{Generation, Offset, TopicPartition};
+use strandline_metadata::{CommitMember, ConsumerGroup, ConsumerMember, Partitions, Rejection};
+use strandline_record::{Generation, TopicPartition};
 
 const SESSION_MS: u32 = 6_000;
 const REBALANCE_MS: u32 = 8_000;
@@ -70,105 +69,35 @@ impl Client {
 
 type AgreedMember = (Arc<str>, i32, Vec<TopicPartition>);
 
-struct Chaos {
-    world: World,
-    clients: Vec<Client>,
-    /// Every state of the group that Raft has agreed on, in order.
-    views: Vec<Option<Arc<ConsumerGroup>>>,
-    /// Number of these states that each coordinator has seen.
-    seen: [usize; 2],
-    /// Every epoch and assignment of a member that was ever agreed.
-    agreed_members: BTreeSet<AgreedMember>,
-    /// Replies that a lost coordinator did not send.
-    orphaned: BTreeSet<ReplyId>,
-    commits: Vec<(CommitMember, TopicPartition)>,
-    accepted_commits: usize,
-    partitions: i32,
-}
+/// Every epoch and assignment of a member that was ever agreed.
+type Record = BTreeSet<AgreedMember>;
+
+type Chaos = chaos::Chaos<ConsumerGroupState, Client, Record>;
 
 fn agreed_member(id: &Arc<str>, epoch: i32, assigned: &Partitions) -> AgreedMember {
     (id.clone(), epoch, assigned.iter().collect())
 }
 
-impl Chaos {
-    fn new(clients: usize) -> Self {
-        let mut world = World::with_topics(&[("a", 3), ("b", 2)]);
-        world.limits.propose_retry_ms = 700;
-        world.limits.session_timeout_ms = SESSION_MS;
-        world.coordinators.clear();
-        world.adopt();
-        world.adopt();
-        let clients = (0..clients)
-            .map(|name| Client {
-                name,
-                instance: (name % 3 == 2).then(|| format!("instance-{name}").into()),
-                starts: 0,
-                alive: true,
-                at: 0,
-                waiting: None,
-                epoch: JOIN_EPOCH,
-                owned: Partitions::default(),
-                pending: None,
-                full: true,
-            })
-            .collect();
-        Self {
-            world,
-            clients,
-            views: vec![None],
-            seen: [0; 2],
-            agreed_members: BTreeSet::new(),
-            orphaned: BTreeSet::new(),
-            commits: Vec::new(),
-            accepted_commits: 0,
-            partitions: 3,
-        }
-    }
+fn chaos(clients: usize) -> Chaos {
+    let mut world = World::with_topics(&[("a", 3), ("b", 2)]);
+    world.limits.propose_retry_ms = 700;
+    world.limits.session_timeout_ms = SESSION_MS;
+    let clients = (0..clients).map(|name| Client {
+        name,
+        instance: (name % 3 == 2).then(|| format!("instance-{name}").into()),
+        starts: 0,
+        alive: true,
+        at: 0,
+        waiting: None,
+        epoch: JOIN_EPOCH,
+        owned: Partitions::default(),
+        pending: None,
+        full: true,
+    });
+    Chaos::new(world, clients)
+}
 
-    fn step(&mut self, kind: u8, n: usize) {
-        let client = n % self.clients.len();
-        let coordinator = n % 2;
-        match kind % 64 {
-            0..=25 => self.act(client, n / self.clients.len()),
-            26..=27 => self.calm(n),
-            28..=39 => self.apply_proposal(n, false),
-            40..=49 => self.show(coordinator, 1 + n / 2 % 4),
-            50 => self.grow(coordinator),
-            51 => self.apply_proposal(n, true),
-            52 => self.lose_proposal(n),
-            53 if n.is_multiple_of(4) => self.world.advance(n as u64 * 40),
-            53..=55 => self.world.advance(n as u64 * 4),
-            56..=58 => self.apply_commit(n),
-            59 => self.clients[client].give_up(),
-            60 if n.is_multiple_of(3) => {
-                let to = n / self.clients.len() % 2;
-                self.clients[client].move_to(to);
-            }
-            60 => self.clients.iter_mut().for_each(|c| c.move_to(coordinator)),
-            61 if self.clients[client].alive && !n.is_multiple_of(3) => {}
-            61 => self.crash_or_return(client),
-            62 => self.leave(client, n),
-            _ => self.lose_coordinator(coordinator, n / 2 % 4),
-        }
-        self.check();
-    }
-
-    /// Delivers everything for a moment.
-    fn calm(&mut self, n: usize) {
-        for i in 0..self.clients.len() {
-            self.act(i, n + i);
-        }
-        for _ in 0..50 {
-            if self.world.proposals.is_empty() {
-                break;
-            }
-            self.apply_proposal(n, false);
-            self.show(0, usize::MAX / 2);
-            self.show(1, usize::MAX / 2);
-        }
-    }
-
-    /// Lets the client take its next step.
+impl Protocol<ConsumerGroup> for Chaos {
     fn act(&mut self, i: usize, n: usize) {
         if !self.clients[i].alive {
             return;
@@ -191,6 +120,72 @@ impl Chaos {
             1 if !self.clients[i].owned.is_empty() => self.commit(i, n / 4),
             _ => self.beat(i, n),
         }
+    }
+
+    fn disturb(&mut self, kind: u8, client: usize, n: usize) {
+        match kind {
+            50 => self.grow(n % 2),
+            59 => self.clients[client].give_up(),
+            60 if n.is_multiple_of(3) => {
+                let to = n / self.clients.len() % 2;
+                self.clients[client].move_to(to);
+            }
+            60 => self.clients.iter_mut().for_each(|c| c.move_to(n % 2)),
+            61 if self.clients[client].alive && !n.is_multiple_of(3) => {}
+            61 => self.crash_or_return(client),
+            _ => self.leave(client, n),
+        }
+    }
+
+    fn outstanding(&self, i: usize) -> Option<(ReplyId, usize)> {
+        self.clients[i].waiting.as_ref().map(|waiting| (waiting.reply, waiting.sent_to))
+    }
+
+    /// Checks that every client that could commit consumes only its agreed partitions. (A removed member may
+    /// not know of its removal yet, but its commits are refused.)
+    fn check(&mut self) {
+        let Some(group) = self.world.agreed() else { return };
+        for client in &mut self.clients {
+            let Some(member) = group.members.get(&client.member_id()) else { continue };
+            if member.epoch.0 == client.epoch && !member.away {
+                let stranger = client.owned.iter().find(|tp| !member.owned().any(|owned| owned == *tp));
+                assert_eq!(stranger, None, "{} consumes another's", client.member_id());
+            }
+        }
+    }
+
+    fn check_agreed(&mut self, before: Option<&ConsumerGroup>, group: &ConsumerGroup) {
+        group.check().unwrap();
+        if let Some(before) = before {
+            assert!(group.epoch >= before.epoch && group.version > before.version);
+            for (id, member) in &before.members {
+                assert!(group.members.get(id).is_none_or(|m| m.epoch >= member.epoch));
+            }
+        }
+        for (id, member) in &group.members {
+            self.record.insert(agreed_member(id, member.epoch.0, &member.assigned));
+        }
+    }
+
+    fn check_commit(group: &ConsumerGroup, member: &CommitMember, tp: TopicPartition) {
+        assert!(
+            group.members[&member.member_id].owned().any(|owned| owned == tp),
+            "accepted from the owner only"
+        );
+    }
+
+    fn check_rejection(rejection: &Rejection) {
+        assert!(
+            matches!(rejection, Rejection::StaleGroupVersion(_)),
+            "a coordinator proposes nothing that contradicts itself: {rejection}"
+        );
+    }
+}
+
+impl Chaos {
+    /// Number of partitions of topic a.
+    fn partitions(&self) -> i32 {
+        self.world.image.topics[&topic("a")].partitions
     }
 
     fn beat(&mut self, i: usize, n: usize) {
@@ -232,10 +227,7 @@ impl Chaos {
                 client.epoch = answer.epoch;
                 if let Some(assignment) = answer.assignment {
                     let answered = agreed_member(&answer.member_id, answer.epoch, &assignment);
-                    assert!(
-                        self.agreed_members.contains(&answered),
-                        "the coordinator never agreed to {answered:?}"
-                    );
+                    assert!(self.record.contains(&answered), "the coordinator never agreed to {answered:?}");
                     client.pending = Some(assignment);
                 }
             }
@@ -257,91 +249,12 @@ impl Chaos {
         self.commits.push((member, owned[n % owned.len()]));
     }
 
-    fn apply_commit(&mut self, n: usize) {
-        if self.commits.is_empty() {
-            return;
-        }
-        let (member, tp) = self.commits.remove(n % self.commits.len());
-        let offset = CommittedOffset {
-            offset: Offset(1),
-            leader_epoch: None,
-            metadata: None,
-            commit_time_ms: 0,
-            origin: Default::default(),
-        };
-        let offsets = vec![(tp, offset)];
-        let command = Command::CommitOffsets { group: GROUP.into(), member: Some(member.clone()), offsets };
-        if self.world.apply(&command) == Response::Done {
-            let agreed = &self.world.agreed().expect("a group with members").members[&member.member_id];
-            assert!(agreed.owned().any(|owned| owned == tp), "accepted from the owner only");
-            self.accepted_commits += 1;
-        }
-    }
-
-    fn apply_proposal(&mut self, n: usize, keep_a_copy: bool) {
-        if self.world.proposals.is_empty() {
-            return;
-        }
-        let proposal = self.world.proposals.remove(n % self.world.proposals.len());
-        let response = self.world.apply(&proposal.command);
-        self.record();
-        if keep_a_copy {
-            let copy = Proposal { from: usize::MAX, id: proposal.id, command: proposal.command };
-            self.world.proposals.push(copy);
-        }
-        if let Response::Rejected(rejection) = response {
-            assert!(
-                matches!(rejection, strandline_metadata::Rejection::StaleGroupVersion(_)),
-                "a coordinator proposes nothing that contradicts itself: {rejection}"
-            );
-            if proposal.from < 2 && !n.is_multiple_of(3) {
-                self.world.fail(proposal.from, proposal.id, ProposalFailure::Rejected(rejection));
-            }
-        }
-    }
-
-    fn lose_proposal(&mut self, n: usize) {
-        if self.world.proposals.is_empty() {
-            return;
-        }
-        let proposal = self.world.proposals.remove(n % self.world.proposals.len());
-        if proposal.from < 2 && !n.is_multiple_of(3) {
-            self.world.fail(proposal.from, proposal.id, ProposalFailure::Unknown);
-        }
-    }
-
-    fn show(&mut self, coordinator: usize, views: usize) {
-        self.seen[coordinator] = (self.seen[coordinator] + views).min(self.views.len() - 1);
-        let (view, now) = (self.views[self.seen[coordinator]].clone(), self.world.now());
-        let effects = self.world.coordinators[coordinator].image(view.as_ref(), &self.world.image, now);
-        self.world.carry_out(coordinator, effects);
-    }
-
     /// Adds a partition to the topic; one of the coordinators learns of it now.
     fn grow(&mut self, coordinator: usize) {
-        if self.partitions < 6 {
-            self.partitions += 1;
-            self.world.set_topic("a", self.partitions);
+        if self.partitions() < 6 {
+            self.world.set_topic("a", self.partitions() + 1);
         }
         self.world.tell_topics(coordinator);
-    }
-
-    /// The coordinator's process dies and comes back with an image that it has had, or a later one.
-    fn lose_coordinator(&mut self, coordinator: usize, views: usize) {
-        self.seen[coordinator] = (self.seen[coordinator] + views).min(self.views.len() - 1);
-        let view = self.views[self.seen[coordinator]].clone();
-        let (limits, now) = (self.world.limits.clone(), self.world.now());
-        self.world.coordinators[coordinator] = ConsumerGroupState::adopt(GROUP.into(), view, limits, now);
-        for proposal in &mut self.world.proposals {
-            if proposal.from == coordinator {
-                proposal.from = usize::MAX;
-            }
-        }
-        for waiting in self.clients.iter().filter_map(|c| c.waiting.as_ref()) {
-            if waiting.sent_to == coordinator && self.world.waits(waiting.reply) {
-                self.orphaned.insert(waiting.reply);
-            }
-        }
     }
 
     fn crash_or_return(&mut self, i: usize) {
@@ -367,40 +280,6 @@ impl Chaos {
         self.clients[i].drop_all();
         self.send(i, request);
         self.clients[i].alive = false;
-    }
-
-    /// Raft has applied a command: checks the agreed state.
-    fn record(&mut self) {
-        let now = self.world.agreed().cloned();
-        let before = self.views.last().expect("never empty").clone();
-        if now == before {
-            return;
-        }
-        let group = now.as_ref().expect("no group is deleted here");
-        group.check().unwrap();
-        if let Some(before) = &before {
-            assert!(group.epoch >= before.epoch && group.version > before.version);
-            for (id, member) in &before.members {
-                assert!(group.members.get(id).is_none_or(|m| m.epoch >= member.epoch));
-            }
-        }
-        for (id, member) in &group.members {
-            self.agreed_members.insert(agreed_member(id, member.epoch.0, &member.assigned));
-        }
-        self.views.push(now);
-    }
-
-    /// Checks that every client that could commit consumes only its agreed partitions. (A removed member may
-    /// not know of its removal yet, but its commits are refused.)
-    fn check(&self) {
-        let Some(group) = self.world.agreed() else { return };
-        for client in &self.clients {
-            let Some(member) = group.members.get(&client.member_id()) else { continue };
-            if member.epoch.0 == client.epoch && !member.away {
-                let stranger = client.owned.iter().find(|tp| !member.owned().any(|owned| owned == *tp));
-                assert_eq!(stranger, None, "{} consumes another's", client.member_id());
-            }
-        }
     }
 
     /// Stops the faults. Returns the milliseconds until every member has its share.
@@ -452,8 +331,8 @@ impl Chaos {
         };
         let wanted = match (alive.is_empty(), alive.values().any(|c| c.name.is_multiple_of(2))) {
             (true, _) => 0,
-            (false, true) => self.partitions as usize + 2,
-            (false, false) => self.partitions as usize,
+            (false, true) => self.partitions() as usize + 2,
+            (false, false) => self.partitions() as usize,
         };
         group.members.len() == alive.len()
             && group.members.iter().all(settled)
@@ -483,7 +362,7 @@ proptest! {
         clients in 1..6usize,
         steps in prop::collection::vec((any::<u8>(), 0..256usize), 0..400),
     ) {
-        let mut chaos = Chaos::new(clients);
+        let mut chaos = chaos(clients);
         for (kind, n) in steps {
             chaos.step(kind, n);
         }
@@ -494,15 +373,8 @@ proptest! {
 
 #[test]
 fn the_random_walk_reaches_the_interesting_states() {
-    // A fixed sequence, long enough to prove that groups do form in the test above.
-    let mut chaos = Chaos::new(5);
-    let mut x = 0x2545_f491_4f6c_dd1d_u64;
-    for _ in 0..20_000 {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        chaos.step((x >> 32) as u8, (x >> 40) as usize % 256);
-    }
+    let mut chaos = chaos(5);
+    chaos.take_fixed_steps();
     let groups = || chaos.views.iter().flatten();
     let epochs = groups().map(|g| g.epoch).collect::<BTreeSet<_>>().len();
     let revoking = groups().filter(|g| g.members.values().any(|m| !m.revoking.is_empty())).count();

@@ -1,6 +1,6 @@
 //! Members that speak the classic protocol in a consumer group, and the migration of their group.
 
-use crate::consumer_world::*;
+use crate::group_world::consumer::*;
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
 use strandline_core::group::*;
@@ -31,7 +31,7 @@ impl World {
     /// Joins and syncs. Returns the generation and the partitions that may be consumed in it.
     fn rejoined(&mut self, join: ClassicJoin) -> (i32, Partitions) {
         let (member, now) = (join.member_id.clone(), self.now());
-        let reply = ReplyId(1_000_000 + self.proposed as u64 * 100 + self.answers.len() as u64);
+        let reply = self.reply_id();
         let effects = self.coordinators[0].classic_join(join, reply, &self.image, now);
         self.carry_out(0, effects);
         self.settle();

@@ -1,6 +1,6 @@
 //! Transcripts of the consumer protocol (KIP-848), rule by rule.
 
-use crate::consumer_world::*;
+use crate::group_world::consumer::*;
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
 use strandline_core::group::*;

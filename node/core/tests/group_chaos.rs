@@ -5,15 +5,15 @@
 //! members learn only agreed state; a partition has at most one owner in a generation; a commit is accepted
 //! only from the owner in the agreed generation. Then the faults stop, and the group must converge.
 
-use crate::group_world::*;
+use crate::group_world::chaos::{self, Protocol};
+use crate::group_world::classic::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::group::classic::*;
 use strandline_core::group::*;
-use strandline_metadata::{Command, CommitMember, CommittedOffset, Group, Response, command::tp};
-use strandline_record::{Generation, Offset, TopicId};
-use uuid::Uuid;
+use strandline_metadata::{CommitMember, Group, command::tp};
+use strandline_record::{Generation, TopicPartition};
 
 const PARTITIONS: u8 = 5;
 const SESSION_MS: u32 = 6_000;
@@ -56,98 +56,33 @@ struct Asked {
     generation: i32,
 }
 
-struct Commit {
-    member: CommitMember,
-    partition: u8,
-}
-
-struct Chaos {
-    world: World,
-    clients: Vec<Client>,
-    /// Every state of the group that Raft has agreed on, in order.
-    views: Vec<Option<Arc<Group>>>,
-    /// Number of these states that each coordinator has seen.
-    seen: [usize; 2],
+#[derive(Default)]
+struct Record {
     asked: BTreeMap<ReplyId, Asked>,
-    /// Replies that a lost coordinator did not send.
-    orphaned: BTreeSet<ReplyId>,
-    commits: Vec<Commit>,
     /// (generation, partition) → instance or member, from the answers to members.
     owners: BTreeMap<(i32, u8), Arc<str>>,
+    /// Number of answers in the world's log that have been checked.
     checked: usize,
-    accepted_commits: usize,
 }
 
-impl Chaos {
-    fn new(clients: usize) -> Self {
-        let mut world = World::new();
-        world.limits.propose_retry_ms = 700;
-        world.coordinators.clear();
-        world.adopt();
-        world.adopt();
-        let clients = (0..clients)
-            .map(|n| Client {
-                instance: (n % 3 == 2).then(|| format!("instance-{n}").into()),
-                alive: true,
-                at: 0,
-                sent_to: 0,
-                member_id: "".into(),
-                generation: -1,
-                state: State::Out,
-            })
-            .collect();
-        Self {
-            world,
-            clients,
-            views: vec![None],
-            seen: [0; 2],
-            asked: BTreeMap::new(),
-            orphaned: BTreeSet::new(),
-            commits: Vec::new(),
-            owners: BTreeMap::new(),
-            checked: 0,
-            accepted_commits: 0,
-        }
-    }
+type Chaos = chaos::Chaos<GroupState, Client, Record>;
 
-    fn step(&mut self, kind: u8, n: usize) {
-        let client = n % self.clients.len();
-        let coordinator = n % 2;
-        match kind % 64 {
-            0..=25 => self.act(client, n / self.clients.len()),
-            26..=27 => self.calm(n),
-            28..=39 => self.apply_proposal(n, false),
-            40..=50 => self.show(coordinator, 1 + n / 2 % 4),
-            51 => self.apply_proposal(n, true),
-            52 => self.lose_proposal(n),
-            53 if n.is_multiple_of(4) => self.world.advance(n as u64 * 40),
-            53..=55 => self.world.advance(n as u64 * 4),
-            56..=58 => self.apply_commit(n),
-            59 => self.give_up_waiting(client, n.is_multiple_of(3)),
-            60 if n.is_multiple_of(3) => self.clients[client].at = n / self.clients.len() % 2,
-            60 => self.clients.iter_mut().for_each(|c| c.at = coordinator),
-            61 if self.clients[client].alive && !n.is_multiple_of(3) => {}
-            61 => self.crash_or_return(client),
-            62 if n.is_multiple_of(2) => self.mix_ids(n / 2),
-            62 => self.leave(client),
-            _ => self.lose_coordinator(coordinator, n / 2 % 4),
-        }
-        self.check();
-    }
+fn chaos(clients: usize) -> Chaos {
+    let mut world = World::new();
+    world.limits.propose_retry_ms = 700;
+    let clients = (0..clients).map(|n| Client {
+        instance: (n % 3 == 2).then(|| format!("instance-{n}").into()),
+        alive: true,
+        at: 0,
+        sent_to: 0,
+        member_id: "".into(),
+        generation: -1,
+        state: State::Out,
+    });
+    Chaos::new(world, clients)
+}
 
-    /// Delivers everything for a moment.
-    fn calm(&mut self, n: usize) {
-        for i in 0..self.clients.len() {
-            self.act(i, n + i);
-        }
-        while !self.world.proposals.is_empty() {
-            self.apply_proposal(n, false);
-            self.show(0, usize::MAX / 2);
-            self.show(1, usize::MAX / 2);
-        }
-    }
-
-    /// Lets the client take its next step.
+impl Protocol<Group> for Chaos {
     fn act(&mut self, i: usize, n: usize) {
         if !self.clients[i].alive {
             return;
@@ -159,22 +94,94 @@ impl Chaos {
             State::Out => self.join(i, n),
             State::Joining(reply) => match self.world.take(reply) {
                 None => {}
-                Some(Answer::Join(answer)) => self.sync(i, answer, n),
-                Some(Answer::Error(error)) => self.refused(i, error),
+                Some(Ok(Answer::Join(answer))) => self.sync(i, answer, n),
+                Some(Err(error)) => self.refused(i, error),
                 Some(other) => panic!("{other:?}"),
             },
             State::Syncing(reply) => match self.world.take(reply) {
                 None => {}
-                Some(Answer::Sync(answer)) => {
+                Some(Ok(Answer::Sync(answer))) => {
                     self.clients[i].state = State::Member { owned: answer.assignment.to_vec() }
                 }
-                Some(Answer::Error(error)) => self.refused(i, error),
+                Some(Err(error)) => self.refused(i, error),
                 Some(other) => panic!("{other:?}"),
             },
             State::Member { owned } => self.work(i, &owned, n),
         }
     }
 
+    fn disturb(&mut self, kind: u8, client: usize, n: usize) {
+        match kind {
+            50 => self.show(n % 2, 1 + n / 2 % 4),
+            59 => self.give_up_waiting(client, n.is_multiple_of(3)),
+            60 if n.is_multiple_of(3) => self.clients[client].at = n / self.clients.len() % 2,
+            60 => self.clients.iter_mut().for_each(|c| c.at = n % 2),
+            61 if self.clients[client].alive && !n.is_multiple_of(3) => {}
+            61 => self.crash_or_return(client),
+            _ if n.is_multiple_of(2) => self.mix_ids(n / 2),
+            _ => self.leave(client),
+        }
+    }
+
+    fn outstanding(&self, i: usize) -> Option<(ReplyId, usize)> {
+        let (State::Joining(reply) | State::Syncing(reply)) = self.clients[i].state else { return None };
+        Some((reply, self.clients[i].sent_to))
+    }
+
+    fn check(&mut self) {
+        while let Some((reply, answer)) = self.world.log.get(self.record.checked).cloned() {
+            self.record.checked += 1;
+            match answer {
+                Err(_) => {}
+                Ok(Answer::Join(answer)) => {
+                    let mut agreed = self.of_generation(answer.generation);
+                    assert!(
+                        agreed.any(|g| g.members.contains_key(&answer.member_id)),
+                        "{} was told generation {} without being agreed in it",
+                        answer.member_id,
+                        answer.generation
+                    );
+                }
+                Ok(Answer::Sync(answer)) => {
+                    let asked = &self.record.asked[&reply];
+                    let told = |g: &Arc<Group>| {
+                        let part = g.members.get(&asked.member_id);
+                        g.assigned && part.is_some_and(|m| m.assignment == answer.assignment)
+                    };
+                    let agreed = self.of_generation(Generation(asked.generation)).any(told);
+                    assert!(agreed, "{} was told an assignment that is not agreed", asked.member_id);
+                    let who = asked.instance.clone().unwrap_or(asked.member_id.clone());
+                    for partition in answer.assignment.iter() {
+                        let key = (asked.generation, *partition);
+                        let owner = self.record.owners.entry(key).or_insert_with(|| who.clone());
+                        assert_eq!(*owner, who, "one owner of {partition} in generation {}", key.0);
+                    }
+                }
+            }
+        }
+    }
+
+    fn check_agreed(&mut self, before: Option<&Group>, group: &Group) {
+        let Some(before) = before else { return };
+        if before.generation == group.generation {
+            assert_eq!(identities(before), identities(group), "one generation, one set of members");
+            assert!(
+                !before.assigned || assignment(before) == assignment(group),
+                "one generation, one assignment"
+            );
+        } else {
+            assert!(group.generation > before.generation, "generations increase");
+        }
+    }
+
+    fn check_commit(group: &Group, member: &CommitMember, tp: TopicPartition) {
+        assert_eq!(group.generation, member.generation, "accepted in the agreed generation only");
+        let owned = &group.members[&member.member_id].assignment;
+        assert!(owned.contains(&(tp.partition.0 as u8)), "accepted from the owner only");
+    }
+}
+
+impl Chaos {
     fn join(&mut self, i: usize, n: usize) {
         let client = &self.clients[i];
         let request = JoinRequest {
@@ -207,7 +214,7 @@ impl Chaos {
             (client.at, client.member_id.clone(), client.instance.clone(), client.generation);
         let sent = client.sent_instance(n);
         let reply = self.world.sync_as(at, &member, sent.as_deref(), generation, assignments);
-        self.asked.insert(reply, Asked { member_id: member, instance, generation });
+        self.record.asked.insert(reply, Asked { member_id: member, instance, generation });
         self.clients[i].sent_to = at;
         self.clients[i].state = State::Syncing(reply);
     }
@@ -221,7 +228,7 @@ impl Chaos {
             let partition = owned[n / 2 % owned.len()];
             coordinator.commit_check(&member, instance.as_deref(), Some(generation), now).map(|member| {
                 let member = member.expect("a member's commit");
-                self.commits.push(Commit { member, partition });
+                self.commits.push((member, tp(TOPIC, i32::from(partition))));
             })
         } else {
             coordinator.heartbeat(&member, instance.as_deref(), generation, now)
@@ -240,62 +247,6 @@ impl Chaos {
             GroupError::NotCoordinator => client.at = 1 - client.at,
             GroupError::IllegalGeneration | GroupError::RebalanceInProgress => {}
             other => panic!("{other:?}"),
-        }
-    }
-
-    fn apply_proposal(&mut self, n: usize, keep_a_copy: bool) {
-        if self.world.proposals.is_empty() {
-            return;
-        }
-        let proposal = self.world.proposals.remove(n % self.world.proposals.len());
-        let response = self.world.apply(&proposal.command);
-        self.record();
-        if keep_a_copy {
-            let copy = Proposal { from: usize::MAX, id: proposal.id, command: proposal.command };
-            self.world.proposals.push(copy);
-        }
-        if let Response::Rejected(rejection) = response
-            && proposal.from < 2
-            && !n.is_multiple_of(3)
-        {
-            self.world.fail(proposal.from, proposal.id, ProposalFailure::Rejected(rejection));
-        }
-    }
-
-    fn lose_proposal(&mut self, n: usize) {
-        if self.world.proposals.is_empty() {
-            return;
-        }
-        let proposal = self.world.proposals.remove(n % self.world.proposals.len());
-        if proposal.from < 2 && !n.is_multiple_of(3) {
-            self.world.fail(proposal.from, proposal.id, ProposalFailure::Unknown);
-        }
-    }
-
-    fn show(&mut self, coordinator: usize, views: usize) {
-        self.seen[coordinator] = (self.seen[coordinator] + views).min(self.views.len() - 1);
-        let (view, now) = (self.views[self.seen[coordinator]].clone(), self.world.now());
-        let effects = self.world.coordinators[coordinator].image(view.as_ref(), now);
-        self.world.carry_out(coordinator, effects);
-    }
-
-    /// The coordinator's process dies and comes back with an image that it has had, or a later one.
-    fn lose_coordinator(&mut self, coordinator: usize, views: usize) {
-        self.seen[coordinator] = (self.seen[coordinator] + views).min(self.views.len() - 1);
-        let view = self.views[self.seen[coordinator]].clone();
-        let state = GroupState::adopt(GROUP.into(), view, self.world.limits, self.world.now());
-        self.world.coordinators[coordinator] = state;
-        for proposal in &mut self.world.proposals {
-            if proposal.from == coordinator {
-                proposal.from = usize::MAX;
-            }
-        }
-        for client in self.clients.iter().filter(|c| c.sent_to == coordinator) {
-            if let State::Joining(reply) | State::Syncing(reply) = client.state
-                && self.world.waits(reply)
-            {
-                self.orphaned.insert(reply);
-            }
         }
     }
 
@@ -346,84 +297,6 @@ impl Chaos {
         if matches!(client.state, State::Member { .. }) {
             let _ = self.world.leave(at, &member);
             self.crash_or_return(i);
-        }
-    }
-
-    fn apply_commit(&mut self, n: usize) {
-        if self.commits.is_empty() {
-            return;
-        }
-        let Commit { member, partition } = self.commits.remove(n % self.commits.len());
-        let offset = CommittedOffset {
-            offset: Offset(1),
-            leader_epoch: None,
-            metadata: None,
-            commit_time_ms: 0,
-            origin: Default::default(),
-        };
-        let offsets = vec![(tp(TopicId(Uuid::from_u128(7)), i32::from(partition)), offset)];
-        let command = Command::CommitOffsets { group: GROUP.into(), member: Some(member.clone()), offsets };
-        if self.world.apply(&command) == Response::Done {
-            let agreed = self.world.agreed().expect("a group with members");
-            assert_eq!(agreed.generation, member.generation, "accepted in the agreed generation only");
-            let owned = &agreed.members[&member.member_id].assignment;
-            assert!(owned.contains(&partition), "accepted from the owner only");
-            self.accepted_commits += 1;
-        }
-    }
-
-    /// Raft has applied a command: checks the agreed state.
-    fn record(&mut self) {
-        let now = self.world.agreed().cloned();
-        let before = self.views.last().expect("never empty").clone();
-        if now == before {
-            return;
-        }
-        let group = now.as_ref().expect("no group is deleted here");
-        if let Some(before) = &before {
-            if before.generation == group.generation {
-                assert_eq!(identities(before), identities(group), "one generation, one set of members");
-                assert!(
-                    !before.assigned || assignment(before) == assignment(group),
-                    "one generation, one assignment"
-                );
-            } else {
-                assert!(group.generation > before.generation, "generations increase");
-            }
-        }
-        self.views.push(now);
-    }
-
-    fn check(&mut self) {
-        while let Some((reply, answer)) = self.world.log.get(self.checked).cloned() {
-            self.checked += 1;
-            match answer {
-                Answer::Error(_) => {}
-                Answer::Join(answer) => {
-                    let mut agreed = self.of_generation(answer.generation);
-                    assert!(
-                        agreed.any(|g| g.members.contains_key(&answer.member_id)),
-                        "{} was told generation {} without being agreed in it",
-                        answer.member_id,
-                        answer.generation
-                    );
-                }
-                Answer::Sync(answer) => {
-                    let asked = &self.asked[&reply];
-                    let told = |g: &Arc<Group>| {
-                        let part = g.members.get(&asked.member_id);
-                        g.assigned && part.is_some_and(|m| m.assignment == answer.assignment)
-                    };
-                    let agreed = self.of_generation(Generation(asked.generation)).any(told);
-                    assert!(agreed, "{} was told an assignment that is not agreed", asked.member_id);
-                    let who = asked.instance.clone().unwrap_or(asked.member_id.clone());
-                    for partition in answer.assignment.iter() {
-                        let key = (asked.generation, *partition);
-                        let owner = self.owners.entry(key).or_insert_with(|| who.clone());
-                        assert_eq!(*owner, who, "one owner of {partition} in generation {}", key.0);
-                    }
-                }
-            }
         }
     }
 
@@ -510,7 +383,7 @@ proptest! {
         clients in 1..6usize,
         steps in prop::collection::vec((any::<u8>(), 0..256usize), 0..400),
     ) {
-        let mut chaos = Chaos::new(clients);
+        let mut chaos = chaos(clients);
         for (kind, n) in steps {
             chaos.step(kind, n);
         }
@@ -521,15 +394,8 @@ proptest! {
 
 #[test]
 fn the_random_walk_reaches_the_interesting_states() {
-    // A fixed sequence, long enough to prove that groups do form in the test above.
-    let mut chaos = Chaos::new(5);
-    let mut x = 0x2545_f491_4f6c_dd1d_u64;
-    for _ in 0..20_000 {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        chaos.step((x >> 32) as u8, (x >> 40) as usize % 256);
-    }
+    let mut chaos = chaos(5);
+    chaos.take_fixed_steps();
     let generations = chaos.views.iter().flatten().map(|g| g.generation).collect::<BTreeSet<_>>().len();
     let assigned = chaos.views.iter().flatten().filter(|g| g.assigned && !g.members.is_empty()).count();
     assert!(generations > 100 && assigned > 60, "{generations} generations, {assigned} assigned");

@@ -1,6 +1,7 @@
 //! Joining, syncing, heartbeats, commits, leaving and expiry at one coordinator.
 
-use crate::group_world::*;
+use crate::group_world::Proposal;
+use crate::group_world::classic::*;
 use strandline_core::group::classic::*;
 use strandline_core::group::*;
 use strandline_metadata::{Command, Rejection, Response};

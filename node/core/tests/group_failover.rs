@@ -1,7 +1,7 @@
 //! Loss of a coordinator, or two brokers that both believe that they are the coordinator, at each step of a
 //! rebalance (hazards 28, 29).
 
-use crate::group_world::*;
+use crate::group_world::classic::*;
 use strandline_core::group::classic::*;
 use strandline_core::group::*;
 use strandline_metadata::{Command, Rejection, Response};

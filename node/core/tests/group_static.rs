@@ -1,7 +1,7 @@
 //! Static members (KIP-345): a member that restarts within its session time-out takes over its previous
 //! place.
 
-use crate::group_world::*;
+use crate::group_world::classic::*;
 use strandline_core::group::classic::*;
 use strandline_core::group::*;
 use strandline_metadata::{Command, Rejection, Response};

@@ -479,5 +479,4 @@ fn describing_shows_each_replica() {
             (3, false, None, None, Some(200)),
         ]
     );
-    assert!(states.iter().any(|state| !state.in_isr));
 }

@@ -1,41 +1,46 @@
-//! A group of the consumer protocol with its coordinators and its agreed state, for the tests of
-//! `core::consumer_group`. It uses the real `machine::apply`; a coordinator sees new images when the test
-//! says so.
+//! Members of the consumer protocol.
 
-#![allow(dead_code, reason = "each test binary uses its own part")]
-
-use std::collections::{BTreeMap, BTreeSet};
+pub use super::GROUP;
+use super::{Coordinator, Effects};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::group::consumer::*;
 use strandline_core::group::*;
 use strandline_metadata::command::tp;
-use strandline_metadata::{
-    Command, CommitMember, CommittedOffset, ConsumerGroup, Delta, Image, Partitions, Response, Topic, machine,
-};
-use strandline_record::{Generation, Offset, TopicId};
+use strandline_metadata::{CommitMember, ConsumerGroup, Image, Partitions, Response, Topic};
+use strandline_record::{Generation, TopicId};
 use uuid::Uuid;
 
-pub const GROUP: &str = "g";
+pub type World = super::World<ConsumerGroupState>;
 
-pub struct Proposal {
-    /// Coordinator that made the proposal.
-    pub from: usize,
-    pub id: ProposalId,
-    pub command: Command,
-}
+impl Coordinator for ConsumerGroupState {
+    type Answer = HeartbeatAnswer;
+    type Group = ConsumerGroup;
+    type Limits = ConsumerGroupLimits;
 
-pub struct World {
-    pub image: Image,
-    pub now_ms: u64,
-    pub limits: ConsumerGroupLimits,
-    pub coordinators: Vec<ConsumerGroupState>,
-    /// Proposals on their way to Raft.
-    pub proposals: Vec<Proposal>,
-    /// Answers that the test has not read yet.
-    pub answers: BTreeMap<ReplyId, HeartbeatResult>,
-    answered: BTreeSet<ReplyId>,
-    next_reply: u64,
-    pub proposed: usize,
+    fn agreed(image: &Image) -> Option<&Arc<ConsumerGroup>> {
+        image.consumer_groups.get(GROUP)
+    }
+
+    fn start(agreed: Option<Arc<ConsumerGroup>>, limits: ConsumerGroupLimits, now: Now) -> Self {
+        Self::adopt(GROUP.into(), agreed, limits, now)
+    }
+
+    fn on_image(&mut self, group: Option<&Arc<ConsumerGroup>>, image: &Image, now: Now) -> Effects<Self> {
+        self.image(group, image, now)
+    }
+
+    fn on_failure(&mut self, id: ProposalId, failure: ProposalFailure, now: Now) -> Effects<Self> {
+        self.proposal_failed(id, failure, now)
+    }
+
+    fn on_tick(&mut self, image: &Image, now: Now) -> Effects<Self> {
+        self.tick(image, now)
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        self.next_deadline()
+    }
 }
 
 /// Derives a topic's id from its name, of up to 16 bytes.
@@ -87,29 +92,6 @@ pub fn owning(member: &str, epoch: i32, owned: Partitions) -> HeartbeatRequest {
 }
 
 impl World {
-    pub fn new() -> Self {
-        let mut image = Image::default();
-        let form = Command::FormCluster {
-            cluster_id: Uuid::from_u128(1),
-            now_ms: 0,
-            metadata_version: Default::default(),
-        };
-        assert_eq!(machine::apply(&mut image, 1, &form, &mut Delta::default()), Response::Done);
-        let mut world = Self {
-            image,
-            now_ms: 1_000,
-            limits: ConsumerGroupLimits::default(),
-            coordinators: Vec::new(),
-            proposals: Vec::new(),
-            answers: BTreeMap::new(),
-            answered: BTreeSet::new(),
-            next_reply: 0,
-            proposed: 0,
-        };
-        world.adopt();
-        world
-    }
-
     /// Creates a world with these topics and partition counts.
     pub fn with_topics(topics: &[(&str, i32)]) -> Self {
         let mut world = Self::new();
@@ -138,41 +120,9 @@ impl World {
         self.carry_out(to, effects);
     }
 
-    pub fn now(&self) -> Now {
-        Now { mono_ms: self.now_ms, wall_ms: 1_700_000_000_000 + self.now_ms as i64 }
-    }
-
-    pub fn agreed(&self) -> Option<&Arc<ConsumerGroup>> {
-        self.image.consumer_groups.get(GROUP)
-    }
-
-    /// Adds a coordinator that starts from the present image. Returns its index.
-    pub fn adopt(&mut self) -> usize {
-        let agreed = self.agreed().cloned();
-        let state = ConsumerGroupState::adopt(GROUP.into(), agreed, self.limits.clone(), self.now());
-        self.coordinators.push(state);
-        self.coordinators.len() - 1
-    }
-
-    pub fn carry_out(&mut self, from: usize, effects: Vec<Effect>) {
-        for effect in effects {
-            match effect {
-                Effect::Reply { id, answer } => {
-                    assert!(self.answered.insert(id), "a request is answered once");
-                    self.answers.insert(id, answer);
-                }
-                Effect::Propose { id, command } => {
-                    self.proposed += 1;
-                    self.proposals.push(Proposal { from, id, command });
-                }
-            }
-        }
-    }
-
     /// Sends a request to a coordinator.
     pub fn beat(&mut self, at: usize, request: HeartbeatRequest) -> ReplyId {
-        self.next_reply += 1;
-        let (reply, now) = (ReplyId(self.next_reply), self.now());
+        let (reply, now) = (self.reply_id(), self.now());
         let effects = self.coordinators[at].heartbeat(request, reply, &self.image, now);
         self.carry_out(at, effects);
         reply
@@ -195,83 +145,10 @@ impl World {
         self.ask(request).unwrap_err()
     }
 
-    pub fn take(&mut self, reply: ReplyId) -> Option<HeartbeatResult> {
-        self.answers.remove(&reply)
-    }
-
-    pub fn waits(&self, reply: ReplyId) -> bool {
-        !self.answers.contains_key(&reply)
-    }
-
     /// Applies a commit and returns the response.
     pub fn commit(&mut self, member: &str, epoch: i32) -> Response {
         let member = CommitMember { generation: Generation(epoch), member_id: member.into() };
-        let offset = CommittedOffset {
-            offset: Offset(1),
-            leader_epoch: None,
-            metadata: None,
-            commit_time_ms: 0,
-            origin: Default::default(),
-        };
-        let offsets = vec![(tp(topic("a"), 0), offset)];
-        self.apply(&Command::CommitOffsets { group: GROUP.into(), member: Some(member), offsets })
-    }
-
-    pub fn apply(&mut self, command: &Command) -> Response {
-        let command = Command::decode(&command.encode()).expect("a command reads back");
-        let index = self.image.index + 1;
-        machine::apply(&mut self.image, index, &command, &mut Delta::default())
-    }
-
-    /// Shows the present image to a coordinator.
-    pub fn show(&mut self, to: usize) {
-        let (group, now) = (self.agreed().cloned(), self.now());
-        let effects = self.coordinators[to].image(group.as_ref(), &self.image, now);
-        self.carry_out(to, effects);
-    }
-
-    /// Applies the oldest proposal; the coordinators do not learn of it yet.
-    pub fn agree_one(&mut self) -> Response {
-        let proposal = self.proposals.remove(0);
-        self.apply(&proposal.command)
-    }
-
-    /// Applies all proposals and shows the images to all coordinators, until nothing is left to do.
-    pub fn settle(&mut self) {
-        while !self.proposals.is_empty() {
-            let proposal = self.proposals.remove(0);
-            let response = self.apply(&proposal.command);
-            for coordinator in 0..self.coordinators.len() {
-                self.show(coordinator);
-            }
-            if let Response::Rejected(rejection) = response {
-                self.fail(proposal.from, proposal.id, ProposalFailure::Rejected(rejection));
-            }
-        }
-    }
-
-    pub fn fail(&mut self, coordinator: usize, id: ProposalId, failure: ProposalFailure) {
-        let now = self.now();
-        let effects = self.coordinators[coordinator].proposal_failed(id, failure, now);
-        self.carry_out(coordinator, effects);
-    }
-
-    /// Advances the time of all coordinators.
-    pub fn advance(&mut self, ms: u64) {
-        let end = self.now_ms + ms;
-        loop {
-            let due = self.coordinators.iter().filter_map(ConsumerGroupState::next_deadline).min();
-            let Some(due) = due.filter(|due| *due <= end) else { break };
-            self.now_ms = self.now_ms.max(due);
-            let now = self.now();
-            for at in 0..self.coordinators.len() {
-                let effects = self.coordinators[at].tick(&self.image, now);
-                self.carry_out(at, effects);
-                let next = self.coordinators[at].next_deadline();
-                assert!(next.is_none_or(|next| next > self.now_ms), "a tick leaves nothing due");
-            }
-        }
-        self.now_ms = end;
+        self.commit_as(Some(member), tp(topic("a"), 0))
     }
 
     /// `7/7 Stable: m1@7 a[0,1]; m2@7 a[2] -a[3]`: epochs of group and target, then for each member its
