@@ -29,10 +29,8 @@ fn main() -> ExitCode {
             .collect(),
         _ => {
             println!("{HELP}\n");
-            for (set, names) in
-                [("quick", scenarios::QUICK), ("deep", scenarios::DEEP), ("wide", scenarios::WIDE)]
-            {
-                println!("{set}: {}", names.join(" "));
+            for set in ["quick", "deep", "wide"] {
+                println!("{set}: {}", named(set).join(" "));
             }
             println!("rules: {}", Rules::NAMES.join(" "));
             vec![]
@@ -43,9 +41,9 @@ fn main() -> ExitCode {
 
 fn named(scenarios: &str) -> Vec<&str> {
     match scenarios {
-        "quick" => scenarios::QUICK.to_vec(),
-        "deep" => scenarios::DEEP.to_vec(),
-        "wide" => scenarios::WIDE.to_vec(),
+        "quick" => scenarios::names(scenarios::Set::Quick),
+        "deep" => scenarios::names(scenarios::Set::Deep),
+        "wide" => scenarios::names(scenarios::Set::Wide),
         names => names.split(',').collect(),
     }
 }

@@ -10,7 +10,7 @@ const LIMIT: usize = 10_000_000;
 #[test]
 fn no_property_fails_with_all_rules_on_and_everything_is_reached() {
     let mut reached = BTreeSet::new();
-    for scenario in scenarios::QUICK {
+    for scenario in scenarios::names(scenarios::Set::Quick) {
         let report = exhaust(Rules::all(), scenario, LIMIT);
         if let Some(failure) = report.failure {
             panic!("{scenario}: {} fails: {:#?}\n{:?}", failure.property, failure.actions, failure.state);
