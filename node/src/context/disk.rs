@@ -52,10 +52,6 @@ impl NodeDisk {
         }
     }
 
-    pub fn health(&self) -> DiskHealth {
-        self.observed.lock().monitor.health()
-    }
-
     /// Whether the disk does not answer right now. Unlike the health it is over at once.
     pub fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
