@@ -17,6 +17,7 @@ mod net;
 mod partition;
 mod registry;
 mod run;
+mod service;
 
 pub use env::descriptors;
 pub use error::{RunError, ServeError};

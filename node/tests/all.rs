@@ -13,6 +13,7 @@ mod kafka_rights;
 mod kafka_settings;
 mod kafka_strangers;
 mod kafka_tools;
+mod lagging_rights;
 mod limits;
 mod peer_listener;
 mod power_loss;

@@ -1,5 +1,5 @@
 //! Committed offsets. A commit is checked inside `apply` (generation and member, or an empty group) and
-//! answered afterwards. Reads use an image that is at least as new as every answered commit (I14).
+//! answered afterwards.
 
 use super::Groups;
 use super::cell::Coordinated;
@@ -8,7 +8,7 @@ use crate::error::ServeError;
 use std::sync::Arc;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Command, CommittedOffset, GroupEpoch, Rejection};
-use strandline_record::{Generation, PartitionId, TopicId, TopicPartition};
+use strandline_record::{Generation, TopicPartition};
 
 /// Maximum partitions in one commit, and bytes of metadata for each (Kafka's `offset.metadata.max.bytes`).
 const MAX_OFFSETS: usize = 10_000;
@@ -76,34 +76,8 @@ impl Groups {
         })
     }
 
-    /// Returns the committed offsets of some partitions, or of all partitions of the group.
-    pub async fn committed(
-        &self,
-        group: &str,
-        wanted: Option<Vec<TopicPartition>>,
-    ) -> Result<Vec<(TopicPartition, CommittedOffset)>, ServeError> {
-        self.context.metadata.linearize().await?;
-        let image = self.context.image();
-        let group: Arc<str> = group.into();
-        Ok(match wanted {
-            Some(wanted) => wanted
-                .into_iter()
-                .filter_map(|tp| Some((tp, image.committed_offset(&group, tp)?.clone())))
-                .collect(),
-            None => {
-                let first = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
-                image
-                    .offsets
-                    .range((group.clone(), first)..)
-                    .take_while(|((name, _), _)| *name == group)
-                    .map(|((_, tp), committed)| (*tp, committed.clone()))
-                    .collect()
-            }
-        })
-    }
-
-    /// Checks whether a member that names itself may use the offsets that [`Groups::committed`] has just
-    /// returned (KIP-848). With another epoch, its partitions, and so their offsets, may belong to another
+    /// Checks whether a member that names itself may use the offsets that were just read for it
+    /// (KIP-848). With another epoch, its partitions, and so their offsets, may belong to another
     /// member by now. Classic groups do not ask.
     pub fn fetch_check(&self, group: &str, member: &str, epoch: i32) -> Result<(), ServeError> {
         let image = self.context.image();

@@ -18,7 +18,7 @@ use crate::controller::settings;
 use crate::env::Env;
 use crate::env::descriptors;
 use crate::error::RunError;
-use crate::front::grpc::{AccessFront, FrontLayer, GrpcFront, OperationsFront, RegistryFront};
+use crate::front::grpc::{AccessFront, GrpcFront, LoginLayer, OperationsFront, RegistryFront};
 use crate::front::kafka::KafkaFront;
 use crate::front::peer_listener;
 use crate::front::peer_service::PeerService;
@@ -34,6 +34,7 @@ use crate::net;
 use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
 use crate::partition::broker::Broker;
+use crate::service::Service;
 use futures::future::BoxFuture;
 use std::future::Future;
 use std::io;
@@ -140,11 +141,13 @@ async fn run_node(
 
     let tasks = CriticalTasks { tracker: TaskTracker::new(), env: context.env.clone() };
     tasks.spawn("peer listener", serve_peers(&context, &broker, &controller, &gate, peer_listener));
-    tasks.spawn("gRPC listener", serve_grpc(&context, &broker, &groups, &controller, grpc_listener));
+    let service =
+        Arc::new(Service { broker: broker.clone(), groups: groups.clone(), controller: controller.clone() });
+    tasks.spawn("gRPC listener", serve_grpc(&service, grpc_listener));
     tasks.spawn("logins", access::keep(context.access.clone(), stopping.clone()));
     tasks.spawn("settings", settings::follow(context.clone()));
     if let Some(listener) = kafka_listener {
-        let front = KafkaFront::new(broker.clone(), groups.clone(), controller.clone());
+        let front = KafkaFront::new(service);
         tasks.spawn("Kafka listener", front.serve(listener));
     }
 
@@ -340,21 +343,17 @@ fn serve_peers(
 }
 
 fn serve_grpc(
-    context: &Arc<Context>,
-    broker: &Arc<Broker>,
-    groups: &Arc<Groups>,
-    controller: &Arc<Controller>,
+    service: &Arc<Service>,
     listener: Box<dyn crate::env::Listener>,
 ) -> impl Future<Output = ()> + use<> {
-    let operations = OperationsFront { broker: broker.clone(), controller: controller.clone() };
-    let front = GrpcFront { broker: broker.clone(), groups: groups.clone(), controller: controller.clone() };
-    let service = StrandlineServer::new(front).max_decoding_message_size(net::MAX_MESSAGE);
+    let context = service.context();
+    let strandline = StrandlineServer::new(GrpcFront { service: service.clone() });
     let router = net::server()
         .trace_fn(spans::call_span)
-        .layer(FrontLayer::new(context.clone()))
-        .add_service(service)
-        .add_service(OperationsServer::new(operations))
-        .add_service(AccessServer::new(AccessFront { context: context.clone() }))
+        .layer(LoginLayer::new(service.clone()))
+        .add_service(strandline.max_decoding_message_size(net::MAX_MESSAGE))
+        .add_service(OperationsServer::new(OperationsFront { service: service.clone() }))
+        .add_service(AccessServer::new(AccessFront { service: service.clone() }))
         .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
     let stopping = context.stopping.clone();
     let acceptor = net::Acceptor::new("gRPC", listener, net::Limits::new(context.config.max_connections))

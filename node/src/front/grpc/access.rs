@@ -1,21 +1,22 @@
 //! The service `Access`: users, access rules, and questions about them.
 
-use super::login::{self, Caller};
+use super::answer::Answers;
+use super::login::{self, Login, split};
 use super::produce::MAX_THROTTLE;
 use super::{Answer, convert};
 use crate::access::quota::{self, Traffic};
 use crate::access::{Asked, Door, Identity, Resource};
 use crate::context::Context;
-use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
+use crate::service::cluster::check_version;
+use crate::service::{Caller, Service};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
-use strandline_metadata::access::{MAX_ACCESS_CHANGES, check_new_user, check_reach, is_reserved};
+use strandline_metadata::access::{check_new_user, check_reach, is_reserved};
 use strandline_metadata::{
-    Acl, AclOperation as Operation, AclPermission as Permission, Command, CredentialChange, Image,
-    MetadataVersion, PatternType, Rejection, ResourceType, ScramCredential as Credential,
-    ScramMechanism as Mechanism,
+    Acl, AclOperation as Operation, AclPermission as Permission, Command, CredentialChange, MetadataVersion,
+    PatternType, Rejection, ResourceType, ScramCredential as Credential, ScramMechanism as Mechanism,
 };
 use strandline_wire::v1::access_server::Access;
 use strandline_wire::v1::{self, *};
@@ -27,54 +28,27 @@ const MAX_QUESTIONS: usize = 10_000;
 const EXPORTED_AT_ONCE: usize = 1000;
 
 pub struct AccessFront {
-    pub context: Arc<Context>,
+    pub service: Arc<Service>,
 }
 
-impl AccessFront {
-    fn error(&self, error: &ServeError) -> Option<v1::Error> {
-        let mut wire = convert::error(&self.context, error);
+impl Answers for AccessFront {
+    fn error(&self, error: &ServeError) -> v1::Error {
+        let mut wire = convert::error(self.context(), error);
         if let ServeError::Rejected(Rejection::Invalid(why)) = error {
             // The reason without the remark that a command is invalid, which users have not written.
             wire.message.clone_from(why);
         }
-        Some(wire)
+        wire
     }
+}
 
-    fn admin(&self, result: Result<(), ServeError>) -> Answer<AdminResponse> {
-        Ok(Response::new(AdminResponse { error: result.err().and_then(|error| self.error(&error)) }))
-    }
-
-    /// Returns the newest metadata.
-    async fn image(&self) -> Result<Arc<Image>, ServeError> {
-        self.context.metadata.linearize().await?;
-        Ok(self.context.image())
-    }
-
-    /// Returns the newest metadata, if it can have users and rules.
-    async fn writable(&self) -> Result<Arc<Image>, ServeError> {
-        let image = self.image().await?;
-        if image.metadata_version < MetadataVersion::V3 {
-            return Err(rejected(format!(
-                "users and access rules need metadata version {}, and this cluster uses {}: run `strandline cluster \
-                 upgrade` when all nodes run this release",
-                MetadataVersion::V3.0,
-                image.metadata_version.0
-            )));
-        }
-        Ok(image)
-    }
-
-    /// Proposes a change of users or rules. The audit log says what was changed, also if the outcome is unknown.
-    async fn propose(&self, caller: &Caller, command: Command) -> Result<(), ServeError> {
-        let done = self.context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await.map(drop);
-        if !matches!(done, Err(ServeError::Rejected(_))) {
-            caller.audit_changes(&command);
-        }
-        done
+impl AccessFront {
+    fn context(&self) -> &Context {
+        self.service.context()
     }
 
     async fn set_credentials(&self, caller: &Caller, request: PutUserRequest) -> Result<(), ServeError> {
-        let image = self.writable().await?;
+        let image = caller.access_image().await?;
         let PutUserRequest { name, credentials, must_exist, must_be_new } = request;
         if is_reserved(&name) {
             return Err(rejected(format!("{name} is not a user; choose another name")));
@@ -107,13 +81,13 @@ impl AccessFront {
                 server_key: credential.server_key[..].into(),
             }),
         });
-        self.propose(caller, Command::AlterCredentials { changes: changes.collect() }).await
+        caller.alter_access(Command::AlterCredentials { changes: changes.collect() }).await
     }
 
     /// Removes a user and the rules that allow it something. Returns how many these were. Rules that deny stay: a
     /// certificate or token of the same name may still be valid.
     async fn remove_user(&self, caller: &Caller, name: &str, keep_rules: bool) -> Result<u32, ServeError> {
-        let image = self.writable().await?;
+        let image = caller.access_image().await?;
         let principal = format!("User:{name}");
         let goes = |acl: &&Acl| *acl.principal == *principal && acl.permission == Permission::Allow;
         let mut rules: Vec<Acl> = match keep_rules {
@@ -121,7 +95,7 @@ impl AccessFront {
             false => image.acls.iter().filter(goes).cloned().collect(),
         };
         let has_rules = !rules.is_empty();
-        if self.context.config.allow_everyone_if_no_acl_found {
+        if self.context().config.allow_everyone_if_no_acl_found {
             // A resource that loses its last rule is open to everybody.
             let resource = |acl: &Acl| (acl.resource, acl.pattern, acl.name.clone());
             let protected: BTreeSet<_> = image.acls.iter().filter(|acl| !goes(acl)).map(resource).collect();
@@ -137,10 +111,10 @@ impl AccessFront {
                 mechanism: *mechanism,
                 credential: None,
             });
-            self.propose(caller, Command::AlterCredentials { changes: changes.collect() }).await?;
+            caller.alter_access(Command::AlterCredentials { changes: changes.collect() }).await?;
         }
         let removed = rules.len() as u32;
-        match self.remove_rules(caller, rules).await {
+        match caller.remove_rules(&rules).await {
             Ok(()) => Ok(removed),
             Err(error) if user.is_none() => Err(error),
             Err(error) => Err(ServeError::ProposalUnknown(format!(
@@ -149,28 +123,24 @@ impl AccessFront {
         }
     }
 
-    /// Refuses rules that would not hold.
-    fn check_new(&self, rules: &[Acl]) -> Result<(), ServeError> {
+    async fn add_rules(&self, caller: &Caller, rules: &[AclRule]) -> Result<(), ServeError> {
+        let add: Vec<Acl> = rules.iter().map(parse).collect::<Result<_, _>>()?;
         let is_idle =
-            |acl: &&Acl| acl.permission == Permission::Deny && self.context.access.is_super(&acl.principal);
-        match rules.iter().find(is_idle) {
-            None => Ok(()),
-            Some(acl) => Err(rejected(format!(
-                "no rule can deny anything to {}, which is in super.users; remove it there on all nodes first",
-                acl.principal
-            ))),
+            |acl: &&Acl| acl.permission == Permission::Deny && self.context().access.is_super(&acl.principal);
+        if let Some(Acl { principal, .. }) = add.iter().find(is_idle) {
+            return Err(rejected(format!(
+                "no rule can deny anything to {principal}, which is in super.users; remove it there on all nodes first"
+            )));
         }
-    }
-
-    async fn remove_rules(&self, caller: &Caller, rules: Vec<Acl>) -> Result<(), ServeError> {
-        for some in rules.chunks(MAX_ACCESS_CHANGES) {
-            self.propose(caller, Command::AlterAcls { add: Vec::new(), remove: some.to_vec() }).await?;
+        let image = caller.access_image().await?;
+        if add.iter().any(|acl| acl.resource == ResourceType::Subject) {
+            check_version(&image, "rules for subjects", MetadataVersion::V5)?;
         }
-        Ok(())
+        caller.alter_access(Command::AlterAcls { add, remove: Vec::new() }).await
     }
 
     async fn matching(&self, filters: &[AclRule]) -> Result<Vec<Acl>, ServeError> {
-        let image = self.image().await?;
+        let image = self.service.newest_image().await?;
         let filters: Vec<AclFilter<'_>> = filters.iter().map(filter).collect::<Result<_, _>>()?;
         let selected = |acl: &&Acl| filters.iter().any(|filter| filter.matches(acl));
         Ok(image.acls.iter().filter(selected).cloned().collect())
@@ -180,15 +150,15 @@ impl AccessFront {
         if request.questions.len() > MAX_QUESTIONS {
             return Err(ServeError::InvalidRequest(format!("at most {MAX_QUESTIONS} questions at once")));
         }
-        let access = &self.context.access;
+        let access = &self.context().access;
         // While a running cluster is secured, node by node, this one would still allow everything.
         if request.login_required && !access.login_required() || request.rules_apply && !access.rules_apply()
         {
             return Ok(CheckAccessResponse { undecided: Some(true), ..Default::default() });
         }
-        let version = self.context.image().access_changed_at;
+        let version = self.context().image().access_changed_at;
         let undecided = Some(false);
-        let identity = match gateway_caller(&self.context, &request.authorization, &request.host).await? {
+        let identity = match gateway_caller(self.context(), &request.authorization, &request.host).await? {
             Ok(identity) => identity,
             Err(refused) => {
                 return Ok(CheckAccessResponse { refused, version, undecided, ..Default::default() });
@@ -260,128 +230,83 @@ fn rejected(why: String) -> ServeError {
 
 #[tonic::async_trait]
 impl Access for AccessFront {
-    async fn who_am_i(&self, request: Request<WhoAmIRequest>) -> Answer<WhoAmIResponse> {
-        let caller = Caller::of(request.extensions());
-        let identity = caller.identity().cloned().unwrap_or_else(|| Identity::anonymous(""));
+    async fn who_am_i(&self, mut request: Request<WhoAmIRequest>) -> Answer<WhoAmIResponse> {
+        let identity =
+            Login::take(&mut request).identity().cloned().unwrap_or_else(|| Identity::anonymous(""));
         Ok(Response::new(WhoAmIResponse {
             error: None,
             principal: identity.principal.to_string(),
             host: identity.host.to_string(),
             expires_at_ms: identity.expires_at_ms.unwrap_or(0),
-            login_required: self.context.access.login_required(),
-            rules_apply: self.context.access.rules_apply(),
+            login_required: self.context().access.login_required(),
+            rules_apply: self.context().access.rules_apply(),
         }))
     }
 
     async fn list_users(&self, _: Request<ListUsersRequest>) -> Answer<ListUsersResponse> {
-        let image = match self.image().await {
-            Ok(image) => image,
-            Err(error) => {
-                return Ok(Response::new(ListUsersResponse { error: self.error(&error), users: Vec::new() }));
-            }
-        };
-        let mut users: Vec<_> = image
-            .users
-            .iter()
-            .filter(|(name, _)| !is_reserved(name))
-            .map(|(name, credentials)| UserInfo {
+        self.answer(self.service.newest_image().await.map(|image| {
+            let users = image.users.iter().filter(|(name, _)| !is_reserved(name));
+            let users = users.map(|(name, credentials)| UserInfo {
                 name: name.to_string(),
                 mechanisms: credentials.keys().map(|mechanism| wire_mechanism(*mechanism) as i32).collect(),
                 iterations: credentials.values().map(|credential| credential.iterations).min().unwrap_or(0),
-            })
-            .collect();
-        users.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Response::new(ListUsersResponse { error: None, users }))
+            });
+            ListUsersResponse { error: None, users: users.collect() }
+        }))
     }
 
     async fn export_users(&self, request: Request<ExportUsersRequest>) -> Answer<ExportUsersResponse> {
-        let image = match self.image().await {
-            Ok(image) => image,
-            Err(error) => {
-                return Ok(Response::new(ExportUsersResponse {
-                    error: self.error(&error),
-                    users: Vec::new(),
-                }));
-            }
-        };
         let after = request.into_inner().after;
-        let next = image.users.iter().filter(|(name, _)| name[..] > after[..] && !is_reserved(name));
-        let users = next.take(EXPORTED_AT_ONCE).map(|(name, credentials)| StoredUser {
-            name: name.to_string(),
-            credentials: credentials
-                .iter()
-                .map(|(mechanism, stored)| wire_credential(*mechanism, stored))
-                .collect(),
-        });
-        Ok(Response::new(ExportUsersResponse { error: None, users: users.collect() }))
+        self.answer(self.service.newest_image().await.map(|image| {
+            let next = image.users.iter().filter(|(name, _)| name[..] > after[..] && !is_reserved(name));
+            let users = next.take(EXPORTED_AT_ONCE).map(|(name, credentials)| StoredUser {
+                name: name.to_string(),
+                credentials: credentials
+                    .iter()
+                    .map(|(mechanism, stored)| wire_credential(*mechanism, stored))
+                    .collect(),
+            });
+            ExportUsersResponse { error: None, users: users.collect() }
+        }))
     }
 
     async fn put_user(&self, request: Request<PutUserRequest>) -> Answer<AdminResponse> {
-        let caller = Caller::of(request.extensions());
-        self.admin(self.set_credentials(&caller, request.into_inner()).await)
+        let (caller, request) = split(request);
+        self.done(self.set_credentials(&caller, request).await)
     }
 
     async fn delete_user(&self, request: Request<DeleteUserRequest>) -> Answer<DeleteUserResponse> {
-        let caller = &Caller::of(request.extensions());
-        let request = request.into_inner();
-        Ok(Response::new(match self.remove_user(caller, &request.name, request.keep_rules).await {
-            Ok(rules_removed) => DeleteUserResponse { error: None, rules_removed },
-            Err(error) => DeleteUserResponse { error: self.error(&error), rules_removed: 0 },
-        }))
+        let (caller, request) = split(request);
+        let removed = self.remove_user(&caller, &request.name, request.keep_rules).await;
+        self.answer(removed.map(|rules_removed| DeleteUserResponse { error: None, rules_removed }))
     }
 
     async fn list_acls(&self, request: Request<ListAclsRequest>) -> Answer<ListAclsResponse> {
-        let filter = request.into_inner().filter.unwrap_or_default();
-        Ok(Response::new(match self.matching(&[filter]).await {
-            Ok(rules) => ListAclsResponse { error: None, rules: rules.iter().map(wire).collect() },
-            Err(error) => ListAclsResponse { error: self.error(&error), rules: Vec::new() },
-        }))
+        let rules = self.matching(&[request.into_inner().filter.unwrap_or_default()]).await;
+        self.answer(
+            rules.map(|rules| ListAclsResponse { error: None, rules: rules.iter().map(wire).collect() }),
+        )
     }
 
     async fn add_acls(&self, request: Request<AddAclsRequest>) -> Answer<AdminResponse> {
-        let caller = &Caller::of(request.extensions());
-        let rules: Result<Vec<Acl>, ServeError> = request.into_inner().rules.iter().map(parse).collect();
-        let rules = rules.and_then(|rules| self.check_new(&rules).map(|()| rules));
-        let added = match (rules, self.writable().await) {
-            (Ok(add), Ok(image))
-                if image.metadata_version < MetadataVersion::V5
-                    && add.iter().any(|acl| acl.resource == ResourceType::Subject) =>
-            {
-                Err(rejected(format!(
-                    "rules for subjects need metadata version {}, and this cluster uses {}: run `strandline cluster \
-                     upgrade` when all nodes run this release",
-                    MetadataVersion::V5,
-                    image.metadata_version
-                )))
-            }
-            (Ok(add), Ok(_)) => self.propose(caller, Command::AlterAcls { add, remove: Vec::new() }).await,
-            (Err(error), _) | (_, Err(error)) => Err(error),
-        };
-        self.admin(added)
+        let (caller, request) = split(request);
+        self.done(self.add_rules(&caller, &request.rules).await)
     }
 
     async fn remove_acls(&self, request: Request<RemoveAclsRequest>) -> Answer<RemoveAclsResponse> {
-        let caller = &Caller::of(request.extensions());
-        let request = request.into_inner();
-        let removed = match self.matching(&request.filters).await {
-            Ok(rules) if request.dry_run || rules.is_empty() => Ok(rules),
-            Ok(rules) => self.remove_rules(caller, rules.clone()).await.map(|()| rules),
-            Err(error) => Err(error),
+        let (caller, request) = split(request);
+        let removed = async {
+            let rules = self.matching(&request.filters).await?;
+            if !request.dry_run {
+                caller.remove_rules(&rules).await?;
+            }
+            Ok(RemoveAclsResponse { error: None, removed: rules.iter().map(wire).collect() })
         };
-        Ok(Response::new(match removed {
-            Ok(rules) => RemoveAclsResponse { error: None, removed: rules.iter().map(wire).collect() },
-            Err(error) => RemoveAclsResponse { error: self.error(&error), removed: Vec::new() },
-        }))
+        self.answer(removed.await)
     }
 
     async fn check_access(&self, request: Request<CheckAccessRequest>) -> Answer<CheckAccessResponse> {
-        let checked = self.check(request.into_inner()).await;
-        Ok(Response::new(
-            checked.unwrap_or_else(|error| CheckAccessResponse {
-                error: self.error(&error),
-                ..Default::default()
-            }),
-        ))
+        self.answer(self.check(request.into_inner()).await)
     }
 
     async fn count_traffic(&self, request: Request<CountTrafficRequest>) -> Answer<CountTrafficResponse> {
@@ -392,12 +317,12 @@ impl Access for AccessFront {
         };
         let user = request.principal.strip_prefix("User:").unwrap_or(&request.principal);
         let client = quota::Client { user, id: "" };
-        let context = &self.context;
+        let context = self.context();
         let has_quota = quota::rate(&context.image(), traffic, client).is_some();
         if has_quota {
             let bytes = usize::try_from(request.bytes).unwrap_or(usize::MAX);
             context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms());
-            login::wait_for_quota(context, traffic, client, MAX_THROTTLE).await;
+            self.service.wait_for_quota(traffic, client, MAX_THROTTLE).await;
         }
         Ok(Response::new(CountTrafficResponse { error: None, has_quota }))
     }
@@ -553,23 +478,22 @@ fn wire_operation(operation: Operation) -> AclOperation {
 mod tests {
     use super::*;
 
-    fn acl(name: &str, pattern: PatternType) -> Acl {
-        Acl {
-            resource: ResourceType::Topic,
-            pattern,
-            name: name.into(),
-            principal: "User:alice".into(),
-            host: "*".into(),
-            operation: Operation::Read,
-            permission: Permission::Allow,
+    fn rule(pattern: AclPattern) -> AclRule {
+        AclRule {
+            resource: AclResource::Topic as i32,
+            pattern: pattern as i32,
+            name: Some("orders".to_owned()),
+            principal: Some("User:alice".to_owned()),
+            host: Some("*".to_owned()),
+            operation: AclOperation::Read as i32,
+            permission: AclPermission::Allow as i32,
         }
     }
 
     #[test]
-    fn a_rule_survives_the_way_to_the_client_and_back() {
-        for pattern in [PatternType::Literal, PatternType::Prefixed] {
-            let rule = acl("orders", pattern);
-            assert_eq!(parse(&wire(&rule)).unwrap(), rule);
+    fn a_rule_survives_the_way_to_the_node_and_back() {
+        for rule in [AclPattern::Literal, AclPattern::Prefixed].map(rule) {
+            assert_eq!(wire(&parse(&rule).unwrap()), rule);
         }
         assert!(parse(&AclRule::default()).is_err());
     }
@@ -577,8 +501,8 @@ mod tests {
     #[test]
     fn absent_parts_of_a_filter_match_everything() {
         assert_eq!(filter(&AclRule::default()).unwrap(), AclFilter::default());
-        let rule = acl("orders", PatternType::Prefixed);
-        assert!(filter(&wire(&rule)).unwrap().matches(&rule), "a rule selects itself");
+        let rule = rule(AclPattern::Prefixed);
+        assert!(filter(&rule).unwrap().matches(&parse(&rule).unwrap()), "a rule selects itself");
         let newer = AclRule { operation: 99, ..AclRule::default() };
         assert!(filter(&newer).is_err(), "it must not select every rule");
     }

@@ -3,6 +3,7 @@
 
 use crate::context::Context;
 use crate::error::ServeError;
+use crate::service::TopicRef;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Image, Rejection};
 use strandline_record::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
@@ -18,6 +19,10 @@ pub fn topic_id_of(bytes: &[u8]) -> Result<TopicId, ServeError> {
     Uuid::from_slice(bytes)
         .map(TopicId)
         .map_err(|_| ServeError::InvalidRequest(format!("a topic id has 16 bytes, not {}", bytes.len())))
+}
+
+pub fn topic_ref(id: &[u8]) -> Result<TopicRef<'static>, ServeError> {
+    topic_id_of(id).map(TopicRef::Id)
 }
 
 pub fn topic_id_bytes(id: TopicId) -> bytes::Bytes {

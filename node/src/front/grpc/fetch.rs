@@ -1,7 +1,7 @@
 //! The fetch stream. Each request waits separately until it has enough bytes, an error, or its time is up, so
 //! that a quiet partition does not delay others.
 
-use super::login::{Caller, login_ended};
+use super::login::{Login, login_ended};
 use super::produce::MAX_THROTTLE;
 use super::stream_rights::StreamRights;
 use super::{MAX_LISTED, convert};
@@ -9,9 +9,11 @@ use crate::access::quota::Traffic;
 use crate::error::ServeError;
 use crate::front::spans;
 use crate::partition::broker::Broker;
-use crate::partition::{FetchWaiter, Fetched, ReadRequest};
+use crate::partition::{Fetched, ReadRequest};
+use crate::service::{Caller, FetchWait, Service};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_metadata::AclOperation;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_wire::v1;
 use tokio::sync::mpsc::error::TrySendError;
@@ -21,7 +23,6 @@ use tonic::{Status, Streaming};
 
 /// Maximum requests of one stream that wait at the same time.
 const MAX_IN_FLIGHT: usize = 64;
-const MAX_WAIT: Duration = Duration::from_secs(60);
 const DEFAULT_MAX_BYTES: usize = 4 << 20;
 /// Maximum record bytes in a response, whatever the client and `fetch.max.bytes` allow: as much as the largest
 /// batch. The SDK refuses messages of more than 128 MiB, and would fetch the same records again and again.
@@ -30,14 +31,14 @@ const MAX_BYTES: usize = 60 << 20;
 pub type Responses = mpsc::Receiver<Result<v1::FetchResponse, Status>>;
 
 /// Serves one stream until the client ends it. The receiver yields the responses.
-pub fn serve(broker: Arc<Broker>, caller: Caller, mut requests: Streaming<v1::FetchRequest>) -> Responses {
+pub fn serve(login: Login, mut requests: Streaming<v1::FetchRequest>) -> Responses {
     // Small, so that a response is built only when the client has taken the previous ones.
     let (tx, rx) = mpsc::channel(2);
     tokio::spawn(async move {
         let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-        let stopping = broker.context().stopping.clone();
-        let mut rights = StreamRights::new(broker.context().clone(), caller.clone());
-        let expired = caller.expired();
+        let stopping = login.caller.context().stopping.clone();
+        let expired = login.expired();
+        let mut rights = StreamRights::new(login, AclOperation::Read);
         tokio::pin!(expired);
         loop {
             let request = tokio::select! {
@@ -55,25 +56,25 @@ pub fn serve(broker: Arc<Broker>, caller: Caller, mut requests: Streaming<v1::Fe
                 let _ = tx.send(Err(status)).await;
                 break;
             }
-            let denied = take_denied(&broker, &mut rights, &mut request);
+            let denied = take_denied(&mut rights, &mut request);
             let Ok(slot) = in_flight.clone().acquire_owned().await else { break };
-            let (broker, tx, caller) = (broker.clone(), tx.clone(), caller.clone());
+            let (tx, caller) = (tx.clone(), rights.login.caller.clone());
             let began = Instant::now();
             let span = spans::Request::fetch("grpc", request.partitions.len());
-            span.record_topic(&broker, || {
+            span.record_topic(&caller.service.broker, || {
                 request
                     .partitions
                     .first()
                     .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
             });
             tokio::spawn(async move {
-                let closed = tx.clone();
+                let (closed, broker) = (tx.clone(), &*caller.service.broker);
                 tokio::select! {
                     biased;
                     () = closed.closed() => {}
                     () = async {
                         throttle(&caller, &mut request).await;
-                        let mut response = answer(&broker, &request).await;
+                        let mut response = answer(&caller.service, &request).await;
                         response.partitions.extend(denied.iter().cloned());
                         broker.context().meters.grpc.fetch.took.record(began.elapsed());
                         if span.is_traced() {
@@ -82,16 +83,16 @@ pub fn serve(broker: Arc<Broker>, caller: Caller, mut requests: Streaming<v1::Fe
                             span.fetched(bytes, error.map(|error| error.message.clone()));
                         }
                         match tx.try_reserve() {
-                            Ok(place) => place.send(Ok(counted(&broker, &caller, response))),
+                            Ok(place) => place.send(Ok(counted(broker, &caller, response))),
                             Err(TrySendError::Closed(())) => {}
                             // Drops the records, so that no memory is held for a client that does not take
                             // its responses, and reads them again when there is room.
                             Err(TrySendError::Full(())) => {
                                 drop(response);
                                 if let Ok(place) = tx.reserve().await {
-                                    let (mut response, _) = read_all(&broker, &request).await;
+                                    let (mut response, _) = read_all(broker, &request).await;
                                     response.partitions.extend(denied);
-                                    place.send(Ok(counted(&broker, &caller, response)));
+                                    place.send(Ok(counted(broker, &caller, response)));
                                 }
                             }
                         }
@@ -104,16 +105,13 @@ pub fn serve(broker: Arc<Broker>, caller: Caller, mut requests: Streaming<v1::Fe
     rx
 }
 
-/// Takes the partitions that the client may not read out of the request, and returns their results.
-fn take_denied(
-    broker: &Broker,
-    rights: &mut StreamRights,
-    request: &mut v1::FetchRequest,
-) -> Vec<v1::FetchPartitionResult> {
+/// Takes the partitions of unknown topics and of those that the client may not read out of the request, and
+/// returns their results.
+fn take_denied(rights: &mut StreamRights, request: &mut v1::FetchRequest) -> Vec<v1::FetchPartitionResult> {
     let mut denied = Vec::new();
     request.partitions.retain(|wanted| {
-        let Err(error) = rights.topic(&wanted.topic_id) else { return true };
-        let error = Some(convert::error(broker.context(), &error));
+        let Err(error) = rights.partition(&wanted.topic_id, wanted.partition) else { return true };
+        let error = Some(convert::error(rights.login.caller.context(), &error));
         denied.push(v1::FetchPartitionResult { error, ..blank(wanted) });
         false
     });
@@ -158,40 +156,30 @@ fn counted(broker: &Broker, caller: &Caller, response: v1::FetchResponse) -> v1:
 }
 
 /// Waits until there is enough data for a response, or the request's time is up.
-async fn answer(broker: &Arc<Broker>, request: &v1::FetchRequest) -> v1::FetchResponse {
+async fn answer(service: &Service, request: &v1::FetchRequest) -> v1::FetchResponse {
     if request.partitions.len() > MAX_LISTED {
         let problem = ServeError::InvalidRequest(format!("a fetch may name at most {MAX_LISTED} partitions"));
-        let error = Some(convert::error(broker.context(), &problem));
+        let error = Some(convert::error(service.context(), &problem));
         let failed = |wanted: &_| v1::FetchPartitionResult { error: error.clone(), ..blank(wanted) };
         return v1::FetchResponse {
             request_id: request.request_id,
             partitions: request.partitions.iter().map(failed).collect(),
         };
     }
-    let deadline = Instant::now() + Duration::from_millis(u64::from(request.max_wait_ms)).min(MAX_WAIT);
-    let waiter = FetchWaiter::new();
-    let stopping = &broker.context().stopping;
+    let mut wait = FetchWait::new(service, Duration::from_millis(request.max_wait_ms.into()));
     loop {
-        // Register before reading, so that records that arrive in between are not missed.
-        for wanted in &request.partitions {
-            if let Ok(tp) = convert::topic_partition(&wanted.topic_id, wanted.partition)
-                && let Some(partition) = broker.partition(tp)
-            {
-                partition.wake_on_change(&waiter);
-            }
-        }
-        let (response, enough) = read_all(broker, request).await;
-        if enough || stopping.is_cancelled() {
+        wait.watch(
+            request.partitions.iter().flat_map(|p| convert::topic_partition(&p.topic_id, p.partition)),
+        );
+        let (response, enough) = read_all(&service.broker, request).await;
+        if enough || !wait.changed().await {
             return response;
-        }
-        if tokio::time::timeout_at(deadline, waiter.woken()).await.is_err() {
-            return read_all(broker, request).await.0;
         }
     }
 }
 
 /// Reads all partitions. The second value says whether to send the response now.
-async fn read_all(broker: &Arc<Broker>, request: &v1::FetchRequest) -> (v1::FetchResponse, bool) {
+async fn read_all(broker: &Broker, request: &v1::FetchRequest) -> (v1::FetchResponse, bool) {
     let limit = match request.max_bytes {
         0 => DEFAULT_MAX_BYTES,
         bytes => (bytes as usize).min(broker.context().config.fetch_max_bytes as usize).min(MAX_BYTES),
@@ -210,7 +198,7 @@ async fn read_all(broker: &Arc<Broker>, request: &v1::FetchRequest) -> (v1::Fetc
 }
 
 async fn read_one(
-    broker: &Arc<Broker>,
+    broker: &Broker,
     wanted: &v1::FetchPartition,
     room: usize,
     first: bool,

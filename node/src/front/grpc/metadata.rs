@@ -1,11 +1,12 @@
 //! Metadata and cluster status, from this node's image.
 
 use super::MAX_LISTED;
+use super::answer::Reply;
 use super::convert::{self, topic_id_bytes};
 use crate::context::Context;
-use crate::error::ServeError;
+use crate::service::{Caller, TopicRef};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::{Broker, Image, Partition, Topic, TopicConfigs, configs};
+use strandline_metadata::{AclOperation, Broker, Image, Partition, Topic, TopicConfigs, configs};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 use strandline_wire::v1;
 
@@ -69,28 +70,19 @@ pub fn distinct(names: &[String]) -> impl Iterator<Item = &String> {
     names.iter().filter(move |name| seen.insert(*name))
 }
 
-/// Describes existing topics. The caller creates missing ones before, if the client asks for that.
-pub fn metadata(context: &Context, image: &Image, request: &v1::MetadataRequest) -> v1::MetadataResponse {
-    let defaults = context.topic_defaults();
-    let topics = if request.all_topics {
-        image
-            .topic_ids
-            .iter()
-            .take(MAX_LISTED)
-            .filter_map(|(_, id)| image.topics.get(id))
-            .map(|t| topic_info(image, t, defaults))
-            .collect()
-    } else {
-        distinct(&request.topics)
-            .map(|name| match image.topic_by_name(name) {
-                Some(topic) => topic_info(image, topic, defaults),
-                None => v1::TopicInfo {
-                    error: Some(convert::error(context, &ServeError::UnknownTopic(name.clone()))),
-                    name: name.clone(),
-                    ..Default::default()
-                },
-            })
-            .collect()
+/// Describes the existing topics that the client may describe.
+pub fn metadata(caller: &Caller, request: &v1::MetadataRequest) -> v1::MetadataResponse {
+    let context = caller.context();
+    let (image, defaults) = (&context.image(), context.topic_defaults());
+    let named = |name: &String| match caller.topic(image, AclOperation::Describe, TopicRef::Name(name)) {
+        Ok(topic) => topic_info(image, topic, defaults),
+        Err(error) => v1::TopicInfo { name: name.clone(), ..Reply::failed(convert::error(context, &error)) },
+    };
+    let topics = match request.all_topics {
+        true => {
+            caller.visible_topics(image).take(MAX_LISTED).map(|t| topic_info(image, t, defaults)).collect()
+        }
+        false => distinct(&request.topics).map(named).collect(),
     };
     v1::MetadataResponse {
         cluster_id: image.cluster_id.map(|id| id.to_string()).unwrap_or_default(),

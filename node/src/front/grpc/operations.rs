@@ -1,14 +1,15 @@
 //! The service `Operations`: replicas, leadership and nodes, for the person who runs the cluster.
 
-use super::login::Caller;
+use super::answer::Answers;
+use super::login::split;
 use super::{Answer, Out, convert, metadata};
 use crate::access::Resource;
 use crate::context::Context;
-use crate::controller::settings::{self, Settings, SettingsChange};
+use crate::controller::settings::{Settings, SettingsChange};
 use crate::controller::{Controller, Move, awaited, removal_cancelled};
 use crate::error::ServeError;
 use crate::health::report;
-use crate::partition::broker::Broker;
+use crate::service::Service;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,32 +28,29 @@ const REPORT_DEADLINE: Duration = Duration::from_millis(1500);
 const LEAVE_DEADLINE: Duration = Duration::from_secs(60);
 
 pub struct OperationsFront {
-    pub broker: Arc<Broker>,
-    pub controller: Arc<Controller>,
+    pub service: Arc<Service>,
+}
+
+impl Answers for OperationsFront {
+    fn error(&self, error: &ServeError) -> v1::Error {
+        in_words(self.service.context(), error)
+    }
 }
 
 impl OperationsFront {
-    fn context(&self) -> &Arc<Context> {
-        self.broker.context()
+    /// Returns the image, once this process is registered.
+    fn image(&self) -> Result<Arc<Image>, ServeError> {
+        self.service.ready().map(|()| self.service.context().image())
     }
 
-    fn wire<T>(&self, result: Result<T, ServeError>) -> Result<T, Option<v1::Error>> {
-        result.map_err(|error| Some(in_words(self.context(), &error)))
-    }
-
-    /// Returns an error until this process is registered, because its image may date from before the restart.
-    fn ready(&self) -> Result<Arc<Image>, ServeError> {
-        match self.context().broker_epoch() {
-            Some(_) => Ok(self.context().image()),
-            None => Err(ServeError::ClusterNotReady("this node is still starting".to_owned())),
-        }
+    async fn newest_image(&self) -> Result<Arc<Image>, ServeError> {
+        self.service.ready()?;
+        self.service.newest_image().await
     }
 
     /// Looks up a partition in metadata that is as new as the request.
     async fn partition(&self, topic: &str, partition: i32) -> Result<TopicPartition, ServeError> {
-        self.ready()?;
-        self.context().metadata.linearize().await?;
-        let image = self.context().image();
+        let image = self.newest_image().await?;
         let found = image.topic_by_name(topic).ok_or_else(|| ServeError::UnknownTopic(topic.to_owned()))?;
         match (0..found.partitions).contains(&partition) {
             true => Ok(TopicPartition { topic: found.id, partition: PartitionId(partition) }),
@@ -61,14 +59,9 @@ impl OperationsFront {
     }
 
     fn moves(&self, ordered: Result<Vec<Move>, ServeError>) -> Answer<MovesResponse> {
-        Ok(Response::new(match self.wire(ordered) {
-            Ok(moves) => MovesResponse { error: None, moves: moves.iter().map(wire_move).collect() },
-            Err(error) => MovesResponse { error, moves: Vec::new() },
-        }))
-    }
-
-    fn done(&self, result: Result<(), ServeError>) -> Answer<AdminResponse> {
-        Ok(Response::new(AdminResponse { error: self.wire(result).err().flatten() }))
+        self.answer(
+            ordered.map(|moves| MovesResponse { error: None, moves: moves.iter().map(wire_move).collect() }),
+        )
     }
 }
 
@@ -128,18 +121,18 @@ async fn report_of(context: &Context, address: &str, figures: bool) -> Result<No
 impl Operations for OperationsFront {
     async fn describe_nodes(&self, request: Request<DescribeNodesRequest>) -> Answer<DescribeNodesResponse> {
         let figures = request.get_ref().figures;
-        let image = match self.wire(self.ready()) {
+        let image = match self.image() {
             Ok(image) => image,
-            Err(error) => return Ok(Response::new(DescribeNodesResponse { error, nodes: Vec::new() })),
+            Err(error) => return self.answer(Err(error)),
         };
-        let context = self.context();
+        let context = self.service.context();
         let asked = image.brokers.values().map(|broker| {
             let cordoned = image.cordoned.contains(&broker.id);
             let standby = image.gives_up_leadership(broker.id);
             let replacement_suspended = Settings::of(&image, broker.id).is_replacement_suspended();
             async move {
                 let report = match broker.id == context.id {
-                    true => Ok(report::own(&self.broker, figures)),
+                    true => Ok(report::own(&self.service.broker, figures)),
                     false => report_of(context, &broker.endpoints.peer, figures).await,
                 };
                 let unreachable = report.as_ref().err().cloned().unwrap_or_default();
@@ -159,43 +152,36 @@ impl Operations for OperationsFront {
 
     async fn set_replication(&self, request: Request<SetReplicationRequest>) -> Answer<MovesResponse> {
         let SetReplicationRequest { topic, partition, replicas, dry_run } = request.into_inner();
-        self.moves(self.controller.set_replication(&topic, partition, replicas, dry_run).await)
+        self.moves(self.service.controller.set_replication(&topic, partition, replicas, dry_run).await)
     }
 
     async fn describe_replication(
         &self,
         request: Request<DescribeReplicationRequest>,
     ) -> Answer<DescribeReplicationResponse> {
-        let caller = Caller::of(request.extensions());
-        let names = request.into_inner().topics;
-        let image = match self.wire(self.ready()) {
-            Ok(image) => image,
-            Err(error) => {
-                return Ok(Response::new(DescribeReplicationResponse { error, topics: Vec::new() }));
+        let (caller, DescribeReplicationRequest { topics: names }) = split(request);
+        self.answer(self.image().map(|image| {
+            let mut topics: Vec<_> = match names.is_empty() {
+                true => image.topics.values().collect(),
+                false => metadata::distinct(&names).filter_map(|name| image.topic_by_name(name)).collect(),
+            };
+            if !caller.sees(AclOperation::Describe, Resource::Cluster) {
+                topics.retain(|topic| caller.sees_topic(&topic.name));
             }
-        };
-        let mut topics: Vec<TopicReplication> = match names.is_empty() {
-            true => image.topics.values().map(|topic| intended(&image, topic)).collect(),
-            false => {
-                let known = metadata::distinct(&names).filter_map(|name| image.topic_by_name(name));
-                known.map(|topic| intended(&image, topic)).collect()
-            }
-        };
-        if !caller.sees(AclOperation::Describe, Resource::Cluster) {
-            topics.retain(|topic| caller.sees_topic(&topic.topic));
-        }
-        Ok(Response::new(DescribeReplicationResponse { error: None, topics }))
+            let topics = topics.into_iter().map(|topic| intended(&image, topic)).collect();
+            DescribeReplicationResponse { error: None, topics }
+        }))
     }
 
     async fn rebalance(&self, request: Request<RebalanceRequest>) -> Answer<MovesResponse> {
-        self.moves(self.controller.rebalance(request.into_inner().dry_run).await)
+        self.moves(self.service.controller.rebalance(request.into_inner().dry_run).await)
     }
 
     async fn list_moves(&self, _: Request<ListMovesRequest>) -> Answer<ListMovesResponse> {
-        if let Err(error) = self.wire(self.ready()) {
-            return Ok(Response::new(ListMovesResponse { error, moves: Vec::new() }));
+        if let Err(error) = self.service.ready() {
+            return self.answer(Err(error));
         }
-        let moves = self.controller.moves().await.into_iter().map(|progress| MoveProgress {
+        let moves = self.service.controller.moves().await.into_iter().map(|progress| MoveProgress {
             r#move: Some(wire_move(&progress.change)),
             copying: progress.copying,
             bytes_left: progress.bytes_left,
@@ -205,11 +191,8 @@ impl Operations for OperationsFront {
 
     async fn cancel_moves(&self, request: Request<CancelMovesRequest>) -> Answer<CancelMovesResponse> {
         let topic = Some(request.into_inner().topic).filter(|topic| !topic.is_empty());
-        let cancelled = self.controller.cancel_moves(topic.as_deref()).await;
-        Ok(Response::new(match self.wire(cancelled) {
-            Ok(cancelled) => CancelMovesResponse { error: None, cancelled: cancelled as u32 },
-            Err(error) => CancelMovesResponse { error, cancelled: 0 },
-        }))
+        let cancelled = self.service.controller.cancel_moves(topic.as_deref()).await;
+        self.answer(cancelled.map(|count| CancelMovesResponse { error: None, cancelled: count as u32 }))
     }
 
     async fn elect(&self, request: Request<ElectRequest>) -> Answer<AdminResponse> {
@@ -220,8 +203,8 @@ impl Operations for OperationsFront {
             Err(error) => return self.done(Err(error)),
         };
         self.done(match unclean {
-            true => self.controller.elect_unclean(tp, to).await,
-            false => self.controller.elect(tp, to).await,
+            true => self.service.controller.elect_unclean(tp, to).await,
+            false => self.service.controller.elect(tp, to).await,
         })
     }
 
@@ -230,49 +213,41 @@ impl Operations for OperationsFront {
         request: Request<DescribeElectionRequest>,
     ) -> Answer<DescribeElectionResponse> {
         let DescribeElectionRequest { topic, partition } = request.into_inner();
-        let choices = match self.partition(&topic, partition).await {
-            Ok(tp) => self.controller.unclean_choices(tp).await,
-            Err(error) => Err(error),
+        let described = async {
+            let choices =
+                self.service.controller.unclean_choices(self.partition(&topic, partition).await?).await?;
+            let choices = choices.into_iter().map(|choice| UncleanChoice {
+                node_id: choice.node.0,
+                log_end: choice.log_end.0,
+                high_watermark: choice.high_watermark.map(|offset| offset.0),
+                best: choice.best,
+            });
+            Ok(DescribeElectionResponse { error: None, choices: choices.collect() })
         };
-        Ok(Response::new(match self.wire(choices) {
-            Ok(choices) => {
-                let choices = choices.into_iter().map(|choice| UncleanChoice {
-                    node_id: choice.node.0,
-                    log_end: choice.log_end.0,
-                    high_watermark: choice.high_watermark.map(|offset| offset.0),
-                    best: choice.best,
-                });
-                DescribeElectionResponse { error: None, choices: choices.collect() }
-            }
-            Err(error) => DescribeElectionResponse { error, choices: Vec::new() },
-        }))
+        self.answer(described.await)
     }
 
     async fn cordon(&self, request: Request<CordonRequest>) -> Answer<AdminResponse> {
         let CordonRequest { node_id, cordoned } = request.into_inner();
-        self.done(self.controller.cordon(BrokerId(node_id), cordoned).await)
+        self.done(self.service.controller.cordon(BrokerId(node_id), cordoned).await)
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Answer<MovesResponse> {
         let DrainRequest { node_id, leaders_only, undo, dry_run } = request.into_inner();
         let node = BrokerId(node_id);
         self.moves(match undo {
-            true => self.controller.keep(node).await.map(|()| Vec::new()),
-            false => self.controller.drain(node, !leaders_only, dry_run).await,
+            true => self.service.controller.keep(node).await.map(|()| Vec::new()),
+            false => self.service.controller.drain(node, !leaders_only, dry_run).await,
         })
     }
 
     async fn drain_progress(&self, request: Request<DrainProgressRequest>) -> Answer<DrainProgressResponse> {
         let node = BrokerId(request.into_inner().node_id);
         // An older image could show a node as empty that has got replicas since.
-        let newest = match self.ready() {
-            Ok(_) => self.context().metadata.linearize().await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = self.wire(newest) {
-            return Ok(Response::new(DrainProgressResponse { error, ..Default::default() }));
+        if let Err(error) = self.newest_image().await {
+            return self.answer(Err(error));
         }
-        let progress = self.controller.drain_progress(node).await;
+        let progress = self.service.controller.drain_progress(node).await;
         Ok(Response::new(DrainProgressResponse {
             error: None,
             leads: progress.leads as u32,
@@ -283,31 +258,28 @@ impl Operations for OperationsFront {
     }
 
     async fn list_settings(&self, _: Request<ListSettingsRequest>) -> Answer<ListSettingsResponse> {
-        if let Err(error) = self.wire(self.context().metadata.linearize().await) {
-            return Ok(Response::new(ListSettingsResponse { error, settings: Vec::new() }));
-        }
-        let image = self.context().image();
-        let settings = image.node_configs.iter().flat_map(|(node, values)| {
-            values.iter().map(move |(key, value)| NodeSetting {
-                node_id: node.map(|id| id.0),
-                key: key.to_string(),
-                value: value.to_string(),
-            })
-        });
-        Ok(Response::new(ListSettingsResponse { error: None, settings: settings.collect() }))
+        self.answer(self.service.newest_image().await.map(|image| {
+            let settings = image.node_configs.iter().flat_map(|(node, values)| {
+                values.iter().map(move |(key, value)| NodeSetting {
+                    node_id: node.map(|id| id.0),
+                    key: key.to_string(),
+                    value: value.to_string(),
+                })
+            });
+            ListSettingsResponse { error: None, settings: settings.collect() }
+        }))
     }
 
     async fn alter_settings(&self, request: Request<AlterSettingsRequest>) -> Answer<AdminResponse> {
-        let caller = Caller::of(request.extensions());
-        let AlterSettingsRequest { node_id, set, unset } = request.into_inner();
+        let (caller, AlterSettingsRequest { node_id, set, unset }) = split(request);
         let change = SettingsChange { node: node_id.map(BrokerId), set, unset, validate_only: false };
-        self.done(settings::alter(self.context(), change, |command| caller.audit_changes(command)).await)
+        self.done(caller.alter_settings(change).await)
     }
 
     async fn replace_node(&self, request: Request<ReplaceNodeRequest>) -> Answer<MovesResponse> {
         let ReplaceNodeRequest { node_id, with, dry_run } = request.into_inner();
         let with = (with != 0 && with != node_id).then_some(BrokerId(with));
-        self.moves(self.controller.replace(BrokerId(node_id), &[], with, dry_run).await)
+        self.moves(self.service.controller.replace(BrokerId(node_id), &[], with, dry_run).await)
     }
 }
 

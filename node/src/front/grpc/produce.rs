@@ -3,16 +3,18 @@
 //! in flight on the whole node, and the quota of its user. Beyond any of them the stream is not read, so that
 //! HTTP/2 flow control stops the client.
 
-use super::login::{Caller, login_ended};
+use super::answer::Reply;
+use super::login::{Login, login_ended};
 use super::stream_rights::StreamRights;
 use super::{MAX_LISTED, convert};
 use crate::access::quota::Traffic;
+use crate::context::Context;
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::spans;
 use crate::net;
-use crate::partition::broker::Broker;
-use crate::partition::{Acks, CatchUp, ProduceCall, ProduceResult};
+use crate::partition::{Acks, ProduceCall, ProduceResult};
+use crate::service::{Appends, Service};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::Map;
@@ -22,7 +24,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_record::TopicPartition;
+use strandline_metadata::AclOperation;
 use strandline_wire::produce::{PATH, RequestDecoder};
 use strandline_wire::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -34,10 +36,7 @@ use tonic::codegen::http;
 
 /// Maximum requests of one stream that are unanswered, or whose responses the client has not taken.
 const MAX_IN_FLIGHT: usize = 256;
-/// While more bytes than this wait for the journal, no further request is processed.
-const MAX_JOURNAL_PENDING: usize = 48 << 20;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_TIMEOUT: Duration = Duration::from_secs(120);
 /// Longest time for which a request waits because of the client's quota. The SDK gives up after 10 s and
 /// more.
 pub(super) const MAX_THROTTLE: Duration = Duration::from_secs(8);
@@ -94,16 +93,16 @@ impl Reader {
 }
 
 /// Serves one stream until the client ends it. Returns the responses.
-pub fn serve(broker: Arc<Broker>, caller: Caller, requests: Body) -> Responses {
+pub fn serve(login: Login, requests: Body) -> Responses {
     let requests = Reader { body: requests, requests: RequestDecoder::new(net::MAX_MESSAGE) };
     let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
     // Each request holds a permit until its response has left the channel, so there is always room for it and
     // for a last error.
     let (tx, rx) = mpsc::channel(MAX_IN_FLIGHT + 1);
     tokio::spawn(async move {
-        let stopping = broker.context().stopping.clone();
+        let stopping = login.caller.context().stopping.clone();
         let serving = async {
-            let ended = read(&broker, &caller, requests, &in_flight, &tx).await;
+            let ended = read(login, requests, &in_flight, &tx).await;
             if ended.is_err() {
                 // The open requests are answered first, so that the client knows their outcome.
                 let answered = in_flight.acquire_many(MAX_IN_FLIGHT as u32);
@@ -126,18 +125,19 @@ pub fn serve(broker: Arc<Broker>, caller: Caller, requests: Body) -> Responses {
 }
 
 async fn read(
-    broker: &Arc<Broker>,
-    caller: &Caller,
+    login: Login,
     mut requests: Reader,
     in_flight: &Arc<Semaphore>,
     tx: &mpsc::Sender<Answer>,
 ) -> Result<(), Status> {
-    let mut rights = StreamRights::new(broker.context().clone(), caller.clone());
-    let mut expired = pin!(caller.expired());
+    let service = &login.caller.service.clone();
+    let mut expired = pin!(login.expired());
+    let mut rights = StreamRights::new(login, AclOperation::Write);
     loop {
         let admitting = async {
             let Some(request) = requests.next().await? else { return Ok(None) };
             rights.renew().await?;
+            let caller = &rights.login.caller;
             // Before the request has an effect, so that a client that gives up may send it again.
             let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
             let waited = tokio::select! {
@@ -150,15 +150,14 @@ async fn read(
             let slot = in_flight.clone().acquire_owned().await.map_err(|_| Status::internal("closed"))?;
             let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
             let span = spans::Request::produce("grpc", request.partitions.len(), bytes);
-            span.record_topic(broker, || {
+            span.record_topic(&service.broker, || {
                 request
                     .partitions
                     .first()
                     .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
             });
-            let budget = broker.produce_budget(bytes).await;
-            wait_for_journal(broker).await;
-            let (tx, context) = (tx.clone(), broker.context().clone());
+            let budget = service.admit_produce(bytes).await;
+            let (tx, context) = (tx.clone(), service.context().clone());
             // Other clients of the user add to the debt, so the next request may wait as long as this one did.
             let throttled = caller.count(Traffic::Produced, bytes).max(waited).min(MAX_THROTTLE);
             let answer = move |mut response: v1::ProduceResponse| {
@@ -177,27 +176,19 @@ async fn read(
         };
         let Some((request, span, answer)) = admitted else { return Ok(()) };
         // The end of the login does not interrupt this: some batches may be appended while one waits for a schema.
-        start(broker, &mut rights, request, span, answer).await;
+        start(service, &mut rights, request, span, answer).await;
     }
 }
 
-/// Waits while too many bytes are on their way to the disk. Requests that are already answered (acks below
-/// all, or timed out) may be among them.
-pub(super) async fn wait_for_journal(broker: &Broker) {
-    while broker.context().store.journal_pending_bytes() > MAX_JOURNAL_PENDING {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-}
-
-fn timeout_of(timeout_ms: u32) -> Duration {
+pub(super) fn timeout_of(timeout_ms: u32) -> Duration {
     match timeout_ms {
         0 => DEFAULT_TIMEOUT,
-        ms => Duration::from_millis(u64::from(ms)).min(MAX_TIMEOUT),
+        ms => Duration::from_millis(u64::from(ms)),
     }
 }
 
 async fn start(
-    broker: &Arc<Broker>,
+    service: &Service,
     rights: &mut StreamRights,
     request: v1::ProduceRequest,
     span: spans::Request,
@@ -209,12 +200,7 @@ async fn start(
         let problem = ServeError::InvalidRequest(format!(
             "a produce request has 1 to {MAX_LISTED} batches, not {count}"
         ));
-        let failed = v1::ProducePartitionResult {
-            error: Some(convert::error(broker.context(), &problem)),
-            base_offset: -1,
-            log_append_time_ms: -1,
-            ..Default::default()
-        };
+        let failed = v1::ProducePartitionResult::failed(convert::error(service.context(), &problem));
         let partitions = match count {
             0 => vec![failed],
             // Clients find the batches that have failed by their partitions.
@@ -235,15 +221,13 @@ async fn start(
         v1::Acks::Leader => Acks::Leader,
         v1::Acks::NoAcks => Acks::None,
     };
-    let timeout = timeout_of(request.timeout_ms);
-    let deadline_ms = broker.context().now_ms() + timeout.as_millis() as u64;
     // Copied, because a slice would keep the whole received buffer in memory until the response.
     let names: Vec<(Bytes, i32, Sent)> = request
         .partitions
         .iter()
         .map(|p| (Bytes::copy_from_slice(&p.topic_id), p.partition, Sent::of(&p.batches)))
         .collect();
-    let shared = broker.clone();
+    let context = service.context().clone();
     let done = Box::new(move |results: Vec<ProduceResult>| {
         span.produced(&results);
         let partitions = names
@@ -253,33 +237,23 @@ async fn start(
                 if let Ok(produced) = &result
                     && !produced.duplicate
                 {
-                    shared.context().meters.grpc.produce.produced(sent, produced.repeats.len());
+                    context.meters.grpc.produce.produced(sent, produced.repeats.len());
                 }
-                wire_result(&shared, topic_id, partition, result)
+                wire_result(&context, topic_id, partition, result)
             })
             .collect();
         answer(v1::ProduceResponse { request_id, partitions, throttle_ms: 0 });
     });
-    let call = ProduceCall::new(count, done);
-    let mut catch_up = CatchUp::default();
-    for (slot, wanted) in request.partitions.into_iter().enumerate() {
-        let completion = call.completion(slot);
-        let found = rights
-            .topic(&wanted.topic_id)
-            .and_then(|()| convert::topic_partition(&wanted.topic_id, wanted.partition))
-            .and_then(|tp: TopicPartition| broker.partition_or_error(tp));
-        match found {
-            Ok(partition) => {
-                let epoch = convert::epoch_of(wanted.leader_epoch);
-                partition.produce(wanted.batches, acks, epoch, deadline_ms, &mut catch_up, completion).await;
-            }
-            Err(error) => completion.complete(Err(error)),
-        }
+    let mut appends =
+        Appends::new(service, acks, timeout_of(request.timeout_ms), ProduceCall::new(count, done));
+    for wanted in request.partitions {
+        let to = rights.partition(&wanted.topic_id, wanted.partition);
+        appends.append(to, convert::epoch_of(wanted.leader_epoch), wanted.batches).await;
     }
 }
 
 fn wire_result(
-    broker: &Broker,
+    context: &Context,
     topic_id: Bytes,
     partition: i32,
     result: ProduceResult,
@@ -302,10 +276,7 @@ fn wire_result(
         Err(error) => v1::ProducePartitionResult {
             topic_id,
             partition,
-            error: Some(convert::error(broker.context(), &error)),
-            base_offset: -1,
-            log_append_time_ms: -1,
-            ..Default::default()
+            ..Reply::failed(convert::error(context, &error))
         },
     }
 }

@@ -1,7 +1,7 @@
 //! The service `Registry`: schemas, subjects and their settings. `crate::registry` decides.
 
 use super::access::gateway_caller;
-use super::login::Caller;
+use super::login::Login;
 use super::{Answer, convert};
 use crate::access::Resource;
 use crate::context::Context;
@@ -35,9 +35,10 @@ struct Failure {
 /// Answers a request with a method of [`RegistryFront`]. Every answer has the fields of [`Failure`].
 macro_rules! serve {
     ($front:ident . $method:ident($request:ident), $name:literal, $answer:ident) => {{
-        let (caller, mut request) = (Caller::of($request.extensions()), $request.into_inner());
+        let mut request = $request;
+        let (login, mut request) = (Login::take(&mut request), request.into_inner());
         let behind = request.caller.take();
-        let served = match $front.call(&caller, behind.as_ref(), $name).await {
+        let served = match $front.call(&login, behind.as_ref(), $name).await {
             Ok(call) => $method(&call, request).await.map_err(|error| $front.failure(error)),
             Err(failure) => Err(failure),
         };
@@ -83,16 +84,16 @@ impl RegistryFront {
     /// Establishes whose rights count: those of the client, or those of the caller `behind` a gateway.
     async fn call<'a>(
         &'a self,
-        caller: &Caller,
+        login: &Login,
         behind: Option<&'a RegistryCaller>,
         name: &'a str,
     ) -> Result<Call<'a>, Failure> {
         let (context, access) = (&*self.context, &self.context.access);
         let Some(behind) = behind else {
-            return Ok(Call { registry: &context.registry, identity: caller.identity().cloned(), name });
+            return Ok(Call { registry: &context.registry, identity: login.identity().cloned(), name });
         };
         let of_gateway = |error| Failure { error: convert::error(context, &error), registry_code: 0 };
-        caller.may(AclOperation::ClusterAction, Resource::Cluster).map_err(of_gateway)?;
+        login.caller.may(AclOperation::ClusterAction, Resource::Cluster).map_err(of_gateway)?;
         // While a running cluster is secured, node by node, this one would still allow everything.
         if behind.login_required && !access.login_required() || behind.rules_apply && !access.rules_apply() {
             let why =

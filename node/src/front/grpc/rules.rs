@@ -1,98 +1,41 @@
-//! The rights that each method of the gRPC services needs: the same operation on the same resource as Kafka's
-//! request for the same thing. A method without a row is refused.
+//! The methods of the gRPC services, and the right on the cluster that each needs.
+//! [`LoginLayer`](super::LoginLayer) checks it before the request is read, and refuses a method without a row.
 //!
-//! [`Front`](super::login::Front) checks rights on the cluster before it reads the request. Rights on topics
-//! and groups are checked by the method, which knows their names, through [`Caller`](super::login::Caller);
-//! the caller takes the operation from this table.
+//! Rights on topics and groups depend on the request. [`crate::service`] checks them, for both protocols.
 
-use Needs::{Cluster, Group, GroupAndTopics, GroupOrCluster, Login, Produce, Topic, TopicOrCluster};
-use strandline_metadata::AclOperation::{
-    self, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite,
-    Read, Write,
+use crate::service::cluster::{
+    ALTER_ACCESS, ALTER_SETTINGS, LIST_MOVES, MOVE_PARTITIONS, READ_ACCESS, READ_SETTINGS,
 };
+use Needs::{Cluster, Login};
+use strandline_metadata::AclOperation::{self, Alter, ClusterAction, Describe};
 
-/// Rights that a method needs.
+/// The condition for reading a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
     /// Any client that the cluster lets in.
     Login,
     /// The operation on the cluster.
     Cluster(AclOperation),
-    /// The operation on each topic that the request names.
-    Topic(AclOperation),
-    /// The operation on the topic or on the cluster.
-    TopicOrCluster(AclOperation),
-    /// The operation on the group.
-    Group(AclOperation),
-    /// The operation on the group or on the cluster.
-    GroupOrCluster(AclOperation),
-    /// The first operation on the group, the second on each topic.
-    GroupAndTopics(AclOperation, AclOperation),
-    /// The operation on the cluster, or `Write` on any topic.
-    Produce(AclOperation),
 }
 
-impl Needs {
-    /// The operation on the cluster without which the request is not even read.
-    pub fn cluster(self) -> Option<AclOperation> {
-        match self {
-            Cluster(operation) => Some(operation),
-            _ => None,
-        }
-    }
-
-    pub fn topic(self) -> Option<AclOperation> {
-        match self {
-            Topic(operation) | TopicOrCluster(operation) | GroupAndTopics(_, operation) => Some(operation),
-            Produce(_) => Some(Write),
-            Login | Cluster(_) | Group(_) | GroupOrCluster(_) => None,
-        }
-    }
-
-    pub fn group(self) -> Option<AclOperation> {
-        match self {
-            Group(operation) | GroupOrCluster(operation) | GroupAndTopics(operation, _) => Some(operation),
-            Login | Cluster(_) | Topic(_) | TopicOrCluster(_) | Produce(_) => None,
-        }
-    }
-
-    /// Whether the method transfers records, which count for the client's quota.
-    pub fn transfers_records(self) -> bool {
-        matches!(self, Topic(Read | Write))
-    }
-
-    /// The operation on the cluster that stands in for the right on a topic or group.
-    pub fn instead(self) -> Option<AclOperation> {
-        match self {
-            TopicOrCluster(operation) | GroupOrCluster(operation) | Produce(operation) => Some(operation),
-            _ => None,
-        }
-    }
-}
-
-/// Methods and what they need. The comments name Kafka's request where it differs from the method.
+/// Methods and what they need. The comments name Kafka's request that needs the same right.
 const TABLE: &[(&str, &[(&str, Needs)])] = &[
     (
         "strandline.v1.Strandline",
         &[
-            ("Produce", Topic(Write)),
-            ("Fetch", Topic(Read)),
-            ("ListOffsets", Topic(Describe)),
-            ("InitProducerId", Produce(IdempotentWrite)),
-            ("DeleteRecords", Topic(Delete)),
-            ("Metadata", Topic(Describe)),
-            ("CreateTopic", TopicOrCluster(Create)),
-            ("DeleteTopic", Topic(Delete)),
-            // CreatePartitions
-            ("AddPartitions", Topic(Alter)),
-            // IncrementalAlterConfigs
-            ("AlterTopic", Topic(AlterConfigs)),
-            // DescribeConfigs
-            ("DescribeTopicConfigs", Topic(DescribeConfigs)),
-            // ElectLeaders
-            ("ElectLeader", Cluster(Alter)),
-            // AlterPartitionReassignments
-            ("Reassign", Cluster(Alter)),
+            ("Produce", Login),
+            ("Fetch", Login),
+            ("ListOffsets", Login),
+            ("InitProducerId", Login),
+            ("DeleteRecords", Login),
+            ("Metadata", Login),
+            ("CreateTopic", Login),
+            ("DeleteTopic", Login),
+            ("AddPartitions", Login),
+            ("AlterTopic", Login),
+            ("DescribeTopicConfigs", Login),
+            ("ElectLeader", Cluster(MOVE_PARTITIONS)),
+            ("Reassign", Cluster(MOVE_PARTITIONS)),
             // DescribeQuorum
             ("ClusterStatus", Cluster(Describe)),
             // UnregisterBroker
@@ -100,64 +43,53 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("TransferLeadership", Cluster(Alter)),
             // UpdateFeatures
             ("Upgrade", Cluster(Alter)),
-            // Produce, with offsets that the client chooses
-            ("RestoreRecords", Topic(Write)),
-            // DescribeClientQuotas
-            ("DescribeQuotas", Cluster(DescribeConfigs)),
-            // AlterClientQuotas
-            ("AlterQuota", Cluster(AlterConfigs)),
-            ("FindCoordinator", Group(Describe)),
-            ("JoinGroup", Group(Read)),
-            ("SyncGroup", Group(Read)),
-            ("Heartbeat", Group(Read)),
-            ("LeaveGroup", Group(Read)),
-            ("OffsetCommit", GroupAndTopics(Read, Read)),
-            ("OffsetFetch", GroupAndTopics(Describe, Describe)),
-            ("ListGroups", GroupOrCluster(Describe)),
-            ("DescribeGroup", Group(Describe)),
-            ("DeleteGroup", Group(Delete)),
-            // OffsetDelete
-            ("DeleteOffsets", GroupAndTopics(Delete, Read)),
+            ("RestoreRecords", Login),
+            ("DescribeQuotas", Cluster(READ_SETTINGS)),
+            ("AlterQuota", Cluster(ALTER_SETTINGS)),
+            ("FindCoordinator", Login),
+            ("JoinGroup", Login),
+            ("SyncGroup", Login),
+            ("Heartbeat", Login),
+            ("LeaveGroup", Login),
+            ("OffsetCommit", Login),
+            ("OffsetFetch", Login),
+            ("ListGroups", Login),
+            ("DescribeGroup", Login),
+            ("DeleteGroup", Login),
+            ("DeleteOffsets", Login),
         ],
     ),
     (
         "strandline.v1.Operations",
         &[
             ("DescribeNodes", Cluster(Describe)),
-            ("SetReplication", Cluster(Alter)),
-            ("DescribeReplication", TopicOrCluster(Describe)),
-            ("Rebalance", Cluster(Alter)),
-            ("ListMoves", Cluster(Describe)),
-            ("CancelMoves", Cluster(Alter)),
-            ("Elect", Cluster(Alter)),
+            ("SetReplication", Cluster(MOVE_PARTITIONS)),
+            ("DescribeReplication", Login),
+            ("Rebalance", Cluster(MOVE_PARTITIONS)),
+            ("ListMoves", Cluster(LIST_MOVES)),
+            ("CancelMoves", Cluster(MOVE_PARTITIONS)),
+            ("Elect", Cluster(MOVE_PARTITIONS)),
             ("DescribeElection", Cluster(Describe)),
             ("Cordon", Cluster(Alter)),
             ("Drain", Cluster(Alter)),
             ("DrainProgress", Cluster(Describe)),
             ("ReplaceNode", Cluster(Alter)),
-            // DescribeConfigs
-            ("ListSettings", Cluster(DescribeConfigs)),
-            // IncrementalAlterConfigs
-            ("AlterSettings", Cluster(AlterConfigs)),
+            ("ListSettings", Cluster(READ_SETTINGS)),
+            ("AlterSettings", Cluster(ALTER_SETTINGS)),
         ],
     ),
     (
         "strandline.v1.Access",
         &[
             ("WhoAmI", Login),
-            // DescribeUserScramCredentials
-            ("ListUsers", Cluster(Describe)),
+            ("ListUsers", Cluster(READ_ACCESS)),
             // The hashes allow to guess passwords at leisure, so only those get them who can set every password.
-            ("ExportUsers", Cluster(Alter)),
-            // AlterUserScramCredentials
-            ("PutUser", Cluster(Alter)),
-            ("DeleteUser", Cluster(Alter)),
-            // DescribeAcls
-            ("ListAcls", Cluster(Describe)),
-            // CreateAcls
-            ("AddAcls", Cluster(Alter)),
-            // DeleteAcls
-            ("RemoveAcls", Cluster(Alter)),
+            ("ExportUsers", Cluster(ALTER_ACCESS)),
+            ("PutUser", Cluster(ALTER_ACCESS)),
+            ("DeleteUser", Cluster(ALTER_ACCESS)),
+            ("ListAcls", Cluster(READ_ACCESS)),
+            ("AddAcls", Cluster(ALTER_ACCESS)),
+            ("RemoveAcls", Cluster(ALTER_ACCESS)),
             // For gateways: the request has the password and address of somebody else, so that anybody who
             // may ask could guess passwords without the delay after failures.
             ("CheckAccess", Cluster(ClusterAction)),
@@ -178,12 +110,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
     ),
 ];
 
-/// Returns what the method at `path` needs, such as `/strandline.v1.Strandline/Fetch`.
-pub fn needs(path: &str) -> Option<Needs> {
-    find(path).map(|(_, needs)| needs)
-}
-
-/// Returns the name of the method at `path`, and what it needs.
+/// Returns the name of the method at `path`, such as `/strandline.v1.Strandline/Fetch`, and what it needs.
 pub fn find(path: &str) -> Option<(&'static str, Needs)> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     let (_, methods) = TABLE.iter().find(|(name, _)| *name == service)?;
@@ -221,7 +148,7 @@ mod tests {
     fn every_method_of_every_service_has_a_rule() {
         let methods: BTreeSet<String> = PROTOCOLS.into_iter().flat_map(methods).collect();
         assert!(methods.len() > 45, "{}", methods.len());
-        let missing: Vec<_> = methods.iter().filter(|path| needs(path).is_none()).collect();
+        let missing: Vec<_> = methods.iter().filter(|path| find(path).is_none()).collect();
         assert!(missing.is_empty(), "add rows to TABLE in rules.rs for {missing:?}");
         let rows = TABLE
             .iter()
@@ -233,7 +160,7 @@ mod tests {
     #[test]
     fn an_unknown_method_has_no_rule() {
         for path in ["", "/", "/strandline.v1.Strandline/", "/strandline.v1.Strandline/Fetch/x", "Fetch"] {
-            assert_eq!(needs(path), None, "{path}");
+            assert_eq!(find(path), None, "{path}");
         }
     }
 }

@@ -1,52 +1,55 @@
 //! The rights of a long stream: each topic is checked once, until users or rules change.
 
 use super::convert;
-use super::login::Caller;
-use crate::context::Context;
+use super::login::Login;
 use crate::error::ServeError;
+use crate::service::TopicRef;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use strandline_record::TopicId;
+use strandline_metadata::AclOperation;
+use strandline_record::{TopicId, TopicPartition};
 use tonic::Status;
 
 /// Most topics of one stream whose answers are remembered.
 const MAX_TOPICS: usize = 10_000;
 
 pub struct StreamRights {
-    context: Arc<Context>,
-    caller: Caller,
+    pub login: Login,
+    operation: AclOperation,
     checked: BTreeMap<TopicId, Result<(), ServeError>>,
 }
 
 impl StreamRights {
-    pub fn new(context: Arc<Context>, caller: Caller) -> Self {
-        StreamRights { context, caller, checked: BTreeMap::new() }
+    pub fn new(login: Login, operation: AclOperation) -> Self {
+        StreamRights { login, operation, checked: BTreeMap::new() }
     }
 
     /// Prepares for the next request. An error ends the stream: its user was removed or has a new password.
     pub async fn renew(&mut self) -> Result<(), Status> {
-        if self.caller.renew().await? {
+        if self.login.renew().await? {
             self.checked.clear();
         }
         Ok(())
     }
 
-    /// Checks the right of this stream's method on a topic. An unknown topic is left to the method.
-    pub fn topic(&mut self, id: &[u8]) -> Result<(), ServeError> {
-        if !self.caller.is_limited() {
-            return Ok(());
+    /// Returns the partition if the client has the stream's right on its topic.
+    pub fn partition(&mut self, topic_id: &[u8], number: i32) -> Result<TopicPartition, ServeError> {
+        let tp = convert::topic_partition(topic_id, number)?;
+        if !self.login.is_checked {
+            return Ok(tp);
         }
-        let Ok(id) = convert::topic_id_of(id) else { return Ok(()) };
-        if let Some(known) = self.checked.get(&id) {
-            return known.clone();
+        if let Some(known) = self.checked.get(&tp.topic) {
+            return known.clone().map(|()| tp);
         }
-        let image = self.context.image();
-        let Some(topic) = image.topics.get(&id) else { return Ok(()) };
-        let answer = self.caller.topic(&topic.name);
-        if self.checked.len() >= MAX_TOPICS {
-            self.checked.clear();
+        let caller = &self.login.caller;
+        let answer =
+            caller.topic(&caller.context().image(), self.operation, TopicRef::Id(tp.topic)).map(drop);
+        // An unknown topic may be known at the next request.
+        if matches!(answer, Ok(()) | Err(ServeError::Denied { .. })) {
+            if self.checked.len() >= MAX_TOPICS {
+                self.checked.clear();
+            }
+            self.checked.insert(tp.topic, answer.clone());
         }
-        self.checked.insert(id, answer.clone());
-        answer
+        answer.map(|()| tp)
     }
 }

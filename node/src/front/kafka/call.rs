@@ -5,16 +5,12 @@ use super::frame::Answer;
 use super::late::ConnectionNumber;
 use super::requests::{self, Served};
 use super::shape::{self, ShapeError};
-use crate::access::quota::{self, Traffic};
-use crate::access::{Asked, LoginError, Resource, Rights};
-use crate::context::Context;
-use crate::error::ServeError;
+use crate::access::{LoginError, Rights};
+use crate::service::Caller;
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use std::sync::Arc;
-use std::time::Duration;
-use strandline_metadata::AclOperation;
 use tokio::sync::oneshot;
 
 /// Reason why a request gets no response, and the connection is closed.
@@ -66,95 +62,31 @@ fn versions_of(key: i16) -> String {
         .unwrap_or_default()
 }
 
-/// A request and its sender.
+/// A request and its sender. It dereferences to the [`Caller`], which has the operations.
 pub struct Call {
     pub front: Arc<KafkaFront>,
     pub version: i16,
-    pub client_id: Arc<str>,
     /// Address of the client with a slash in front, as Kafka writes it.
     pub host: Arc<str>,
     pub connection: ConnectionNumber,
-    /// The client and what it may do.
-    pub rights: Arc<Rights>,
+    caller: Caller,
     correlation: i32,
     /// `None` for an ApiVersions request of an unknown, newer version.
     served: Option<&'static Served>,
     body: Bytes,
 }
 
+impl std::ops::Deref for Call {
+    type Target = Caller;
+
+    fn deref(&self) -> &Caller {
+        &self.caller
+    }
+}
+
 impl Call {
     pub fn key(&self) -> Option<ApiKey> {
         self.served.map(|served| served.key)
-    }
-
-    /// Name of the request, as Kafka writes it.
-    pub fn name(&self) -> &'static str {
-        self.served.map_or("", |served| served.name)
-    }
-
-    pub fn context(&self) -> &Arc<Context> {
-        self.front.context()
-    }
-
-    /// Whether the client may do this, by the rules. The request's row in `requests` must list the right.
-    pub fn sees(&self, operation: AclOperation, resource: Resource<'_>) -> bool {
-        debug_assert!(
-            self.served.is_some_and(|served| served.rights.contains(&(operation, resource.kind()))),
-            "{:?} asks for {operation:?} on {resource:?}, which its row does not list",
-            self.key()
-        );
-        self.context().access.sees(self.rights.identity(), operation, resource)
-    }
-
-    /// Like [`Call::sees`], and writes the audit line. The error names the missing right.
-    pub fn may(&self, operation: AclOperation, resource: Resource<'_>) -> Result<(), ServeError> {
-        self.may_for(operation, resource, "")
-    }
-
-    /// Like [`Call::may`], for a right on the cluster that allows to change a thing in it.
-    fn may_for(
-        &self,
-        operation: AclOperation,
-        resource: Resource<'_>,
-        change: &str,
-    ) -> Result<(), ServeError> {
-        let allowed = self.sees(operation, resource);
-        let who = self.rights.identity();
-        let asked = Asked { request: self.name(), change };
-        self.context().access.audit(who, asked, operation, resource, allowed);
-        if allowed {
-            return Ok(());
-        }
-        let principal = who.principal.clone();
-        Err(ServeError::Denied {
-            principal,
-            operation,
-            resource: resource.kind(),
-            name: resource.name().into(),
-        })
-    }
-
-    /// Checks the right to do this on the cluster, or else on the resource.
-    pub fn may_on_cluster_or(
-        &self,
-        operation: AclOperation,
-        resource: Resource<'_>,
-    ) -> Result<(), ServeError> {
-        if !self.sees(operation, Resource::Cluster) {
-            return self.may(operation, resource);
-        }
-        let change = match resource {
-            Resource::Topic(name) => format!("topic {name}"),
-            _ => String::new(),
-        };
-        self.may_for(operation, Resource::Cluster, &change)
-    }
-
-    /// Counts record bytes for the client's quota. Returns the time for which to throttle it.
-    pub fn count(&self, traffic: Traffic, bytes: usize) -> Duration {
-        let client = quota::Client { user: self.rights.identity().user_name(), id: &self.client_id };
-        let context = self.context();
-        context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms())
     }
 
     /// Decodes the request after its counts were checked. Bytes in it are slices of the frame.
@@ -207,13 +139,18 @@ impl Call {
             return Err(Refusal::Header);
         }
         let (key, version, correlation) = (frame.get_i16(), frame.get_i16(), frame.get_i32());
-        let call = |served, client_id: &[u8], body| Call {
+        let call = |served: Option<&'static Served>, client_id: &[u8], body| Call {
             front: front.clone(),
             version,
-            client_id: String::from_utf8_lossy(client_id).into(),
             host: host.clone(),
             connection,
-            rights: rights.clone(),
+            caller: Caller {
+                service: front.service.clone(),
+                rights: rights.clone(),
+                client_id: String::from_utf8_lossy(client_id).into(),
+                request: served.map_or("", |served| served.name),
+                documented: Some(served.map_or(&[], |served| served.rights)),
+            },
             correlation,
             served,
             body,

@@ -6,7 +6,7 @@
 //!                  └──────────────── throttled: answered, then not read ◀───┘
 //! ```
 //!
-//! It uses the same broker, groups and controller as gRPC: records and groups are shared between both
+//! The handlers call the same [`crate::service`] as gRPC: records and groups are shared between both
 //! protocols. Record batches are not decoded or copied; they are read from the request's frame and written
 //! next to the response's other bytes.
 //!
@@ -27,12 +27,10 @@ pub mod shape;
 mod versions;
 
 use crate::context::Context;
-use crate::controller::Controller;
 use crate::env::Listener;
 use crate::front::receiving::Budget;
-use crate::group::Groups;
 use crate::net::notices::Notices;
-use crate::partition::broker::Broker;
+use crate::service::Service;
 use late::LateCommits;
 use parking_lot::Mutex;
 use session::Sessions;
@@ -41,9 +39,7 @@ use std::sync::Arc;
 
 /// State shared by all connections.
 pub struct KafkaFront {
-    broker: Arc<Broker>,
-    groups: Arc<Groups>,
-    controller: Arc<Controller>,
+    service: Arc<Service>,
     sessions: Mutex<Sessions>,
     /// Memory for requests that are being received.
     receiving: Budget,
@@ -53,15 +49,15 @@ pub struct KafkaFront {
 }
 
 impl KafkaFront {
-    pub fn new(broker: Arc<Broker>, groups: Arc<Groups>, controller: Arc<Controller>) -> Arc<Self> {
+    pub fn new(service: Arc<Service>) -> Arc<Self> {
         let sessions = Mutex::new(Sessions::new(session::Limits::default()));
-        let receiving = Budget::new(broker.context().config.queued_max_request_bytes as usize);
+        let receiving = Budget::new(service.context().config.queued_max_request_bytes as usize);
         let (notices, late_commits) = (Notices::of_ended("Kafka"), LateCommits::default());
-        Arc::new(KafkaFront { broker, groups, controller, sessions, receiving, notices, late_commits })
+        Arc::new(KafkaFront { service, sessions, receiving, notices, late_commits })
     }
 
     fn context(&self) -> &Arc<Context> {
-        self.broker.context()
+        self.service.context()
     }
 
     /// Serves the listener until the node stops.

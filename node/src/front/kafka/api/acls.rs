@@ -5,9 +5,9 @@
 use super::cluster::refused;
 use super::{Code, NONE, text};
 use crate::access::{CLUSTER_NAME, Resource};
-use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
+use crate::service::cluster::{ALTER_ACCESS, READ_ACCESS};
 use kafka_protocol::error::ResponseError::{InvalidRequest, SecurityDisabled, UnsupportedVersion};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
@@ -23,9 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::access::authorize::{OPERATIONS, wire_number};
 use strandline_core::access::filter::{AclFilter, PatternFilter};
-use strandline_metadata::access::{MAX_ACCESS_CHANGES, check_reach};
+use strandline_metadata::access::check_reach;
 use strandline_metadata::{
-    Acl, AclOperation, AclPermission, Command, Image, MetadataVersion, PatternType, Rejection, ResourceType,
+    Acl, AclOperation, AclPermission, Command, Image, PatternType, Rejection, ResourceType,
 };
 
 /// In filters: everything fits.
@@ -133,36 +133,20 @@ fn may(call: &Call, operation: AclOperation) -> Result<(), Failure> {
     call.may(operation, Resource::Cluster).map_err(|error| refused(&error))
 }
 
-/// Returns the newest metadata, in which users and rules can be changed: they are part of it from version 3 on.
+/// Returns the newest metadata, if it can have users and rules.
 pub async fn writable(call: &Call) -> Result<Arc<Image>, Failure> {
-    call.context().metadata.linearize().await.map_err(|error| refused(&error))?;
-    let image = call.context().image();
-    match image.metadata_version >= MetadataVersion::V3 {
-        true => Ok(image),
-        false => {
+    call.access_image().await.map_err(|error| match error {
+        ServeError::Rejected(_) => {
             let why = "users and access rules need a newer metadata version; when all nodes run this release, run \
                        `strandline cluster upgrade`";
-            Err((UnsupportedVersion.code(), Some(text(why))))
+            (UnsupportedVersion.code(), Some(text(why)))
         }
-    }
-}
-
-/// Proposes a change, and waits until this node shows it.
-pub async fn change(call: &Call, command: Command) -> Result<(), ServeError> {
-    let context = call.context();
-    let done = context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
-    if !matches!(done, Err(ServeError::Rejected(_))) {
-        context.access.audit_changes(call.rights.identity(), call.name(), &command);
-    }
-    done?;
-    if let Err(error) = context.metadata.linearize().await {
-        tracing::debug!(%error, "this node may not show the change that it has just made yet");
-    }
-    Ok(())
+        error => refused(&error),
+    })
 }
 
 pub fn describe(call: &Call, request: &DescribeAclsRequest) -> DescribeAclsResponse {
-    let filter = may(call, AclOperation::Describe).and_then(|()| {
+    let filter = may(call, READ_ACCESS).and_then(|()| {
         let DescribeAclsRequest {
             resource_type_filter, pattern_type_filter, operation, permission_type, ..
         } = request;
@@ -222,7 +206,7 @@ fn read(creation: &AclCreation) -> Result<Acl, Failure> {
 }
 
 pub async fn create(call: &Call, request: &CreateAclsRequest) -> CreateAclsResponse {
-    let allowed = match may(call, AclOperation::Alter) {
+    let allowed = match may(call, ALTER_ACCESS) {
         Ok(()) => writable(call).await.map(drop),
         Err(failure) => Err(failure),
     };
@@ -231,7 +215,7 @@ pub async fn create(call: &Call, request: &CreateAclsRequest) -> CreateAclsRespo
     let add: Vec<Acl> = read.iter().filter_map(|acl| acl.as_ref().ok().cloned()).collect();
     let added = match add.is_empty() {
         true => Ok(()),
-        false => change(call, Command::AlterAcls { add, remove: Vec::new() }).await,
+        false => call.alter_access(Command::AlterAcls { add, remove: Vec::new() }).await,
     };
     let results = read.into_iter().map(|acl| {
         let failed = acl.err().or_else(|| added.as_ref().err().map(refused));
@@ -254,7 +238,7 @@ fn removed(acl: &Acl) -> DeleteAclsMatchingAcl {
 }
 
 pub async fn delete(call: &Call, request: &DeleteAclsRequest) -> DeleteAclsResponse {
-    let newest = match may(call, AclOperation::Alter) {
+    let newest = match may(call, ALTER_ACCESS) {
         Ok(()) => writable(call).await,
         Err(failure) => Err(failure),
     };
@@ -274,14 +258,7 @@ pub async fn delete(call: &Call, request: &DeleteAclsRequest) -> DeleteAclsRespo
     };
     let found: Vec<_> = request.filters.iter().map(matching).collect();
     let all: BTreeSet<Acl> = found.iter().flatten().flatten().cloned().collect();
-    let all: Vec<Acl> = all.into_iter().collect();
-    let mut deleted = Ok(());
-    for some in all.chunks(MAX_ACCESS_CHANGES) {
-        deleted = match deleted {
-            Ok(()) => change(call, Command::AlterAcls { add: Vec::new(), remove: some.to_vec() }).await,
-            failed => failed,
-        };
-    }
+    let deleted = call.remove_rules(&Vec::from_iter(all)).await;
     let results = found.into_iter().map(|found| {
         let result = DeleteAclsFilterResult::default().with_error_message(None);
         match (found, &deleted) {

@@ -1,8 +1,8 @@
 //! CreateTopics, DeleteTopics, CreatePartitions.
 
-use super::cluster::{refused, twice};
+use super::cluster::{refused, topic_ref, twice};
 use super::configs::{source_of, supported_value};
-use super::{Code, NONE, broker_ids, text, topic_name, topic_of};
+use super::{Code, NONE, broker_ids, text, topic_name};
 use crate::access::Resource;
 use crate::controller::{Created, NewTopic};
 use crate::error::ServeError;
@@ -19,7 +19,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::AclOperation::{Alter, Create, Delete, Describe, DescribeConfigs};
+use strandline_metadata::AclOperation::DescribeConfigs;
 use strandline_metadata::Rejection;
 use strandline_record::BrokerId;
 use uuid::Uuid;
@@ -58,12 +58,10 @@ pub async fn create_topics(call: &Call, request: CreateTopicsRequest) -> CreateT
             }
             continue;
         }
-        let allowed = call.may_on_cluster_or(Create, Resource::Topic(&topic.name));
-        let new = allowed.and_then(|()| new_topic(&topic, request.validate_only));
-        let created = match (&too_many, new) {
+        let created = match (&too_many, new_topic(&topic, request.validate_only)) {
             (Some(error), _) => Err(error.clone()),
-            (None, Err(error)) => Err(error),
-            (None, Ok(new)) => call.front.controller.create_topic(new).await,
+            (None, Err(error)) => call.may_create(&topic.name).and(Err(error)),
+            (None, Ok(new)) => call.create_topic(new, false).await,
         };
         response.topics.push(match created {
             Ok(created) => with_details(call, result, &created),
@@ -147,49 +145,31 @@ pub async fn delete_topics(call: &Call, request: DeleteTopicsRequest) -> DeleteT
     let too_many = too_many(wanted.len());
     let mut response = DeleteTopicsResponse::default();
     for (name, id) in wanted {
-        let image = call.context().image();
-        let known = topic_of(&image, name.as_deref().unwrap_or_default(), id);
-        let names_one = name.is_some() != (id != Uuid::nil());
+        let deleted = match &too_many {
+            Some(error) => Err(error.clone()),
+            None if name.is_some() != id.is_nil() => {
+                Err(ServeError::InvalidRequest("each topic needs either a name or an id".to_owned()))
+            }
+            None => call.delete_topic(topic_ref(name.as_deref().unwrap_or_default(), id)).await,
+        };
         let result = DeletableTopicResult::default();
-        let failed = |code, message: Option<StrBytes>| {
-            let message = message.filter(|_| call.version >= 5);
-            result
-                .clone()
-                .with_name(name.as_deref().map(topic_name))
-                .with_topic_id(id)
-                .with_error_code(code)
-                .with_error_message(message)
-        };
-        let real_name = known.map_or_else(|| name.as_deref().unwrap_or_default(), |topic| &topic.name);
-        let allowed = match real_name {
-            "" => Ok(()),
-            name => call.may(Delete, Resource::Topic(name)),
-        };
-        let deleted = match (&too_many, known) {
-            (Some(error), _) => Err(refused(error)),
-            _ if !names_one => {
-                let why = "each topic needs either a name or an id".to_owned();
-                Err(refused(&ServeError::InvalidRequest(why)))
-            }
-            _ if allowed.is_err() => {
-                let hides = name.is_none() && !call.sees(Describe, Resource::Topic(real_name));
-                let why = if hides { None } else { allowed.err().map(|error| text(&error.to_string())) };
-                Err((TopicAuthorizationFailed.code(), why))
-            }
-            (None, None) if !id.is_nil() => Err((UnknownTopicId.code(), None)),
-            (None, None) => Err(refused(&ServeError::UnknownTopic(name.clone().unwrap_or_default()))),
-            (None, Some(topic)) => match call.front.controller.delete_topic(&topic.name).await {
-                Ok(()) => Ok(topic),
-                Err(error) => Err(refused(&error)),
-            },
-        };
         response.responses.push(match deleted {
             Ok(topic) => {
                 let id = if call.version >= 6 { topic.id.0 } else { Uuid::nil() };
-                let name = Some(topic_name(&topic.name));
-                result.with_name(name).with_topic_id(id).with_error_code(NONE)
+                result.with_name(Some(topic_name(&topic.name))).with_topic_id(id)
             }
-            Err((code, message)) => failed(code, message),
+            Err(error) => {
+                let (code, message) = match &error {
+                    ServeError::UnknownPartition => (UnknownTopicId.code(), None),
+                    // The message would reveal the name that belongs to the id.
+                    ServeError::Denied { name, .. } if !id.is_nil() && !call.sees_topic(name) => {
+                        (TopicAuthorizationFailed.code(), None)
+                    }
+                    error => refused(error),
+                };
+                let result = result.with_name(name.as_deref().map(topic_name)).with_topic_id(id);
+                result.with_error_code(code).with_error_message(message.filter(|_| call.version >= 5))
+            }
         });
     }
     response
@@ -205,10 +185,7 @@ pub async fn create_partitions(call: &Call, request: CreatePartitionsRequest) ->
         } else {
             let added = match &too_many {
                 Some(error) => Err(error.clone()),
-                None => match call.may(Alter, Resource::Topic(&topic.name)) {
-                    Ok(()) => add_partitions(call, &topic, request.validate_only).await,
-                    Err(error) => Err(error),
-                },
+                None => add_partitions(call, &topic, request.validate_only).await,
             };
             added.err().map_or((NONE, None), |error| refused(&error))
         };
@@ -231,5 +208,5 @@ async fn add_partitions(
         None => None,
         Some(all) => Some(all.iter().map(|one| broker_ids(&one.broker_ids)).collect::<Result<_, _>>()?),
     };
-    call.front.controller.add_partitions(&topic.name, topic.count, assignments, validate_only).await
+    call.add_partitions(&topic.name, topic.count, assignments, validate_only).await
 }

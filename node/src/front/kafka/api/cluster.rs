@@ -2,13 +2,13 @@
 
 use super::{
     Code, NO_OPERATIONS, NONE, Node, cluster_operations, controller_of, live_nodes, node_of, operations,
-    text, topic_name, topic_of, wire_id, wire_ids,
+    text, topic_name, wire_id, wire_ids,
 };
 use crate::access::Resource;
-use crate::controller::NewTopic;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
+use crate::service::TopicRef;
 use kafka_protocol::error::ResponseError::{
     InvalidRequest, InvalidTopicException, LeaderNotAvailable, ListenerNotFound, TopicAuthorizationFailed,
     UnknownTopicId, UnknownTopicOrPartition, UnsupportedEndpointType,
@@ -26,13 +26,12 @@ use kafka_protocol::messages::{
     DescribeTopicPartitionsResponse, MetadataRequest, MetadataResponse,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::AclOperation::{Create, Describe};
+use strandline_metadata::AclOperation::Describe;
 use strandline_metadata::machine::check_topic_name;
 use strandline_metadata::{Image, Partition, Rejection, Topic};
-use strandline_record::{BrokerId, PartitionId, TopicPartition};
+use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
+use uuid::Uuid;
 
-/// Maximum topics that one request may create implicitly.
-const MAX_AUTO_CREATED: usize = 100;
 /// Maximum partitions in a response to DescribeTopicPartitions (Kafka's `max.request.partition.size.limit`).
 const MAX_DESCRIBED: usize = 2_000;
 
@@ -44,40 +43,31 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
     let mut denied = BTreeSet::new();
     if let Some(topics) = &wanted
         && request.allow_auto_topic_creation
-        && call.context().config.auto_create_topics_enable
     {
         let names = topics.iter().filter(|topic| topic.topic_id.is_nil()).filter_map(|t| t.name.as_deref());
         let names: Vec<String> = names.map(|name| name.to_string()).collect();
-        denied = create_missing(call, &names).await;
+        denied = call.auto_create(&names).await;
     }
     let image = call.context().image();
     let known = Brokers::of(&image);
     let topics = match wanted {
-        None => image
-            .topic_ids
-            .values()
-            .filter_map(|id| image.topics.get(id))
-            .filter(|topic| call.sees(Describe, Resource::Topic(&topic.name)))
-            .map(|topic| described(call, &image, &known, topic, asked))
-            .collect(),
+        None => {
+            call.visible_topics(&image).map(|topic| described(call, &image, &known, topic, asked)).collect()
+        }
         Some(wanted) => wanted
             .into_iter()
             .map(|topic| {
                 let name = topic.name.as_deref().map(ToString::to_string).unwrap_or_default();
-                let found = topic_of(&image, &name, topic.topic_id);
-                let real_name = found.map_or(&*name, |found| &*found.name);
-                let allowed = match real_name {
-                    "" => Ok(()),
-                    name => call.may(Describe, Resource::Topic(name)),
-                };
-                match (found, allowed) {
-                    (Some(found), Ok(())) => described(call, &image, &known, found, asked),
+                match call.topic(&image, Describe, topic_ref(&name, topic.topic_id)) {
+                    Ok(found) => described(call, &image, &known, found, asked),
                     // Whether the topic exists is told to those who may create it.
-                    (None, Ok(())) if !denied.contains(&name) => MetadataResponseTopic::default()
-                        .with_error_code(missing(&name, !topic.topic_id.is_nil()))
-                        .with_name(topic.name)
-                        .with_topic_id(topic.topic_id)
-                        .with_topic_authorized_operations(operations(call, asked, Resource::Topic(&name))),
+                    Err(error) if !matches!(error, ServeError::Denied { .. }) && !denied.contains(&name) => {
+                        MetadataResponseTopic::default()
+                            .with_error_code(missing(&name, !topic.topic_id.is_nil()))
+                            .with_name(topic.name)
+                            .with_topic_id(topic.topic_id)
+                            .with_topic_authorized_operations(operations(call, asked, Resource::Topic(&name)))
+                    }
                     _ => MetadataResponseTopic::default()
                         .with_error_code(TopicAuthorizationFailed.code())
                         .with_name(topic.name)
@@ -98,6 +88,11 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
         .with_cluster_authorized_operations(on_cluster)
 }
 
+/// Reads a topic's name or, in newer versions, its id.
+pub fn topic_ref(name: &str, id: Uuid) -> TopicRef<'_> {
+    if id.is_nil() { TopicRef::Name(name) } else { TopicRef::Id(TopicId(id)) }
+}
+
 /// Error code of a topic that does not exist.
 fn missing(name: &str, by_id: bool) -> Code {
     if by_id {
@@ -107,34 +102,6 @@ fn missing(name: &str, by_id: bool) -> Code {
     } else {
         UnknownTopicOrPartition.code()
     }
-}
-
-/// Creates topics on first use. Returns those that the client may not create.
-async fn create_missing(call: &Call, names: &[String]) -> BTreeSet<String> {
-    let image = call.context().image();
-    let mut denied = BTreeSet::new();
-    let missing = names.iter().filter(|name| image.topic_by_name(name).is_none());
-    for name in missing.take(MAX_AUTO_CREATED) {
-        if !call.sees(Describe, Resource::Topic(name)) {
-            continue;
-        }
-        if call.may_on_cluster_or(Create, Resource::Topic(name)).is_err() {
-            denied.insert(name.clone());
-            continue;
-        }
-        let new = NewTopic {
-            name: name.clone(),
-            partitions: None,
-            replication: None,
-            assignments: None,
-            configs: Default::default(),
-            validate_only: false,
-        };
-        if let Err(error) = call.front.controller.create_topic(new).await {
-            tracing::debug!(topic = %name, %error, "cannot create the topic on first use");
-        }
-    }
-    denied
 }
 
 fn partitions<'a>(image: &'a Image, topic: &Topic, from: i32) -> impl Iterator<Item = (i32, &'a Partition)> {
@@ -240,10 +207,7 @@ pub fn describe_topic_partitions(
     let image = call.context().image();
     let known = Brokers::of(&image);
     let named: BTreeSet<String> = match request.topics.is_empty() {
-        true => {
-            let visible = |name: &&std::sync::Arc<str>| call.sees(Describe, Resource::Topic(name));
-            image.topic_ids.keys().filter(visible).map(|name| name.to_string()).collect()
-        }
+        true => call.visible_topics(&image).map(|topic| topic.name.to_string()).collect(),
         false => request.topics.iter().map(|topic| topic.name.to_string()).collect(),
     };
     let from =

@@ -6,6 +6,7 @@ use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::{code, group_code};
+use crate::service::TopicRef;
 use kafka_protocol::error::ResponseError::{
     GroupIdNotFound, GroupSubscribedToTopic, IllegalGeneration, InvalidGroupId, InvalidRequest,
     OffsetMetadataTooLarge,
@@ -28,9 +29,9 @@ use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::group::GroupError;
-use strandline_metadata::AclOperation::{Delete, Describe, Read};
+use strandline_metadata::AclOperation::Describe;
 use strandline_metadata::{CommittedOffset, MetadataVersion, Rejection, Subscription, subscription};
-use strandline_record::{Generation, LeaderEpoch, Offset, TopicPartition};
+use strandline_record::LeaderEpoch;
 
 /// Kafka's `offset.metadata.max.bytes`.
 const MAX_METADATA: usize = 4096;
@@ -47,17 +48,18 @@ fn no_group() -> ServeError {
 type Checked = (i32, Option<Code>);
 
 pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
-    let on_group = call.may(Read, Resource::Group(&request.group_id));
+    let change = call.begin_commit(&request.group_id);
     let image = call.context().image();
-    let commit_time_ms = call.context().clock.wall_ms();
     let mut known = Vec::new();
     let mut checked: Vec<(TopicName, Vec<Checked>)> = Vec::new();
     for topic in &request.topics {
-        let allowed = on_group.clone().and_then(|()| call.may(Read, Resource::Topic(&topic.name)));
         let partitions = topic.partitions.iter().map(|partition| {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-            let found = partition_of(&image, &topic.name, partition.partition_index);
-            let refused = match allowed.clone().and(found) {
+            let found = match &change {
+                Ok(change) => change.partition(TopicRef::Name(&topic.name), partition.partition_index),
+                Err(error) => Err(error.clone()),
+            };
+            let refused = match found {
                 Err(error) => Some(code(&error)),
                 Ok(_) if metadata.len() > MAX_METADATA => Some(OffsetMetadataTooLarge.code()),
                 // Removes the committed offset, once all nodes know that.
@@ -65,14 +67,12 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
                     Some(InvalidRequest.code())
                 }
                 Ok(tp) => {
-                    let offset = CommittedOffset {
-                        offset: Offset(partition.committed_offset),
-                        leader_epoch: epoch_of(partition.committed_leader_epoch),
-                        metadata: (!metadata.is_empty()).then(|| metadata.into()),
-                        commit_time_ms,
-                        origin: Default::default(),
-                    };
-                    known.push((tp, offset));
+                    known.push((
+                        tp,
+                        partition.committed_offset,
+                        epoch_of(partition.committed_leader_epoch),
+                        metadata,
+                    ));
                     None
                 }
             };
@@ -80,20 +80,16 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
         });
         checked.push((topic.name.clone(), partitions.collect()));
     }
-    let member: Arc<str> = Arc::from(&*request.member_id);
-    let epoch = request.generation_id_or_member_epoch;
-    let generation = (epoch >= 0).then_some(Generation(epoch));
+    let (member, instance) = (&*request.member_id, request.group_instance_id.as_deref());
     let is_late =
-        || !member.is_empty() && call.front.late_commits.is_late(&request.group_id, &member, call.connection);
-    let committed = match request.group_id.is_empty() {
-        _ if on_group.is_err() => Ok(()),
-        true => Err(no_group()),
+        || !member.is_empty() && call.front.late_commits.is_late(&request.group_id, member, call.connection);
+    let committed = match &change {
+        // Each partition has the error already.
+        Err(_) => Ok(()),
+        Ok(_) if request.group_id.is_empty() => Err(no_group()),
         // The client no longer waits for this response.
-        false if is_late() => Err(ServeError::NotCoordinator(None)),
-        false => {
-            let instance = request.group_instance_id.as_deref();
-            call.front.groups.commit(&request.group_id, &member, instance, generation, known).await
-        }
+        Ok(_) if is_late() => Err(ServeError::NotCoordinator(None)),
+        Ok(change) => change.commit(member, instance, request.generation_id_or_member_epoch, known).await,
     };
     // Kafka's codes for a member of a group that does not exist.
     let group: Arc<str> = Arc::from(&**request.group_id);
@@ -127,31 +123,22 @@ async fn committed(
     group: &str,
     wanted: Option<Vec<(String, Vec<i32>)>>,
 ) -> Result<Fetched, ServeError> {
-    call.may(Describe, Resource::Group(group))?;
-    if group.is_empty() && wanted.is_none() {
-        return Err(no_group());
-    }
-    let all = call.front.groups.committed(group, None).await?;
-    let image = call.context().image();
+    let (image, all) = call.committed_offsets(group).await?;
     let Some(wanted) = wanted else {
+        if group.is_empty() {
+            return Err(no_group());
+        }
         let mut by_topic: BTreeMap<String, Vec<(i32, Option<CommittedOffset>)>> = BTreeMap::new();
         for (tp, offset) in all {
-            let topic = image.topics.get(&tp.topic);
-            if let Some(topic) = topic.filter(|topic| call.sees(Describe, Resource::Topic(&topic.name))) {
+            if let Some(topic) = image.topics.get(&tp.topic) {
                 by_topic.entry(topic.name.to_string()).or_default().push((tp.partition.0, Some(offset)));
             }
         }
         return Ok(by_topic.into_iter().collect());
     };
-    let all: BTreeMap<TopicPartition, CommittedOffset> = all.into_iter().collect();
     let fetched = wanted.into_iter().map(|(name, partitions)| {
-        let allowed = call.sees(Describe, Resource::Topic(&name));
-        let offsets = partitions.into_iter().map(|number| {
-            let known = partition_of(&image, &name, number).ok().filter(|_| allowed);
-            let found = known.and_then(|tp| all.get(&tp).cloned());
-            (number, found)
-        });
-        let offsets = offsets.collect();
+        let find = |number| all.get(&partition_of(&image, &name, number).ok()?).cloned();
+        let offsets = partitions.into_iter().map(|number| (number, find(number))).collect();
         (name, offsets)
     });
     Ok(fetched.collect())
@@ -229,7 +216,7 @@ async fn of_group(
 ) -> OffsetFetchResponseGroup {
     let fetched = committed(call, &group, wanted).await.and_then(|fetched| {
         if let Some((member, epoch)) = &asks {
-            call.front.groups.fetch_check(&group, member, *epoch)?;
+            call.service.groups.fetch_check(&group, member, *epoch)?;
         }
         Ok(fetched)
     });
@@ -261,12 +248,13 @@ pub async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteRe
     if request.group_id.is_empty() {
         return OffsetDeleteResponse::default().with_error_code(InvalidGroupId.code());
     }
-    if let Err(error) = call.may(Delete, Resource::Group(&request.group_id)) {
-        return OffsetDeleteResponse::default().with_error_code(code(&error));
-    }
-    let image = call.context().image();
     let group: &str = &request.group_id;
-    let subscription = subscription(&image, &group.into());
+    let change = match call.begin_offset_deletion(group).await {
+        Ok(change) => change,
+        Err(error) => return OffsetDeleteResponse::default().with_error_code(group_code(&error)),
+    };
+    let image = &change.image;
+    let subscription = subscription(image, &group.into());
     // As in Kafka, consumers with an unknown subscription count as subscribed to every topic.
     let are_consumers = image.groups.get(group).is_some_and(|group| &*group.protocol_type == "consumer");
     let is_subscribed = |topic| match &subscription {
@@ -276,11 +264,8 @@ pub async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteRe
     };
     let (mut known, mut topics) = (Vec::new(), Vec::new());
     for topic in request.topics {
-        let allowed = call.may(Read, Resource::Topic(&topic.name));
         let partitions = topic.partitions.iter().map(|partition| {
-            let found = partition_of(&image, &topic.name, partition.partition_index);
-            let found = allowed.clone().and(found);
-            let refused = match found {
+            let refused = match change.partition(TopicRef::Name(&topic.name), partition.partition_index) {
                 Ok(tp) if is_subscribed(tp.topic) => GroupSubscribedToTopic.code(),
                 Ok(tp) => {
                     known.push(tp);
@@ -295,7 +280,7 @@ pub async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteRe
         let partitions = partitions.collect();
         topics.push(OffsetDeleteResponseTopic::default().with_name(topic.name).with_partitions(partitions));
     }
-    match call.front.groups.delete_offsets(&request.group_id, known).await {
+    match change.delete(known).await {
         Ok(()) => OffsetDeleteResponse::default().with_topics(topics),
         Err(error) => OffsetDeleteResponse::default().with_error_code(group_code(&error)),
     }

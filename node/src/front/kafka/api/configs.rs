@@ -5,14 +5,13 @@ use super::cluster::refused;
 use super::{Code, NONE, text, wire_id};
 use crate::access::Resource;
 use crate::config::without_secrets;
-use crate::config::{
-    ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener, TopicValue, ValueSource, topic_values,
-};
+use crate::config::{ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener, TopicValue, ValueSource};
 use crate::controller::settings::{self, DYNAMIC, SettingSource, Settings, SettingsChange, TEMPORARY};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::front::kafka::versions::METADATA_VERSION;
+use crate::service::cluster::{ALTER_SETTINGS, READ_SETTINGS};
 use kafka_protocol::error::ResponseError::{InvalidRequest, UnsupportedVersion};
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Altered;
 use kafka_protocol::messages::describe_configs_response::{
@@ -28,8 +27,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
-use strandline_metadata::{AclOperation, Command, Rejection, Topic};
-use strandline_record::{BrokerId, PartitionId, TopicPartition};
+use strandline_metadata::{AclOperation, Rejection, Topic};
+use strandline_record::BrokerId;
 
 /// Resource types.
 const TOPIC: i8 = 2;
@@ -110,10 +109,9 @@ pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigs
             let keys = resource.configuration_keys.as_ref();
             keys.is_none_or(|keys| keys.is_empty() || keys.iter().any(|key| **key == *name))
         };
-        let allowed =
-            may(call, AclOperation::DescribeConfigs, resource.resource_type, &resource.resource_name);
-        let described = match resource.resource_type {
-            _ if allowed.is_err() => Err(allowed.err().map(|error| refused(&error)).expect("checked above")),
+        let kind = resource.resource_type;
+        let allowed = if kind == TOPIC { Ok(()) } else { call.may(READ_SETTINGS, Resource::Cluster) };
+        let described = allowed.map_err(|error| refused(&error)).and_then(|()| match kind {
             TOPIC => describe_topic(call, &resource.resource_name, &detail, wanted),
             BROKER => describe_broker(call, &resource.resource_name, &detail, wanted),
             // These have no configuration here. Kafka's tools describe all that they find.
@@ -122,7 +120,7 @@ pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigs
                 InvalidRequest.code(),
                 Some(text(&format!("resource type {other} has no configuration"))),
             )),
-        };
+        });
         let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
@@ -132,11 +130,6 @@ pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigs
         }
     });
     DescribeConfigsResponse::default().with_results(results.collect())
-}
-
-/// Checks the right on a topic, or on the cluster for everything else.
-fn may(call: &Call, operation: AclOperation, kind: i8, name: &str) -> Result<(), ServeError> {
-    call.may(operation, if kind == TOPIC { Resource::Topic(name) } else { Resource::Cluster })
 }
 
 /// Details of each value that the client asks for.
@@ -149,14 +142,7 @@ struct Detail {
 type Described = Result<Vec<DescribeConfigsResourceResult>, (Code, Option<StrBytes>)>;
 
 fn describe_topic(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str) -> bool) -> Described {
-    let image = call.context().image();
-    let Some(topic) = image.topic_by_name(name) else {
-        return Err(refused(&ServeError::UnknownTopic(name.to_owned())));
-    };
-    let first = TopicPartition { topic: topic.id, partition: PartitionId(0) };
-    let replication = image.partition(first).map_or(1, |partition| partition.target_replication());
-    let inherited = image.inherited_configs.get(&topic.id);
-    let values = topic_values(&topic.configs, inherited, call.context().topic_defaults(), replication);
+    let values = call.topic_configs(name).map_err(|error| refused(&error))?;
     Ok(values.iter().filter(|value| wanted(value.key.name)).map(|value| described(value, detail)).collect())
 }
 
@@ -252,7 +238,7 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
 pub fn list_resources(call: &Call, request: &ListConfigResourcesRequest) -> ListConfigResourcesResponse {
     let image = call.context().image();
     let response = ListConfigResourcesResponse::default();
-    if let Err(error) = call.may(AclOperation::DescribeConfigs, Resource::Cluster) {
+    if let Err(error) = call.may(READ_SETTINGS, Resource::Cluster) {
         return response.with_error_code(code(&error));
     }
     let asked: &[i8] = match request.resource_types.as_slice() {
@@ -300,27 +286,23 @@ async fn apply(
     change: Result<Change, ServeError>,
     validate_only: bool,
 ) -> (Code, Option<StrBytes>) {
-    if let Err(error) = may(call, AclOperation::AlterConfigs, kind, name) {
+    if kind != TOPIC
+        && let Err(error) = call.may(ALTER_SETTINGS, Resource::Cluster)
+    {
         return refused(&error);
     }
-    if kind != TOPIC && kind != BROKER {
-        let why = format!("resource type {kind} has no configuration");
-        return (InvalidRequest.code(), Some(text(&why)));
-    }
-    let controller = &call.front.controller;
-    let altered = match change {
-        Ok((set, unset)) if kind == BROKER => match broker(name) {
-            Ok(node) => {
-                let context = call.context();
-                let audit = |command: &Command| {
-                    context.access.audit_changes(call.rights.identity(), call.name(), command)
-                };
-                settings::alter(context, SettingsChange { node, set, unset, validate_only }, audit).await
-            }
+    let altered = match (kind, change) {
+        (TOPIC, Ok((set, unset))) => call.alter_topic(name, set, unset, validate_only).await,
+        // The error may reveal whether the topic exists.
+        (TOPIC, Err(error)) => call.may(AclOperation::AlterConfigs, Resource::Topic(name)).and(Err(error)),
+        (BROKER, Ok((set, unset))) => match broker(name) {
+            Ok(node) => call.alter_settings(SettingsChange { node, set, unset, validate_only }).await,
             Err(error) => Err(error),
         },
-        Ok((set, unset)) => controller.alter_topic(name, set, unset, validate_only).await,
-        Err(error) => Err(error),
+        (BROKER, Err(error)) => Err(error),
+        _ => {
+            return (InvalidRequest.code(), Some(text(&format!("resource type {kind} has no configuration"))));
+        }
     };
     altered.err().map_or((NONE, None), |error| refused(&error))
 }

@@ -93,7 +93,7 @@ pub async fn heartbeat(
         owned: request.topic_partitions.as_deref().map(partitions),
     };
     hide_topics(call, &mut beat);
-    match call.front.groups.consumer_heartbeat(&request.group_id, beat).await {
+    match call.service.groups.consumer_heartbeat(&request.group_id, beat).await {
         Ok(answer) => ConsumerGroupHeartbeatResponse::default()
             .with_error_code(NONE)
             .with_member_id(Some(text(&answer.member_id)))
@@ -139,7 +139,7 @@ pub async fn describe(call: &Call, request: ConsumerGroupDescribeRequest) -> Con
     let asked = request.include_authorized_operations;
     let groups = request.group_ids.into_iter().map(|group| {
         let allowed = current.clone().and_then(|()| call.may(Describe, Resource::Group(&group)));
-        let described = allowed.and_then(|()| call.front.groups.describe_consumers(&group));
+        let described = allowed.and_then(|()| call.service.groups.describe_consumers(&group));
         match described {
             Ok(Some(description)) if !sees_topics(call, &image, &description) => {
                 let why = "the group uses topics that the client may not describe";

@@ -13,7 +13,8 @@ use crate::front::kafka::session::{
 };
 use crate::front::spans;
 use crate::partition::PartitionOffsets;
-use crate::partition::{FetchWaiter, Fetched, ReadRequest};
+use crate::partition::{Fetched, ReadRequest};
+use crate::service::FetchWait;
 use bytes::Bytes;
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError::{
@@ -30,7 +31,6 @@ use strandline_record::{
 };
 use uuid::Uuid;
 
-const MAX_WAIT: Duration = Duration::from_secs(60);
 /// From this version on, topics are named by id.
 const TOPIC_IDS: i16 = 13;
 /// From this version on, clients support zstd (KIP-110).
@@ -83,7 +83,7 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
         }
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
-    span.record_topic(&call.front.broker, || find(&context.image(), &begun.partitions.first()?.0).ok());
+    span.record_topic(&call.service.broker, || find(&context.image(), &begun.partitions.first()?.0).ok());
     let read = wait(call, &request, &begun).await;
     if begun.session != NO_SESSION {
         let outcomes: Vec<Outcome> = read.iter().map(outcome).collect();
@@ -110,7 +110,7 @@ fn count(call: &Call, read: &[Read]) {
     for Read { key, answer, .. } in read {
         meters.answered(answer.code);
         if !answer.records.is_empty() {
-            call.front.broker.fetched(&meters.fetch, find(&image, key).ok(), &answer.records);
+            call.service.broker.fetched(&meters.fetch, find(&image, key).ok(), &answer.records);
         }
     }
 }
@@ -159,26 +159,14 @@ fn outcome(read: &Read) -> Outcome {
 
 /// Reads whenever something changes, until there is enough data for a response.
 async fn wait(call: &Call, request: &FetchRequest, begun: &SessionFetch) -> Vec<Read> {
-    let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
-    let deadline = tokio::time::Instant::now() + max_wait;
-    let waiter = FetchWaiter::new();
-    let stopping = &call.context().stopping;
+    let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    let mut wait = FetchWait::new(&call.service, max_wait);
     loop {
         let image = call.context().image();
-        // Register before reading, so that records that arrive in between are not missed.
-        for (key, ..) in &begun.partitions {
-            if let Ok(tp) = find(&image, key)
-                && let Some(partition) = call.front.broker.partition(tp)
-            {
-                partition.wake_on_change(&waiter);
-            }
-        }
+        wait.watch(begun.partitions.iter().flat_map(|(key, ..)| find(&image, key)));
         let (read, enough) = read_all(call, request, begun, &image).await;
-        if enough || stopping.is_cancelled() {
+        if enough || !wait.changed().await {
             return read;
-        }
-        if tokio::time::timeout_at(deadline, waiter.woken()).await.is_err() {
-            return read_all(call, request, begun, &call.context().image()).await.0;
         }
     }
 }
@@ -286,7 +274,7 @@ async fn read_one(
         Some(_) => ReadRequest { max_bytes: 0, min_one_batch: false, ..whole },
         None => whole,
     };
-    let read = match call.front.broker.partition_or_error(tp) {
+    let read = match call.service.broker.partition_or_error(tp) {
         Ok(partition) => match partition.read(&asked).await {
             Err(ServeError::NotLeader { .. }) if !rack.is_empty() => partition.read_following(&whole).await,
             read => nothing_new(read, whole.from, || partition.offsets()),
@@ -308,7 +296,7 @@ async fn read_one(
             preferred_replica: near.unwrap_or(-1),
             skipped: match last_skipped(whole.from, &fetched).filter(|_| call.version >= KNOWS_GAPS) {
                 Some(last) => {
-                    let epoch = call.front.broker.partition(tp).and_then(|log| log.epoch_at(last));
+                    let epoch = call.service.broker.partition(tp).and_then(|log| log.epoch_at(last));
                     end_of_gap(last, epoch, request.isolation_level == READ_COMMITTED)
                 }
                 None => Bytes::new(),

@@ -26,9 +26,8 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
-use strandline_core::group::classic::{JoinRequest, SyncRequest};
+use strandline_core::group::classic::{GroupDescription, JoinRequest, SyncRequest};
 use strandline_core::group::{GroupError, GroupPhase};
-use strandline_metadata::AclOperation::{Delete, Describe, Read};
 use strandline_metadata::Rejection;
 use strandline_record::Generation;
 
@@ -87,24 +86,19 @@ fn coordinator_of(call: &Call, key: &StrBytes, kind: i8) -> Coordinator {
     };
     match kind {
         GROUP if key.is_empty() => return refused(InvalidGroupId.code(), "a group id must not be empty"),
-        GROUP => {
-            if let Err(error) = call.may(Describe, Resource::Group(key)) {
-                return refused(group_code(&error), &error.to_string());
-            }
-        }
+        GROUP => {}
         // This code makes a client fail at once; after others it would retry forever.
         TRANSACTION => {
             return refused(TransactionalIdAuthorizationFailed.code(), "there are no transactions");
         }
         _ => return refused(InvalidRequest.code(), "only groups have coordinators"),
     }
-    let image = call.context().image();
-    let broker = call.front.groups.coordinator(key).and_then(|id| image.broker(id));
-    match broker.and_then(|broker| node_of(broker)) {
-        Some(Node { id, host, port, .. }) => {
+    match call.find_coordinator(key).map(|broker| broker.and_then(|broker| node_of(&broker))) {
+        Ok(Some(Node { id, host, port, .. })) => {
             Coordinator::default().with_key(key.clone()).with_node_id(id).with_host(host).with_port(port)
         }
-        None => refused(CoordinatorNotAvailable.code(), "no broker is ready to coordinate groups"),
+        Ok(None) => refused(CoordinatorNotAvailable.code(), "no broker is ready to coordinate groups"),
+        Err(error) => refused(group_code(&error), &error.to_string()),
     }
 }
 
@@ -130,11 +124,9 @@ pub async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
         can_skip_assignment: call.version >= MAY_SKIP_ASSIGNMENT,
         new_member_id,
     };
-    let allowed = call.may(Read, Resource::Group(&request.group_id));
-    let joined = match (request.group_id.is_empty(), allowed) {
-        (true, _) => Err(ServeError::Rejected(Rejection::InvalidName(String::new()))),
-        (false, Err(error)) => Err(error),
-        (false, Ok(())) => call.front.groups.join(&request.group_id, join).await,
+    let joined = match request.group_id.is_empty() {
+        true => Err(ServeError::Rejected(Rejection::InvalidName(String::new()))),
+        false => call.join_group(&request.group_id, join).await,
     };
     match joined {
         Ok(answer) => JoinGroupResponse::default()
@@ -172,9 +164,6 @@ pub async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
 }
 
 pub async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
-    if let Err(error) = call.may(Read, Resource::Group(&request.group_id)) {
-        return SyncGroupResponse::default().with_error_code(group_code(&error));
-    }
     let sync = SyncRequest {
         member_id: shared(&request.member_id),
         instance_id: instance_of(&request.group_instance_id),
@@ -187,7 +176,7 @@ pub async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
             .map(|a| (shared(&a.member_id), a.assignment[..].into()))
             .collect(),
     };
-    match call.front.groups.sync(&request.group_id, sync).await {
+    match call.sync_group(&request.group_id, sync).await {
         Ok(answer) => SyncGroupResponse::default()
             .with_error_code(NONE)
             .with_protocol_type(Some(text(&answer.protocol_type)))
@@ -198,57 +187,51 @@ pub async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
 }
 
 pub fn heartbeat(call: &Call, request: &HeartbeatRequest) -> HeartbeatResponse {
-    let beat = call.may(Read, Resource::Group(&request.group_id)).and_then(|()| {
-        call.front.groups.heartbeat(
-            &request.group_id,
-            &request.member_id,
-            request.group_instance_id.as_deref(),
-            Generation(request.generation_id),
-        )
-    });
+    let instance = request.group_instance_id.as_deref();
+    let beat = call.heartbeat(&request.group_id, &request.member_id, instance, request.generation_id);
     HeartbeatResponse::default().with_error_code(beat.err().map_or(NONE, |error| group_code(&error)))
 }
 
 pub fn leave(call: &Call, request: LeaveGroupRequest) -> LeaveGroupResponse {
-    if let Err(error) = call.may(Read, Resource::Group(&request.group_id)) {
-        return LeaveGroupResponse::default().with_error_code(group_code(&error));
-    }
-    let leave = |member: &StrBytes, instance: Option<&str>| {
-        let left = call.front.groups.leave(&request.group_id, &shared(member), instance);
-        left.err()
-    };
+    let code = |left: Result<(), ServeError>| left.err().map_or(NONE, |error| group_code(&error));
+    let response = LeaveGroupResponse::default();
     if call.version < SEVERAL_MEMBERS {
-        let left = leave(&request.member_id, None);
-        return LeaveGroupResponse::default().with_error_code(left.map_or(NONE, |e| group_code(&e)));
+        let left = call.leave_group(&request.group_id, [(&*request.member_id, None)]);
+        return response.with_error_code(code(left.and_then(|mut left| left.remove(0))));
     }
-    let mut response = LeaveGroupResponse::default();
-    for member in &request.members {
-        let left = leave(&member.member_id, member.group_instance_id.as_deref());
-        if let Some(error @ (ServeError::NotCoordinator(_) | ServeError::ClusterNotReady(_))) = &left {
-            return LeaveGroupResponse::default().with_error_code(group_code(error));
-        }
-        response.members.push(
-            MemberResponse::default()
-                .with_member_id(member.member_id.clone())
-                .with_group_instance_id(member.group_instance_id.clone())
-                .with_error_code(left.map_or(NONE, |error| group_code(&error))),
-        );
-    }
-    response
+    let named =
+        request.members.iter().map(|member| (&*member.member_id, member.group_instance_id.as_deref()));
+    let left = match call.leave_group(&request.group_id, named) {
+        Ok(left) => left,
+        Err(error) => return response.with_error_code(group_code(&error)),
+    };
+    let members = request.members.into_iter().zip(left).map(|(member, left)| {
+        MemberResponse::default()
+            .with_member_id(member.member_id)
+            .with_group_instance_id(member.group_instance_id)
+            .with_error_code(code(left))
+    });
+    response.with_members(members.collect())
 }
 
 pub async fn describe(call: &Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
-    let current = call.context().metadata.linearize().await;
-    let asked = request.include_authorized_operations;
-    let groups = request.groups.into_iter().map(|group| {
-        let allowed = call.may(Describe, Resource::Group(&group));
-        match current.clone().and(allowed) {
-            Ok(()) => {
-                let operations = operations(call, asked, Resource::Group(&group));
-                described(call, group).with_authorized_operations(operations)
+    let names: Vec<&str> = request.groups.iter().map(|group| &***group).collect();
+    let descriptions = call.describe_groups(&names).await;
+    let groups = request.groups.into_iter().zip(descriptions).map(|(group, description)| {
+        let operations = operations(call, request.include_authorized_operations, Resource::Group(&group));
+        let described = match description {
+            Ok(description) => described(call, group, description),
+            Err(ServeError::Rejected(Rejection::UnknownGroup)) if call.version >= GROUP_NOT_FOUND => {
+                let message = format!("there is no group {}", &**group);
+                described_error(group, GroupIdNotFound.code(), Some(text(&message)))
+            }
+            Err(ServeError::Rejected(Rejection::UnknownGroup)) => described_error(group, NONE, None),
+            Err(error @ (ServeError::Denied { .. } | ServeError::ClusterNotReady(_))) => {
+                return described_error(group, group_code(&error), None);
             }
             Err(error) => described_error(group, group_code(&error), None),
-        }
+        };
+        described.with_authorized_operations(operations)
     });
     DescribeGroupsResponse::default().with_groups(groups.collect())
 }
@@ -262,21 +245,7 @@ fn described_error(group: GroupId, code: i16, message: Option<StrBytes>) -> Desc
         .with_authorized_operations(NO_OPERATIONS)
 }
 
-fn described(call: &Call, group: GroupId) -> DescribedGroup {
-    let description = match call.front.groups.describe(&group) {
-        Ok(description) => description,
-        Err(error) => return described_error(group, group_code(&error), None),
-    };
-    // Kafka's "Dead": no members and no committed state.
-    if description.phase == GroupPhase::Dead {
-        return match call.version >= GROUP_NOT_FOUND {
-            true => {
-                let message = format!("there is no group {}", &**group);
-                described_error(group, GroupIdNotFound.code(), Some(text(&message)))
-            }
-            false => described_error(group, NONE, None),
-        };
-    }
+fn described(call: &Call, group: GroupId, description: GroupDescription) -> DescribedGroup {
     let members = description.members.into_iter().map(|member| {
         DescribedGroupMember::default()
             .with_member_id(text(&member.member_id))
@@ -299,18 +268,15 @@ fn described(call: &Call, group: GroupId) -> DescribedGroup {
 
 /// Lists the groups that this node coordinates. Clients ask every broker and merge the responses.
 pub async fn list(call: &Call, request: &ListGroupsRequest) -> ListGroupsResponse {
-    if let Err(error) = call.context().metadata.linearize().await {
-        return ListGroupsResponse::default().with_error_code(group_code(&error));
-    }
+    let visible = match call.list_groups().await {
+        Ok(visible) => visible,
+        Err(error) => return ListGroupsResponse::default().with_error_code(group_code(&error)),
+    };
     let wanted = |filter: &[StrBytes], value: &str| {
         filter.is_empty() || filter.iter().any(|name| name.eq_ignore_ascii_case(value))
     };
-    let groups = &call.front.groups;
-    let sees_all = call.sees(Describe, Resource::Cluster);
-    let mine = groups.list().into_iter().filter(|(name, ..)| {
-        let visible = sees_all || call.sees(Describe, Resource::Group(name));
-        visible && groups.coordinator(name) == Some(call.context().id)
-    });
+    let groups = &call.service.groups;
+    let mine = visible.into_iter().filter(|(name, ..)| groups.coordinator(name) == Some(call.context().id));
     let listed = mine.filter_map(|(name, agreed, protocol_type)| {
         // Only the coordinator knows about a rebalance in progress.
         let phase = groups.describe(&name).map_or(agreed, |described| described.phase);
@@ -329,11 +295,7 @@ pub async fn list(call: &Call, request: &ListGroupsRequest) -> ListGroupsRespons
 pub async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut results = Vec::new();
     for group in request.groups_names {
-        let deleted = match call.may(Delete, Resource::Group(&group)) {
-            Ok(()) => call.front.groups.delete(&group).await,
-            Err(error) => Err(error),
-        };
-        let code = deleted.err().map_or(NONE, |error| group_code(&error));
+        let code = call.delete_group(&group).await.err().map_or(NONE, |error| group_code(&error));
         results.push(DeletableGroupResult::default().with_group_id(group).with_error_code(code));
     }
     DeleteGroupsResponse::default().with_results(results)

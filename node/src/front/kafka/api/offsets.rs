@@ -1,13 +1,13 @@
 //! ListOffsets, OffsetForLeaderEpoch, InitProducerId, DeleteRecords.
 
-use super::{Code, NONE, epoch_of, partition_of};
+use super::{Code, NONE, epoch_of};
 use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
-use crate::partition::Partition;
+use crate::service::TopicRef;
 use kafka_protocol::error::ResponseError::{
-    ClusterAuthorizationFailed, InvalidRequest, LeaderNotAvailable, PolicyViolation,
+    self, ClusterAuthorizationFailed, InvalidRequest, LeaderNotAvailable, PolicyViolation,
     TransactionalIdAuthorizationFailed, UnsupportedVersion,
 };
 use kafka_protocol::messages::delete_records_response::{
@@ -25,9 +25,8 @@ use kafka_protocol::messages::{
     ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     ProducerId,
 };
-use std::sync::Arc;
-use strandline_metadata::AclOperation::{Delete, Describe, IdempotentWrite, Write};
-use strandline_metadata::{Image, configs};
+use strandline_metadata::AclOperation::{self, Delete, Describe};
+use strandline_metadata::configs;
 use strandline_record::Offset;
 
 /// Kafka's special timestamps.
@@ -35,23 +34,24 @@ const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-fn leader_of(call: &Call, image: &Image, topic: &str, number: i32) -> Result<Arc<Partition>, ServeError> {
-    call.front.broker.partition_or_error(partition_of(image, topic, number)?)
+/// Returns the code of a request that Kafka's own rules refuse, unless the client lacks the right for it.
+fn refusal(call: &Call, operation: AclOperation, topic: &str, refusal: Option<ResponseError>) -> Code {
+    match call.may(operation, Resource::Topic(topic)) {
+        Ok(()) => refusal.map_or(NONE, |refusal| refusal.code()),
+        Err(error) => code(&error),
+    }
 }
 
 pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let image = call.context().image();
     // Followers use another listener (CVE-2018-1288).
     let follower = request.replica_id.0 >= 0;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        let allowed = call.may(Describe, Resource::Topic(&topic.name));
         for asked in &topic.partitions {
-            partitions.push(match (follower, &allowed) {
-                (true, _) => unknown_offset(asked).with_error_code(ClusterAuthorizationFailed.code()),
-                (false, Err(error)) => unknown_offset(asked).with_error_code(code(error)),
-                (false, Ok(())) => list_offset(call, &image, &topic.name, asked).await,
+            partitions.push(match follower {
+                true => unknown_offset(asked).with_error_code(ClusterAuthorizationFailed.code()),
+                false => list_offset(call, &topic.name, asked).await,
             });
         }
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
@@ -67,12 +67,7 @@ fn unknown_offset(asked: &ListOffsetsPartition) -> ListOffsetsPartitionResponse 
         .with_leader_epoch(-1)
 }
 
-async fn list_offset(
-    call: &Call,
-    image: &Image,
-    topic: &str,
-    asked: &ListOffsetsPartition,
-) -> ListOffsetsPartitionResponse {
+async fn list_offset(call: &Call, topic: &str, asked: &ListOffsetsPartition) -> ListOffsetsPartitionResponse {
     let blank = unknown_offset(asked);
     let timestamp = match asked.timestamp {
         // There is no remote tier, so all records are local.
@@ -81,22 +76,18 @@ async fn list_offset(
     };
     if timestamp < EARLIEST_LOCAL {
         // No records were ever moved to a remote tier. Other special timestamps are unknown.
-        let known = timestamp == LATEST_TIERED;
-        return blank.with_error_code(if known { NONE } else { UnsupportedVersion.code() });
+        let unknown = (timestamp != LATEST_TIERED).then_some(UnsupportedVersion);
+        return blank.with_error_code(refusal(call, Describe, topic, unknown));
     }
-    let found = async {
-        let partition = leader_of(call, image, topic, asked.partition_index)?;
-        let (offset, at, epoch) =
-            partition.list_offset(timestamp, epoch_of(asked.current_leader_epoch)).await?;
-        let epoch = offset.and_then(|offset| partition.epoch_at(offset)).unwrap_or(epoch);
-        Ok::<_, ServeError>((offset, at, epoch))
-    };
-    match found.await {
-        Ok((offset, at, epoch)) => blank
-            .with_error_code(NONE)
-            .with_offset(offset.map_or(-1, Offset::get))
-            .with_timestamp(at)
-            .with_leader_epoch(if call.version >= 4 && offset.is_some() { epoch.0 } else { -1 }),
+    let epoch = epoch_of(asked.current_leader_epoch);
+    match call.list_offset(TopicRef::Name(topic), asked.partition_index, timestamp, epoch).await {
+        Ok(found) => {
+            let epoch_at = |offset| found.partition.epoch_at(offset).unwrap_or(found.leader_epoch).0;
+            blank
+                .with_offset(found.offset.map_or(-1, Offset::get))
+                .with_timestamp(found.timestamp_ms)
+                .with_leader_epoch(found.offset.filter(|_| call.version >= 4).map_or(-1, epoch_at))
+        }
         Err(error) => blank.with_error_code(list_offsets_code(&error, call.version)),
     }
 }
@@ -116,10 +107,8 @@ pub fn offset_for_leader_epoch(
     call: &Call,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let image = call.context().image();
     let follower = request.replica_id.0 >= 0;
     let topics = request.topics.into_iter().map(|topic| {
-        let allowed = call.may(Describe, Resource::Topic(&topic.topic));
         let partitions = topic.partitions.iter().map(|asked| {
             let blank = EpochEndOffset::default()
                 .with_partition(asked.partition)
@@ -128,13 +117,11 @@ pub fn offset_for_leader_epoch(
             if follower {
                 return blank.with_error_code(ClusterAuthorizationFailed.code());
             }
-            if let Err(error) = &allowed {
-                return blank.with_error_code(code(error));
-            }
-            let end = leader_of(call, &image, &topic.topic, asked.partition).and_then(|partition| {
-                let epoch = strandline_record::LeaderEpoch(asked.leader_epoch);
-                partition.end_of_epoch(epoch, epoch_of(asked.current_leader_epoch))
-            });
+            let end =
+                call.replica(Describe, TopicRef::Name(&topic.topic), asked.partition).and_then(|partition| {
+                    let epoch = strandline_record::LeaderEpoch(asked.leader_epoch);
+                    partition.end_of_epoch(epoch, epoch_of(asked.current_leader_epoch))
+                });
             match end {
                 Ok(Some((epoch, end))) => {
                     blank.with_error_code(NONE).with_leader_epoch(epoch.0).with_end_offset(end.0)
@@ -161,38 +148,27 @@ pub async fn init_producer_id(call: &Call, request: &InitProducerIdRequest) -> I
     if request.transactional_id.is_some() {
         return answer(TransactionalIdAuthorizationFailed.code(), -1, -1);
     }
-    // As in Kafka since 2.8 (KIP-679), the right to write to some topic is enough.
-    if !call.context().access.allows_any_topic(call.rights.identity(), Write)
-        && let Err(error) = call.may(IdempotentWrite, Resource::Cluster)
-    {
-        return answer(code(&error), -1, -1);
-    }
     let (id, epoch) = (request.producer_id.0, request.producer_epoch);
     if (id < 0) != (epoch < 0) {
         return answer(InvalidRequest.code(), -1, -1);
     }
-    if id >= 0 && epoch < i16::MAX - 1 {
-        return answer(NONE, id, epoch + 1);
-    }
-    match call.front.controller.allocate_producer_ids(1).await {
-        Ok(id) => answer(NONE, id, 0),
+    match call.init_producer_id(id, epoch.into()).await {
+        Ok((id, epoch)) => answer(NONE, id, epoch),
         Err(error) => answer(crate::front::kafka::codes::producer_id_code(&error), -1, -1),
     }
 }
 
 pub async fn delete_records(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
-    const HIGH_WATERMARK: i64 = -1;
     let image = call.context().image();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let allowed = call.may(Delete, Resource::Topic(&topic.name));
         // Topics with compaction only hold state, such as schemas, whose beginning must not be deleted by
-        // accident.
+        // accident. gRPC allows it, because restoring a backup needs it.
         let is_kept = image.topic_by_name(&topic.name).is_some_and(|topic| {
             configs::effective(&topic.configs, configs::CLEANUP_POLICY)
                 .is_some_and(|it| !it.contains("delete"))
         });
-        let refusal = allowed.err().map(|error| code(&error)).or(is_kept.then_some(PolicyViolation.code()));
+        let refusal = is_kept.then(|| refusal(call, Delete, &topic.name, Some(PolicyViolation)));
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for asked in &topic.partitions {
             let result = DeleteRecordsPartitionResult::default()
@@ -202,9 +178,9 @@ pub async fn delete_records(call: &Call, request: DeleteRecordsRequest) -> Delet
                 partitions.push(result.with_error_code(refusal));
                 continue;
             }
-            let before = (asked.offset != HIGH_WATERMARK).then_some(Offset(asked.offset));
-            let leader = leader_of(call, &image, &topic.name, asked.partition_index);
-            partitions.push(match async { leader?.delete_records(before).await }.await {
+            let deleted =
+                call.delete_records(TopicRef::Name(&topic.name), asked.partition_index, asked.offset);
+            partitions.push(match deleted.await {
                 Ok(log_start) => result.with_low_watermark(log_start.0).with_error_code(NONE),
                 Err(error) => result.with_error_code(code(&error)),
             });

@@ -1,7 +1,4 @@
 //! Produce: appends batches on the task that decoded them, and answers as they become durable.
-//!
-//! Two limits of the whole node slow down a client that is too fast: bytes that wait for acknowledgement, and
-//! bytes that wait for the journal. Beyond either of them the connection is not read.
 
 use super::{NONE, Node, node_of, text, topic_of, wire_id};
 use crate::access::quota::Traffic;
@@ -10,7 +7,8 @@ use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
 use crate::front::kafka::codes::code;
 use crate::front::spans;
-use crate::partition::{Acks, CatchUp, ProduceCall, ProduceResult};
+use crate::partition::{Acks, ProduceCall, ProduceResult};
+use crate::service::Appends;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
     InvalidRequiredAcks, InvalidTxnState, TopicAuthorizationFailed, TransactionalIdAuthorizationFailed,
@@ -27,9 +25,6 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// While more bytes than this wait for the journal, no further request is processed.
-const MAX_JOURNAL_PENDING: usize = 48 << 20;
-const MAX_TIMEOUT: Duration = Duration::from_secs(120);
 /// Position of the magic byte, in batches of every format.
 const MAGIC_AT: usize = 16;
 /// From this version on, the response names the new leader after leadership has moved (KIP-951).
@@ -60,18 +55,13 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
     let throttled = call.count(Traffic::Produced, bytes);
     let partitions = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     let span = spans::Request::produce("kafka", partitions, bytes);
-    span.record_topic(&call.front.broker, || {
+    span.record_topic(&call.service.broker, || {
         let topic = request.topic_data.first()?;
         let known = topic_of(&call.context().image(), &topic.name, topic.topic_id)?.id;
         let partition = PartitionId(topic.partition_data.first()?.index);
         Some(TopicPartition { topic: known, partition })
     });
-    let broker = call.front.broker.clone();
-    let budget = broker.produce_budget(bytes).await;
-    // Requests that are already answered (acks below all, or timed out) may still wait for the disk.
-    while broker.context().store.journal_pending_bytes() > MAX_JOURNAL_PENDING {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    let budget = call.service.admit_produce(bytes).await;
     let (settled, settling) = oneshot::channel();
     let answers = request.acks != 0;
     call.context().meters.kafka.produce.throttle(throttled);
@@ -149,10 +139,8 @@ async fn begin(
     if begun.is_empty() {
         return finish(&call, places, results.into_iter().flatten().collect());
     }
-    let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)).min(MAX_TIMEOUT);
-    let deadline_ms = call.context().now_ms() + timeout.as_millis() as u64;
-    let acks = acks.unwrap_or(Acks::All);
-    let broker = call.front.broker.clone();
+    let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    let service = call.service.clone();
     let done = Box::new(move |appended: Vec<ProduceResult>| {
         let mut appended = appended.into_iter();
         let all = results.into_iter().map(|early| match early {
@@ -162,15 +150,9 @@ async fn begin(
         finish(&call, places, all.collect());
     });
     let results = ProduceCall::new(begun.len(), done);
-    let mut catch_up = CatchUp::default();
-    for (slot, (tp, records)) in begun.into_iter().enumerate() {
-        let completion = results.completion(slot);
-        match broker.partition_or_error(tp) {
-            Ok(partition) => {
-                partition.produce(records, acks, None, deadline_ms, &mut catch_up, completion).await
-            }
-            Err(error) => completion.complete(Err(error)),
-        }
+    let mut appends = Appends::new(&service, acks.unwrap_or(Acks::All), timeout, results);
+    for (tp, records) in begun {
+        appends.append(Ok(tp), None, records).await;
     }
 }
 

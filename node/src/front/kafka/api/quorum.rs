@@ -128,7 +128,7 @@ pub async fn unregister(call: &Call, request: &UnregisterBrokerRequest) -> Unreg
     let Ok(id) = u64::try_from(request.broker_id.0) else {
         return response.with_error_code(BrokerIdNotRegistered.code()).with_error_message(None);
     };
-    match call.front.controller.unregister(BrokerId(id)).await {
+    match call.service.controller.unregister(BrokerId(id)).await {
         Ok(()) => response.with_error_code(NONE).with_error_message(None),
         Err(error) => {
             let (code, why) = refused(&error);

@@ -6,6 +6,7 @@ use super::{Code, NONE, text};
 use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
+use crate::service::cluster::{ALTER_SETTINGS, READ_SETTINGS};
 use kafka_protocol::error::ResponseError::InvalidRequest;
 use kafka_protocol::messages::alter_client_quotas_request::EntryData as Asked;
 use kafka_protocol::messages::alter_client_quotas_response::{
@@ -20,7 +21,6 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_metadata::AclOperation;
 use strandline_metadata::quotas::{QuotaEntity, QuotaName};
 
 const USER: &str = "user";
@@ -89,7 +89,7 @@ fn filter(components: &[ComponentData]) -> Result<Filter, ServeError> {
 }
 
 pub fn describe(call: &Call, request: &DescribeClientQuotasRequest) -> DescribeClientQuotasResponse {
-    let allowed = call.may(AclOperation::DescribeConfigs, Resource::Cluster);
+    let allowed = call.may(READ_SETTINGS, Resource::Cluster);
     let Filter { user, client, ip } = match allowed.and_then(|()| filter(&request.components)) {
         Ok(filter) => filter,
         Err(error) => {
@@ -131,7 +131,7 @@ fn wire_entity(entity: &QuotaEntity) -> Vec<EntityData> {
 
 pub async fn alter(call: &Call, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
     let mut response = AlterClientQuotasResponse::default();
-    let allowed = call.may(AclOperation::AlterConfigs, Resource::Cluster);
+    let allowed = call.may(ALTER_SETTINGS, Resource::Cluster);
     for entry in request.entries {
         let (code, message) = match &allowed {
             Ok(()) => alter_one(call, &entry, request.validate_only).await,
@@ -152,7 +152,7 @@ async fn alter_one(call: &Call, entry: &Asked, validate_only: bool) -> (Code, Op
         Err(why) => (InvalidRequest.code(), Some(text(&why))),
         Ok((entity, changes)) => {
             let only_checks = validate_only || changes.is_empty();
-            let altered = call.front.controller.alter_quotas(entity, changes, only_checks).await;
+            let altered = call.service.controller.alter_quotas(entity, changes, only_checks).await;
             altered.err().map_or((NONE, None), |error| refused(&error))
         }
     }

@@ -6,6 +6,7 @@ use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
+use crate::service::cluster::{LIST_MOVES, MOVE_PARTITIONS};
 use kafka_protocol::error::ResponseError::{
     ElectionNotNeeded, EligibleLeadersNotAvailable, InvalidReplicationFactor, InvalidRequest,
     NoReassignmentInProgress, PreferredLeaderNotAvailable,
@@ -30,7 +31,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::AclOperation::{Alter, Describe, Read};
+use strandline_metadata::AclOperation::{Describe, Read};
 use strandline_metadata::{Election, Image, Partition, Rejection};
 use strandline_record::{BrokerId, TopicPartition};
 
@@ -43,7 +44,7 @@ fn everything(image: &Image) -> Vec<(String, Vec<i32>)> {
 pub async fn elect_leaders(call: &Call, request: ElectLeadersRequest) -> ElectLeadersResponse {
     const PREFERRED: i8 = 0;
     const UNCLEAN: i8 = 1;
-    if let Err(error) = call.may(Alter, Resource::Cluster) {
+    if let Err(error) = call.may(MOVE_PARTITIONS, Resource::Cluster) {
         return ElectLeadersResponse::default().with_error_code(code(&error));
     }
     // Version 0 supports only this type.
@@ -91,8 +92,8 @@ async fn elect(call: &Call, topic: &str, number: i32, kind: Election) -> (Code, 
     }
     let elected = match kind {
         // As in Kafka, the request itself permits the unclean election.
-        Election::Unclean => call.front.controller.force_election(tp).await,
-        kind => call.front.controller.elect_leader(tp, kind).await,
+        Election::Unclean => call.service.controller.force_election(tp).await,
+        kind => call.service.controller.elect_leader(tp, kind).await,
     };
     match elected {
         Ok(()) => (NONE, None),
@@ -114,7 +115,7 @@ pub async fn alter_reassignments(
     let may_resize = call.version == 0 || request.allow_replication_factor_change;
     let mut response =
         AlterPartitionReassignmentsResponse::default().with_allow_replication_factor_change(may_resize);
-    if let Err(error) = call.may(Alter, Resource::Cluster) {
+    if let Err(error) = call.may(MOVE_PARTITIONS, Resource::Cluster) {
         let (code, why) = refused(&error);
         return response.with_error_code(code).with_error_message(why);
     }
@@ -163,7 +164,7 @@ async fn reassign(
         }
         _ => {}
     }
-    let changed = call.front.controller.reassign(tp, target).await;
+    let changed = call.service.controller.reassign(tp, target).await;
     changed.err().map_or((NONE, None), |error| refused(&error))
 }
 
@@ -171,7 +172,7 @@ pub fn list_reassignments(
     call: &Call,
     request: &ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    if let Err(error) = call.may(Describe, Resource::Cluster) {
+    if let Err(error) = call.may(LIST_MOVES, Resource::Cluster) {
         let (code, why) = refused(&error);
         return ListPartitionReassignmentsResponse::default().with_error_code(code).with_error_message(why);
     }
@@ -243,7 +244,7 @@ pub fn describe_log_dirs(call: &Call, request: &DescribeLogDirsRequest) -> Descr
         named.filter_map(|(topic, number)| partition_of(&image, topic, number).ok()).collect()
     });
     let mut by_topic: BTreeMap<String, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-    for partition in call.front.broker.partitions() {
+    for partition in call.service.broker.partitions() {
         let tp = partition.tp();
         if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&tp)) {
             continue;
@@ -277,7 +278,7 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
             let known = async {
                 allowed.clone()?;
                 let tp = partition_of(&image, &topic.name, *number)?;
-                call.front.broker.partition_or_error(tp)?.producers().await
+                call.service.broker.partition_or_error(tp)?.producers().await
             };
             let answer = PartitionResponse::default().with_partition_index(*number);
             partitions.push(match known.await {

@@ -1,11 +1,12 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554): the users of the cluster, for
 //! `kafka-configs --entity-type users`. The tool sends salted passwords, never the passwords themselves.
 
-use super::acls::{change, writable};
+use super::acls::writable;
 use super::cluster::refused;
 use super::{Code, NONE, text};
 use crate::access::Resource;
 use crate::front::kafka::call::Call;
+use crate::service::cluster::{ALTER_ACCESS, READ_ACCESS};
 use kafka_protocol::error::ResponseError::{
     DuplicateResource, ResourceNotFound, UnacceptableCredential, UnsupportedSaslMechanism,
 };
@@ -25,7 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::access::scram::credential_of_salted;
 use strandline_metadata::access::is_reserved;
-use strandline_metadata::{AclOperation, Command, CredentialChange, Image, ScramMechanism};
+use strandline_metadata::{Command, CredentialChange, Image, ScramMechanism};
 
 type Failure = (Code, Option<StrBytes>);
 
@@ -52,7 +53,7 @@ pub fn describe(
     request: &DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
-    if let Err(error) = call.may(AclOperation::Describe, Resource::Cluster) {
+    if let Err(error) = call.may(READ_ACCESS, Resource::Cluster) {
         let (code, why) = refused(&error);
         return response.with_error_code(code).with_error_message(why);
     }
@@ -121,7 +122,7 @@ pub async fn alter(
     call: &Call,
     request: &AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let newest = match call.may(AclOperation::Alter, Resource::Cluster) {
+    let newest = match call.may(ALTER_ACCESS, Resource::Cluster) {
         Ok(()) => writable(call).await,
         Err(error) => Err(refused(&error)),
     };
@@ -151,7 +152,7 @@ pub async fn alter(
     let all: Vec<CredentialChange> = users.values().flatten().flatten().cloned().collect();
     let changed = match all.is_empty() {
         true => Ok(()),
-        false => change(call, Command::AlterCredentials { changes: all }).await,
+        false => call.alter_access(Command::AlterCredentials { changes: all }).await,
     };
     let results = users.into_iter().map(|(user, changes)| {
         let failed = changes.err().or_else(|| changed.as_ref().err().map(refused));

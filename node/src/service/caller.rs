@@ -1,0 +1,168 @@
+//! The client of a request: its rights, its lines in the audit log, and its quota.
+
+use super::Service;
+use crate::access::quota::{self, Traffic};
+use crate::access::{Asked, Identity, Resource, Rights};
+use crate::context::Context;
+use crate::error::ServeError;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_metadata::{AclOperation, Command, Image, ResourceType, Topic};
+use strandline_record::TopicId;
+
+/// The client of one request, or of one stream of requests.
+#[derive(Clone)]
+pub struct Caller {
+    pub service: Arc<Service>,
+    pub rights: Arc<Rights>,
+    /// Name that the client gives itself.
+    pub client_id: Arc<str>,
+    /// Name of the request in its protocol, for the audit log.
+    pub request: &'static str,
+    /// The rights that the manual lists for the request, if it does. Debug builds assert that no other is checked.
+    pub documented: Option<&'static [(AclOperation, ResourceType)]>,
+}
+
+/// A topic as a request names it.
+#[derive(Clone, Copy, Debug)]
+pub enum TopicRef<'a> {
+    Name(&'a str),
+    Id(TopicId),
+}
+
+impl Caller {
+    pub fn context(&self) -> &Arc<Context> {
+        self.service.context()
+    }
+
+    pub fn identity(&self) -> &Identity {
+        self.rights.identity()
+    }
+
+    /// Whether the client has a right. Nothing is audited, so this is for filtering lists.
+    pub fn sees(&self, operation: AclOperation, resource: Resource<'_>) -> bool {
+        debug_assert!(
+            self.documented.is_none_or(|rights| rights.contains(&(operation, resource.kind()))),
+            "{} checks {operation:?} on {resource:?}, which its row does not list",
+            self.request
+        );
+        self.context().access.sees(self.identity(), operation, resource)
+    }
+
+    /// Checks a right and writes the audit line. The error names the missing right.
+    pub fn may(&self, operation: AclOperation, resource: Resource<'_>) -> Result<(), ServeError> {
+        self.may_for(operation, resource, "")
+    }
+
+    /// Like [`Caller::may`]. `change` tells the audit log what a right on the cluster is used for.
+    pub(super) fn may_for(
+        &self,
+        operation: AclOperation,
+        resource: Resource<'_>,
+        change: &str,
+    ) -> Result<(), ServeError> {
+        let (who, allowed) = (self.identity(), self.sees(operation, resource));
+        self.context().access.audit(
+            who,
+            Asked { request: self.request, change },
+            operation,
+            resource,
+            allowed,
+        );
+        if allowed {
+            return Ok(());
+        }
+        let principal = who.principal.clone();
+        Err(ServeError::Denied {
+            principal,
+            operation,
+            resource: resource.kind(),
+            name: resource.name().into(),
+        })
+    }
+
+    /// Finds a topic in `image` and checks a right on it.
+    pub fn topic<'i>(
+        &self,
+        image: &'i Image,
+        operation: AclOperation,
+        topic: TopicRef<'_>,
+    ) -> Result<&'i Arc<Topic>, ServeError> {
+        match topic {
+            TopicRef::Name(name) => {
+                self.may(operation, Resource::Topic(name))?;
+                image.topic_by_name(name).ok_or_else(|| ServeError::UnknownTopic(name.to_owned()))
+            }
+            TopicRef::Id(id) => {
+                let unknown = || self.service.ready().err().unwrap_or(ServeError::UnknownPartition);
+                let topic = image.topics.get(&id).ok_or_else(unknown)?;
+                self.may(operation, Resource::Topic(&topic.name)).map(|()| topic)
+            }
+        }
+    }
+
+    /// Writes audit lines about the users, rules and settings that the client's command has changed.
+    pub(super) fn audit_changes(&self, command: &Command) {
+        self.context().access.audit_changes(self.identity(), self.request, command);
+    }
+
+    /// The name under which quotas apply to the client. They do not apply to the gateway in a node, which reports
+    /// the traffic of each of its callers; but where nobody logs in, it is one more anonymous client.
+    fn quota_client(&self) -> Option<quota::Client<'_>> {
+        let user = match self.identity() {
+            who if !who.is_node => who.user_name(),
+            _ if self.service.is_open() => "ANONYMOUS",
+            _ => return None,
+        };
+        Some(quota::Client { user, id: &self.client_id })
+    }
+
+    /// Counts record bytes for the client's quota. Returns the time for which to throttle the client.
+    pub fn count(&self, traffic: Traffic, bytes: usize) -> Duration {
+        let (Some(client), context) = (self.quota_client(), self.context()) else { return Duration::ZERO };
+        context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms())
+    }
+
+    /// Waits until the client has paid for its earlier requests, at most for `limit`. Returns the time waited.
+    pub async fn paid(&self, traffic: Traffic, limit: Duration) -> Duration {
+        match self.quota_client().filter(|_| !self.context().image().quotas.is_empty()) {
+            Some(client) => self.service.wait_for_quota(traffic, client, limit).await,
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Bytes that the client may receive at once: those of one second, so that a response is paid soon.
+    pub fn max_consumed(&self) -> Option<u64> {
+        quota::rate(&self.context().image(), Traffic::Consumed, self.quota_client()?)
+    }
+}
+
+impl Service {
+    /// Like [`Caller::paid`], for any client. Only gRPC waits so; a Kafka client is throttled after its response.
+    pub async fn wait_for_quota(
+        &self,
+        traffic: Traffic,
+        client: quota::Client<'_>,
+        limit: Duration,
+    ) -> Duration {
+        let context = self.context();
+        let began = tokio::time::Instant::now();
+        let mut waited = Duration::ZERO;
+        // Requests that wait at the same time continue one after the other, each adding to the debt.
+        loop {
+            let debt = context.quotas.debt(&context.image(), traffic, client, context.now_ms());
+            let wait = debt.min(limit.saturating_sub(waited));
+            if wait.is_zero() {
+                break;
+            }
+            tokio::time::sleep(wait).await;
+            waited = began.elapsed();
+        }
+        let meters = &context.meters.grpc;
+        match traffic {
+            Traffic::Produced => meters.produce.throttle(waited),
+            Traffic::Consumed => meters.fetch.throttle(waited),
+        }
+        waited
+    }
+}

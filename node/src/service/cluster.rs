@@ -1,0 +1,72 @@
+//! Operations that need a right on the cluster: elections and reassignments, quotas and settings, users and
+//! access rules.
+//!
+//! A front checks the right once for a whole request, with the constants here; gRPC does so before it reads the
+//! request. The controller then decides on elections, reassignments and quotas.
+
+use super::Caller;
+use crate::controller::settings::{self, SettingsChange};
+use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::error::ServeError;
+use std::sync::Arc;
+use strandline_metadata::access::MAX_ACCESS_CHANGES;
+use strandline_metadata::{Acl, AclOperation, Command, Image, MetadataVersion, Rejection};
+
+/// The right to elect leaders and to reassign replicas.
+pub const MOVE_PARTITIONS: AclOperation = AclOperation::Alter;
+/// The right to list reassignments.
+pub const LIST_MOVES: AclOperation = AclOperation::Describe;
+/// The right to read quotas and the settings of nodes.
+pub const READ_SETTINGS: AclOperation = AclOperation::DescribeConfigs;
+/// The right to change quotas and the settings of nodes.
+pub const ALTER_SETTINGS: AclOperation = AclOperation::AlterConfigs;
+/// The right to list users and access rules.
+pub const READ_ACCESS: AclOperation = AclOperation::Describe;
+/// The right to change users and access rules.
+pub const ALTER_ACCESS: AclOperation = AclOperation::Alter;
+
+/// Refuses `things` while the cluster uses a metadata version before `since`.
+pub fn check_version(image: &Image, things: &str, since: MetadataVersion) -> Result<(), ServeError> {
+    if image.metadata_version >= since {
+        return Ok(());
+    }
+    Err(ServeError::Rejected(Rejection::Invalid(format!(
+        "{things} need metadata version {since}, and this cluster uses {}: run `strandline cluster upgrade` when \
+         all nodes run this release",
+        image.metadata_version
+    ))))
+}
+
+impl Caller {
+    pub async fn alter_settings(&self, change: SettingsChange) -> Result<(), ServeError> {
+        settings::alter(self.context(), change, |command| self.audit_changes(command)).await
+    }
+
+    /// Returns the newest image, if it can have users and rules.
+    pub async fn access_image(&self) -> Result<Arc<Image>, ServeError> {
+        let image = self.service.newest_image().await?;
+        check_version(&image, "users and access rules", MetadataVersion::V3).map(|()| image)
+    }
+
+    /// Proposes a change of users or rules, and waits until this node shows it. The audit log records the change
+    /// even if the outcome is unknown.
+    pub async fn alter_access(&self, command: Command) -> Result<(), ServeError> {
+        let context = self.context();
+        let done = context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
+        if !matches!(done, Err(ServeError::Rejected(_))) {
+            self.audit_changes(&command);
+        }
+        done?;
+        if let Err(error) = context.metadata.linearize().await {
+            tracing::debug!(%error, "this node may not show the change that it has just made yet");
+        }
+        Ok(())
+    }
+
+    pub async fn remove_rules(&self, rules: &[Acl]) -> Result<(), ServeError> {
+        for some in rules.chunks(MAX_ACCESS_CHANGES) {
+            self.alter_access(Command::AlterAcls { add: Vec::new(), remove: some.to_vec() }).await?;
+        }
+        Ok(())
+    }
+}

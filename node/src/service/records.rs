@@ -1,0 +1,168 @@
+//! Operations on the records of partitions: produce, fetch, offsets, deletion, and the ids of producers.
+//!
+//! Produce and fetch check the same few topics thousands of times a second, so each front remembers these
+//! decisions until the rules change: for a Kafka connection by name, for a gRPC stream by id.
+
+use super::{Caller, Service, TopicRef};
+use crate::access::Resource;
+use crate::error::ServeError;
+use crate::partition::{Acks, CatchUp, FetchWaiter, Partition, ProduceCall};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_metadata::AclOperation::{self, Delete, Describe, IdempotentWrite, Write};
+use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicPartition};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+/// While more bytes than this wait for the journal, no further produce request is admitted.
+const MAX_JOURNAL_PENDING: usize = 48 << 20;
+const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_FETCH_WAIT: Duration = Duration::from_secs(60);
+
+impl Service {
+    /// Waits until the node has room for the `bytes` of a produce request, and reserves it until the permit is
+    /// dropped. The front does not read from the client meanwhile.
+    pub async fn admit_produce(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let budget = self.broker.produce_budget(bytes).await;
+        // Requests that are already answered (acks below all, or timed out) may still wait for the disk.
+        while self.context().store.journal_pending_bytes() > MAX_JOURNAL_PENDING {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        budget
+    }
+
+    /// Returns the time at which a produce request that starts now times out.
+    pub fn produce_deadline_ms(&self, timeout: Duration) -> u64 {
+        self.context().now_ms() + timeout.min(MAX_PRODUCE_TIMEOUT).as_millis() as u64
+    }
+}
+
+/// Appends the batches of one admitted produce request, in order.
+pub struct Appends<'a> {
+    service: &'a Service,
+    acks: Acks,
+    deadline_ms: u64,
+    results: Arc<ProduceCall>,
+    catch_up: CatchUp,
+    appended: usize,
+}
+
+impl<'a> Appends<'a> {
+    /// `results` expects one result for each call of [`Appends::append`].
+    pub fn new(service: &'a Service, acks: Acks, timeout: Duration, results: Arc<ProduceCall>) -> Self {
+        let deadline_ms = service.produce_deadline_ms(timeout);
+        Appends { service, acks, deadline_ms, results, catch_up: CatchUp::default(), appended: 0 }
+    }
+
+    /// Appends the next batch to a partition that the client may write to, or fails it with the error.
+    pub async fn append(
+        &mut self,
+        to: Result<TopicPartition, ServeError>,
+        epoch: Option<LeaderEpoch>,
+        batch: Bytes,
+    ) {
+        let completion = self.results.completion(self.appended);
+        self.appended += 1;
+        match to.and_then(|tp| self.service.broker.partition_or_error(tp)) {
+            Ok(partition) => {
+                partition
+                    .produce(batch, self.acks, epoch, self.deadline_ms, &mut self.catch_up, completion)
+                    .await
+            }
+            Err(error) => completion.complete(Err(error)),
+        }
+    }
+}
+
+/// The wait of one fetch request: watch the partitions, read them, and repeat while [`FetchWait::changed`].
+pub struct FetchWait<'a> {
+    service: &'a Service,
+    waiter: Arc<FetchWaiter>,
+    deadline: Instant,
+    timed_out: bool,
+}
+
+impl<'a> FetchWait<'a> {
+    pub fn new(service: &'a Service, max_wait: Duration) -> Self {
+        let deadline = Instant::now() + max_wait.min(MAX_FETCH_WAIT);
+        FetchWait { service, waiter: FetchWaiter::new(), deadline, timed_out: false }
+    }
+
+    /// Watches the partitions. Call this before each read, so that records that arrive in between are not missed.
+    pub fn watch(&self, partitions: impl Iterator<Item = TopicPartition>) {
+        if !self.timed_out {
+            for partition in partitions.filter_map(|tp| self.service.broker.partition(tp)) {
+                partition.wake_on_change(&self.waiter);
+            }
+        }
+    }
+
+    /// Waits for a change or the deadline, and returns whether to read again. One last read follows the deadline.
+    pub async fn changed(&mut self) -> bool {
+        if self.timed_out || self.service.context().stopping.is_cancelled() {
+            return false;
+        }
+        self.timed_out = tokio::time::timeout_at(self.deadline, self.waiter.woken()).await.is_err();
+        true
+    }
+}
+
+/// The answer to a question for an offset.
+pub struct ListedOffset {
+    /// `None` if there is no record at or after the timestamp.
+    pub offset: Option<Offset>,
+    pub timestamp_ms: i64,
+    /// The current leader epoch, which gRPC reports.
+    pub leader_epoch: LeaderEpoch,
+    /// The partition, from which Kafka reports the epoch of the record instead.
+    pub partition: Arc<Partition>,
+}
+
+impl Caller {
+    /// Checks a right on a topic, and returns this node's replica of one of its partitions.
+    pub fn replica(
+        &self,
+        operation: AclOperation,
+        topic: TopicRef<'_>,
+        number: i32,
+    ) -> Result<Arc<Partition>, ServeError> {
+        let topic = self.topic(&self.context().image(), operation, topic)?.id;
+        self.service.broker.partition_or_error(TopicPartition { topic, partition: PartitionId(number) })
+    }
+
+    pub async fn list_offset(
+        &self,
+        topic: TopicRef<'_>,
+        number: i32,
+        timestamp_ms: i64,
+        epoch: Option<LeaderEpoch>,
+    ) -> Result<ListedOffset, ServeError> {
+        let partition = self.replica(Describe, topic, number)?;
+        let (offset, timestamp_ms, leader_epoch) = partition.list_offset(timestamp_ms, epoch).await?;
+        Ok(ListedOffset { offset, timestamp_ms, leader_epoch, partition })
+    }
+
+    /// Deletes the records below an offset (-1: the high watermark), and returns the new log start offset.
+    pub async fn delete_records(
+        &self,
+        topic: TopicRef<'_>,
+        number: i32,
+        before: i64,
+    ) -> Result<Offset, ServeError> {
+        self.replica(Delete, topic, number)?.delete_records((before != -1).then_some(Offset(before))).await
+    }
+
+    /// Returns id and epoch for an idempotent producer. A producer whose state was lost gets the next epoch under
+    /// its id, and after the last epoch a new id (KIP-360).
+    pub async fn init_producer_id(&self, id: i64, epoch: i32) -> Result<(i64, i16), ServeError> {
+        // As in Kafka since 2.8 (KIP-679), the right to write to some topic is enough.
+        if !self.context().access.allows_any_topic(self.identity(), Write) {
+            self.may(IdempotentWrite, Resource::Cluster)?;
+        }
+        match i16::try_from(epoch) {
+            Ok(epoch) if id >= 0 && (0..i16::MAX - 1).contains(&epoch) => Ok((id, epoch + 1)),
+            _ => Ok((self.service.controller.allocate_producer_ids(1).await?, 0)),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Operations on topics: listing, creation, deletion, partitions and configuration.
+
+use super::{Caller, TopicRef};
+use crate::access::Resource;
+use crate::config::{TopicValue, topic_values};
+use crate::controller::{Created, NewTopic};
+use crate::error::ServeError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use strandline_metadata::AclOperation::{Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs};
+use strandline_metadata::{Image, Topic};
+use strandline_record::{BrokerId, PartitionId, TopicPartition};
+
+/// Maximum topics that one request may create implicitly.
+const MAX_AUTO_CREATED: usize = 100;
+
+impl Caller {
+    /// Whether a list may contain this topic.
+    pub fn sees_topic(&self, name: &str) -> bool {
+        self.sees(Describe, Resource::Topic(name))
+    }
+
+    /// Returns the topics that the client may describe, in the order of their names.
+    pub fn visible_topics<'i>(&self, image: &'i Image) -> impl Iterator<Item = &'i Arc<Topic>> {
+        image
+            .topic_ids
+            .values()
+            .filter_map(|id| image.topics.get(id))
+            .filter(|topic| self.sees_topic(&topic.name))
+    }
+
+    /// Checks the right to create topics in the cluster, or else this one.
+    pub fn may_create(&self, name: &str) -> Result<(), ServeError> {
+        match self.sees(Create, Resource::Cluster) {
+            true => self.may_for(Create, Resource::Cluster, &format!("topic {name}")),
+            false => self.may(Create, Resource::Topic(name)),
+        }
+    }
+
+    /// Creates a topic. With `may_grow`, it starts with fewer replicas if the cluster has too few nodes.
+    pub async fn create_topic(&self, new: NewTopic, may_grow: bool) -> Result<Created, ServeError> {
+        self.may_create(&new.name)?;
+        match may_grow {
+            true => self.service.controller.create_growing_topic(new).await,
+            false => self.service.controller.create_topic(new).await,
+        }
+    }
+
+    /// Creates missing topics on first use, if the node is configured to. Returns those that the client may
+    /// describe but not create.
+    pub async fn auto_create(&self, names: &[String]) -> BTreeSet<String> {
+        let mut denied = BTreeSet::new();
+        if !self.context().config.auto_create_topics_enable {
+            return denied;
+        }
+        let is_missing = |name: &&String| self.context().image().topic_by_name(name).is_none();
+        let missing: Vec<&String> = names.iter().filter(is_missing).take(MAX_AUTO_CREATED).collect();
+        for name in missing {
+            if !self.sees_topic(name) {
+                continue;
+            }
+            let new = NewTopic {
+                name: name.clone(),
+                partitions: None,
+                replication: None,
+                assignments: None,
+                configs: BTreeMap::new(),
+                validate_only: false,
+            };
+            match self.create_topic(new, false).await {
+                Ok(_) => {}
+                Err(ServeError::Denied { .. }) => drop(denied.insert(name.clone())),
+                Err(error) => tracing::debug!(topic = %name, %error, "cannot create the topic on first use"),
+            }
+        }
+        denied
+    }
+
+    /// Deletes a topic and returns it.
+    pub async fn delete_topic(&self, topic: TopicRef<'_>) -> Result<Arc<Topic>, ServeError> {
+        // An older image could lack a topic that was created through another node.
+        let image = self.service.newest_image().await?;
+        let topic = self.topic(&image, Delete, topic)?;
+        self.service.controller.delete_topic(&topic.name).await.map(|()| topic.clone())
+    }
+
+    /// Raises the number of partitions to `total`. `chosen` holds the replicas of each new one.
+    pub async fn add_partitions(
+        &self,
+        name: &str,
+        total: i32,
+        chosen: Option<Vec<Vec<BrokerId>>>,
+        validate_only: bool,
+    ) -> Result<(), ServeError> {
+        self.may(Alter, Resource::Topic(name))?;
+        self.service.controller.add_partitions(name, total, chosen, validate_only).await
+    }
+
+    /// Returns every key of a topic with its value in force.
+    pub fn topic_configs(&self, name: &str) -> Result<Vec<TopicValue>, ServeError> {
+        let image = self.context().image();
+        let topic = self.topic(&image, DescribeConfigs, TopicRef::Name(name))?;
+        let first = TopicPartition { topic: topic.id, partition: PartitionId(0) };
+        let replication = image.partition(first).map_or(1, |partition| partition.target_replication());
+        let inherited = image.inherited_configs.get(&topic.id);
+        Ok(topic_values(&topic.configs, inherited, self.context().topic_defaults(), replication))
+    }
+
+    pub async fn alter_topic(
+        &self,
+        name: &str,
+        set: BTreeMap<String, String>,
+        unset: Vec<String>,
+        validate_only: bool,
+    ) -> Result<(), ServeError> {
+        self.may(AlterConfigs, Resource::Topic(name))?;
+        self.service.controller.alter_topic(name, set, unset, validate_only).await
+    }
+}
