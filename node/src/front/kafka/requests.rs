@@ -6,7 +6,7 @@
 //! | `Name(Type)` | the `ApiKey` and the request's type in `kafka-protocol` |
 //! | `versions` | the versions that are decoded and answered |
 //! | `flexible` | the first version with a flexible header and body (KIP-482) |
-//! | `needs` | the rights that the handler may check, as in Kafka; `Call::may` accepts no others |
+//! | `needs` | the rights that the handler may check, as in Kafka; `Caller::may` accepts no others |
 //! | `note` | optional, for the manual: when which of those rights is needed |
 //! | `shape` | the fields, in the notation of `shape::fields!`, so that counts are checked before decoding |
 //! | `=>` | the call of the handler, which returns the response |
