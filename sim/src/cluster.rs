@@ -34,11 +34,9 @@ use crate::invariants::i19_liveness::converged;
 use crate::seeds::Seed;
 use crate::trace::{Detail, Trace};
 use crate::workload::admin::{AdminCommand, AdminCommands, operate};
-use crate::world::{ClientWorld, Failure, PEER_PORT, World};
-use futures::future::LocalBoxFuture;
+use crate::world::{ClientWorld, Failure, PEER_PORT, World, software};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 use strandline_node::config::{FormCluster, HostPort, NodeConfig};
 use strandline_record::BrokerId;
@@ -139,10 +137,8 @@ impl Cluster {
         }
         cluster.until(FORMING, "the cluster did not form", |world| converged(world.views(), nodes));
         let (bootstrap, commands) = (cluster.world.bootstrap(), cluster.commands.clone());
-        let operator = move |world: ClientWorld| {
-            Box::pin(operate(world, bootstrap.clone(), commands.clone())) as LocalBoxFuture<'static, ()>
-        };
-        cluster.world.add_client("admin", Arc::new(operator));
+        let code = async move |world| operate(world, bootstrap.clone(), commands.clone()).await;
+        cluster.world.add_client("admin", software(code));
         cluster
     }
 
@@ -193,11 +189,8 @@ impl Cluster {
         F: Future<Output = ()> + 'static,
     {
         let bootstrap = self.world.bootstrap();
-        let software = move |world: ClientWorld| {
-            let running = code(App { world, bootstrap: bootstrap.clone() });
-            Box::pin(running) as LocalBoxFuture<'static, ()>
-        };
-        self.world.add_client(name, Arc::new(software));
+        let code = async move |world| code(App { world, bootstrap: bootstrap.clone() }).await;
+        self.world.add_client(name, software(code));
     }
 
     // ---- time ----

@@ -169,29 +169,6 @@ impl WorkCounters {
             _ => {}
         }
     }
-
-    pub fn add(&mut self, other: &WorkCounters) {
-        self.sent += other.sent;
-        self.acknowledged += other.acknowledged;
-        self.failed += other.failed;
-        self.unknown += other.unknown;
-        self.read += other.read;
-        self.commits += other.commits;
-        self.rebalances += other.rebalances;
-        self.kafka_acknowledged += other.kafka_acknowledged;
-        self.kafka_read += other.kafka_read;
-        self.kafka_commits += other.kafka_commits;
-        self.kafka_rebalances += other.kafka_rebalances;
-        self.http_acknowledged += other.http_acknowledged;
-        self.http_read += other.http_read;
-        self.access_changes += other.access_changes;
-        self.access_served += other.access_served;
-        self.access_refused += other.access_refused;
-        self.schemas_registered += other.schemas_registered;
-        self.schemas_read += other.schemas_read;
-        self.schemas_deleted += other.schemas_deleted;
-        self.schema_ids_refused += other.schema_ids_refused;
-    }
 }
 
 /// Runs a seed from start to end.

@@ -94,16 +94,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
     let replication = 3.min(nodes);
     let plain = TopicPlan {
         name: "events".to_owned(),
-        settings: TopicSettings {
-            partitions: rng.random_range(2..=4),
-            replication,
-            min_insync: 2.min(replication),
-            flush_ack: true,
-            retention_bytes: None,
-            unclean_elections: false,
-            compacted: false,
-            keyed: false,
-        },
+        settings: TopicSettings::durable(rng.random_range(2..=4), replication),
         configs: vec![("segment.bytes".to_owned(), "65536".to_owned())],
         own_producer: None,
     };

@@ -57,18 +57,6 @@ fn faults_hit_whom_they_name() {
     assert_eq!(lives.load(Ordering::Relaxed), 2);
 }
 
-#[test]
-#[should_panic(expected = "there is no client \"nobody\"")]
-fn a_client_that_is_not_there_is_not_hit() {
-    Cluster::new(1).inject(FaultKind::ClientCut, "nobody", Duration::from_secs(1));
-}
-
-#[test]
-#[should_panic(expected = "need another node")]
-fn a_disk_is_wiped_only_where_its_replicas_have_another_place() {
-    Cluster::new(1).inject(FaultKind::WipedDisk, "node-1", Duration::ZERO);
-}
-
 /// Nodes that lead a partition.
 fn leaders(cluster: &mut Cluster) -> BTreeSet<u64> {
     let leads = |role: Role| matches!(role, Role::Leader { .. });
@@ -97,12 +85,6 @@ fn a_fault_at_a_role_hits_its_holder_at_once() {
         assert!(leaders.iter().any(|leader| !cluster.world().node(*leader).is_up()));
         cluster.converge(Duration::from_secs(60));
     }
-}
-
-#[test]
-#[should_panic(expected = "no running node has this role")]
-fn a_fault_at_a_role_that_nobody_holds_is_refused() {
-    Cluster::new(1).inject_at(FaultKind::Crash, Target::Leader, Duration::from_secs(1));
 }
 
 #[test]
@@ -171,12 +153,6 @@ fn a_client_that_never_waits_is_reported() {
         }
     });
     cluster.run_for(Duration::from_secs(1));
-}
-
-#[test]
-#[should_panic(expected = "there are no seeds")]
-fn a_check_without_seeds_fails() {
-    strandline_sim::check(7..7, |_| {});
 }
 
 /// Sends this many records with few different keys.

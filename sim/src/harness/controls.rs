@@ -166,15 +166,6 @@ impl Harness<'_> {
         (self.replica(leader, tp)?.role == Role::Leader { epoch: partition.leader_epoch }).then_some(leader)
     }
 
-    /// Replicas that already follow the current leader.
-    pub fn followers_of(&self, tp: &Tp) -> Vec<u64> {
-        let Some(leader) = self.leader_of(tp) else { return Vec::new() };
-        let partition = self.partition(tp);
-        let follows = Role::Follower { leader, epoch: partition.leader_epoch };
-        let replicas = partition.replicas.iter().copied();
-        replicas.filter(|id| self.replica(*id, tp).is_some_and(|replica| replica.role == follows)).collect()
-    }
-
     /// Leader of Raft, which is also the controller.
     pub fn controller(&self) -> Option<u64> {
         let leaders = self.world.views().values().filter(|view| view.raft.leader);

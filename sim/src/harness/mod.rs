@@ -27,9 +27,8 @@ use crate::workload::http::HttpUser;
 use crate::workload::kafka::KafkaUser;
 use crate::workload::read::read_everything;
 use crate::workload::{Signal, access, group, http, kafka, offsets, produce, read, registry};
-use crate::world::{ClientWorld, Failure, World};
+use crate::world::{Failure, World, software};
 use admission::AdmissionProgress;
-use futures::future::LocalBoxFuture;
 use owners::Owners;
 use progress::Progress;
 use schedule::Schedule;
@@ -254,10 +253,8 @@ impl Harness<'_> {
             self.add_users()?;
         }
         let (bootstrap, commands) = (self.world.bootstrap(), self.commands.clone());
-        let software = move |world: ClientWorld| {
-            Box::pin(operate(world, bootstrap.clone(), commands.clone())) as LocalBoxFuture<'static, ()>
-        };
-        self.world.add_client("admin", Arc::new(software));
+        let code = async move |world| operate(world, bootstrap.clone(), commands.clone()).await;
+        self.world.add_client("admin", software(code));
         if self.plan.access.is_some() {
             self.world.log_in_as(access::ordinary_client());
         }
@@ -296,26 +293,20 @@ impl Harness<'_> {
         let stop = &self.stop;
         for (name, plan) in self.plan.producers(&bootstrap) {
             let stop = stop.clone();
-            let software = move |world: ClientWorld| {
-                Box::pin(produce::produce(world, plan.clone(), stop.clone())) as LocalBoxFuture<'static, ()>
-            };
-            self.world.add_client(&name, Arc::new(software));
+            let code = async move |world| produce::produce(world, plan.clone(), stop.clone()).await;
+            self.world.add_client(&name, software(code));
         }
         let topics = self.plan.topic_sizes();
         for number in 0..self.plan.readers {
             let (bootstrap, topics, stop) = (bootstrap.clone(), topics.clone(), stop.clone());
-            let software = move |world: ClientWorld| {
-                Box::pin(read::follow(world, bootstrap.clone(), topics.clone(), stop.clone()))
-                    as LocalBoxFuture<'static, ()>
-            };
-            self.world.add_client(&format!("reader-{number}"), Arc::new(software));
+            let code =
+                async move |world| read::follow(world, bootstrap.clone(), topics.clone(), stop.clone()).await;
+            self.world.add_client(&format!("reader-{number}"), software(code));
         }
         for (name, plan) in self.plan.members(&bootstrap) {
             let stop = stop.clone();
-            let software = move |world: ClientWorld| {
-                Box::pin(group::join(world, plan.clone(), stop.clone())) as LocalBoxFuture<'static, ()>
-            };
-            self.world.add_client(&name, Arc::new(software));
+            let code = async move |world| group::join(world, plan.clone(), stop.clone()).await;
+            self.world.add_client(&name, software(code));
         }
         for (name, user) in self.plan.kafka_users(&self.world.kafka_bootstrap()) {
             self.world.add_client(&name, user.software(stop.clone()));
@@ -332,10 +323,8 @@ impl Harness<'_> {
             self.world.add_client(&name, software);
         }
         let (plan, stop) = (self.plan.watcher(&bootstrap), stop.clone());
-        let software = move |world: ClientWorld| {
-            Box::pin(offsets::watch(world, plan.clone(), stop.clone())) as LocalBoxFuture<'static, ()>
-        };
-        self.world.add_client("watcher", Arc::new(software));
+        let code = async move |world| offsets::watch(world, plan.clone(), stop.clone()).await;
+        self.world.add_client("watcher", software(code));
     }
 
     /// Waits until requests of guests are decided, if there are some. Under heavy faults the cluster accepts few changes,
@@ -457,11 +446,9 @@ impl Harness<'_> {
         let done = Arc::new(AtomicBool::new(false));
         let topics = self.plan.all_topics().into_iter().map(|topic| (topic.name, topic.settings.partitions));
         let (bootstrap, topics, told) = (self.world.bootstrap(), topics.collect::<Vec<_>>(), done.clone());
-        let software = move |world: ClientWorld| {
-            Box::pin(read_everything(world, bootstrap.clone(), topics.clone(), told.clone()))
-                as LocalBoxFuture<'static, ()>
-        };
-        self.world.add_client("judge", Arc::new(software));
+        let code =
+            async move |world| read_everything(world, bootstrap.clone(), topics.clone(), told.clone()).await;
+        self.world.add_client("judge", software(code));
         self.until(READING_BACK, "the records could not be read back", |_| {
             match done.load(Ordering::Relaxed) {
                 true => Ok(()),

@@ -324,6 +324,20 @@ pub struct TopicSettings {
 }
 
 impl TopicSettings {
+    /// A topic that flushes before it acknowledges and keeps every record.
+    pub fn durable(partitions: i32, replication: usize) -> TopicSettings {
+        TopicSettings {
+            partitions,
+            replication,
+            min_insync: replication.min(2),
+            flush_ack: true,
+            retention_bytes: None,
+            unclean_elections: false,
+            compacted: false,
+            keyed: false,
+        }
+    }
+
     /// Whether every record sent gets an offset, and every offset below the log end has a record.
     pub fn is_dense(&self) -> bool {
         !self.compacted && !self.keyed

@@ -19,16 +19,7 @@ pub fn tp() -> Tp {
 }
 
 pub fn settings() -> TopicSettings {
-    TopicSettings {
-        partitions: 1,
-        replication: 3,
-        min_insync: 2,
-        flush_ack: true,
-        retention_bytes: None,
-        unclean_elections: false,
-        compacted: false,
-        keyed: false,
-    }
+    TopicSettings::durable(1, 3)
 }
 
 /// Simulates steps of one millisecond: change `nodes`, then call [`TestBench::step`]; or record client

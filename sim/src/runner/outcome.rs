@@ -111,77 +111,40 @@ impl Outcome {
     }
 }
 
-/// Names of the work counters in the order of reports.
-pub const WORK: [&str; 20] = [
-    "sent",
-    "acknowledged",
-    "failed",
-    "unknown",
-    "read",
-    "commits",
-    "rebalances",
-    "kafka acknowledged",
-    "kafka read",
-    "kafka commits",
-    "kafka rebalances",
-    "http acknowledged",
-    "http read",
-    "access changes",
-    "access served",
-    "access refused",
-    "schemas registered",
-    "schemas read",
-    "schemas deleted",
-    "schema ids refused",
-];
+/// Defines the names of the work counters. A counter that the list lacks is a compile error.
+macro_rules! counters {
+    ($($field:ident: $name:literal,)*) => {
+        /// Names of the work counters in the order of reports.
+        pub const WORK: [&str; [$($name),*].len()] = [$($name),*];
 
-/// Destructured completely, so that a new counter cannot be forgotten here.
-fn work_by_name(work: &WorkCounters) -> [(&'static str, u64); WORK.len()] {
-    let WorkCounters {
-        sent,
-        acknowledged,
-        failed,
-        unknown,
-        read,
-        commits,
-        rebalances,
-        kafka_acknowledged,
-        kafka_read,
-        kafka_commits,
-        kafka_rebalances,
-        http_acknowledged,
-        http_read,
-        access_changes,
-        access_served,
-        access_refused,
-        schemas_registered,
-        schemas_read,
-        schemas_deleted,
-        schema_ids_refused,
-    } = *work;
-    let counts = [
-        sent,
-        acknowledged,
-        failed,
-        unknown,
-        read,
-        commits,
-        rebalances,
-        kafka_acknowledged,
-        kafka_read,
-        kafka_commits,
-        kafka_rebalances,
-        http_acknowledged,
-        http_read,
-        access_changes,
-        access_served,
-        access_refused,
-        schemas_registered,
-        schemas_read,
-        schemas_deleted,
-        schema_ids_refused,
-    ];
-    std::array::from_fn(|n| (WORK[n], counts[n]))
+        fn work_by_name(work: &WorkCounters) -> [(&'static str, u64); WORK.len()] {
+            let WorkCounters { $($field),* } = *work;
+            [$(($name, $field)),*]
+        }
+    };
+}
+
+counters! {
+    sent: "sent",
+    acknowledged: "acknowledged",
+    failed: "failed",
+    unknown: "unknown",
+    read: "read",
+    commits: "commits",
+    rebalances: "rebalances",
+    kafka_acknowledged: "kafka acknowledged",
+    kafka_read: "kafka read",
+    kafka_commits: "kafka commits",
+    kafka_rebalances: "kafka rebalances",
+    http_acknowledged: "http acknowledged",
+    http_read: "http read",
+    access_changes: "access changes",
+    access_served: "access served",
+    access_refused: "access refused",
+    schemas_registered: "schemas registered",
+    schemas_read: "schemas read",
+    schemas_deleted: "schemas deleted",
+    schema_ids_refused: "schema ids refused",
 }
 
 #[cfg(test)]

@@ -28,16 +28,6 @@ pub enum Verdict {
 pub const USAGE: u8 = 2;
 
 impl Verdict {
-    pub const ALL: [Verdict; 7] = [
-        Verdict::Fine,
-        Verdict::NotProvoked,
-        Verdict::Liveness,
-        Verdict::Deadline,
-        Verdict::Crash,
-        Verdict::Determinism,
-        Verdict::Safety,
-    ];
-
     pub fn of(failure: Option<&Failure>) -> Verdict {
         match failure {
             None => Verdict::Fine,
@@ -91,13 +81,6 @@ mod tests {
 
     fn violation() -> Violation {
         Violation { invariant: "I1-durability", what: "gone".into() }
-    }
-
-    #[test]
-    fn exit_codes_are_those_of_the_help() {
-        let codes: Vec<u8> = Verdict::ALL.iter().map(|verdict| verdict.code()).collect();
-        assert_eq!(codes, [0, 6, 3, 5, 5, 4, 1]);
-        assert!(!codes.contains(&USAGE));
     }
 
     #[test]

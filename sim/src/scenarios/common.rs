@@ -32,18 +32,7 @@ pub fn first_partition() -> Tp {
 pub fn small_cluster(plan: &mut RunPlan, nodes: usize, partitions: i32) {
     plan.nodes = nodes;
     plan.topics.truncate(1);
-    let topic = &mut plan.topics[0];
-    let replication = nodes.min(3);
-    topic.settings = TopicSettings {
-        partitions,
-        replication,
-        min_insync: 2.min(replication),
-        flush_ack: true,
-        retention_bytes: None,
-        unclean_elections: false,
-        compacted: false,
-        keyed: false,
-    };
+    plan.topics[0].settings = TopicSettings::durable(partitions, nodes.min(3));
     (plan.producers, plan.readers, plan.members) = (1, 1, 1);
     plan.static_members = false;
     plan.overrides.node = no_auto_rebalance;

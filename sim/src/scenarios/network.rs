@@ -9,8 +9,7 @@ use crate::harness::controls::{host, hosts};
 use crate::invariants::Violation;
 use crate::run_plan::RunPlan;
 use crate::workload::Signal;
-use crate::world::{ClientWorld, Failure};
-use futures::future::LocalBoxFuture;
+use crate::world::{ClientWorld, Failure, software};
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -76,22 +75,19 @@ fn lost_answer(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let (go, told): (Signal, Arc<Mutex<Option<strandline_client::Result<()>>>>) = Default::default();
     let (address, wanted, stop, answer) =
         (harness.world.address_of(asked), name.clone(), go.clone(), told.clone());
-    let software = move |world: ClientWorld| {
-        let (address, wanted, stop, answer) = (address.clone(), wanted.clone(), stop.clone(), answer.clone());
-        Box::pin(async move {
-            let client = world.sdk(&address).build().expect("the options are usable");
-            let made = client.admin().create_topic(NewTopic::new(&wanted).partitions(1)).await;
-            while !stop.is_set() {
-                tokio::time::sleep(ms(1)).await;
-            }
-            let gone = match made {
-                Ok(_) => client.admin().delete_topic(&wanted).await,
-                Err(error) => Err(error),
-            };
-            *answer.lock() = Some(gone);
-        }) as LocalBoxFuture<'static, ()>
+    let code = async move |world: ClientWorld| {
+        let client = world.sdk(&address).build().expect("the options are usable");
+        let made = client.admin().create_topic(NewTopic::new(&wanted).partitions(1)).await;
+        while !stop.is_set() {
+            tokio::time::sleep(ms(1)).await;
+        }
+        let gone = match made {
+            Ok(_) => client.admin().delete_topic(&wanted).await,
+            Err(error) => Err(error),
+        };
+        *answer.lock() = Some(gone);
     };
-    harness.world.add_client(&format!("maker-{}", harness.world.now_us()), Arc::new(software));
+    harness.world.add_client(&format!("maker-{}", harness.world.now_us()), software(code));
     let is_there = |harness: &Harness<'_>| harness.agreed().partitions.keys().any(|tp| *tp.topic == *name);
     let made = harness.wait(seconds(10), is_there)?;
     harness.run_for(ms(200))?;

@@ -12,8 +12,7 @@ use crate::harness::controls::{host, hosts};
 use crate::invariants::Violation;
 use crate::run_plan::RunPlan;
 use crate::workload::Signal;
-use crate::world::{ClientWorld, Failure};
-use futures::future::LocalBoxFuture;
+use crate::world::{ClientWorld, Failure, software};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,18 +158,15 @@ fn metadata_behind(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let provoked = came_back && !serves(harness, behind);
     let told: Arc<Mutex<Option<Result<(), String>>>> = Arc::default();
     let (asked, answer) = (harness.world.address_of(behind), told.clone());
-    let software = move |world: ClientWorld| {
-        let (asked, answer) = (asked.clone(), answer.clone());
-        Box::pin(async move {
-            // This client knows only the node that it asks. The request only validates the topic, because the
-            // oracle follows only the topics of the plan.
-            let client = world.sdk(&asked).build().expect("the options are usable");
-            let topic = NewTopic::new("would-be").partitions(1).replication_factor(3).validate_only();
-            let result = client.admin().create_topic(topic).await;
-            *answer.lock() = Some(result.map(|_| ()).map_err(|error| error.to_string()));
-        }) as LocalBoxFuture<'static, ()>
+    let code = async move |world: ClientWorld| {
+        // This client knows only the node that it asks. The request only validates the topic, because the
+        // oracle follows only the topics of the plan.
+        let client = world.sdk(&asked).build().expect("the options are usable");
+        let topic = NewTopic::new("would-be").partitions(1).replication_factor(3).validate_only();
+        let result = client.admin().create_topic(topic).await;
+        *answer.lock() = Some(result.map(|_| ()).map_err(|error| error.to_string()));
     };
-    harness.world.add_client(&format!("asker-{}", harness.world.now_us()), Arc::new(software));
+    harness.world.add_client(&format!("asker-{}", harness.world.now_us()), software(code));
     harness.require(seconds(40), "an answer", |_| told.lock().is_some())?;
     harness.repair(slow);
     match (provoked, told.lock().take()) {
@@ -222,10 +218,8 @@ pub fn start_storm(harness: &mut Harness<'_>) -> Signal {
     let stop = Signal::default();
     let (bootstrap, topic) = (harness.world.bootstrap(), harness.plan.topics[0].name.clone());
     let told = stop.clone();
-    let software = move |world: ClientWorld| {
-        Box::pin(storm(world, bootstrap.clone(), topic.clone(), told.clone())) as LocalBoxFuture<'static, ()>
-    };
-    harness.world.add_client(&format!("storm-{}", harness.world.now_us()), Arc::new(software));
+    let code = async move |world| storm(world, bootstrap.clone(), topic.clone(), told.clone()).await;
+    harness.world.add_client(&format!("storm-{}", harness.world.now_us()), software(code));
     stop
 }
 

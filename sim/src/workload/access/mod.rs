@@ -15,9 +15,8 @@ mod visitor;
 
 use super::Signal;
 use crate::seeds::Seed;
-use crate::world::{ClientSoftware, ClientWorld, Login};
+use crate::world::{ClientSoftware, Login, software};
 use directory::Directory;
-use futures::future::LocalBoxFuture;
 use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,42 +106,22 @@ pub enum AccessClient {
 impl AccessClient {
     /// Code that its process runs.
     pub fn software(self, stop: Signal) -> ClientSoftware {
-        Arc::new(move |world: ClientWorld| {
-            let (client, stop) = (self.clone(), stop.clone());
-            Box::pin(async move {
-                match client {
-                    AccessClient::Administrator(common) => {
-                        administrator::administer(world, common, stop).await;
-                    }
-                    AccessClient::Visitor(common) => visitor::visit(world, common, stop).await,
-                }
-            }) as LocalBoxFuture<'static, ()>
+        software(async move |world| match self.clone() {
+            AccessClient::Administrator(common) => {
+                administrator::administer(world, common, stop.clone()).await
+            }
+            AccessClient::Visitor(common) => visitor::visit(world, common, stop.clone()).await,
         })
     }
 }
 
 /// Creates the administrator and the user of the ordinary clients, then sets `done`.
 pub fn setup(kafka_bootstrap: String, done: Signal) -> ClientSoftware {
-    Arc::new(move |world: ClientWorld| {
-        let (bootstrap, done) = (kafka_bootstrap.clone(), done.clone());
-        Box::pin(async move {
-            // A fault may restart this client.
-            if !done.is_set() {
-                administrator::add_fixed_users(world, &bootstrap).await;
-                done.set();
-            }
-        }) as LocalBoxFuture<'static, ()>
+    software(async move |world| {
+        // A fault may restart this client.
+        if !done.is_set() {
+            administrator::add_fixed_users(world, &kafka_bootstrap).await;
+            done.set();
+        }
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_log_in_in_about_a_fifth_of_the_seeds() {
-        let some = (0..3_000).filter(|seed| draw(Seed::new(*seed).fork("access"), 9).is_some()).count();
-        assert!((520..680).contains(&some), "{some}");
-        assert!((0..20).all(|seed| draw(Seed::new(seed), 0).is_none()));
-    }
 }

@@ -18,10 +18,8 @@ use crate::net::HttpListener;
 use crate::pace::Pace;
 use crate::run_plan::TopicPlan;
 use crate::seeds::Seed;
-use crate::world::{ClientSoftware, ClientWorld};
-use futures::future::LocalBoxFuture;
+use crate::world::{ClientSoftware, ClientWorld, software};
 use rand::RngExt;
-use std::sync::Arc;
 use std::time::Duration;
 use strandline_gateway::{GatewayConfig, Host};
 
@@ -95,21 +93,16 @@ impl HttpUser {
 
     /// Code that its process runs.
     pub fn software(self, stop: Signal) -> ClientSoftware {
-        Arc::new(move |world: ClientWorld| {
-            let (user, stop) = (self.clone(), stop.clone());
-            Box::pin(async move {
-                match user {
-                    HttpUser::Gateway { bootstrap, users } => serve(world, bootstrap, users).await,
-                    HttpUser::Producer(plan, ended) => {
-                        produce::produce(world, plan, stop).await;
-                        ended.set();
-                    }
-                    HttpUser::Reader(plan, ended) => {
-                        read::follow(world, plan, stop).await;
-                        ended.set();
-                    }
-                }
-            }) as LocalBoxFuture<'static, ()>
+        software(async move |world| match self.clone() {
+            HttpUser::Gateway { bootstrap, users } => serve(world, bootstrap, users).await,
+            HttpUser::Producer(plan, ended) => {
+                produce::produce(world, plan, stop.clone()).await;
+                ended.set();
+            }
+            HttpUser::Reader(plan, ended) => {
+                read::follow(world, plan, stop.clone()).await;
+                ended.set();
+            }
         })
     }
 }

@@ -19,7 +19,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, Encodable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use strandline_kafka::requests::text;
+use strandline_kafka::requests::{text, topic_name};
 use tokio::time::Instant;
 
 const SESSION: Duration = Duration::from_secs(6);
@@ -225,9 +225,7 @@ fn assign(member: &Member, joined: &JoinGroupResponse) -> Result<Vec<SyncGroupRe
     let mut assigned = range(topics);
     let of = |id: &str, assigned: &mut Assigned| {
         let topics = assigned.remove(id).unwrap_or_default().into_iter().map(|(topic, partitions)| {
-            TopicPartition::default()
-                .with_topic(super::cluster::topic_name(&topic))
-                .with_partitions(partitions)
+            TopicPartition::default().with_topic(topic_name(&topic)).with_partitions(partitions)
         });
         versioned(&ConsumerProtocolAssignment::default().with_assigned_partitions(topics.collect()))
     };
@@ -273,7 +271,7 @@ mod tests {
 
     #[test]
     fn subscriptions_and_assignments_round_trip() {
-        let topic = TopicPartition::default().with_topic(super::super::cluster::topic_name("t"));
+        let topic = TopicPartition::default().with_topic(topic_name("t"));
         let assignment = ConsumerProtocolAssignment::default()
             .with_assigned_partitions(vec![topic.with_partitions(vec![0, 2])]);
         assert_eq!(read_assignment(versioned(&assignment)), Some(vec![Tp::new("t", 0), Tp::new("t", 2)]));

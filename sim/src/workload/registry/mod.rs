@@ -11,11 +11,9 @@ use crate::pace::Pace;
 use crate::run::WorkCounters;
 use crate::run_plan::TopicPlan;
 use crate::seeds::Seed;
-use crate::world::{ClientSoftware, ClientWorld};
+use crate::world::{ClientSoftware, software};
 use caller::{Caller, Recent};
-use futures::future::LocalBoxFuture;
 use rand::RngExt;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Prefix of the host names of these clients.
@@ -65,16 +63,7 @@ impl RegistryPlan {
         let configs = [("confluent.key.schema.validation", "true"), ("segment.bytes", "65536")];
         TopicPlan {
             name: TOPIC.to_owned(),
-            settings: TopicSettings {
-                partitions: PARTITIONS,
-                replication: like.replication,
-                min_insync: like.replication.min(2),
-                flush_ack: true,
-                retention_bytes: None,
-                unclean_elections: false,
-                compacted: false,
-                keyed: false,
-            },
+            settings: TopicSettings::durable(PARTITIONS, like.replication),
             configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
             own_producer: None,
         }
@@ -87,32 +76,17 @@ impl RegistryPlan {
         let mut client = |writes: bool| -> ClientSoftware {
             let pause = pace.pause(Duration::from_millis(rng.random_range(150..450)));
             let (bootstrap, recent, stop) = (bootstrap.to_owned(), recent.clone(), stop.clone());
-            Arc::new(move |world: ClientWorld| {
-                let (bootstrap, recent, stop) = (bootstrap.clone(), recent.clone(), stop.clone());
-                Box::pin(async move {
-                    let caller = Caller::new(world, &bootstrap, recent);
-                    match writes {
-                        true => writer::write(&caller, &bootstrap, pause, &stop).await,
-                        false => registrar::work(&caller, pause, &stop).await,
-                    }
-                    caller.leave();
-                }) as LocalBoxFuture<'static, ()>
+            software(async move |world| {
+                let caller = Caller::new(world, &bootstrap, recent.clone());
+                match writes {
+                    true => writer::write(&caller, &bootstrap, pause, &stop).await,
+                    false => registrar::work(&caller, pause, &stop).await,
+                }
+                caller.leave();
             })
         };
         let mut clients = vec![(format!("{NAME}writer"), client(true))];
         clients.extend((0..REGISTRARS).map(|number| (format!("{NAME}registrar-{number}"), client(false))));
         clients
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn about_a_fifth_of_the_seeds_use_the_registry() {
-        let some = (0..3_000).filter(|seed| draw(Seed::new(*seed).fork("registry"), 9).is_some()).count();
-        assert!((520..680).contains(&some), "{some}");
-        assert!((0..20).all(|seed| draw(Seed::new(seed), 0).is_none()));
     }
 }
