@@ -31,8 +31,7 @@ pub struct App {
     /// replica.
     pub producer: Producer,
     pub(crate) private_producers: PrivateProducers,
-    /// Admission control.
-    pub admission: Admission,
+    pub(crate) admission: Admission,
     pub(crate) access: Access,
     pub(crate) idempotency: Arc<IdempotencyCache>,
     pub(crate) instances: Instances,

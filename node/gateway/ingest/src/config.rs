@@ -149,8 +149,7 @@ impl IngestConfig {
             return Err("ingest.group must not be empty".into());
         }
         self.schemas.iter().try_for_each(SchemaRule::check)?;
-        let compile =
-            |version| Rules::of_version(self.rules.clone(), version).map_err(|error| error.to_string());
+        let compile = |version| Rules::of_version(self.rules.clone(), version);
         Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
     }
 

@@ -341,7 +341,7 @@ fn an_invalid_rule_set_is_refused_when_it_is_compiled() {
     let refused = |change: fn(&mut RulesConfig)| {
         let mut config = RulesConfig::default();
         change(&mut config);
-        Rules::compile(config).unwrap_err().to_string()
+        Rules::compile(config).unwrap_err()
     };
     assert!(
         refused(|c| c.client_fields = vec!["who".into()]).contains("client_fields must contain \"client\"")

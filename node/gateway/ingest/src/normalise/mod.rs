@@ -22,7 +22,7 @@ mod version;
 
 pub use event::{Event, EventId, Normalised};
 pub(crate) use name::composed;
-pub use rules::{Rules, RulesError};
+pub use rules::Rules;
 pub use rules_config::RulesConfig;
 pub use strandline_gateway::input::Amount;
 pub use time::{bound, format_time, parse_bound};

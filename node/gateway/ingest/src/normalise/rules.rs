@@ -18,45 +18,6 @@ use super::{Reason, Rejection, excerpt};
 use std::borrow::Cow;
 use strandline_gateway::input::{Amount, digits_before_exponent, trimmed, without_separators};
 
-/// Why a rule set is invalid.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RulesError {
-    /// A list lacks the name used in canonical forms, which the rules must be able to read.
-    #[error("ingest.rules.{key} must contain {name:?}, the name in stored events")]
-    CanonicalName {
-        /// The list.
-        key: &'static str,
-        /// The missing name.
-        name: &'static str,
-    },
-    /// A default is not valid as a value of an event.
-    #[error("ingest.rules.{key}: {what}")]
-    Default {
-        /// The key.
-        key: &'static str,
-        /// The error in it.
-        what: String,
-    },
-    /// A time format would never match.
-    #[error("ingest.rules.time_formats: {format:?} is not usable: {what}")]
-    Format {
-        /// The format.
-        format: String,
-        /// The error in it.
-        what: String,
-    },
-    /// A limit is out of range.
-    #[error("ingest.rules.{key} must be from {from} to {to}")]
-    Bound {
-        /// The key.
-        key: &'static str,
-        /// Least.
-        from: usize,
-        /// Most.
-        to: usize,
-    },
-}
-
 /// A valid, compiled rule set.
 #[derive(Clone, Debug)]
 pub struct Rules {
@@ -74,7 +35,7 @@ impl Rules {
     ///
     /// # Errors
     /// The first problem found.
-    pub fn compile(config: RulesConfig) -> Result<Self, RulesError> {
+    pub fn compile(config: RulesConfig) -> Result<Self, String> {
         Self::of_version(config, RulesVersion::LATEST)
     }
 
@@ -82,7 +43,7 @@ impl Rules {
     ///
     /// # Errors
     /// The first problem found.
-    pub fn of_version(mut config: RulesConfig, version: RulesVersion) -> Result<Self, RulesError> {
+    pub fn of_version(mut config: RulesConfig, version: RulesVersion) -> Result<Self, String> {
         let names = VersionedNames::new(&config, version);
         for (key, list, name) in [
             ("client_fields", &config.client_fields, "client"),
@@ -91,7 +52,7 @@ impl Rules {
             ("time_fields", &names.time_fields, "timestamp"),
         ] {
             if !list.iter().any(|n| n == name) {
-                return Err(RulesError::CanonicalName { key, name });
+                return Err(format!("ingest.rules.{key} must contain {name:?}, the name in stored events"));
             }
         }
         for (key, value, to) in [
@@ -99,7 +60,7 @@ impl Rules {
             ("max_event_bytes", config.max_event_bytes, 512 << 10),
         ] {
             if !(16..=to).contains(&value) {
-                return Err(RulesError::Bound { key, from: 16, to });
+                return Err(format!("ingest.rules.{key} must be from 16 to {to}"));
             }
         }
         // TOML has no null, so an empty string disables a default.
@@ -110,20 +71,19 @@ impl Rules {
             [("default_client", &config.default_client), ("default_metric", &config.default_metric)]
         {
             if let Some(default) = default {
-                let bad = |what| RulesError::Default { key, what };
+                let bad = |what: String| format!("ingest.rules.{key}: {what}");
                 if trimmed(default).is_empty() {
                     return Err(bad("it is blank; write \"\" to reject events without one".into()));
                 }
                 name::check(default, config.max_name_bytes).map_err(bad)?;
             }
         }
-        let bad_amount =
-            |what: String| RulesError::Default { key: "default_amount", what: format!("it {what}") };
+        let bad_amount = |what: String| format!("ingest.rules.default_amount: it {what}");
         let default_amount =
             config.default_amount.as_deref().map(Amount::from_event).transpose().map_err(bad_amount)?;
         let mut time_formats = Vec::new();
         for format in &config.time_formats {
-            let bad = |what| RulesError::Format { format: format.clone(), what };
+            let bad = |what| format!("ingest.rules.time_formats: {format:?} is not usable: {what}");
             time_formats.extend(time::compile_format(format).map_err(bad)?);
         }
         let id_names = IdNames::new(&names.id_fields);

@@ -1,11 +1,11 @@
 //! The configuration of the rules, and its defaults.
 
 use super::version::RulesVersion;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// Keys of the table `[ingest.rules]`. Missing keys have their default. Where it is `None`, it depends on the
 /// [version](RulesVersion) of the rules.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RulesConfig {
     /// Names of a nested object that may contain the fields of the event.

@@ -37,7 +37,7 @@ const SECONDS: u64 = 4;
 
 /// The limits, and their current use.
 #[derive(Debug)]
-pub struct Admission {
+pub(crate) struct Admission {
     buckets: Option<Buckets>,
     client_header: Option<HeaderName>,
     started: Instant,
@@ -91,7 +91,7 @@ pub(crate) struct InUse {
 
 /// Class of a request, each with its own slots: reads may wait long for records and must not block writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub(crate) enum Class {
     /// A request that changes something.
     Write,
     /// A request that changes nothing. It may wait for records.
@@ -107,7 +107,7 @@ pub struct Permit {
 
 impl Admission {
     /// Creates the limits from the configuration.
-    pub fn new(config: &GatewayConfig) -> Admission {
+    pub(crate) fn new(config: &GatewayConfig) -> Admission {
         let max_bytes = config.max_inflight_bytes.min(u32::MAX as usize).min(Semaphore::MAX_PERMITS);
         Admission {
             buckets: (config.client_rate > 0)
@@ -128,11 +128,6 @@ impl Admission {
         }
     }
 
-    /// Total number of requests refused with 429.
-    pub fn refused(&self) -> u64 {
-        self.refusals().into_iter().map(|(_, count)| count).sum()
-    }
-
     /// Requests refused with 429, by problem type.
     pub(crate) fn refusals(&self) -> [(&'static str, u64); REASONS.len()] {
         std::array::from_fn(|at| (REASONS[at], self.refusals[at].load(Ordering::Relaxed)))
@@ -151,7 +146,7 @@ impl Admission {
     ///
     /// # Errors
     /// 429 with the time to wait; nothing has happened.
-    pub fn admit(&self, parts: &Parts, class: Class, bytes: usize) -> Result<Permit, Problem> {
+    pub(crate) fn admit(&self, parts: &Parts, class: Class, bytes: usize) -> Result<Permit, Problem> {
         if let Some(buckets) = &self.buckets {
             let client = client_of(parts, self.client_header.as_ref());
             if let Err(wait) = buckets.take(client, self.started.elapsed()) {

@@ -39,7 +39,7 @@ fn slots_and_bytes_are_limited_and_released() {
     assert_eq!(refused(admission.admit(&parts(&[]), Class::Read, 0)), "/docs#too-many-in-flight");
     drop((first, second));
     admission.admit(&parts(&[]), Class::Write, 100).unwrap();
-    assert_eq!(admission.refused(), 3);
+    assert_eq!(admission.refusals().iter().map(|(_, count)| count).sum::<u64>(), 3);
     let reasons = [("rate-limited", 0), ("too-many-in-flight", 2), ("too-many-bytes-in-flight", 1)];
     assert_eq!(admission.refusals(), reasons);
 }
