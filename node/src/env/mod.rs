@@ -20,6 +20,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_metadata::MetadataVersion;
 use strandline_raft::io::{BoxedIo, Connect, first_connected};
 use strandline_raft::{SledStore, StateStore};
 use strandline_storage::disk::{Disk, RealDisk};
@@ -49,6 +50,11 @@ pub trait Env: Send + Sync + Debug + 'static {
     /// Version of the program, if possible with the commit that it was built from.
     fn version(&self) -> String {
         env!("CARGO_PKG_VERSION").to_owned()
+    }
+    /// The newest metadata version that the node reports as supported. A simulation lowers it for a node that stands
+    /// for an earlier release.
+    fn metadata_version_max(&self) -> MetadataVersion {
+        MetadataVersion::LATEST
     }
     /// Number of open files and connections of the process, and their limit. `None` if unknown.
     fn open_files(&self) -> Option<(u64, u64)> {

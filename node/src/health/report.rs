@@ -15,7 +15,7 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
     NodeReport {
         node_id: context.id.0,
         version: context.env.version(),
-        metadata_version_max: strandline_metadata::MetadataVersion::LATEST.0,
+        metadata_version_max: context.env.metadata_version_max().0,
         host: context.identity.process.host.to_string(),
         uptime_ms: context.now_ms(),
         disk: Some(context.disk.report(&context.config)),

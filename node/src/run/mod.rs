@@ -304,6 +304,7 @@ async fn start_raft(
             .collect(),
         keep_entries: config.raft_snapshot_entries as u64 / 5,
         log: LogConfig { segment_bytes: config.raft_log_segment_bytes, ..LogConfig::default() },
+        metadata_version_max: env.metadata_version_max(),
         upgrade_automatic: config.upgrade_automatic,
         ..RaftConfig::new(config.node_id.0, dir.clone(), env.fork_seed("raft"))
     };
