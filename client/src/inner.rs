@@ -51,6 +51,8 @@ pub(crate) struct Inner {
     rng: Mutex<StdRng>,
     forks: AtomicU64,
     pub(crate) coordinators: Mutex<BTreeMap<String, Arc<str>>>,
+    /// Number of commits so far. Copies for other runtimes share it, because they commit for the same members.
+    commits: Arc<AtomicU64>,
     retries: Mutex<Option<Retries>>,
 }
 
@@ -91,6 +93,7 @@ impl Inner {
             refreshing: tokio::sync::Mutex::new(()),
             refreshes: Mutex::default(),
             coordinators: Mutex::default(),
+            commits: Arc::default(),
             retries: Mutex::default(),
         }
     }
@@ -116,9 +119,15 @@ impl Inner {
         if !self.options.real_network {
             return None;
         }
-        let renewed = Inner::new(self.options.clone(), self.pool.for_new_runtime(), self.clock.clone());
+        let mut renewed = Inner::new(self.options.clone(), self.pool.for_new_runtime(), self.clock.clone());
+        renewed.commits = self.commits.clone();
         *renewed.metadata.lock() = self.metadata.lock().clone();
         Some(renewed)
+    }
+
+    /// Returns the sequence number of a new commit, from 1 on.
+    pub(crate) fn next_commit_sequence(&self) -> u64 {
+        self.commits.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Returns a separate random number generator for one producer or consumer.

@@ -169,3 +169,54 @@ fn lists_are_limited_before_they_are_answered() {
     });
     nodes[0].stop();
 }
+
+#[test]
+fn a_late_commit_of_a_member_does_not_replace_its_newer_one() {
+    let mut nodes = cluster(1, 23);
+    nodes[0].start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let mut client = client(&nodes[0], 1).await;
+        let request = CreateTopicRequest { name: "t".to_owned(), partitions: 1, ..Default::default() };
+        let topic_id = client.create_topic(request).await.unwrap().into_inner().topic_id;
+        let group = || "g".to_owned();
+        let mut join = JoinGroupRequest {
+            group: group(),
+            session_timeout_ms: 60_000,
+            rebalance_timeout_ms: 60_000,
+            protocol_type: "consumer".to_owned(),
+            protocols: vec![GroupProtocol { name: "range".to_owned(), metadata: Bytes::new() }],
+            ..Default::default()
+        };
+        join.member_id = client.join_group(join.clone()).await.unwrap().into_inner().member_id;
+        let JoinGroupResponse { generation, member_id, .. } =
+            client.join_group(join).await.unwrap().into_inner();
+        let sync = SyncGroupRequest {
+            group: group(),
+            generation,
+            member_id: member_id.clone(),
+            ..Default::default()
+        };
+        assert_eq!(client.sync_group(sync).await.unwrap().into_inner().error, None);
+
+        // The last two commits are those of a client that does not number them.
+        for (sequence, offset, expected) in [(2, 20, 20), (1, 10, 20), (3, 5, 5), (0, 8, 8), (0, 7, 7)] {
+            let partitions =
+                vec![OffsetCommitPartition { topic_id: topic_id.clone(), offset, ..Default::default() }];
+            let member_id = member_id.clone();
+            let commit = OffsetCommitRequest {
+                group: group(),
+                generation,
+                member_id,
+                partitions,
+                sequence,
+                ..Default::default()
+            };
+            assert_eq!(client.offset_commit(commit).await.unwrap().into_inner().error, None);
+            let fetch = OffsetFetchRequest { group: group(), topics: vec![], all: true };
+            let offsets = client.offset_fetch(fetch).await.unwrap().into_inner().offsets;
+            assert_eq!(offsets[0].offset, expected, "after commit {sequence}");
+        }
+    });
+    nodes[0].stop();
+}

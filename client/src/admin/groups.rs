@@ -379,6 +379,7 @@ impl crate::inner::Inner {
             member_id: member_id.to_owned(),
             instance_id: instance_id.to_owned(),
             partitions,
+            sequence: self.next_commit_sequence(),
         };
         let answer = self
             .call(

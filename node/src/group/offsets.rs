@@ -1,13 +1,20 @@
 //! Committed offsets. A commit is checked inside `apply` (generation and member, or an empty group) and
 //! answered afterwards.
+//!
+//! A commit may arrive after its client has given up on it and made newer ones, perhaps through another
+//! coordinator. If the client numbers its commits, the member takes this node's place as the proposer, so `apply`
+//! compares the member's own numbers.
 
 use super::Groups;
 use super::cell::Coordinated;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
+use aws_lc_rs::digest;
 use std::sync::Arc;
 use strandline_core::group::GroupError;
-use strandline_metadata::{Command, CommittedOffset, GroupEpoch, Rejection};
+use strandline_metadata::{
+    Command, CommitMember, CommittedOffset, GroupEpoch, MetadataVersion, ProposalOrder, Rejection,
+};
 use strandline_record::{Generation, TopicPartition};
 
 /// Maximum partitions in one commit, and bytes of metadata for each (Kafka's `offset.metadata.max.bytes`).
@@ -22,6 +29,14 @@ fn stale(error: GroupError, is_classic: bool) -> ServeError {
     })
 }
 
+/// Identifies a member as a proposer. All nodes must compute the same value.
+fn proposer_of(member: &CommitMember) -> u64 {
+    let mut context = digest::Context::new(&digest::SHA256);
+    context.update(&member.generation.0.to_le_bytes());
+    context.update(member.member_id.as_bytes());
+    u64::from_le_bytes(*context.finish().as_ref().first_chunk().expect("the hash has 32 bytes"))
+}
+
 impl Groups {
     /// Commits offsets for a member, or for a simple consumer if neither generation nor member is given. In a
     /// group of the consumer protocol, `generation` is the member epoch.
@@ -31,6 +46,7 @@ impl Groups {
         member: &Arc<str>,
         instance: Option<&str>,
         generation: Option<Generation>,
+        sequence: Option<u64>,
         offsets: Vec<(TopicPartition, CommittedOffset)>,
     ) -> Result<(), ServeError> {
         if offsets.len() > MAX_OFFSETS {
@@ -59,7 +75,11 @@ impl Groups {
         if offsets.is_empty() {
             return Ok(());
         }
-        let command = Command::CommitOffsets { group: group.into(), member, offsets };
+        let order = self.order_of(member.as_ref(), sequence);
+        let mut command = Command::CommitOffsets { group: group.into(), member, offsets };
+        if let Some(order) = order {
+            command = Command::Ordered { order, command: Box::new(command) };
+        }
         let proposed = self.context.metadata.propose(command, PROPOSE_DEADLINE).await;
         proposed.map(|_| ()).map_err(|error| match error {
             ServeError::Rejected(Rejection::IllegalGeneration { .. } | Rejection::StaleGeneration(_)) => {
@@ -74,6 +94,15 @@ impl Groups {
             ServeError::Rejected(Rejection::UnknownMember) => ServeError::Group(GroupError::UnknownMemberId),
             other => other,
         })
+    }
+
+    /// Position of a commit among those of its member. `None`: it is ordered among this node's proposals. A
+    /// consumer without membership has no id that would tell its numbers from those of another process.
+    fn order_of(&self, member: Option<&CommitMember>, sequence: Option<u64>) -> Option<ProposalOrder> {
+        let image = self.context.image();
+        let (member, sequence) =
+            member.zip(sequence).filter(|_| image.metadata_version >= MetadataVersion::V2)?;
+        Some(ProposalOrder { proposer: proposer_of(member), sequence, seen: image.index })
     }
 
     /// Checks whether a member that names itself may use the offsets that were just read for it

@@ -131,11 +131,13 @@ impl OffsetChange<'_> {
     }
 
     /// Commits offsets with their leader epochs and metadata. A negative generation stands for none.
+    /// `sequence` orders the commits of a member, if its client numbers them.
     pub async fn commit(
         &self,
         member: &str,
         instance: Option<&str>,
         generation: i32,
+        sequence: Option<u64>,
         offsets: Vec<(TopicPartition, i64, Option<LeaderEpoch>, &str)>,
     ) -> Result<(), ServeError> {
         let commit_time_ms = self.caller.context().clock.wall_ms();
@@ -146,7 +148,8 @@ impl OffsetChange<'_> {
             committed.push((tp, CommittedOffset { offset, leader_epoch, metadata, commit_time_ms, origin }));
         }
         let generation = (generation >= 0).then_some(Generation(generation));
-        self.caller.service.groups.commit(self.group, &member.into(), instance, generation, committed).await
+        let groups = &self.caller.service.groups;
+        groups.commit(self.group, &member.into(), instance, generation, sequence, committed).await
     }
 
     pub async fn delete(&self, partitions: Vec<TopicPartition>) -> Result<(), ServeError> {

@@ -131,8 +131,8 @@ pub async fn commit(
             error: error.map(wire),
         });
     }
-    let committed =
-        change.commit(&request.member_id, instance(&request.instance_id), request.generation, offsets).await;
+    let (instance, sequence) = (instance(&request.instance_id), Some(request.sequence).filter(|n| *n > 0));
+    let committed = change.commit(&request.member_id, instance, request.generation, sequence, offsets).await;
     Ok(OffsetCommitResponse { error: committed.err().map(wire), partitions })
 }
 

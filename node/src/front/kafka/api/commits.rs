@@ -89,7 +89,9 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
         Ok(_) if request.group_id.is_empty() => Err(no_group()),
         // The client no longer waits for this response.
         Ok(_) if is_late() => Err(ServeError::NotCoordinator(None)),
-        Ok(change) => change.commit(member, instance, request.generation_id_or_member_epoch, known).await,
+        Ok(change) => {
+            change.commit(member, instance, request.generation_id_or_member_epoch, None, known).await
+        }
     };
     // Kafka's codes for a member of a group that does not exist.
     let group: Arc<str> = Arc::from(&**request.group_id);
