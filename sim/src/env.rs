@@ -2,6 +2,7 @@
 //! from the seed. Each life of a node has its own.
 
 use crate::clock::WallClock;
+use crate::device::Device;
 use crate::life::Life;
 use crate::net::{Connections, Net};
 use crate::network::Interface;
@@ -21,7 +22,7 @@ use strandline_storage::worker::WorkerHost;
 pub struct SimEnv {
     host: Arc<str>,
     net: Net,
-    disk: SimDisk,
+    device: Device,
     workers: Arc<SimWorkers>,
     clock: WallClock,
     life: Life,
@@ -36,6 +37,7 @@ pub struct Machine {
     pub interface: Interface,
     pub disk: SimDisk,
     pub pace: DiskPace,
+    pub device: Device,
     pub clock: WallClock,
     pub connections: Connections,
 }
@@ -43,21 +45,16 @@ pub struct Machine {
 impl SimEnv {
     /// `seed` must differ between lives.
     pub fn new(machine: &Machine, life: Life, seed: Seed, trace: Trace) -> SimEnv {
-        let Machine { host, interface, disk, pace, clock, connections } = machine.clone();
+        let Machine { host, interface, disk, pace, device, clock, connections } = machine.clone();
         let (dying, told, name) = (life.clone(), trace.clone(), host.clone());
         let on_fatal = move |what: &str, error: &io::Error| {
             told.note(&name, format_args!("ends itself: {what}: {error}"));
             dying.end(format!("{what}: {error}"));
         };
-        let workers = SimWorkers::new(
-            seed.fork("workers").value(),
-            life.clone(),
-            disk.clone(),
-            pace,
-            Arc::new(on_fatal),
-        );
+        let workers =
+            SimWorkers::new(seed.fork("workers").value(), life.clone(), disk, pace, Arc::new(on_fatal));
         let net = Net::new(host.clone(), interface, life.clone(), trace.clone(), connections);
-        SimEnv { host, net, disk, workers: Arc::new(workers), clock, life, seed, trace }
+        SimEnv { host, net, device, workers: Arc::new(workers), clock, life, seed, trace }
     }
 }
 
@@ -69,7 +66,7 @@ impl std::fmt::Debug for SimEnv {
 
 impl Env for SimEnv {
     fn disk(&self) -> Arc<dyn Disk> {
-        Arc::new(self.disk.clone())
+        Arc::new(self.device.clone())
     }
 
     fn workers(&self) -> Arc<dyn WorkerHost> {

@@ -6,6 +6,7 @@
 pub mod clock;
 pub mod cluster;
 pub mod conditions;
+pub mod device;
 pub mod env;
 pub mod faults;
 pub mod harness;

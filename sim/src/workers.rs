@@ -55,6 +55,10 @@ impl DiskPace {
         self.0.pace.lock().round = (shortest, longest.max(shortest));
     }
 
+    pub fn longest_round(&self) -> Duration {
+        self.0.pace.lock().round.1
+    }
+
     /// Sets the duration of each read.
     pub fn set_read(&self, read: Duration, disk: &SimDisk) {
         let mut pace = self.0.pace.lock();

@@ -5,6 +5,10 @@
 //! A scenario waits for one exact state in a cluster of its own choice. A condition takes the cluster and the
 //! clients that the seed drew, and draws its own targets and times.
 
+mod missing_volume;
+mod slow_disks;
+mod unreadable;
+
 use crate::harness::Harness;
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
@@ -38,7 +42,8 @@ impl Condition {
 }
 
 /// All conditions, each with the number of its share.
-pub const ALL: &[(usize, Condition)] = &[];
+pub const ALL: &[(usize, Condition)] =
+    &[(2, unreadable::UNREADABLE), (3, missing_volume::MISSING_VOLUME), (4, slow_disks::SLOW_DISKS)];
 
 /// The condition of the exploration with this seed.
 pub fn of(seed: u64) -> Option<&'static Condition> {

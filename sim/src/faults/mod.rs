@@ -73,6 +73,10 @@ kinds! {
     BitRot = "bit rot",
     /// A machine comes back with an empty disk.
     WipedDisk = "wiped disk",
+    /// A sector of a disk cannot be read until it is overwritten.
+    BadSector = "bad sector",
+    /// A node starts while a volume of its data directory is not mounted.
+    MissingVolume = "missing volume",
     /// A wall clock jumps by up to an hour, forward or back.
     ClockJump = "clock jump",
     /// A wall clock runs up to 10 % too fast or too slow.
@@ -92,16 +96,22 @@ kinds! {
 }
 
 impl FaultKind {
+    /// Kinds that no plan draws. Only [conditions](crate::conditions) bring them about.
+    pub const OF_CONDITIONS: &[FaultKind] = &[FaultKind::BadSector, FaultKind::MissingVolume];
+
     /// Whether the fault destroys durable data.
     pub fn destroys(self) -> bool {
-        matches!(self, FaultKind::BitRot | FaultKind::WipedDisk)
+        matches!(self, FaultKind::BitRot | FaultKind::WipedDisk | FaultKind::BadSector)
     }
 
     /// Whether the fault lasts for a while. The others happen in one moment, though their consequences may
     /// last.
     pub fn lasts(self) -> bool {
-        use FaultKind::{BitRot, ClockJump, FsyncError, Membership, Operation, ReadError, WriteError};
-        !matches!(self, ReadError | WriteError | FsyncError | BitRot | ClockJump | Membership | Operation)
+        use FaultKind::*;
+        !matches!(
+            self,
+            ReadError | WriteError | FsyncError | BitRot | BadSector | ClockJump | Membership | Operation
+        )
     }
 }
 

@@ -154,6 +154,7 @@ fn possible(kind: FaultKind, nodes: usize) -> bool {
         FaultKind::WipedDisk => nodes > 3,
         // `operations` adds it.
         FaultKind::Operation => false,
+        _ if FaultKind::OF_CONDITIONS.contains(&kind) => false,
         _ => ASIDE.iter().all(|(aside, _)| *aside != kind),
     }
 }
@@ -214,6 +215,6 @@ mod tests {
                 draw(Seed::new(number), Scope { faulty_us: 60_000_000, nodes: 5 }).iter().map(|p| p.kind),
             );
         }
-        assert_eq!(seen.len(), FaultKind::ALL.len());
+        assert_eq!(seen.len(), FaultKind::ALL.len() - FaultKind::OF_CONDITIONS.len());
     }
 }

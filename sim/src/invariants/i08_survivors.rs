@@ -6,8 +6,8 @@
 //! [`super::ledger`] at its death. It may come back with other records, which it then truncates.
 //!
 //! A member of the ISR has on its disk everything below the true high watermark, and nobody truncates that.
-//! Not checked: flush modes other than `ack`, disks that were wiped or have flipped bits, partitions after an
-//! unclean election, and replicas that were removed in the meantime.
+//! Not checked: flush modes other than `ack`, disks that were wiped or have flipped bits or bad sectors, partitions
+//! after an unclean election, and replicas that were removed in the meantime.
 
 use super::ledger::Shared;
 use super::{Check, Invariant, Observation, named};

@@ -10,8 +10,8 @@
 //! The simulated network does not change bytes, so corrupt ones come from a node. A replica that reports
 //! damage has stopped explicitly and is not checked further, even if the oracle's read revealed the damage:
 //! corruption in data that nobody reads stays unknown until the scrubber finds it. On a disk without flipped
-//! bits there must be no damage, because a log must distinguish it from what a crash or a failed write leaves
-//! behind.
+//! bits or bad sectors there must be no damage, because a log must distinguish it from what a crash, a failed
+//! write, reads that fail for seconds, or a missing volume leave behind.
 
 use super::batch::Batch;
 use super::ledger::{ReplicaState, Shared};

@@ -30,7 +30,7 @@ pub struct NodeView {
     pub raft: RaftView,
     pub image: Arc<ImageView>,
     pub replicas: Arc<Replicas>,
-    /// Bits on its disk have flipped at rest, in this life or an earlier one.
+    /// Bits on its disk have flipped at rest, or sectors have gone bad, in this life or an earlier one.
     pub rotten: bool,
     /// Number of times its disk was replaced by an empty one.
     pub wipes: u64,

@@ -1,6 +1,7 @@
 //! A machine and the node on it, across restarts.
 
 use crate::clock::WallClock;
+use crate::device::{BadSectors, Device};
 use crate::env::{Machine, SimEnv};
 use crate::hosts::Software;
 use crate::life::Life;
@@ -73,11 +74,13 @@ impl NodeHost {
         config.advertise_grpc = Some(HostPort::new(&*host, GRPC_PORT));
         config.advertise_peer = Some(HostPort::new(&*host, PEER_PORT));
         config.advertise_kafka = config.listen_kafka.as_ref().map(|_| HostPort::new(&*host, KAFKA_PORT));
+        let (disk, pace) = (SimDisk::new(seed.fork("disk").value()), DiskPace::default());
         let machine = Machine {
             interface: network.add_host(&host),
             host,
-            disk: SimDisk::new(seed.fork("disk").value()),
-            pace: DiskPace::default(),
+            device: Device::new(disk.clone(), pace.clone()),
+            disk,
+            pace,
             clock: WallClock::default(),
             connections: Connections::default(),
         };
@@ -140,7 +143,9 @@ impl NodeHost {
         // A process that ended during a step may have sent responses about its last changes in that step.
         let inspect = self.inspect().or_else(|| self.shared.current.lock().last.take())?;
         let lives = self.lives();
-        Some(self.observer.look(&inspect, lives, &self.shared.machine.disk))
+        let mut view = self.observer.look(&inspect, lives, &self.shared.machine.disk);
+        view.rotten |= self.shared.machine.device.bad_sectors() != BadSectors::Never;
+        Some(view)
     }
 
     /// Whether the process ended itself, because of a failed disk or at a crash point.

@@ -1,5 +1,6 @@
 //! Injects planned faults, ends them when their time is up, restarts dead nodes, and heals the whole cluster.
 
+mod disks;
 mod ending;
 mod membership;
 mod operations;
@@ -7,6 +8,7 @@ mod operator;
 mod targeted;
 mod targets;
 
+pub use self::disks::MissingVolume;
 use self::ending::Undo;
 use self::membership::PendingReassignment;
 use self::operations::Ordered;
@@ -18,6 +20,7 @@ use super::fault_log::{FaultEvent, FaultLog};
 use super::links::{FaultId, Latency, Links};
 use super::plan::{PlannedFault, Target};
 use super::{FaultCounters, FaultKind};
+use crate::device::BadSectors;
 use crate::history::Tp;
 use crate::seeds::Seed;
 use crate::workload::admin::AdminCommands;
@@ -175,7 +178,9 @@ impl Injector {
             machine.pace.set_read(Duration::ZERO, &machine.disk);
             machine.disk.set_capacity(None);
             machine.disk.clear_faults();
-            machine.disk.heal();
+            if machine.device.bad_sectors() != BadSectors::Lasting {
+                machine.disk.heal();
+            }
             world.cancel_crash_point(id);
             self.restarts.insert(id, world.now_us());
         }
@@ -371,6 +376,8 @@ impl Injector {
                 self.cut_off_client(world, fault, &client, hold, until);
                 client
             }
+            // One of `FaultKind::OF_CONDITIONS`.
+            _ => return None,
         };
         Some(Injected::Now(details))
     }

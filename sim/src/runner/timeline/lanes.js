@@ -3,7 +3,8 @@
 const FAMILIES = [
   ["process", ["crash", "power loss", "crash point", "pause", "rolling restart"]],
   ["network", ["partition", "one-way partition", "loss", "delay", "slow link", "late connections"]],
-  ["disk", ["slow disk", "slow reads", "read error", "write error", "fsync error", "disk full", "bit rot", "wiped disk"]],
+  ["disk", ["slow disk", "slow reads", "read error", "write error", "fsync error", "disk full", "bit rot", "wiped disk",
+    "bad sector", "missing volume"]],
   ["clock", ["clock jump", "clock drift"]],
   ["order", ["membership change under partition", "operation"]],
   ["client", ["client crash", "client cut off"]],
