@@ -9,7 +9,7 @@ use strandline_core::group::GroupPhase;
 use strandline_core::group::classic::{GroupDescription, JoinAnswer, JoinRequest, SyncAnswer, SyncRequest};
 use strandline_metadata::AclOperation::{Delete, Describe, Read};
 use strandline_metadata::{Broker, CommittedOffset, Image, Rejection};
-use strandline_record::{Generation, LeaderEpoch, Offset, PartitionId, TopicPartition};
+use strandline_record::{Generation, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 
 impl Caller {
     /// Returns the group's coordinator, or `None` if no broker is ready for that.
@@ -59,9 +59,13 @@ impl Caller {
 
     /// Describes each of the groups.
     pub async fn describe_groups(&self, groups: &[&str]) -> Vec<Result<GroupDescription, ServeError>> {
-        let current = self.context().metadata.linearize().await;
-        let describe = |group: &&str| {
-            self.may(Describe, Resource::Group(group)).and(current.clone())?;
+        let allowed: Vec<_> = groups.iter().map(|group| self.may(Describe, Resource::Group(group))).collect();
+        let current = match allowed.iter().any(Result::is_ok) {
+            true => self.context().metadata.linearize().await,
+            false => Ok(()),
+        };
+        let describe = |(group, allowed): (&&str, Result<(), ServeError>)| {
+            allowed.and(current.clone())?;
             let description = self.service.groups.describe(group)?;
             match description.phase {
                 // No members and no committed state. The usual cause is a mistyped name.
@@ -69,7 +73,7 @@ impl Caller {
                 _ => Ok(description),
             }
         };
-        groups.iter().map(describe).collect()
+        groups.iter().zip(allowed).map(describe).collect()
     }
 
     /// Returns name, agreed phase and protocol type of the cluster's groups that the client may describe.
@@ -123,9 +127,13 @@ pub struct OffsetChange<'a> {
 }
 
 impl OffsetChange<'_> {
-    /// Finds a partition whose offset the client may change.
-    pub fn partition(&self, topic: TopicRef<'_>, number: i32) -> Result<TopicPartition, ServeError> {
-        let topic = self.caller.topic(&self.image, Read, topic)?.id;
+    /// Finds a topic whose offsets the client may change.
+    pub fn topic(&self, topic: TopicRef<'_>) -> Result<TopicId, ServeError> {
+        Ok(self.caller.topic(&self.image, Read, topic)?.id)
+    }
+
+    /// Finds a partition of a topic that [`OffsetChange::topic`] has returned.
+    pub fn partition(&self, topic: TopicId, number: i32) -> Result<TopicPartition, ServeError> {
         let tp = TopicPartition { topic, partition: PartitionId(number) };
         self.image.partition(tp).map(|_| tp).ok_or(ServeError::UnknownPartition)
     }

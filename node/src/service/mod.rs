@@ -21,7 +21,7 @@ mod records;
 mod topics;
 
 pub use caller::{Caller, TopicRef};
-pub use records::{Appends, FetchWait};
+pub use records::{Appends, FetchWait, Replicas};
 
 use crate::context::Context;
 use crate::controller::Controller;

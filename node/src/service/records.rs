@@ -10,8 +10,8 @@ use crate::partition::{Acks, CatchUp, FetchWaiter, Partition, ProduceCall};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::AclOperation::{self, Delete, Describe, IdempotentWrite, Write};
-use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicPartition};
+use strandline_metadata::AclOperation::{self, IdempotentWrite, Write};
+use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -119,38 +119,45 @@ pub struct ListedOffset {
     pub partition: Arc<Partition>,
 }
 
-impl Caller {
-    /// Checks a right on a topic, and returns this node's replica of one of its partitions.
-    pub fn replica(
-        &self,
-        operation: AclOperation,
-        topic: TopicRef<'_>,
-        number: i32,
-    ) -> Result<Arc<Partition>, ServeError> {
-        let topic = self.topic(&self.context().image(), operation, topic)?.id;
-        self.service.broker.partition_or_error(TopicPartition { topic, partition: PartitionId(number) })
+/// This node's replicas of a topic on which the client has a right. The right is checked once for all partitions
+/// of a request, because a check may write an audit line and copy a name of any length.
+#[derive(Clone, Copy)]
+pub struct Replicas<'a> {
+    service: &'a Service,
+    topic: TopicId,
+}
+
+impl Replicas<'_> {
+    pub fn get(self, number: i32) -> Result<Arc<Partition>, ServeError> {
+        self.service
+            .broker
+            .partition_or_error(TopicPartition { topic: self.topic, partition: PartitionId(number) })
     }
 
+    /// Finds the offset of a timestamp. Needs `Describe`.
     pub async fn list_offset(
-        &self,
-        topic: TopicRef<'_>,
+        self,
         number: i32,
         timestamp_ms: i64,
         epoch: Option<LeaderEpoch>,
     ) -> Result<ListedOffset, ServeError> {
-        let partition = self.replica(Describe, topic, number)?;
+        let partition = self.get(number)?;
         let (offset, timestamp_ms, leader_epoch) = partition.list_offset(timestamp_ms, epoch).await?;
         Ok(ListedOffset { offset, timestamp_ms, leader_epoch, partition })
     }
 
-    /// Deletes the records below an offset (-1: the high watermark), and returns the new log start offset.
-    pub async fn delete_records(
-        &self,
-        topic: TopicRef<'_>,
-        number: i32,
-        before: i64,
-    ) -> Result<Offset, ServeError> {
-        self.replica(Delete, topic, number)?.delete_records((before != -1).then_some(Offset(before))).await
+    /// Deletes the records below an offset (-1: the high watermark), and returns the new log start offset. Needs
+    /// `Delete`.
+    pub async fn delete_records(self, number: i32, before: i64) -> Result<Offset, ServeError> {
+        self.get(number)?.delete_records((before != -1).then_some(Offset(before))).await
+    }
+}
+
+impl Caller {
+    /// Checks a right on a topic, and returns this node's replicas of it.
+    pub fn replicas(&self, operation: AclOperation, topic: TopicRef<'_>) -> Result<Replicas<'_>, ServeError> {
+        let topic = self.topic(&self.context().image(), operation, topic)?.id;
+        Ok(Replicas { service: &self.service, topic })
     }
 
     /// Returns id and epoch for an idempotent producer. A producer whose state was lost gets the next epoch under

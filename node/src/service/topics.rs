@@ -78,9 +78,19 @@ impl Caller {
 
     /// Deletes a topic and returns it.
     pub async fn delete_topic(&self, topic: TopicRef<'_>) -> Result<Arc<Topic>, ServeError> {
+        // The right comes first, so that a client without it cannot cause a Raft read for each topic that it names.
+        match topic {
+            TopicRef::Name(name) => self.may(Delete, Resource::Topic(name))?,
+            TopicRef::Id(_) => self.topic(&self.context().image(), Delete, topic).map(drop)?,
+        }
         // An older image could lack a topic that was created through another node.
         let image = self.service.newest_image().await?;
-        let topic = self.topic(&image, Delete, topic)?;
+        let topic = match topic {
+            TopicRef::Name(name) => {
+                image.topic_by_name(name).ok_or_else(|| ServeError::UnknownTopic(name.to_owned()))?
+            }
+            TopicRef::Id(id) => image.topics.get(&id).ok_or(ServeError::UnknownPartition)?,
+        };
         self.service.controller.delete_topic(&topic.name).await.map(|()| topic.clone())
     }
 

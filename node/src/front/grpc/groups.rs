@@ -114,8 +114,8 @@ pub async fn commit(
     let (mut offsets, mut partitions) = (Vec::new(), Vec::new());
     for wanted in &request.partitions {
         let (offset, partition) = (wanted.offset, wanted.partition);
-        let error = match convert::topic_ref(&wanted.topic_id).and_then(|id| change.partition(id, partition))
-        {
+        let topic = convert::topic_ref(&wanted.topic_id).and_then(|id| change.topic(id));
+        let error = match topic.and_then(|id| change.partition(id, partition)) {
             Err(error) => Some(error),
             Ok(_) if offset < 0 => {
                 Some(ServeError::InvalidRequest(format!("{offset} is not an offset to commit")))
@@ -163,7 +163,8 @@ pub async fn delete_offsets(caller: &Caller, request: DeleteOffsetsRequest) -> R
     let change = caller.begin_offset_deletion(&request.group).await?;
     let mut known = Vec::new();
     for tp in partitions(&request.topics)? {
-        known.extend(if_known(change.partition(TopicRef::Id(tp.topic), tp.partition.0))?);
+        let topic = change.topic(TopicRef::Id(tp.topic));
+        known.extend(if_known(topic.and_then(|id| change.partition(id, tp.partition.0)))?);
     }
     change.delete(known).await
 }

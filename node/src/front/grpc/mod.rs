@@ -33,7 +33,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::group::GroupError;
-use strandline_metadata::{Command, Election, Rejection, configs};
+use strandline_metadata::{AclOperation, Command, Election, Rejection, configs};
 use strandline_record::{BrokerId, Offset};
 use strandline_wire::v1::strandline_server::Strandline;
 use strandline_wire::v1::{self, *};
@@ -126,9 +126,10 @@ impl Strandline for GrpcFront {
         let mut partitions = Vec::with_capacity(request.partitions.len());
         for wanted in request.partitions {
             let found = async {
-                let (topic, epoch) =
-                    (convert::topic_ref(&wanted.topic_id)?, convert::epoch_of(wanted.leader_epoch));
-                let found = caller.list_offset(topic, wanted.partition, wanted.timestamp_ms, epoch).await?;
+                let replicas =
+                    caller.replicas(AclOperation::Describe, convert::topic_ref(&wanted.topic_id)?)?;
+                let epoch = convert::epoch_of(wanted.leader_epoch);
+                let found = replicas.list_offset(wanted.partition, wanted.timestamp_ms, epoch).await?;
                 Ok(ListOffsetsResult {
                     offset: found.offset.map_or(-1, Offset::get),
                     timestamp_ms: found.timestamp_ms,
@@ -162,8 +163,8 @@ impl Strandline for GrpcFront {
     async fn delete_records(&self, request: Request<DeleteRecordsRequest>) -> Answer<DeleteRecordsResponse> {
         let (caller, request) = split(request);
         let deleted = async {
-            let topic = convert::topic_ref(&request.topic_id)?;
-            let log_start = caller.delete_records(topic, request.partition, request.before_offset).await?;
+            let replicas = caller.replicas(AclOperation::Delete, convert::topic_ref(&request.topic_id)?)?;
+            let log_start = replicas.delete_records(request.partition, request.before_offset).await?;
             Ok(DeleteRecordsResponse { error: None, log_start_offset: log_start.0 })
         };
         self.answer(deleted.await)

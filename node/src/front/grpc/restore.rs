@@ -15,8 +15,9 @@ use tokio::sync::oneshot;
 
 /// Produces batches at offsets that the client chooses.
 pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Result<(), ServeError> {
-    let partition =
-        caller.replica(AclOperation::Write, convert::topic_ref(&request.topic_id)?, request.partition)?;
+    let partition = caller
+        .replicas(AclOperation::Write, convert::topic_ref(&request.topic_id)?)?
+        .get(request.partition)?;
     caller.paid(Traffic::Produced, MAX_THROTTLE).await;
     caller.count(Traffic::Produced, request.batches.len());
     let _budget = caller.service.admit_produce(request.batches.len()).await;

@@ -53,14 +53,17 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
     let mut known = Vec::new();
     let mut checked: Vec<(TopicName, Vec<Checked>)> = Vec::new();
     for topic in &request.topics {
+        // Once for each topic, and as a code, because the error holds a name of any length.
+        let allowed = change.as_ref().map_err(code).and_then(|change| {
+            Ok((change, change.topic(TopicRef::Name(&topic.name)).map_err(|error| code(&error))?))
+        });
         let partitions = topic.partitions.iter().map(|partition| {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-            let found = match &change {
-                Ok(change) => change.partition(TopicRef::Name(&topic.name), partition.partition_index),
-                Err(error) => Err(error.clone()),
-            };
+            let found = allowed.and_then(|(change, id)| {
+                change.partition(id, partition.partition_index).map_err(|error| code(&error))
+            });
             let refused = match found {
-                Err(error) => Some(code(&error)),
+                Err(code) => Some(code),
                 Ok(_) if metadata.len() > MAX_METADATA => Some(OffsetMetadataTooLarge.code()),
                 // Removes the committed offset, once all nodes know that.
                 Ok(_) if partition.committed_offset < 0 && image.metadata_version < MetadataVersion::V4 => {
@@ -266,14 +269,17 @@ pub async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteRe
     };
     let (mut known, mut topics) = (Vec::new(), Vec::new());
     for topic in request.topics {
+        let allowed = change.topic(TopicRef::Name(&topic.name)).map_err(|error| code(&error));
         let partitions = topic.partitions.iter().map(|partition| {
-            let refused = match change.partition(TopicRef::Name(&topic.name), partition.partition_index) {
+            let found = allowed
+                .and_then(|id| change.partition(id, partition.partition_index).map_err(|error| code(&error)));
+            let refused = match found {
                 Ok(tp) if is_subscribed(tp.topic) => GroupSubscribedToTopic.code(),
                 Ok(tp) => {
                     known.push(tp);
                     NONE
                 }
-                Err(error) => code(&error),
+                Err(code) => code,
             };
             OffsetDeleteResponsePartition::default()
                 .with_partition_index(partition.partition_index)

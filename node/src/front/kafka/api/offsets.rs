@@ -1,13 +1,12 @@
 //! ListOffsets, OffsetForLeaderEpoch, InitProducerId, DeleteRecords.
 
 use super::{Code, NONE, epoch_of};
-use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
-use crate::service::TopicRef;
+use crate::service::{Replicas, TopicRef};
 use kafka_protocol::error::ResponseError::{
-    self, ClusterAuthorizationFailed, InvalidRequest, LeaderNotAvailable, PolicyViolation,
+    ClusterAuthorizationFailed, InvalidRequest, LeaderNotAvailable, PolicyViolation,
     TransactionalIdAuthorizationFailed, UnsupportedVersion,
 };
 use kafka_protocol::messages::delete_records_response::{
@@ -25,7 +24,7 @@ use kafka_protocol::messages::{
     ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     ProducerId,
 };
-use strandline_metadata::AclOperation::{self, Delete, Describe};
+use strandline_metadata::AclOperation::{Delete, Describe};
 use strandline_metadata::configs;
 use strandline_record::Offset;
 
@@ -34,24 +33,17 @@ const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-/// Returns the code of a request that Kafka's own rules refuse, unless the client lacks the right for it.
-fn refusal(call: &Call, operation: AclOperation, topic: &str, refusal: Option<ResponseError>) -> Code {
-    match call.may(operation, Resource::Topic(topic)) {
-        Ok(()) => refusal.map_or(NONE, |refusal| refusal.code()),
-        Err(error) => code(&error),
-    }
-}
-
 pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     // Followers use another listener (CVE-2018-1288).
     let follower = request.replica_id.0 >= 0;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
+        let replicas = call.replicas(Describe, TopicRef::Name(&topic.name));
         for asked in &topic.partitions {
             partitions.push(match follower {
                 true => unknown_offset(asked).with_error_code(ClusterAuthorizationFailed.code()),
-                false => list_offset(call, &topic.name, asked).await,
+                false => list_offset(call, &replicas, asked).await,
             });
         }
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
@@ -67,20 +59,27 @@ fn unknown_offset(asked: &ListOffsetsPartition) -> ListOffsetsPartitionResponse 
         .with_leader_epoch(-1)
 }
 
-async fn list_offset(call: &Call, topic: &str, asked: &ListOffsetsPartition) -> ListOffsetsPartitionResponse {
+async fn list_offset(
+    call: &Call,
+    replicas: &Result<Replicas<'_>, ServeError>,
+    asked: &ListOffsetsPartition,
+) -> ListOffsetsPartitionResponse {
     let blank = unknown_offset(asked);
     let timestamp = match asked.timestamp {
         // There is no remote tier, so all records are local.
         EARLIEST_LOCAL => EARLIEST,
         other => other,
     };
-    if timestamp < EARLIEST_LOCAL {
+    if timestamp < EARLIEST_LOCAL && !matches!(replicas, Err(ServeError::Denied { .. })) {
         // No records were ever moved to a remote tier. Other special timestamps are unknown.
-        let unknown = (timestamp != LATEST_TIERED).then_some(UnsupportedVersion);
-        return blank.with_error_code(refusal(call, Describe, topic, unknown));
+        let known = timestamp == LATEST_TIERED;
+        return blank.with_error_code(if known { NONE } else { UnsupportedVersion.code() });
     }
-    let epoch = epoch_of(asked.current_leader_epoch);
-    match call.list_offset(TopicRef::Name(topic), asked.partition_index, timestamp, epoch).await {
+    let replicas = match replicas {
+        Ok(replicas) => replicas,
+        Err(error) => return blank.with_error_code(code(error)),
+    };
+    match replicas.list_offset(asked.partition_index, timestamp, epoch_of(asked.current_leader_epoch)).await {
         Ok(found) => {
             let epoch_at = |offset| found.partition.epoch_at(offset).unwrap_or(found.leader_epoch).0;
             blank
@@ -109,19 +108,23 @@ pub fn offset_for_leader_epoch(
 ) -> OffsetForLeaderEpochResponse {
     let follower = request.replica_id.0 >= 0;
     let topics = request.topics.into_iter().map(|topic| {
+        let replicas = match follower {
+            true => Err(ClusterAuthorizationFailed.code()),
+            false => call.replicas(Describe, TopicRef::Name(&topic.topic)).map_err(|error| code(&error)),
+        };
         let partitions = topic.partitions.iter().map(|asked| {
             let blank = EpochEndOffset::default()
                 .with_partition(asked.partition)
                 .with_leader_epoch(-1)
                 .with_end_offset(-1);
-            if follower {
-                return blank.with_error_code(ClusterAuthorizationFailed.code());
-            }
-            let end =
-                call.replica(Describe, TopicRef::Name(&topic.topic), asked.partition).and_then(|partition| {
-                    let epoch = strandline_record::LeaderEpoch(asked.leader_epoch);
-                    partition.end_of_epoch(epoch, epoch_of(asked.current_leader_epoch))
-                });
+            let replicas = match replicas {
+                Ok(replicas) => replicas,
+                Err(code) => return blank.with_error_code(code),
+            };
+            let end = replicas.get(asked.partition).and_then(|partition| {
+                let epoch = strandline_record::LeaderEpoch(asked.leader_epoch);
+                partition.end_of_epoch(epoch, epoch_of(asked.current_leader_epoch))
+            });
             match end {
                 Ok(Some((epoch, end))) => {
                     blank.with_error_code(NONE).with_leader_epoch(epoch.0).with_end_offset(end.0)
@@ -168,21 +171,24 @@ pub async fn delete_records(call: &Call, request: DeleteRecordsRequest) -> Delet
             configs::effective(&topic.configs, configs::CLEANUP_POLICY)
                 .is_some_and(|it| !it.contains("delete"))
         });
-        let refusal = is_kept.then(|| refusal(call, Delete, &topic.name, Some(PolicyViolation)));
+        let replicas = match call.replicas(Delete, TopicRef::Name(&topic.name)) {
+            Ok(_) if is_kept => Err(PolicyViolation.code()),
+            found => found.map_err(|error| code(&error)),
+        };
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for asked in &topic.partitions {
             let result = DeleteRecordsPartitionResult::default()
                 .with_partition_index(asked.partition_index)
                 .with_low_watermark(-1);
-            if let Some(refusal) = refusal {
-                partitions.push(result.with_error_code(refusal));
-                continue;
-            }
-            let deleted =
-                call.delete_records(TopicRef::Name(&topic.name), asked.partition_index, asked.offset);
+            let deleted = async {
+                replicas?
+                    .delete_records(asked.partition_index, asked.offset)
+                    .await
+                    .map_err(|error| code(&error))
+            };
             partitions.push(match deleted.await {
                 Ok(log_start) => result.with_low_watermark(log_start.0).with_error_code(NONE),
-                Err(error) => result.with_error_code(code(&error)),
+                Err(code) => result.with_error_code(code),
             });
         }
         topics.push(DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions));
