@@ -14,7 +14,8 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::Decodable;
+use kafka_protocol::protocol::{Decodable, Request};
+use strandline_kafka::frame;
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 use strandline_node::fuzzing::{SERVED, request_body};
 use strandline_record::{BatchHeader, Compression};
@@ -450,6 +451,20 @@ fn auxiliary_requests_of_kafkas_tools_are_answered() {
     });
 }
 
+/// A copy of the name for each partition would take minutes, and block a thread of the node.
+#[test]
+fn a_long_topic_name_with_many_partitions_is_answered_in_time() {
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        let (name, count) = (topic_name(&"x".repeat(16 << 20)), 100_000);
+        let topic =
+            ListOffsetsTopic::default().with_name(name).with_partitions(vec![Default::default(); count]);
+        let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+        let listed = &wire.ask(7, &request).await.topics[0].partitions;
+        assert_eq!((listed.len(), listed[0].error_code), (count, UnknownTopicOrPartition.code()));
+    });
+}
+
 #[test]
 fn no_transactions_are_listed_and_none_can_be_started() {
     on_one_node(async |node| {
@@ -486,7 +501,33 @@ fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
     });
 }
 
-/// Sends the smallest body of each request. Whatever the handler returns must be encodable in that version.
+/// Decodes the whole response to a request with this key, and returns its correlation id.
+fn decode_response(key: ApiKey, version: i16, response: Bytes) -> i32 {
+    macro_rules! decode_as {
+        ($($request:ident),*) => {
+            match key as i16 {
+                $($request::KEY => frame::decode::<$request>(version, response).unwrap().0,)*
+                _ => panic!("{key:?} is served, and this test does not decode its response"),
+            }
+        };
+    }
+    decode_as! {
+        FetchRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
+        FindCoordinatorRequest, JoinGroupRequest, HeartbeatRequest, LeaveGroupRequest, SyncGroupRequest,
+        DescribeGroupsRequest, ListGroupsRequest, ApiVersionsRequest, CreateTopicsRequest,
+        DeleteTopicsRequest, DeleteRecordsRequest, InitProducerIdRequest, OffsetForLeaderEpochRequest,
+        DescribeAclsRequest, CreateAclsRequest, DeleteAclsRequest, DescribeConfigsRequest,
+        AlterConfigsRequest, DescribeLogDirsRequest, CreatePartitionsRequest, DeleteGroupsRequest,
+        ElectLeadersRequest, IncrementalAlterConfigsRequest, AlterPartitionReassignmentsRequest,
+        ListPartitionReassignmentsRequest, OffsetDeleteRequest, DescribeClientQuotasRequest,
+        AlterClientQuotasRequest, DescribeUserScramCredentialsRequest, AlterUserScramCredentialsRequest,
+        DescribeQuorumRequest, UpdateFeaturesRequest, DescribeClusterRequest, DescribeProducersRequest,
+        UnregisterBrokerRequest, ListTransactionsRequest, ConsumerGroupHeartbeatRequest,
+        ConsumerGroupDescribeRequest, ListConfigResourcesRequest, DescribeTopicPartitionsRequest
+    }
+}
+
+/// Sends the smallest body of each request. Whatever the handler returns must encode and decode in that version.
 #[test]
 fn every_request_is_answered_in_every_version() {
     // The smallest Produce has `acks=0` and gets no response. The SASL requests need a secured node.
@@ -498,7 +539,9 @@ fn every_request_is_answered_in_every_version() {
                 let request = request_frame(served, version, &request_body(served, version, |_| 0));
                 let mut wire = Wire::introduced(node).await;
                 wire.stream.write_all(&request).await.unwrap();
-                assert!(wire.frame().await.is_some(), "no response to {} {version}", served.name);
+                let response =
+                    wire.frame().await.unwrap_or_else(|| panic!("no response to {} {version}", served.name));
+                assert_eq!(decode_response(served.key, version, response), 7);
             }
         }
     });
