@@ -1,9 +1,8 @@
 //! Users and access rules in a backup. The manifest has the rules and the names of the users; the hashes of their
 //! passwords are in a file of their own ([`super::passwords`]).
 
-use super::is_refused;
-use crate::commands::watch::count;
-use crate::exit::{Exit, Failure};
+use super::{count, is_refused};
+use crate::failure::{Cause, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use strandline_client::{AclFilter, AclRule, Admin, Error, StoredUser, SubjectRule, SubjectRuleFilter};
@@ -45,7 +44,7 @@ impl AccessBackup {
 }
 
 fn invalid_rule(error: Error) -> Failure {
-    Failure::new(Exit::Failure, format_args!("the backup has an access rule that is not valid: {error}"))
+    Failure::new(Cause::Other, format_args!("the backup has an access rule that is not valid: {error}"))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,18 +1,18 @@
-//! `strandline cluster backup`.
+//! Takes a backup.
 
 use super::format::{
     BatchWriter, GroupBackup, Manifest, OffsetBackup, PartitionBackup, TopicBackup, create_directory,
     remove_topic,
 };
-use super::{BackupArgs, CONCURRENCY, RETENTION, access, passwords, replicas, schemas, settings, summary};
-use crate::commands::cluster::names;
-use crate::commands::watch::count;
-use crate::exit::{Exit, Failure};
-use crate::output::{Output, human_bytes};
+use super::{
+    CONCURRENCY, Options, Pass, Progress, RETENTION, Report, access, count, passwords, replicas, schemas,
+    settings,
+};
+use crate::directory::Directory;
+use crate::failure::{Cause, Failure};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::Duration;
 use strandline_client::{
     Admin, Client, Error, ErrorCode, ErrorKind, OffsetSpec, TopicDescription, TopicPartition,
@@ -30,19 +30,25 @@ const COUNTS: usize = 5;
 const ELECTION: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// `patience`: how long one operation may take with all its retries.
-pub async fn run(args: &BackupArgs, client: &Client, patience: Duration, out: Output) -> Result<(), Failure> {
+/// Copies the cluster into an empty directory. `patience`: how long one operation may take with all its retries.
+pub async fn create(
+    client: &Client,
+    directory: &dyn Directory,
+    options: &Options,
+    patience: Duration,
+    progress: &dyn Fn(Progress<'_>),
+) -> Result<Report, Failure> {
     let admin = &client.admin();
     let status = admin.cluster_status().await?;
-    create_directory(&args.directory)?;
-    let mut manifest = Manifest::new(jiff::Timestamp::now().as_millisecond(), status.cluster_id);
+    create_directory(directory)?;
+    let mut manifest = Manifest::new(client.now_ms(), status.cluster_id);
     // The order matters: a committed offset that is read now cannot lie beyond the high watermarks that are
     // read later.
     let groups = group_offsets(admin).await?;
     // From a majority: a leader that was replaced without its knowledge has an old high watermark.
-    let topics = match args.topics.is_empty() {
+    let topics = match options.topics.is_empty() {
         true => every_topic(admin).await?,
-        false => args.choose(admin.list_confirmed_topics().await?, |topic| &topic.name, "the cluster")?,
+        false => options.choose(admin.list_confirmed_topics().await?, |topic| &topic.name, "the cluster")?,
     };
     let mut warnings = Vec::new();
     let configs = all_effective_configs(admin, &topics, &mut warnings).await?;
@@ -52,7 +58,7 @@ pub async fn run(args: &BackupArgs, client: &Client, patience: Duration, out: Ou
         replication => replication?,
     };
     let mut users = Vec::new();
-    if args.topics.is_empty() {
+    if options.topics.is_empty() {
         match admin.quotas().await {
             Ok(quotas) => manifest.quotas = quotas.into_iter().map(Into::into).collect(),
             Err(error) if *error.kind() == ErrorKind::Protocol => {
@@ -61,7 +67,7 @@ pub async fn run(args: &BackupArgs, client: &Client, patience: Duration, out: Ou
             Err(error) => return Err(error.into()),
         }
         manifest.access = access::save(admin, &mut warnings).await?;
-        if !manifest.access.users.is_empty() && !args.no_passwords {
+        if !manifest.access.users.is_empty() && !options.no_passwords {
             users = access::save_passwords(admin, &mut warnings).await?;
         }
         manifest.settings = settings::save(admin).await?;
@@ -74,7 +80,7 @@ pub async fn run(args: &BackupArgs, client: &Client, patience: Duration, out: Ou
     let ends: BTreeMap<TopicPartition, Result<i64, Failure>> = stream::iter(all.clone())
         .map(|tp| async move {
             let end = match leaderless.contains(&tp) {
-                true => Err(Failure::new(Exit::Unreachable, "no replica with all records runs")),
+                true => Err(Failure::new(Cause::Unreachable, "no replica with all records runs")),
                 false => end_of(admin, &tp).await,
             };
             (tp, end)
@@ -83,38 +89,37 @@ pub async fn run(args: &BackupArgs, client: &Client, patience: Duration, out: Ou
         .collect()
         .await;
     let ends = &ends;
-    let bar = &out.progress(Some(all.len() as u64));
+    progress(Progress::Began(Pass::Copy, all.len()));
     let copied: BTreeMap<TopicPartition, (PartitionBackup, Duration)> = stream::iter(all)
         .map(|tp| async move {
             let begun = Instant::now();
             let copied = match &ends[&tp] {
-                Ok(end) => copy(admin, &tp, *end, &args.directory, patience).await,
+                Ok(end) => copy(admin, &tp, *end, directory, patience).await,
                 Err(failure) => Err(failure.clone()),
             };
             // One partition that cannot be read must not cost the backup of all others.
             let copied = match copied {
-                Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::NotFound) => {
-                    let empty = BatchWriter::create(&args.directory, &tp.topic, tp.partition as usize)?;
+                Err(failure) if failure.is_unavailable() => {
+                    let empty = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
                     PartitionBackup { missing: Some(failure.message), ..empty.finish(0, 0).await? }
                 }
                 copied => copied?,
             };
-            bar.inc(1);
-            bar.set_message(format!("partitions; the last was {tp}, {}", human_bytes(copied.bytes as f64)));
+            progress(Progress::Partition(Pass::Copy, &tp, copied.bytes));
             Ok::<_, Failure>((tp, (copied, begun.elapsed())))
         })
         .buffer_unordered(CONCURRENCY)
         .try_collect()
         .await?;
-    bar.finish_and_clear();
+    progress(Progress::Ended);
     if let Some(PartitionBackup { missing: Some(why), .. }) = copied.values().map(|(copied, _)| copied).next()
         && copied.values().all(|(copied, _)| copied.missing.is_some())
     {
-        return Err(Failure::new(Exit::Unreachable, format_args!("no partition could be read: {why}")));
+        return Err(Failure::new(Cause::Unreachable, format_args!("no partition could be read: {why}")));
     }
     let replaced = replaced_topics(admin, &topics).await?;
     for (topic, why) in &replaced {
-        remove_topic(&args.directory, topic)?;
+        remove_topic(directory, topic)?;
         warnings.push(format!("topic {topic} is not in the backup, because it was {why} meanwhile"));
     }
 
@@ -157,32 +162,13 @@ pub async fn run(args: &BackupArgs, client: &Client, patience: Duration, out: Ou
     }
     if !users.is_empty() {
         manifest.access.users = users.iter().map(|user| user.name.clone()).collect();
-        manifest.access.passwords_sha256 = Some(passwords::write(&args.directory, &users, &mut warnings)?);
+        manifest.access.passwords_sha256 = Some(passwords::write(directory, &users, &mut warnings)?);
     }
-    if args.topics.is_empty() {
-        manifest.schemas = schemas::save(&client.schemas(), &args.directory, &mut warnings).await?;
+    if options.topics.is_empty() {
+        manifest.schemas = schemas::save(&client.schemas(), directory, &mut warnings).await?;
     }
-    manifest.write(&args.directory)?;
-
-    warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
-    let (document, text) = summary(&manifest, args, &warnings);
-    out.show(&document, || format!("backed up {text}"))?;
-    let missing: Vec<TopicPartition> = manifest.missing().map(|(partition, _)| partition).collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(
-            Exit::Warning,
-            format_args!(
-                "the backup lacks the records of {}, which could not be read: {}",
-                count(missing.len(), "partition"),
-                names(&missing)
-            ),
-        )
-        .hint(
-            "start the nodes that hold them and take another backup; if their data is lost, `strandline topic \
-             elect-leader TOPIC --unclean` shows what can be saved",
-        )),
-    }
+    manifest.write(directory).await?;
+    Ok(Report { manifest, warnings, refused: 0 })
 }
 
 /// Returns the partitions that have no leader and do not elect one.
@@ -215,7 +201,7 @@ async fn every_topic(admin: &Admin) -> Result<Vec<TopicDescription>, Failure> {
         }
     }
     let message = format!("this user may see only {} of {count} topics; nothing was backed up", topics.len());
-    Err(Failure::new(Exit::Refused, message).hint(
+    Err(Failure::new(Cause::Refused, message).hint(
         "name topics with --topic, or allow the user to read all: `strandline acl add --user NAME --topic '*' \
          --allow read`",
     ))
@@ -312,7 +298,7 @@ async fn copy(
     admin: &Admin,
     tp: &TopicPartition,
     mut end: i64,
-    directory: &Path,
+    directory: &dyn Directory,
     patience: Duration,
 ) -> Result<PartitionBackup, Failure> {
     let mut writer = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
@@ -327,7 +313,7 @@ async fn copy(
                 // Retention or DeleteRecords has overtaken the backup, so the records copied so far are gone,
                 // too.
                 ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > next => {
-                    writer.clear()?;
+                    writer = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
                     start = (*log_start_offset).min(end);
                     next = start;
                     continue;
@@ -341,7 +327,7 @@ async fn copy(
             let message = format!(
                 "the leader of {tp} sends no records from offset {next} on, although it had some up to {end}"
             );
-            return Err(Failure::new(Exit::Unreachable, message).hint("take a new backup"));
+            return Err(Failure::new(Cause::Unreachable, message).hint("take a new backup"));
         }
         next = chunk.next;
         end = end.max(next);
@@ -372,7 +358,7 @@ fn select(tp: &TopicPartition, stored: Bytes, next: i64, end: i64) -> Result<Chu
         let next = chunk.next;
         let damaged = |error: BatchError| {
             let message = format!("the batch of {tp} at offset {next} is damaged: {error}");
-            Failure::new(Exit::Failure, message)
+            Failure::new(Cause::Other, message)
         };
         let (header, bytes) = batch.map_err(damaged)?;
         validate_batch(&bytes, BatchLimits::log(usize::MAX)).map_err(damaged)?;

@@ -14,14 +14,14 @@
 use super::access::AccessBackup;
 use super::schemas::SchemasBackup;
 use super::settings::SettingBackup;
-use crate::exit::{Exit, Failure};
+use crate::directory::{Directory, NewFile};
+use crate::failure::{Cause, Failure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufReader, Read, Write};
+use std::path::PathBuf;
 use strandline_client::{Quota, QuotaName, TopicPartition};
 use strandline_record::{BatchHeader, HEADER_BYTES};
 
@@ -152,33 +152,24 @@ impl TopicBackup {
     }
 }
 
-/// Makes the names in a directory durable.
-fn sync_directory(path: &Path) -> Result<(), Failure> {
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
-        .map_err(|error| Failure::file("sync", path, &error))
-}
-
 /// Creates the directory of a new backup. It may exist if it is empty.
-pub fn create_directory(path: &Path) -> Result<(), Failure> {
-    std::fs::create_dir_all(path).map_err(|error| Failure::file("create", path, &error))?;
-    let mut files = std::fs::read_dir(path).map_err(|error| Failure::file("read", path, &error))?;
-    if files.next().is_some() {
-        let message = format!("{} is not empty; nothing was backed up", path.display());
-        return Err(Failure::usage(message).hint("name a new directory for each backup"));
+pub(crate) fn create_directory(directory: &dyn Directory) -> Result<(), Failure> {
+    if !directory.prepare()? {
+        let message = format!("{} is not empty; nothing was backed up", directory.path().display());
+        return Err(Failure::new(Cause::Usage, message).hint("name a new directory for each backup"));
     }
     Ok(())
 }
 
 /// Removes the files of a topic that is not in the backup after all.
-pub fn remove_topic(directory: &Path, topic: &str) -> Result<(), Failure> {
-    let path = directory.join("topics").join(topic);
-    std::fs::remove_dir_all(&path).map_err(|error| Failure::file("remove", &path, &error))
+pub(crate) fn remove_topic(directory: &dyn Directory, topic: &str) -> Result<(), Failure> {
+    let name = format!("topics/{topic}");
+    directory.remove(&name).map_err(|error| directory.failed("remove", &name, &error))
 }
 
-/// Returns the file of a partition.
-fn batches_path(directory: &Path, topic: &str, partition: usize) -> PathBuf {
-    directory.join("topics").join(topic).join(format!("{partition}.batches"))
+/// Returns the name of a partition's file.
+fn batches_name(topic: &str, partition: usize) -> String {
+    format!("topics/{topic}/{partition}.batches")
 }
 
 /// Whether a name from a manifest is that of a topic, and not a path that leads out of the directory.
@@ -214,37 +205,33 @@ impl Manifest {
     }
 
     /// Completes a backup, whose other files are on disk.
-    pub fn write(&self, directory: &Path) -> Result<(), Failure> {
+    pub(crate) async fn write(&self, directory: &dyn Directory) -> Result<(), Failure> {
+        let sync = |name: &str| directory.sync(name).map_err(|error| directory.failed("sync", name, &error));
         for topic in &self.topics {
-            sync_directory(&directory.join("topics").join(&topic.name))?;
+            sync(&format!("topics/{}", topic.name))?;
         }
         if !self.topics.is_empty() {
-            sync_directory(&directory.join("topics"))?;
+            sync("topics")?;
         }
-        let (path, partial) = (directory.join(MANIFEST), directory.join("manifest.partial"));
         let mut text = serde_json::to_vec_pretty(self).expect("our own types serialise");
         text.push(b'\n');
-        File::create_new(&partial)
-            .and_then(|mut file| file.write_all(&text).and_then(|()| file.sync_all()))
-            .and_then(|()| std::fs::rename(&partial, &path))
-            .map_err(|error| Failure::file("write", &path, &error))?;
-        sync_directory(directory)
+        directory.write_atomically(MANIFEST, &text).await
     }
 
     /// Reads the manifest of a complete backup.
-    pub fn read(directory: &Path) -> Result<Manifest, Failure> {
-        let path = directory.join(MANIFEST);
-        let text = std::fs::read(&path).map_err(|error| match error.kind() {
+    pub fn read(directory: &dyn Directory) -> Result<Manifest, Failure> {
+        let path = directory.path().join(MANIFEST);
+        let text = directory.read(MANIFEST).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => {
                 let message =
-                    format!("{} has no {MANIFEST}: it is not a complete backup", directory.display());
-                Failure::new(Exit::Failure, message)
+                    format!("{} has no {MANIFEST}: it is not a complete backup", directory.path().display());
+                Failure::new(Cause::Other, message)
                     .hint("a backup that was interrupted cannot be restored; take a new one")
             }
             _ => Failure::file("read", &path, &error),
         })?;
         let damaged = |error: &dyn std::fmt::Display| {
-            Failure::new(Exit::Failure, format_args!("{} is damaged: {error}", path.display()))
+            Failure::new(Cause::Other, format_args!("{} is damaged: {error}", path.display()))
         };
         let head: Head = serde_json::from_slice(&text).map_err(|error| damaged(&error))?;
         if head.format != FORMAT {
@@ -253,10 +240,10 @@ impl Manifest {
         if head.version > VERSION {
             let message = format!(
                 "the backup {} has format version {}, and this program reads versions up to {VERSION}",
-                directory.display(),
+                directory.path().display(),
                 head.version
             );
-            return Err(Failure::new(Exit::Failure, message).hint("restore it with a newer program"));
+            return Err(Failure::new(Cause::Other, message).hint("restore it with a newer program"));
         }
         let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(&error))?;
         match manifest.topics.iter().find(|topic| !is_topic_name(&topic.name)) {
@@ -267,21 +254,20 @@ impl Manifest {
 }
 
 /// The file of one partition while it is written.
-pub struct BatchWriter {
+pub(crate) struct BatchWriter {
     path: PathBuf,
-    file: File,
+    file: Box<dyn NewFile>,
     digest: Sha256,
     bytes: u64,
     records: u64,
 }
 
 impl BatchWriter {
-    pub fn create(directory: &Path, topic: &str, partition: usize) -> Result<BatchWriter, Failure> {
-        let path = batches_path(directory, topic, partition);
-        let parent = path.parent().expect("it lies in a directory");
-        // A first attempt may have left a part.
-        let file = std::fs::create_dir_all(parent).and_then(|()| File::create(&path));
-        let file = file.map_err(|error| Failure::file("create", &path, &error))?;
+    /// Creates the file, or empties the one of an earlier attempt.
+    pub fn create(directory: &dyn Directory, topic: &str, partition: usize) -> Result<BatchWriter, Failure> {
+        let name = batches_name(topic, partition);
+        let path = directory.path().join(&name);
+        let file = directory.create(&name).map_err(|error| Failure::file("create", &path, &error))?;
         Ok(BatchWriter { path, file, digest: Sha256::new(), bytes: 0, records: 0 })
     }
 
@@ -294,55 +280,46 @@ impl BatchWriter {
         Ok(())
     }
 
-    /// Removes all batches.
-    pub fn clear(&mut self) -> Result<(), Failure> {
-        let cleared = self.file.set_len(0).and_then(|()| self.file.rewind());
-        cleared.map_err(|error| Failure::file("write", &self.path, &error))?;
-        (self.digest, self.bytes, self.records) = (Sha256::new(), 0, 0);
-        Ok(())
-    }
-
     /// Waits until the file is on disk. `start` and `end` are the bounds of the partition's log.
     pub async fn finish(self, start: i64, end: i64) -> Result<PartitionBackup, Failure> {
         let BatchWriter { path, file, digest, bytes, records } = self;
-        // On a thread of its own, because it may take seconds and other partitions are being copied.
-        let synced = tokio::task::spawn_blocking(move || file.sync_all()).await;
-        synced.map_err(io::Error::other).flatten().map_err(|error| Failure::file("sync", &path, &error))?;
+        file.finish().await.map_err(|error| Failure::file("sync", &path, &error))?;
         Ok(PartitionBackup { start, end, records, bytes, sha256: hex(&digest.finalize()), missing: None })
     }
 }
 
-pub fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Reads the batches of one partition.
-pub struct BatchReader {
+pub(crate) struct BatchReader {
     path: PathBuf,
-    file: BufReader<File>,
+    file: BufReader<Box<dyn Read>>,
     /// Bytes that have not been read yet.
     left: u64,
 }
 
 impl BatchReader {
     pub fn open(
-        directory: &Path,
+        directory: &dyn Directory,
         topic: &str,
         partition: usize,
         about: &PartitionBackup,
     ) -> Result<BatchReader, Failure> {
-        let path = batches_path(directory, topic, partition);
-        let file = File::open(&path).map_err(|error| Failure::file("open", &path, &error))?;
+        let name = batches_name(topic, partition);
+        let path = directory.path().join(&name);
+        let file = directory.open(&name).map_err(|error| Failure::file("open", &path, &error))?;
         Ok(BatchReader { path, file: BufReader::with_capacity(BUFFER_BYTES, file), left: about.bytes })
     }
 
     pub fn damaged(&self, why: impl std::fmt::Display) -> Failure {
-        Failure::new(Exit::Failure, format_args!("{} is damaged: {why}", self.path.display()))
+        Failure::new(Cause::Other, format_args!("{} is damaged: {why}", self.path.display()))
             .hint("restore another backup, or leave this topic out with --topic")
     }
 
     /// Compares the whole file with the manifest.
-    pub fn verify(mut self, about: &PartitionBackup) -> Result<(), Failure> {
+    pub async fn verify(mut self, about: &PartitionBackup) -> Result<(), Failure> {
         let mut digest = Sha256::new();
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut bytes = 0;
@@ -352,6 +329,8 @@ impl BatchReader {
                 Ok(read) => {
                     digest.update(&buffer[..read]);
                     bytes += read as u64;
+                    // Lets a signal end the command at once.
+                    tokio::task::yield_now().await;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(Failure::file("read", &self.path, &error)),
@@ -391,6 +370,7 @@ impl BatchReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::MemoryDirectory;
     use strandline_record::{BatchBuilder, Compression, Offset};
 
     fn batch(base: i64, records: i32) -> Bytes {
@@ -413,10 +393,10 @@ mod tests {
         manifest
     }
 
-    async fn backup(directory: &Path) -> PartitionBackup {
+    async fn backup(directory: &dyn Directory) -> PartitionBackup {
         let mut writer = BatchWriter::create(directory, "t", 0).unwrap();
         writer.append(&batch(0, 9), 9).unwrap();
-        writer.clear().unwrap();
+        writer = BatchWriter::create(directory, "t", 0).unwrap();
         writer.append(&batch(10, 2), 2).unwrap();
         writer.append(&batch(15, 1), 1).unwrap();
         writer.finish(10, 20).await.unwrap()
@@ -424,11 +404,11 @@ mod tests {
 
     #[tokio::test]
     async fn batches_are_read_as_they_were_written() {
-        let directory = tempfile::tempdir().unwrap();
-        let about = backup(directory.path()).await;
+        let directory = MemoryDirectory::default();
+        let about = backup(&directory).await;
         assert_eq!((about.start, about.end, about.records), (10, 20, 3));
-        let open = || BatchReader::open(directory.path(), "t", 0, &about).unwrap();
-        open().verify(&about).unwrap();
+        let open = || BatchReader::open(&directory, "t", 0, &about).unwrap();
+        open().verify(&about).await.unwrap();
         let mut reader = open();
         assert_eq!(reader.next_batch().unwrap().unwrap().1, batch(10, 2));
         assert_eq!(reader.next_batch().unwrap().unwrap().0.base_offset(), Offset(15));
@@ -437,45 +417,45 @@ mod tests {
 
     #[tokio::test]
     async fn a_changed_or_shortened_file_is_damaged() {
-        let directory = tempfile::tempdir().unwrap();
-        let about = backup(directory.path()).await;
-        let path = batches_path(directory.path(), "t", 0);
-        let whole = std::fs::read(&path).unwrap();
-        let verify = || BatchReader::open(directory.path(), "t", 0, &about).unwrap().verify(&about);
+        let directory = MemoryDirectory::default();
+        let about = backup(&directory).await;
+        let name = batches_name("t", 0);
+        let whole = directory.get(&name).unwrap();
+        let verify = || BatchReader::open(&directory, "t", 0, &about).unwrap().verify(&about);
         let mut changed = whole.clone();
         changed[70] ^= 1;
-        std::fs::write(&path, changed).unwrap();
-        assert!(verify().unwrap_err().message.contains("SHA-256"));
-        std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
-        assert!(verify().unwrap_err().message.contains("bytes instead of"));
-        let mut reader = BatchReader::open(directory.path(), "t", 0, &about).unwrap();
+        directory.put(&name, changed);
+        assert!(verify().await.unwrap_err().message.contains("SHA-256"));
+        directory.put(&name, &whole[..whole.len() - 1]);
+        assert!(verify().await.unwrap_err().message.contains("bytes instead of"));
+        let mut reader = BatchReader::open(&directory, "t", 0, &about).unwrap();
         reader.next_batch().unwrap();
         assert!(reader.next_batch().unwrap_err().message.contains("is damaged"));
     }
 
-    #[test]
-    fn a_manifest_is_read_as_it_was_written() {
-        let directory = tempfile::tempdir().unwrap();
-        let missing = Manifest::read(directory.path()).unwrap_err();
+    #[tokio::test]
+    async fn a_manifest_is_read_as_it_was_written() {
+        let directory = MemoryDirectory::default();
+        let missing = Manifest::read(&directory).unwrap_err();
         assert!(missing.message.contains("not a complete backup"), "{missing:?}");
-        manifest().write(directory.path()).unwrap();
-        assert_eq!(Manifest::read(directory.path()).unwrap(), manifest());
-        assert!(create_directory(directory.path()).unwrap_err().message.contains("not empty"));
+        manifest().write(&directory).await.unwrap();
+        assert_eq!(Manifest::read(&directory).unwrap(), manifest());
+        assert!(create_directory(&directory).unwrap_err().message.contains("not empty"));
     }
 
     #[test]
     fn a_newer_version_is_refused_before_the_rest_is_read() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = MemoryDirectory::default();
         let text = r#"{"format": "strandline-backup", "version": 2, "topics": "elsewhere"}"#;
-        std::fs::write(directory.path().join(MANIFEST), text).unwrap();
-        let refused = Manifest::read(directory.path()).unwrap_err();
+        directory.put(MANIFEST, text);
+        let refused = Manifest::read(&directory).unwrap_err();
         assert!(refused.message.contains("has format version 2"), "{refused:?}");
         assert!(refused.message.contains("reads versions up to 1"), "{refused:?}");
     }
 
     #[test]
     fn a_topic_name_that_is_a_path_is_refused() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = MemoryDirectory::default();
         let mut manifest = manifest();
         manifest.topics = vec![TopicBackup {
             name: "../t".to_owned(),
@@ -485,8 +465,8 @@ mod tests {
             retention: BTreeMap::new(),
             partitions: Vec::new(),
         }];
-        std::fs::write(directory.path().join(MANIFEST), serde_json::to_vec(&manifest).unwrap()).unwrap();
-        let refused = Manifest::read(directory.path()).unwrap_err();
+        directory.put(MANIFEST, serde_json::to_vec(&manifest).unwrap());
+        let refused = Manifest::read(&directory).unwrap_err();
         assert!(refused.message.contains("not the name of a topic"), "{refused:?}");
     }
 }

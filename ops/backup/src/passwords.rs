@@ -2,20 +2,14 @@
 //! a password, so they have a file of their own, which only its owner can read.
 
 use super::format::hex;
-use crate::exit::{Exit, Failure};
+use crate::directory::Directory;
+use crate::failure::{Cause, Failure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::Path;
 use strandline_client::{StoredCredential, StoredUser};
 
 const FILE: &str = "passwords.json";
-const OWNER_ONLY: u32 = 0o600;
-/// Rights of the group and of others.
-const STRANGERS: u32 = 0o077;
 
 #[derive(Serialize, Deserialize)]
 struct UserBackup {
@@ -65,38 +59,34 @@ fn from_hex(text: &str) -> Option<Bytes> {
 }
 
 /// Writes the file durably, and returns its SHA-256 for the manifest.
-pub fn write(directory: &Path, users: &[StoredUser], warnings: &mut Vec<String>) -> Result<String, Failure> {
-    let path = directory.join(FILE);
+pub fn write(
+    directory: &dyn Directory,
+    users: &[StoredUser],
+    warnings: &mut Vec<String>,
+) -> Result<String, Failure> {
     let users: Vec<UserBackup> = users.iter().map(UserBackup::of).collect();
     let mut text = serde_json::to_vec_pretty(&users).expect("our own types serialise");
     text.push(b'\n');
-    let write = || -> io::Result<u32> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(&path)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        Ok(file.metadata()?.permissions().mode())
-    };
-    let mode = write().map_err(|error| Failure::file("write", &path, &error))?;
-    if mode & STRANGERS != 0 {
+    if !directory.write_secret(FILE, &text).map_err(|error| directory.failed("write", FILE, &error))? {
         warnings.push(format!(
             "others may read the hashes of passwords in {}, because its file system ignores file modes; protect the \
              directory, or use --no-passwords",
-            path.display()
+            directory.path().join(FILE).display()
         ));
     }
     Ok(hex(&Sha256::digest(&text)))
 }
 
 /// Reads the file, which must have the checksum of the manifest.
-pub fn read(directory: &Path, sha256: &str) -> Result<Vec<StoredUser>, Failure> {
-    let path = directory.join(FILE);
-    let users = std::fs::read(&path).map_err(|error| Failure::file("read", &path, &error)).and_then(|text| {
+pub fn read(directory: &dyn Directory, sha256: &str) -> Result<Vec<StoredUser>, Failure> {
+    let path = directory.path().join(FILE);
+    let users = directory.read(FILE).map_err(|error| Failure::file("read", &path, &error)).and_then(|text| {
         // The parser's message could quote a key.
         let users: Option<Vec<UserBackup>> =
             if hex(&Sha256::digest(&text)) == sha256 { serde_json::from_slice(&text).ok() } else { None };
         let users: Option<Vec<StoredUser>> =
             users.and_then(|users| users.into_iter().map(UserBackup::user).collect());
-        users.ok_or_else(|| Failure::new(Exit::Failure, format_args!("{} is damaged", path.display())))
+        users.ok_or_else(|| Failure::new(Cause::Other, format_args!("{} is damaged", path.display())))
     });
     users.map_err(|failure| failure.hint("--no-passwords restores everything else"))
 }
@@ -104,6 +94,7 @@ pub fn read(directory: &Path, sha256: &str) -> Result<Vec<StoredUser>, Failure> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::MemoryDirectory;
 
     #[test]
     fn passwords_are_read_as_they_were_written_unless_the_file_has_changed() {
@@ -115,13 +106,13 @@ mod tests {
             server_key: Bytes::from_static(&[2; 32]),
         };
         let users = [StoredUser { name: "älice".to_owned(), credentials: vec![credential] }];
-        let (directory, mut warnings) = (tempfile::tempdir().unwrap(), Vec::new());
-        let sha256 = write(directory.path(), &users, &mut warnings).unwrap();
-        assert_eq!(read(directory.path(), &sha256).unwrap(), users);
+        let (directory, mut warnings) = (MemoryDirectory::default(), Vec::new());
+        let sha256 = write(&directory, &users, &mut warnings).unwrap();
+        assert_eq!(read(&directory, &sha256).unwrap(), users);
         assert!(warnings.is_empty(), "{warnings:?}");
-        let path = directory.path().join(FILE);
-        std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("4096", "4097")).unwrap();
-        assert!(read(directory.path(), &sha256).unwrap_err().message.contains("is damaged"));
+        let text = String::from_utf8(directory.get(FILE).unwrap()).unwrap();
+        directory.put(FILE, text.replace("4096", "4097"));
+        assert!(read(&directory, &sha256).unwrap_err().message.contains("is damaged"));
         assert_eq!([from_hex("0"), from_hex("0x"), from_hex("0ä0")], [None, None, None]);
     }
 }

@@ -1,15 +1,15 @@
-//! `strandline cluster restore`.
+//! Restores a backup.
 
 use super::format::{BatchReader, GroupBackup, Manifest, PartitionBackup, TopicBackup};
 use super::schemas::CheckedSchemas;
-use super::{BackupArgs, CONCURRENCY, RETENTION, access, passwords, replicas, settings, summary};
-use crate::commands::watch::{Watch, count};
-use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use super::{
+    CONCURRENCY, Options, Pass, Progress, RETENTION, Report, access, count, passwords, replicas, settings,
+};
+use crate::directory::Directory;
+use crate::failure::{Cause, Failure};
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
-use std::path::Path;
 use strandline_client::{
     Admin, Client, Error, ErrorKind, NewTopic, OffsetAndMetadata, OffsetSpec, Restore, TopicDescription,
     TopicPartition,
@@ -24,19 +24,24 @@ const COMMITS_AT_ONCE: usize = 1000;
 /// Keys that a cluster sets on new topics if its nodes have other defaults.
 const SET_BY_CLUSTER: [&str; 2] = ["min.insync.replicas", "flush"];
 
-pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch) -> Result<(), Failure> {
+/// Creates the topics of a backup with their records, and adds everything else that it has to the cluster.
+pub async fn restore(
+    client: &Client,
+    directory: &dyn Directory,
+    options: &Options,
+    progress: &dyn Fn(Progress<'_>),
+) -> Result<Report, Failure> {
     let admin = &client.admin();
-    watch.changes_nothing();
-    let mut manifest = Manifest::read(&args.directory)?;
-    let whole = format!("the backup {}", args.directory.display());
-    manifest.topics = args.choose(manifest.topics, |topic| &topic.name, &whole)?;
-    if !args.topics.is_empty() {
+    let mut manifest = Manifest::read(directory)?;
+    let whole = format!("the backup {}", directory.path().display());
+    manifest.topics = options.choose(manifest.topics, |topic| &topic.name, &whole)?;
+    if !options.topics.is_empty() {
         manifest.quotas.clear();
         manifest.settings.clear();
         manifest.schemas = None;
         manifest.access = Default::default();
     }
-    if args.no_passwords {
+    if options.no_passwords {
         manifest.access.passwords_sha256 = None;
     }
     for group in &mut manifest.groups {
@@ -47,18 +52,18 @@ pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch)
     let rules = manifest.access.checked_rules()?;
     let subject_rules = manifest.access.checked_subject_rules()?;
     let users = match &manifest.access.passwords_sha256 {
-        Some(sha256) => passwords::read(&args.directory, sha256)?,
+        Some(sha256) => passwords::read(directory, sha256)?,
         None => Vec::new(),
     };
-    verify(&manifest, &args.directory, out).await?;
+    verify(&manifest, directory, progress).await?;
     admin.quotas().await.map_err(failed)?;
     must_have_no_members(admin, &manifest.groups).await?;
     let schemas = match &manifest.schemas {
-        Some(saved) => Some(CheckedSchemas::new(saved, client.schemas(), &args.directory).await?),
+        Some(saved) => Some(CheckedSchemas::new(saved, client.schemas(), directory).await?),
         None => None,
     };
     let warn = |warnings: &[String]| {
-        warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
+        warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     };
     let mut warnings = warn_of_missing(&manifest);
     warn(&warnings);
@@ -66,7 +71,7 @@ pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch)
     for topic in &missing {
         admin.create_topic(new_topic(topic).validate_only()).await?;
     }
-    watch.may_change();
+    progress(Progress::Changing);
     for topic in &missing {
         admin.create_topic(new_topic(topic)).await?;
     }
@@ -83,7 +88,7 @@ pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch)
             warn(&differences);
             warnings.extend(differences);
         }
-        fill(admin, &manifest, &args.directory, out).await?;
+        fill(admin, &manifest, directory, progress).await?;
         let mut later = warn_of_fewer_replicas(admin, &manifest.topics).await?;
         later.extend(settings::restore(admin, &manifest.settings).await?);
         later.extend(access::restore_users(admin, &manifest.access.users, &users).await?);
@@ -97,20 +102,7 @@ pub async fn run(args: &BackupArgs, client: &Client, out: Output, watch: &Watch)
     filled.await.map_err(|failure: Failure| {
         failure.context("the restore is incomplete; delete the topics that it created before you repeat it")
     })?;
-
-    let (document, text) = summary(&manifest, args, &warnings);
-    out.show(&document, || format!("restored {text}"))?;
-    if refused == 0 {
-        return Ok(());
-    }
-    let message = format!(
-        "the schemas are incomplete, so some records may not decode: the registry refused {}",
-        count(refused, "change")
-    );
-    Err(Failure::new(Exit::Warning, message).hint(format_args!(
-        "everything else is restored; remove the causes in the warnings, then run `strandline schema import --from {}`",
-        args.directory.display()
-    )))
+    Ok(Report { manifest, warnings, refused })
 }
 
 /// Converts an error of a call that older nodes do not know.
@@ -120,21 +112,21 @@ fn failed(error: Error) -> Failure {
     if old { failure.hint("all nodes must run this release first: upgrade them") } else { failure }
 }
 
-async fn verify(manifest: &Manifest, directory: &Path, out: Output) -> Result<(), Failure> {
+async fn verify(
+    manifest: &Manifest,
+    directory: &dyn Directory,
+    progress: &dyn Fn(Progress<'_>),
+) -> Result<(), Failure> {
     let total = manifest.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    let bar = out.progress(Some(total as u64));
-    bar.set_message("files checked");
+    progress(Progress::Began(Pass::Verify, total));
     for topic in &manifest.topics {
         for (number, partition) in topic.partitions.iter().enumerate() {
-            let (file, about) =
-                (BatchReader::open(directory, &topic.name, number, partition)?, partition.clone());
-            // On a thread of its own, so that a signal ends the command at once.
-            let verified = tokio::task::spawn_blocking(move || file.verify(&about)).await;
-            verified.map_err(|error| Failure::new(Exit::Failure, error))??;
-            bar.inc(1);
+            BatchReader::open(directory, &topic.name, number, partition)?.verify(partition).await?;
+            let tp = TopicPartition::new(topic.name.as_str(), number as i32);
+            progress(Progress::Partition(Pass::Verify, &tp, partition.bytes));
         }
     }
-    bar.finish_and_clear();
+    progress(Progress::Ended);
     Ok(())
 }
 
@@ -148,7 +140,7 @@ async fn must_have_no_members(admin: &Admin, groups: &[GroupBackup]) -> Result<(
         None => Ok(()),
         Some(group) => {
             let message = format!("group {} has members; nothing was restored", group.group);
-            Err(Failure::new(Exit::Refused, message)
+            Err(Failure::new(Cause::Refused, message)
                 .hint("stop the group's consumers until the restore has ended"))
         }
     }
@@ -254,7 +246,7 @@ async fn missing_topics<'a>(
             Some(known) if is_untouched(admin, topic, known).await? => {}
             Some(_) => {
                 let message = format!("topic {} exists; nothing was restored", topic.name);
-                return Err(Failure::new(Exit::Refused, message).hint(format_args!(
+                return Err(Failure::new(Cause::Refused, message).hint(format_args!(
                     "choose other topics with --topic, or delete it: `strandline topic delete {}`",
                     topic.name
                 )));
@@ -292,18 +284,22 @@ async fn is_untouched(admin: &Admin, topic: &TopicBackup, known: &TopicDescripti
 }
 
 /// Restores records, then offsets, then quotas.
-async fn fill(admin: &Admin, manifest: &Manifest, directory: &Path, out: Output) -> Result<(), Failure> {
+async fn fill(
+    admin: &Admin,
+    manifest: &Manifest,
+    directory: &dyn Directory,
+    progress: &dyn Fn(Progress<'_>),
+) -> Result<(), Failure> {
     let restore = admin.begin_restore().await?;
     let all: Vec<(&str, usize, &PartitionBackup)> = manifest
         .topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().enumerate().map(|(n, p)| (topic.name.as_str(), n, p)))
         .collect();
-    let bar = out.progress(Some(all.len() as u64));
-    bar.set_message("partitions restored");
+    progress(Progress::Began(Pass::Restore, all.len()));
     stream::iter(all)
         .map(|(topic, number, partition)| {
-            let (restore, bar) = (&restore, &bar);
+            let restore = &restore;
             async move {
                 let batches = BatchReader::open(directory, topic, number, partition)?;
                 let tp = TopicPartition::new(topic, number as i32);
@@ -311,14 +307,14 @@ async fn fill(admin: &Admin, manifest: &Manifest, directory: &Path, out: Output)
                 if partition.start > 0 {
                     admin.delete_records(&tp, Some(partition.start)).await?;
                 }
-                bar.inc(1);
+                progress(Progress::Partition(Pass::Restore, &tp, partition.bytes));
                 Ok::<_, Failure>(())
             }
         })
         .buffer_unordered(CONCURRENCY)
         .try_collect::<Vec<()>>()
         .await?;
-    bar.finish_and_clear();
+    progress(Progress::Ended);
     for group in &manifest.groups {
         for offsets in group.offsets.chunks(COMMITS_AT_ONCE) {
             let offsets = offsets.iter().map(|committed| {

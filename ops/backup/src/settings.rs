@@ -1,7 +1,7 @@
 //! Settings of running nodes (`strandline cluster settings`) in a backup.
 
 use super::is_refused;
-use crate::exit::Failure;
+use crate::failure::Failure;
 use serde::{Deserialize, Serialize};
 use strandline_client::{Admin, ErrorCode, NodeSetting};
 

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
+use strandline_backup::Cause;
 use strandline_client::schemas::code;
 use strandline_client::{Error, ErrorCode, ErrorKind};
 use strandline_node::RunError;
@@ -196,6 +197,20 @@ impl From<Error> for Failure {
                 None => failure,
             },
         }
+    }
+}
+
+impl From<strandline_backup::Failure> for Failure {
+    fn from(strandline_backup::Failure { cause, message, hint }: strandline_backup::Failure) -> Self {
+        let failure = match cause {
+            Cause::Cluster(error) => Failure::from(*error).with_message(message),
+            Cause::Usage => Failure::usage(message),
+            Cause::NotFound => Failure::new(Exit::NotFound, message),
+            Cause::Unreachable => Failure::new(Exit::Unreachable, message),
+            Cause::Refused => Failure::new(Exit::Refused, message),
+            Cause::Other => Failure::new(Exit::Failure, message),
+        };
+        Failure { hint: hint.or(failure.hint), ..failure }
     }
 }
 

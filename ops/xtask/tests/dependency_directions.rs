@@ -28,10 +28,17 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("node", &["core", "kafka", "metadata", "metrics", "raft", "record", "schema", "storage", "wire"]),
     ("ingest", &["client", "gateway", "metrics"]),
     ("demo", &["client", "gateway"]),
-    ("cli", &["client", "demo", "gateway", "ingest", "kafka", "metrics", "node", "record", "schema"]),
+    ("backup", &["client", "record", "schema"]),
+    (
+        "cli",
+        &["backup", "client", "demo", "gateway", "ingest", "kafka", "metrics", "node", "record", "schema"],
+    ),
     ("bench", &["client", "ingest", "record"]),
     ("walks", &["core", "metadata", "record"]),
-    ("sim", &["client", "gateway", "kafka", "metadata", "node", "raft", "record", "storage", "walks"]),
+    (
+        "sim",
+        &["backup", "client", "gateway", "kafka", "metadata", "node", "raft", "record", "storage", "walks"],
+    ),
     ("model", &[]),
     ("xtask", &[]),
 ];
@@ -75,6 +82,7 @@ const PRODUCT: &[&str] = &[
     "client/kafka/src",
     "ops/metrics/src",
     "ops/demo/src",
+    "ops/backup/src",
 ];
 
 /// Code that touches the outside world → files that may contain it.

@@ -10,7 +10,7 @@
 use super::cluster::{self, PLACEHOLDER};
 use super::scopes;
 use super::snapshot::{Entry, OwnScope, Snapshot, split};
-use crate::exit::{Exit, Failure};
+use crate::failure::{Cause, Failure};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::schemas::{
@@ -106,7 +106,7 @@ impl Importer {
                 }
                 if !self.is_same(theirs, ours).await? {
                     let message = format!("{}: {}; nothing was imported", name(entry), clash(other));
-                    return Err(Failure::new(Exit::Refused, message).hint(
+                    return Err(Failure::new(Cause::Refused, message).hint(
                         "import into a context of its own: `strandline schema import --context .NAME`",
                     ));
                 }
@@ -130,7 +130,7 @@ impl Importer {
         let mode = self.schemas.scope(context).await?.mode_in_force;
         if matches!(mode, Mode::ReadOnly | Mode::ReadOnlyOverride) {
             let message = format!("{} is in the mode {mode}", describe(context));
-            return Err(Failure::new(Exit::Refused, message)
+            return Err(Failure::new(Cause::Refused, message)
                 .hint("set the mode import with `strandline schema mode`"));
         }
         self.schemas.set_mode(context, Mode::Import, true).await?;

@@ -1,13 +1,18 @@
 //! The schema registry in a backup: the file of `strandline schema export`, if there is anything in it.
+//! `strandline schema import` and `export` use the same modules.
+
+pub mod cluster;
+pub mod import;
+pub mod scopes;
+pub mod snapshot;
 
 use super::format::hex;
 use super::is_refused;
-use crate::commands::schema::transfer::cluster;
-use crate::commands::schema::transfer::import::Importer;
-use crate::commands::schema::transfer::snapshot::{FILE, Snapshot};
-use crate::exit::{Exit, Failure};
+use crate::directory::Directory;
+use crate::failure::{Cause, Failure};
+use import::Importer;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use snapshot::{FILE, Snapshot};
 use strandline_client::schemas::{Schemas, code};
 
 /// The manifest's entry for the file.
@@ -19,9 +24,9 @@ pub struct SchemasBackup {
 }
 
 /// Writes the file. Call it after the records are copied, so that it has every schema that they name.
-pub async fn save(
+pub(crate) async fn save(
     schemas: &Schemas,
-    directory: &Path,
+    directory: &dyn Directory,
     warnings: &mut Vec<String>,
 ) -> Result<Option<SchemasBackup>, Failure> {
     let snapshot = match cluster::read(schemas).await {
@@ -42,23 +47,30 @@ pub async fn save(
     if snapshot == Snapshot::default() {
         return Ok(None);
     }
-    Ok(Some(SchemasBackup { versions: snapshot.versions.len(), sha256: hex(&snapshot.write(directory)?) }))
+    Ok(Some(SchemasBackup {
+        versions: snapshot.versions.len(),
+        sha256: hex(&snapshot.write(directory).await?),
+    }))
 }
 
 /// The schemas of a backup, checked and ready to be restored.
-pub struct CheckedSchemas {
+pub(crate) struct CheckedSchemas {
     importer: Importer,
     snapshot: Snapshot,
 }
 
 impl CheckedSchemas {
     /// Reads the file, and makes sure that none of its ids belongs to another schema in the cluster.
-    pub async fn new(saved: &SchemasBackup, schemas: Schemas, directory: &Path) -> Result<Self, Failure> {
+    pub async fn new(
+        saved: &SchemasBackup,
+        schemas: Schemas,
+        directory: &dyn Directory,
+    ) -> Result<Self, Failure> {
         let (snapshot, sha256) = Snapshot::read(directory)?;
         if hex(&sha256) != saved.sha256 {
-            let path = directory.join(FILE);
+            let path = directory.path().join(FILE);
             let message = format!("{} is damaged: its checksum is not that of the manifest", path.display());
-            return Err(Failure::new(Exit::Failure, message));
+            return Err(Failure::new(Cause::Other, message));
         }
         let mut importer = Importer::new(schemas);
         importer.check_ids(&snapshot).await.map_err(|failure| {

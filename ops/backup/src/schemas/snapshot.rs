@@ -1,14 +1,12 @@
 //! The content of a registry, and the file `schemas.json` that holds it. Members have the names of Confluent's HTTP API.
 
 use super::scopes;
-use crate::exit::{Exit, Failure};
+use crate::directory::Directory;
+use crate::failure::{Cause, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Write};
-use std::path::Path;
 use strandline_client::schemas::{GLOBAL_SCOPE, SchemaContent, SchemaReference, Version};
 use strandline_schema::SchemaType;
 use strandline_schema::identity::Identity;
@@ -235,7 +233,7 @@ impl Snapshot {
     }
 
     /// Writes the file durably, and returns its SHA-256.
-    pub fn write(&self, directory: &Path) -> Result<[u8; 32], Failure> {
+    pub async fn write(&self, directory: &dyn Directory) -> Result<[u8; 32], Failure> {
         #[derive(Serialize)]
         struct Document<'a> {
             #[serde(flatten)]
@@ -243,37 +241,24 @@ impl Snapshot {
             #[serde(flatten)]
             snapshot: &'a Snapshot,
         }
-        let (path, partial) = (directory.join(FILE), directory.join("schemas.partial"));
-        if path.exists() {
-            let message = format!("{} exists; nothing was exported", path.display());
-            return Err(Failure::usage(message).hint("name a new directory for each export"));
-        }
         let document =
             Document { head: Head { format: FORMAT.to_owned(), version: VERSION }, snapshot: self };
         let mut text = serde_json::to_vec_pretty(&document).expect("our own types serialise");
         text.push(b'\n');
-        let write = || -> io::Result<()> {
-            std::fs::create_dir_all(directory)?;
-            let mut file = File::create(&partial)?;
-            file.write_all(&text)?;
-            file.sync_all()?;
-            std::fs::rename(&partial, &path)?;
-            File::open(directory)?.sync_all()
-        };
-        write().map_err(|error| Failure::file("write", &path, &error))?;
+        directory.write_atomically(FILE, &text).await?;
         Ok(Sha256::digest(&text).into())
     }
 
     /// Reads the file, and returns its content and its SHA-256.
-    pub fn read(directory: &Path) -> Result<(Snapshot, [u8; 32]), Failure> {
-        let path = directory.join(FILE);
-        let bytes = std::fs::read(&path).map_err(|error| {
+    pub fn read(directory: &dyn Directory) -> Result<(Snapshot, [u8; 32]), Failure> {
+        let path = directory.path().join(FILE);
+        let bytes = directory.read(FILE).map_err(|error| {
             Failure::file("read", &path, &error)
                 .hint("`strandline schema export` writes this file; the URL of a registry begins with http:// or https://")
         })?;
         let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
         let damaged = |error: &dyn std::fmt::Display| {
-            Failure::new(Exit::Failure, format_args!("{} is damaged: {error}", path.display()))
+            Failure::new(Cause::Other, format_args!("{} is damaged: {error}", path.display()))
         };
         let head: Head = serde_json::from_slice(text).map_err(|error| damaged(&error))?;
         if head.format != FORMAT {
@@ -284,7 +269,7 @@ impl Snapshot {
             let message = format!(
                 "{path} has format version {version}, and this program reads versions up to {VERSION}"
             );
-            return Err(Failure::new(Exit::Failure, message).hint("import it with a newer program"));
+            return Err(Failure::new(Cause::Other, message).hint("import it with a newer program"));
         }
         let snapshot = serde_json::from_slice(text).map_err(|error| damaged(&error))?;
         Ok((snapshot, Sha256::digest(&bytes).into()))

@@ -1,29 +1,20 @@
-//! `strandline cluster backup` and `strandline cluster restore`.
-//!
-//! A backup is a directory with a manifest and one file of record batches for each partition ([`mod@format`]).
-//! It is consistent because [`create`] reads in this order: committed offsets, leaders, their high watermarks,
-//! and the records below them. [`restore`] appends the records to new topics at the offsets that they had.
+//! `strandline cluster backup` and `strandline cluster restore`. The crate `strandline-backup` does the work.
 
-mod access;
-pub mod create;
-mod format;
-mod passwords;
-pub mod restore;
-mod schemas;
-mod settings;
+mod directory;
 
+pub use directory::LocalDirectory;
+
+use crate::commands::cluster::names;
+use crate::commands::watch::{Watch, count};
 use crate::exit::{Exit, Failure};
-use crate::output::{grouped, human_bytes};
-use format::Manifest;
+use crate::output::{Output, grouped, human_bytes};
+use indicatif::ProgressBar;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::cell::RefCell;
 use std::path::PathBuf;
-use strandline_client::{Error, ErrorCode, ErrorKind, PartitionDescription};
-
-/// Partitions that are copied at the same time.
-const CONCURRENCY: usize = 4;
-/// Limits after which old records of a topic are deleted.
-const RETENTION: [&str; 2] = ["retention.ms", "retention.bytes"];
+use std::time::Duration;
+use strandline_backup::{Options, Pass, Progress, Report};
+use strandline_client::{Client, TopicPartition};
 
 // Arguments of both commands. Not a doc comment, which would replace their descriptions in `--help`.
 #[derive(Clone, Debug, clap::Args)]
@@ -40,36 +31,87 @@ pub struct BackupArgs {
 }
 
 impl BackupArgs {
-    /// Returns those of `all` that were asked for.
-    fn choose<T>(&self, all: Vec<T>, name: impl Fn(&T) -> &str, whole: &str) -> Result<Vec<T>, Failure> {
-        let known: BTreeSet<&str> = all.iter().map(&name).collect();
-        if let Some(missing) = self.topics.iter().find(|topic| !known.contains(topic.as_str())) {
-            return Err(Failure::new(Exit::NotFound, format_args!("{whole} has no topic {missing}")));
+    fn options(&self) -> Options {
+        Options { topics: self.topics.clone(), no_passwords: self.no_passwords }
+    }
+}
+
+/// `patience`: how long one operation may take with all its retries.
+pub async fn create(
+    args: &BackupArgs,
+    client: &Client,
+    patience: Duration,
+    out: Output,
+) -> Result<(), Failure> {
+    let (directory, options) = (LocalDirectory(&args.directory), args.options());
+    let report =
+        strandline_backup::create(client, &directory, &options, patience, &display(out, || {})).await?;
+    report.warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
+    let (document, text) = summary(&report, args);
+    out.show(&document, || format!("backed up {text}"))?;
+    let missing: Vec<TopicPartition> = report.manifest.missing().map(|(partition, _)| partition).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the backup lacks the records of {}, which could not be read: {}",
+        count(missing.len(), "partition"),
+        names(&missing)
+    );
+    Err(Failure::new(Exit::Warning, message).hint(
+        "start the nodes that hold them and take another backup; if their data is lost, `strandline topic \
+         elect-leader TOPIC --unclean` shows what can be saved",
+    ))
+}
+
+pub async fn restore(args: &BackupArgs, client: &Client, out: Output, watch: &Watch) -> Result<(), Failure> {
+    watch.changes_nothing();
+    let (directory, options) = (LocalDirectory(&args.directory), args.options());
+    let report =
+        strandline_backup::restore(client, &directory, &options, &display(out, || watch.may_change()))
+            .await?;
+    let (document, text) = summary(&report, args);
+    out.show(&document, || format!("restored {text}"))?;
+    if report.refused == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "the schemas are incomplete, so some records may not decode: the registry refused {}",
+        count(report.refused, "change")
+    );
+    Err(Failure::new(Exit::Warning, message).hint(format_args!(
+        "everything else is restored; remove the causes in the warnings, then run `strandline schema import --from {}`",
+        args.directory.display()
+    )))
+}
+
+/// Returns a function that shows progress. It calls `changing` before the first change of the cluster.
+fn display(out: Output, changing: impl Fn()) -> impl Fn(Progress<'_>) {
+    let bar = RefCell::new(ProgressBar::hidden());
+    move |progress| match progress {
+        Progress::Began(pass, partitions) => {
+            let message = match pass {
+                Pass::Copy => "",
+                Pass::Verify => "files checked",
+                Pass::Restore => "partitions restored",
+            };
+            bar.replace(out.progress(Some(partitions as u64)).with_message(message));
         }
-        let wanted = |topic: &T| self.topics.is_empty() || self.topics.iter().any(|t| t == name(topic));
-        Ok(all.into_iter().filter(|topic| wanted(topic)).collect())
+        Progress::Partition(pass, tp, bytes) => {
+            bar.borrow().inc(1);
+            if pass == Pass::Copy {
+                bar.borrow()
+                    .set_message(format!("partitions; the last was {tp}, {}", human_bytes(bytes as f64)));
+            }
+        }
+        Progress::Ended => bar.borrow().finish_and_clear(),
+        Progress::Changing => changing(),
+        Progress::Warning(warning) => out.remark(&format!("warning: {warning}")),
     }
-}
-
-/// Returns the number of replicas of a partition; while it is moved, the number afterwards.
-fn replicas(partition: &PartitionDescription) -> usize {
-    match partition.reassignment.len() {
-        0 => partition.replicas.len(),
-        target => target,
-    }
-}
-
-/// Whether the cluster refuses a request, and would do so again: the user may not make it, the nodes run an older
-/// release, or something in it is not valid here.
-fn is_refused(error: &Error) -> bool {
-    use ErrorCode::{InvalidConfig, InvalidRequest, NodeNotFound, Rejected};
-    matches!(error.kind(), ErrorKind::Protocol | ErrorKind::Authentication)
-        || error.is_access_denied()
-        || matches!(error.code(), Some(Rejected | InvalidRequest | InvalidConfig | NodeNotFound))
 }
 
 /// Summary of a backup or a restore, as JSON and as text.
-fn summary(manifest: &Manifest, args: &BackupArgs, warnings: &[String]) -> (Value, String) {
+fn summary(Report { manifest, warnings, .. }: &Report, args: &BackupArgs) -> (Value, String) {
     let partitions = || manifest.topics.iter().flat_map(|topic| &topic.partitions);
     let records: u64 = partitions().map(|partition| partition.records).sum();
     let bytes: u64 = partitions().map(|partition| partition.bytes).sum();

@@ -121,8 +121,8 @@ async fn execute(
     }
     match command {
         ClusterCommand::Recover(_) => unreachable!("handled above"),
-        ClusterCommand::Backup(args) => backup::create::run(&args, &client, global.timeout, out).await,
-        ClusterCommand::Restore(args) => backup::restore::run(&args, &client, out, watch).await,
+        ClusterCommand::Backup(args) => backup::create(&args, &client, global.timeout, out).await,
+        ClusterCommand::Restore(args) => backup::restore(&args, &client, out, watch).await,
         ClusterCommand::Status(args) => status::run(&args, &admin, out).await,
         ClusterCommand::Doctor(args) => doctor::run(&args, &admin, out).await,
         ClusterCommand::CanStop(args) => can_stop::run(&args, &admin, out).await,

@@ -7,22 +7,8 @@ use crate::output::Output;
 use crate::table::table;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use strandline_backup::schemas::scopes::{KEYS, values};
 use strandline_client::schemas::{Compatibility, GLOBAL_SCOPE, Mode, ScopeSettings};
-
-/// The settings, by their names in the HTTP API and in the SDK.
-pub const KEYS: [(&str, &str); 11] = [
-    ("compatibility", "compatibility"),
-    ("compatibilityPolicy", "compatibility_policy"),
-    ("compatibilityGroup", "compatibility_group"),
-    ("normalize", "normalize"),
-    ("alias", "alias"),
-    ("validateFields", "validate_fields"),
-    ("validateRules", "validate_rules"),
-    ("defaultMetadata", "default_metadata"),
-    ("overrideMetadata", "override_metadata"),
-    ("defaultRuleSet", "default_rule_set"),
-    ("overrideRuleSet", "override_rule_set"),
-];
 
 /// Show or change the settings of a subject or context, such as the compatibility level
 ///
@@ -142,25 +128,6 @@ fn set(settings: &mut ScopeSettings, field: &str, value: &str) -> Result<(), Fai
         _ => unreachable!("{field} is in KEYS"),
     }
     Ok(())
-}
-
-/// Returns the settings that are set, in the order of [`KEYS`].
-pub fn values(settings: &ScopeSettings) -> Vec<(&'static str, Value)> {
-    let object = |json: &Option<String>| json!(json.as_deref().and_then(|json| json.parse::<Value>().ok()));
-    let values = [
-        json!(settings.compatibility.map(|level| level.as_str())),
-        json!(settings.compatibility_policy.map(|policy| policy.as_str())),
-        json!(settings.compatibility_group),
-        json!(settings.normalize),
-        json!(settings.alias),
-        json!(settings.validate_fields),
-        json!(settings.validate_rules),
-        object(&settings.default_metadata),
-        object(&settings.override_metadata),
-        object(&settings.default_rule_set),
-        object(&settings.override_rule_set),
-    ];
-    KEYS.iter().map(|(name, _)| *name).zip(values).filter(|(_, value)| !value.is_null()).collect()
 }
 
 impl ConfigArgs {

@@ -7,27 +7,25 @@
 //!   this cluster ────────────┘ ─▶ a directory, or a backup
 //! ```
 
-pub mod cluster;
 mod http;
-pub mod import;
 mod remote;
-mod scopes;
-pub mod snapshot;
 mod topic;
 
 use crate::cli::Global;
+use crate::commands::backup::LocalDirectory;
 use crate::commands::connect;
 use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use http::LoginArgs;
-use import::{Importer, Report};
 use remote::Remote;
 use serde_json::json;
-use snapshot::Snapshot;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
+use strandline_backup::schemas::cluster;
+use strandline_backup::schemas::import::{Importer, Report};
+use strandline_backup::schemas::snapshot::{FILE, Snapshot};
 use strandline_client::Client;
 use tokio::time::Instant;
 
@@ -120,7 +118,7 @@ impl Source {
         let snapshot = match self {
             Source::Remote(remote) => remote.read().await?,
             Source::Topic(name) => topic::read(client, name, timeout).await?,
-            Source::Directory(directory) => Snapshot::read(directory)?.0,
+            Source::Directory(directory) => Snapshot::read(&LocalDirectory(directory))?.0,
         };
         Ok(match &args.context {
             Some(context) => snapshot.into_context(context),
@@ -134,7 +132,12 @@ pub async fn export(args: &ExportArgs, global: &Global, out: Output) -> Result<(
     let snapshot = cluster::read(&schemas).await?;
     let warning = cluster::warn_of_hidden(&schemas).await?;
     warning.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
-    snapshot.write(&args.directory)?;
+    let path = args.directory.join(FILE);
+    if path.exists() {
+        let message = format!("{} exists; nothing was exported", path.display());
+        return Err(Failure::usage(message).hint("name a new directory for each export"));
+    }
+    snapshot.write(&LocalDirectory(&args.directory)).await?;
     let (directory, versions, subjects) =
         (args.directory.display(), snapshot.versions.len(), snapshot.subjects());
     let document = json!({
@@ -157,7 +160,7 @@ pub async fn import(args: &ImportArgs, global: &Global, out: Output) -> Result<(
                 .run(&mut importer, source, snapshot)
                 .await
         }
-        false => importer.import(&snapshot).await,
+        false => importer.import(&snapshot).await.map_err(Failure::from),
     };
     let report = report.map_err(|failure| failure.context("the import is incomplete; repeat the command"))?;
     show(&report, out)?;
@@ -220,7 +223,7 @@ impl Follower<'_> {
             }
             let round = async {
                 snapshot = source.read(self.client, self.args, self.timeout).await?;
-                importer.copy(&snapshot).await
+                importer.copy(&snapshot).await.map_err(Failure::from)
             };
             match round.await {
                 Ok(mut report) => {
@@ -242,6 +245,6 @@ impl Follower<'_> {
                 self.out.remark(&format!("warning: the last changes may be missing: {}", failure.message))
             }
         }
-        importer.import(&snapshot).await
+        importer.import(&snapshot).await.map_err(Failure::from)
     }
 }

@@ -1,13 +1,13 @@
 //! Reads another registry through Confluent's HTTP API, with only the requests that its other implementations have too.
 
 use super::http::{HttpClient, LoginArgs, escaped};
-use super::scopes;
-use super::snapshot::{Entry, OwnScope, Snapshot, plain, split};
 use crate::exit::{Exit, Failure};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use strandline_backup::schemas::scopes;
+use strandline_backup::schemas::snapshot::{Entry, OwnScope, Snapshot, plain, split};
 use strandline_client::schemas::{Compatibility, GLOBAL_SCOPE};
 
 /// Subjects that are read at the same time.

@@ -2,13 +2,13 @@
 //!
 //! Key and value of a record are JSON. The key's `keytype` says what the value sets; a record without a value removes it.
 
-use super::scopes;
-use super::snapshot::{Entry, Snapshot, plain, split};
 use crate::exit::{Exit, Failure};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strandline_backup::schemas::scopes;
+use strandline_backup::schemas::snapshot::{Entry, Snapshot, plain, split};
 use strandline_client::{AutoOffsetReset, Client, OffsetSpec, TopicPartition};
 use tokio::time::Instant;
 

@@ -1,0 +1,106 @@
+//! Backup and restore of a cluster, for `strandline cluster backup` and `restore`, and for the simulation.
+//!
+//! A backup is a [`Directory`] with a manifest and one file of record batches for each partition ([`mod@format`]).
+//! It is consistent because [`create()`] reads in this order: committed offsets, leaders, their high watermarks,
+//! and the records below them. [`restore()`] appends the records to new topics at the offsets that they had.
+
+mod access;
+mod create;
+mod directory;
+mod failure;
+pub mod format;
+mod passwords;
+mod restore;
+pub mod schemas;
+mod settings;
+
+pub use create::create;
+pub use directory::{Directory, MemoryDirectory, NewFile};
+pub use failure::{Cause, Failure};
+pub use restore::restore;
+
+use format::Manifest;
+use std::collections::BTreeSet;
+use strandline_client::{Error, ErrorCode, ErrorKind, PartitionDescription, TopicPartition};
+
+/// Partitions that are copied at the same time.
+const CONCURRENCY: usize = 4;
+/// Limits after which old records of a topic are deleted.
+const RETENTION: [&str; 2] = ["retention.ms", "retention.bytes"];
+
+/// The parts to back up or restore.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Only these topics and their committed offsets; everything if it is empty.
+    pub topics: Vec<String>,
+    /// Leaves out the hashes of the users' passwords.
+    pub no_passwords: bool,
+}
+
+/// An event during a backup or a restore.
+#[derive(Clone, Copy, Debug)]
+pub enum Progress<'a> {
+    /// A pass over this many partitions begins.
+    Began(Pass, usize),
+    /// The pass has finished a partition, whose file has this many bytes.
+    Partition(Pass, &'a TopicPartition, u64),
+    /// The pass has ended.
+    Ended,
+    /// The restore has checked everything, and changes the cluster from now on.
+    Changing,
+    /// A warning of a restore, which also matters if the restore fails later.
+    Warning(&'a str),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pass {
+    Copy,
+    Verify,
+    Restore,
+}
+
+/// Result of a backup or a restore.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// What was copied. [`Manifest::missing`] lists the partitions without their records.
+    pub manifest: Manifest,
+    pub warnings: Vec<String>,
+    /// Number of changes that the schema registry refused during a restore.
+    pub refused: usize,
+}
+
+impl Options {
+    /// Returns those of `all` that were asked for.
+    fn choose<T>(&self, all: Vec<T>, name: impl Fn(&T) -> &str, whole: &str) -> Result<Vec<T>, Failure> {
+        let known: BTreeSet<&str> = all.iter().map(&name).collect();
+        if let Some(missing) = self.topics.iter().find(|topic| !known.contains(topic.as_str())) {
+            return Err(Failure::new(Cause::NotFound, format_args!("{whole} has no topic {missing}")));
+        }
+        let wanted = |topic: &T| self.topics.is_empty() || self.topics.iter().any(|t| t == name(topic));
+        Ok(all.into_iter().filter(|topic| wanted(topic)).collect())
+    }
+}
+
+/// Returns the number of replicas of a partition; while it is moved, the number afterwards.
+fn replicas(partition: &PartitionDescription) -> usize {
+    match partition.reassignment.len() {
+        0 => partition.replicas.len(),
+        target => target,
+    }
+}
+
+/// Whether the cluster refuses a request, and would do so again: the user may not make it, the nodes run an older
+/// release, or something in it is not valid here.
+fn is_refused(error: &Error) -> bool {
+    use ErrorCode::{InvalidConfig, InvalidRequest, NodeNotFound, Rejected};
+    matches!(error.kind(), ErrorKind::Protocol | ErrorKind::Authentication)
+        || error.is_access_denied()
+        || matches!(error.code(), Some(Rejected | InvalidRequest | InvalidConfig | NodeNotFound))
+}
+
+/// `1 topic`, `1 200 topics`.
+fn count(number: usize, thing: &str) -> String {
+    let digits = number.to_string();
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    format!("{} {thing}{}", groups.join(" "), if number == 1 { "" } else { "s" })
+}
