@@ -278,6 +278,40 @@ fn a_node_names_a_certificate_without_a_user_and_logs_each_kind_of_disconnect() 
 }
 
 #[test]
+fn the_load_generator_uses_a_kafka_listener_with_or_without_tls_and_logs_in_only_with_it() {
+    for listeners in ["grpc", "grpc,kafka"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let kafka = format!("127.0.0.1:{}", free_ports(1));
+        let flags = NodeFlags::new(1, dir.path().join("node"), &[]);
+        let form = format!("1=127.0.0.1:{}", flags.peer);
+        let mut flags =
+            flags.with(&["--form-cluster", &form, "--listen-kafka", &kafka, "--tls-listeners", listeners]);
+        flags.more.extend(certificate_flags(dir.path()));
+        let _node = Node::start(&flags);
+        let cli = Cli::of(&[flags]);
+        let command = |args: &[&str]| {
+            let mut command = cli.command(args);
+            command.env("STRANDLINE_CA_FILE", dir.path().join("ca.pem")).stdin(Stdio::null());
+            command
+        };
+        wait_for("the node", Duration::from_secs(30), || {
+            command(&["topic", "list"]).output().expect("it runs").status.success()
+        });
+        let is_plain = listeners == "grpc";
+        let mut load = command(&["bench", "load", "--via", "kafka", "--brokers", &kafka]);
+        load.args(["--rate", "50", "--duration", "500ms"]);
+        let output = load.output().expect("it runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{listeners}: {said}");
+        assert_eq!(said.contains("in plain text"), is_plain, "{listeners}: {said}");
+
+        // The node does not know this user, so the run succeeds only if no login is sent.
+        let output = load.env("STRANDLINE_USER", "nobody").env("STRANDLINE_PASSWORD", "x").output();
+        assert_eq!(output.expect("it runs").status.success(), is_plain, "{listeners}");
+    }
+}
+
+#[test]
 fn nodes_of_a_running_cluster_change_to_tls_one_by_one_and_back() {
     let dir = tempfile::tempdir().expect("a directory");
     let certificate = certificate_flags(dir.path());

@@ -172,7 +172,7 @@ pub async fn run(args: &LoadArgs, global: &Global, out: Output) -> Result<(), Fa
             measure(args, global, out, slots).await
         }
         Via::Kafka => {
-            let slots = kafka::prepare(args, events, global).await?;
+            let slots = kafka::prepare(args, events, global, out).await?;
             measure(args, global, out, slots).await
         }
     }

@@ -18,6 +18,7 @@ use super::stats::Answer;
 use super::{LoadArgs, topic_args};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
+use crate::output::Output;
 use kafka_protocol::error::ResponseError;
 use requests::{PRODUCE, create_topic, metadata, supported};
 use std::collections::BTreeMap;
@@ -82,10 +83,15 @@ pub struct KafkaSlot {
 ///
 /// # Errors
 /// No node answers, the login is refused, the versions do not match, or the topic cannot be created.
-pub async fn prepare(args: &LoadArgs, events: Events, global: &Global) -> Result<Vec<KafkaSlot>, Failure> {
+pub async fn prepare(
+    args: &LoadArgs,
+    events: Events,
+    global: &Global,
+    out: Output,
+) -> Result<Vec<KafkaSlot>, Failure> {
     let (topic, limit, settings) = (topic_args(args), global.timeout, global.client_settings()?);
     let tls = settings.tls()?.map(|tls| tls.connector(tcp_connector())).transpose()?;
-    let cluster = Arc::new(Cluster {
+    let mut cluster = Cluster {
         bootstrap: args.brokers.clone(),
         topic: topic.topic.clone(),
         layout: RwLock::default(),
@@ -104,10 +110,10 @@ pub async fn prepare(args: &LoadArgs, events: Events, global: &Global) -> Result
         deadline: limit.saturating_mul(2),
         events,
         batch: args.batch,
-    });
+    };
     let refused = |why: String| Failure::new(Exit::Refused, why);
     let prepared = async {
-        let connection = cluster.any().await.map_err(|error| match error {
+        let connection = cluster.first(out).await.map_err(|error| match error {
             RequestError::LoginRefused(_) => refused(error.to_string()),
             _ => Failure::new(
                 Exit::Unreachable,
@@ -132,6 +138,7 @@ pub async fn prepare(args: &LoadArgs, events: Events, global: &Global) -> Result
             format_args!("topic {} has no leaders after {limit:?}", topic.topic),
         ))
     })?;
+    let cluster = Arc::new(cluster);
     Ok((0..args.concurrency).map(|_| KafkaSlot { cluster: cluster.clone(), document: Vec::new() }).collect())
 }
 
@@ -199,6 +206,25 @@ impl Cluster {
             }
         }
         Err(last)
+    }
+
+    /// Opens the first connection. The options for TLS may be meant for gRPC alone, so a listener that answers
+    /// only in plain text is used too. It gets no credentials, because it may be an impostor.
+    async fn first(&mut self, out: Output) -> Result<Arc<Connection>, RequestError> {
+        let why = match self.any().await {
+            Err(RequestError::NotSent(why)) if self.is_encrypted => why,
+            opened => return opened,
+        };
+        (self.connector, self.is_encrypted, self.credentials) = (tcp_connector(), false, None);
+        if let Ok(connection) = self.any().await
+            && connection.negotiate(CLIENT_ID, env!("CARGO_PKG_VERSION"), OPENING).await.is_ok()
+        {
+            out.remark(&format!(
+                "no TLS connection to a Kafka listener ({why}); continuing in plain text, without a login"
+            ));
+            return Ok(connection);
+        }
+        Err(RequestError::NotSent(why))
     }
 
     /// Asks for the layout, unless another slot has done so since this call began.
