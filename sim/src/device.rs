@@ -6,7 +6,7 @@
 use crate::workers::DiskPace;
 use parking_lot::Mutex;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_storage::disk::{
@@ -40,6 +40,8 @@ struct State {
     /// Number of syncs at the last look at the clock. `None`: the clock stands still.
     syncs: Option<u64>,
     clock: Duration,
+    /// Size of the disk, as far as segments of logs count.
+    log_limit: Option<u64>,
 }
 
 impl Device {
@@ -70,6 +72,26 @@ impl Device {
     /// Lets each sync take a round by the disk's clock from now on, so that the node notices a slow disk.
     pub fn time_syncs(&self) {
         self.state.lock().syncs = Some(self.syncs());
+    }
+
+    /// Lets the disk report this size, of which only the segments of logs take up any. The journal and Raft's files
+    /// come and go in steps that are larger than all logs of a run. `None`: no limit.
+    pub fn limit_logs(&self, bytes: Option<u64>) {
+        self.state.lock().log_limit = bytes;
+    }
+
+    /// The segments of all logs, orphaned ones too, with their lengths.
+    pub fn segments(&self) -> Vec<(PathBuf, u64)> {
+        let mut files = self.disk.files();
+        files.retain(|(path, _)| {
+            let is_of_log = path.starts_with("/data/logs") || path.starts_with("/data/orphaned");
+            is_of_log && path.extension().is_some_and(|extension| extension == "log")
+        });
+        files
+    }
+
+    pub fn log_bytes(&self) -> u64 {
+        self.segments().iter().map(|(_, bytes)| bytes).sum()
     }
 
     fn syncs(&self) -> u64 {
@@ -144,7 +166,12 @@ impl Disk for Device {
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        self.disk.space(path)
+        let space = self.disk.space(path)?;
+        let Some(total_bytes) = self.state.lock().log_limit else { return Ok(space) };
+        Ok(DiskSpace {
+            total_bytes,
+            free_bytes: space.free_bytes.min(total_bytes.saturating_sub(self.log_bytes())),
+        })
     }
 
     fn condition(&self) -> Option<DiskCondition> {

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use strandline_metadata::MetadataVersion;
 use strandline_node::env::{Env, Listener};
 use strandline_raft::io::{BoxedIo, Connect};
 use strandline_raft::{MemoryStateStore, StateStore};
@@ -26,6 +27,7 @@ pub struct SimEnv {
     workers: Arc<SimWorkers>,
     clock: WallClock,
     life: Life,
+    release: MetadataVersion,
     seed: Seed,
     trace: Trace,
 }
@@ -54,7 +56,22 @@ impl SimEnv {
         let workers =
             SimWorkers::new(seed.fork("workers").value(), life.clone(), disk, pace, Arc::new(on_fatal));
         let net = Net::new(host.clone(), interface, life.clone(), trace.clone(), connections);
-        SimEnv { host, net, device, workers: Arc::new(workers), clock, life, seed, trace }
+        SimEnv {
+            host,
+            net,
+            device,
+            workers: Arc::new(workers),
+            clock,
+            life,
+            release: MetadataVersion::LATEST,
+            seed,
+            trace,
+        }
+    }
+
+    /// Lets the node stand for a release whose newest metadata version is this.
+    pub fn with_release(self, release: u32) -> SimEnv {
+        SimEnv { release: MetadataVersion(release), ..self }
     }
 }
 
@@ -87,6 +104,10 @@ impl Env for SimEnv {
 
     fn wall_clock_ms(&self) -> i64 {
         self.clock.read_ms(self.trace.now_us())
+    }
+
+    fn metadata_version_max(&self) -> MetadataVersion {
+        self.release
     }
 
     fn fork_seed(&self, stream: &str) -> u64 {

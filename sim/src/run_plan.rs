@@ -39,6 +39,8 @@ pub struct RunPlan {
     /// Clients of the schema registry, with a topic of their own that is not in `topics`.
     pub registry: Option<RegistryPlan>,
     pub pace: Pace,
+    /// Nodes that begin with another release than the newest, each with its newest metadata version.
+    pub releases: BTreeMap<u64, u32>,
     /// Changes that a scenario makes to the drawn plans.
     pub overrides: Overrides,
     seed: Seed,
@@ -146,6 +148,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         access: access::draw(seed.fork("access"), limits.clients),
         registry: registry::draw(seed.fork("registry"), limits.clients),
         pace: Pace::draw(seed.fork("pace")),
+        releases: BTreeMap::new(),
         overrides: Overrides::default(),
         seed,
     }

@@ -6,8 +6,11 @@
 //! clients that the seed drew, and draws its own targets and times.
 
 mod missing_volume;
+mod older_copy;
 mod slow_disks;
+mod small_disks;
 mod unreadable;
+mod version_skew;
 
 use crate::harness::Harness;
 use crate::run_plan::RunPlan;
@@ -42,8 +45,14 @@ impl Condition {
 }
 
 /// All conditions, each with the number of its share.
-pub const ALL: &[(usize, Condition)] =
-    &[(2, unreadable::UNREADABLE), (3, missing_volume::MISSING_VOLUME), (4, slow_disks::SLOW_DISKS)];
+pub const ALL: &[(usize, Condition)] = &[
+    (2, unreadable::UNREADABLE),
+    (3, missing_volume::MISSING_VOLUME),
+    (4, slow_disks::SLOW_DISKS),
+    (9, small_disks::SMALL_DISKS),
+    (10, older_copy::OLDER_COPY),
+    (11, version_skew::VERSION_SKEW),
+];
 
 /// The condition of the exploration with this seed.
 pub fn of(seed: u64) -> Option<&'static Condition> {

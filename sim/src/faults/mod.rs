@@ -77,6 +77,10 @@ kinds! {
     BadSector = "bad sector",
     /// A node starts while a volume of its data directory is not mounted.
     MissingVolume = "missing volume",
+    /// A disk has room for only some of the copies that the cluster wants.
+    SmallDisk = "small disk",
+    /// A machine comes back with an older copy of its data directory.
+    OlderCopy = "older copy",
     /// A wall clock jumps by up to an hour, forward or back.
     ClockJump = "clock jump",
     /// A wall clock runs up to 10 % too fast or too slow.
@@ -89,6 +93,8 @@ kinds! {
     Operation = "operation",
     /// All nodes are stopped cleanly and restarted, one after another.
     RollingRestart = "rolling restart",
+    /// A node is upgraded to another release, or rolled back.
+    OtherRelease = "other release",
     /// A client's process dies and is restarted.
     ClientCrash = "client crash",
     /// A client and the nodes cannot reach each other for a while.
@@ -97,7 +103,13 @@ kinds! {
 
 impl FaultKind {
     /// Kinds that no plan draws. Only [conditions](crate::conditions) bring them about.
-    pub const OF_CONDITIONS: &[FaultKind] = &[FaultKind::BadSector, FaultKind::MissingVolume];
+    pub const OF_CONDITIONS: &[FaultKind] = &[
+        FaultKind::BadSector,
+        FaultKind::MissingVolume,
+        FaultKind::SmallDisk,
+        FaultKind::OlderCopy,
+        FaultKind::OtherRelease,
+    ];
 
     /// Whether the fault destroys durable data.
     pub fn destroys(self) -> bool {
@@ -110,7 +122,17 @@ impl FaultKind {
         use FaultKind::*;
         !matches!(
             self,
-            ReadError | WriteError | FsyncError | BitRot | BadSector | ClockJump | Membership | Operation
+            ReadError
+                | WriteError
+                | FsyncError
+                | BitRot
+                | BadSector
+                | ClockJump
+                | Membership
+                | Operation
+                | SmallDisk
+                | OlderCopy
+                | OtherRelease
         )
     }
 }

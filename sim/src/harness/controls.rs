@@ -10,6 +10,7 @@ use crate::faults::FaultKind;
 use crate::faults::links::{FaultId, Latency};
 use crate::history::Tp;
 use crate::observe::{ImageView, PartitionView, ReplicaView, Role};
+use crate::workload::admin::AdminCommand;
 use crate::world::Failure;
 use std::path::Path;
 use std::sync::Arc;
@@ -224,6 +225,31 @@ impl Harness<'_> {
                 Err(Failure::NotProvoked(format!("{what} did not happen within {at_most:?}")))
             }
         }
+    }
+
+    /// Runs `script` while no planned fault begins. Those that are due meanwhile never happen.
+    pub fn without_faults<T>(
+        &mut self,
+        script: impl FnOnce(&mut Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut schedule = std::mem::take(&mut self.schedule);
+        let result = script(self);
+        schedule.skip_to(self.world.now_us());
+        self.schedule = schedule;
+        result
+    }
+
+    /// Submits a command until it succeeds, which it must within a minute.
+    pub fn carry_out(&mut self, command: AdminCommand) -> Result<(), Failure> {
+        let (mut number, mut refusal) = (self.commands.submit(command.clone()), "no answer".to_owned());
+        self.until(Duration::from_secs(60), &format!("{command:?} did not succeed"), |harness| {
+            match harness.commands.result(number) {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(why)) => (number, refusal) = (harness.commands.submit(command.clone()), why),
+                None => {}
+            }
+            Err(refusal.clone())
+        })
     }
 
     /// Ends all faults, then waits until all replicas are in sync and all clients are served.

@@ -244,6 +244,9 @@ impl Harness<'_> {
         for config in self.plan.node_configs() {
             self.world.add_node(config);
         }
+        for (id, release) in &self.plan.releases {
+            self.world.node(*id).install(*release);
+        }
         let nodes = self.plan.nodes;
         self.until(FORMING, "the cluster did not form", |harness| converged(harness.world.views(), nodes))
     }

@@ -31,6 +31,11 @@ impl Schedule {
         self.waiting.retain(keep);
     }
 
+    /// Drops the faults that were planned for a time before `now_us`.
+    pub(super) fn skip_to(&mut self, now_us: u64) {
+        self.planned.retain(|fault| self.begun_us + fault.at_us >= now_us);
+    }
+
     pub(super) fn inject_due(&mut self, injector: &mut Injector, world: &mut World) {
         let now = world.now_us();
         while self.planned.front().is_some_and(|next| self.begun_us + next.at_us <= now)

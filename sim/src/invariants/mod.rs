@@ -29,6 +29,8 @@ pub mod i20_determinism;
 mod i21_access;
 mod i22_schemas;
 mod i23_schema_ids;
+pub mod i24_space;
+pub mod i25_versions;
 pub mod ledger;
 mod member_epochs;
 mod partition_ledger;
@@ -113,6 +115,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(i21_access::Access::default()),
         Box::new(i22_schemas::Schemas::default()),
         Box::new(i23_schema_ids::SchemaIds::default()),
+        Box::new(i25_versions::Versions::default()),
     ]
 }
 

@@ -96,6 +96,7 @@ impl TestBench {
             replicas: Arc::new([(tp(), replica)].into()),
             rotten: false,
             wipes: 0,
+            release: u32::MAX,
             dying: false,
             open_files: 0,
             logs: Logs::None,

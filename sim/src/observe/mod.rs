@@ -1,6 +1,7 @@
 //! The state of nodes as seen between two steps: the white-box half of what the oracle gets. Plain values, so
 //! that the broker's types stay in this module.
 
+mod features;
 mod registry;
 
 pub use registry::{RegistryView, SchemaView, VersionView};
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use strandline_metadata::configs::{
     CLEANUP_POLICY, DEDUP_KEY, FLUSH, UNCLEAN_LEADER_ELECTION_ENABLE, effective,
 };
-use strandline_metadata::{Image, Partitions, Topic};
+use strandline_metadata::{Image, MetadataVersion, Partitions, Topic};
 use strandline_node::inspect::{Inspect, PartitionOffsets, ReplicaRole};
 use strandline_raft::MembershipVersion;
 use strandline_record::{Offset, PartitionId, TopicPartition};
@@ -34,6 +35,8 @@ pub struct NodeView {
     pub rotten: bool,
     /// Number of times its disk was replaced by an empty one.
     pub wipes: u64,
+    /// Newest metadata version that its process supports.
+    pub release: u32,
     /// Its process reached a crash point in this step. Reads fail from then on, and the conclusions that the
     /// process draws from that never leave the host.
     pub dying: bool,
@@ -148,6 +151,10 @@ pub enum Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ImageView {
     pub index: u64,
+    /// The agreed metadata version.
+    pub version: u32,
+    /// The content that needs the latest metadata version, with that version. `None` in an upgraded cluster.
+    pub newest_feature: Option<(u32, &'static str)>,
     pub brokers: BTreeMap<u64, BrokerView>,
     pub partitions: BTreeMap<Tp, Arc<PartitionView>>,
     pub groups: BTreeMap<Arc<str>, GroupView>,
@@ -267,6 +274,7 @@ impl Observer {
             replicas,
             rotten: disk.counters().flips > 0,
             wipes: disk.counters().wipes,
+            release: MetadataVersion::LATEST.0,
             dying: disk.is_crashed(),
             open_files: disk.open_files(),
             logs: Logs::Live(node.clone(), names.clone()),
@@ -424,6 +432,8 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
     let unclean_topics = image.topics.values().filter(allows).map(|topic| topic.name.clone());
     ImageView {
         index: image.index,
+        version: image.metadata_version.0,
+        newest_feature: features::newest(image),
         brokers: brokers.collect(),
         partitions: partitions.collect(),
         groups: groups.collect(),

@@ -53,6 +53,15 @@ pub enum AdminCommand {
     },
     Rebalance,
     CancelMoves,
+    /// `cluster replace-node` for a node that comes back under its id.
+    ReplaceLostNode {
+        node: u64,
+    },
+    Upgrade,
+    /// Changes settings of all nodes.
+    AlterNodeSettings {
+        set: Vec<(String, String)>,
+    },
 }
 
 /// Queue of commands and their results. Clones share the same queue.
@@ -173,8 +182,12 @@ async fn carry_out(client: &Client, command: &AdminCommand, at: &mut String) -> 
         AdminCommand::Reassign { tp, replicas } => {
             admin.reassign(&TopicPartition::new(tp.topic, tp.partition), replicas).await.map_err(text)
         }
-        AdminCommand::RemoveNode { node } => {
+        AdminCommand::RemoveNode { node } | AdminCommand::ReplaceLostNode { node } => {
             use futures::StreamExt;
+            if matches!(command, AdminCommand::ReplaceLostNode { .. }) {
+                // An earlier attempt may have removed the broker, but not yet the member of Raft.
+                admin.replace_node(node, None, false).await.map(drop).or_else(gone_already)?;
+            }
             let mut progress = match admin.remove_node(node).await {
                 Ok(progress) => progress,
                 Err(error) => return gone_already(error),
@@ -201,6 +214,10 @@ async fn carry_out(client: &Client, command: &AdminCommand, at: &mut String) -> 
             admin.drain(node, leaders_only, false).await.map(drop).map_err(text)
         }
         AdminCommand::Undrain { node } => admin.undrain(node).await.or_else(gone_already),
+        AdminCommand::Upgrade => admin.upgrade().await.map(drop).map_err(text),
+        AdminCommand::AlterNodeSettings { set } => {
+            admin.alter_node_settings(None, set, []).await.map_err(text)
+        }
         AdminCommand::Rebalance => admin.rebalance(false).await.map(drop).map_err(text),
         AdminCommand::CancelMoves => admin.cancel_moves(None).await.map(drop).map_err(text),
     }

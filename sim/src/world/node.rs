@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use strandline_metadata::MetadataVersion;
 use strandline_node::config::{HostPort, NodeConfig};
 use strandline_node::inspect::Inspect;
 use strandline_storage::disk::SimDisk;
@@ -54,6 +55,9 @@ struct Shared {
 #[derive(Debug)]
 struct Current {
     config: NodeConfig,
+    /// Newest metadata version of the installed release, and of the one that the process runs.
+    installed: u32,
+    running: u32,
     /// Number of this start, from 1.
     number: u64,
     life: Life,
@@ -86,6 +90,8 @@ impl NodeHost {
         };
         let current = Current {
             config,
+            installed: MetadataVersion::LATEST.0,
+            running: MetadataVersion::LATEST.0,
             number: 1,
             life: Life::default(),
             state: NodeState::Up,
@@ -135,6 +141,16 @@ impl NodeHost {
         self.shared.current.lock().config.clone()
     }
 
+    /// Newest metadata version of the installed release.
+    pub fn release(&self) -> u32 {
+        self.shared.current.lock().installed
+    }
+
+    /// Installs a release whose newest metadata version is this, for the next start.
+    pub fn install(&self, release: u32) {
+        self.shared.current.lock().installed = release;
+    }
+
     pub(super) fn configure(&mut self, change: impl FnOnce(&mut NodeConfig)) {
         change(&mut self.shared.current.lock().config);
     }
@@ -145,6 +161,7 @@ impl NodeHost {
         let lives = self.lives();
         let mut view = self.observer.look(&inspect, lives, &self.shared.machine.disk);
         view.rotten |= self.shared.machine.device.bad_sectors() != BadSectors::Never;
+        view.release = self.shared.current.lock().running;
         Some(view)
     }
 
@@ -194,6 +211,8 @@ impl Shared {
             current.stop = Some(stop);
             let seed = self.seed.nth(current.number);
             let env = SimEnv::new(&self.machine, current.life.clone(), seed, self.trace.clone());
+            current.running = current.installed;
+            let env = env.with_release(current.running);
             (Arc::new(env), current.config.clone(), current.life.clone(), current.inspect.clone())
         };
         let shutdown = async {

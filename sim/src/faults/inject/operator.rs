@@ -45,6 +45,8 @@ struct Readmission {
     given_up: BTreeSet<String>,
     /// Set if the node is removed while it runs and gets an empty disk afterwards.
     replaced: Option<Replacement>,
+    /// The command is `replace-node`, and the node keeps its configuration.
+    in_place: bool,
 }
 
 #[derive(Debug)]
@@ -58,8 +60,20 @@ struct Replacement {
 impl Operator {
     /// Schedules the return of a node whose disk was wiped.
     pub(super) fn bring_back(&mut self, node: u64) {
-        self.readmission =
-            Some(Readmission { node, command: None, tries: 0, given_up: BTreeSet::new(), replaced: None });
+        self.readmission = Some(Readmission {
+            node,
+            command: None,
+            tries: 0,
+            given_up: BTreeSet::new(),
+            replaced: None,
+            in_place: false,
+        });
+    }
+
+    /// Like [`Operator::bring_back`], with `replace-node`, which needs no spare node.
+    pub(super) fn bring_back_in_place(&mut self, node: u64) {
+        self.bring_back(node);
+        self.readmission.as_mut().expect("it was just put there").in_place = true;
     }
 
     /// Schedules the replacement of a node that may be running: removal, then return with an empty disk.
@@ -141,6 +155,9 @@ impl Injector {
         let Some(back) = &mut self.operator.readmission else { return };
         let node = back.node;
         match back.command {
+            None if back.in_place => {
+                back.command = Some(self.commands.submit_urgent(AdminCommand::ReplaceLostNode { node }));
+            }
             None => back.command = Some(self.commands.submit_urgent(AdminCommand::RemoveNode { node })),
             Some(command) => match self.commands.result(command) {
                 None => {}
@@ -169,7 +186,10 @@ impl Injector {
                         );
                     }
                     let others: Vec<u64> = world.node_ids().into_iter().filter(|id| *id != node).collect();
-                    start_joining(world, node, &others);
+                    match back.in_place {
+                        true => world.start(node),
+                        false => start_joining(world, node, &others),
+                    }
                     for topic in &back.given_up {
                         self.commands.submit_urgent(unclean_elections(topic, false));
                     }

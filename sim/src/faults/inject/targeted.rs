@@ -22,6 +22,11 @@ impl Injector {
         fault
     }
 
+    /// Records a fault that a condition has brought about by itself.
+    pub fn record_condition(&mut self, world: &World, kind: FaultKind, details: &str) {
+        self.record_instant(world, kind, details);
+    }
+
     /// Records a fault that lasts until [`Injector::repair`].
     fn record_lasting(
         &mut self,
@@ -87,6 +92,12 @@ impl Injector {
     pub fn readmit_node(&mut self, id: u64) {
         self.restarts.remove(&id);
         self.operator.bring_back(id);
+    }
+
+    /// Runs `replace-node` for a dead node with an empty disk, then starts it with its configuration as it is.
+    pub fn replace_lost_node(&mut self, id: u64) {
+        self.restarts.remove(&id);
+        self.operator.bring_back_in_place(id);
     }
 
     /// Lets a dead, removed node with an empty disk ask these members to join.

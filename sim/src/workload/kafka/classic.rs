@@ -96,8 +96,11 @@ async fn join(member: &mut Member, topics: &[String]) -> Result<(), String> {
             .with_rebalance_timeout_ms(REBALANCE.as_millis() as i32)
             .with_protocol_type(text(CONSUMER))
             .with_protocols(vec![protocol.with_metadata(subscription(topics))]);
-        let answer =
-            member.coordinator.call(6, &request, JOINING).await.map_err(|error| error.to_string())?;
+        let answer = member
+            .coordinator
+            .call(member.versions.join, &request, JOINING)
+            .await
+            .map_err(|error| error.to_string())?;
         match answer.error_code {
             0 => break answer,
             code if code == MemberIdRequired.code() => member.id = answer.member_id.to_string(),
@@ -122,7 +125,11 @@ async fn join(member: &mut Member, topics: &[String]) -> Result<(), String> {
         .with_protocol_type(Some(text(CONSUMER)))
         .with_protocol_name(Some(text(RANGE)))
         .with_assignments(assignments);
-    let answer = member.coordinator.call(5, &request, JOINING).await.map_err(|error| error.to_string())?;
+    let answer = member
+        .coordinator
+        .call(member.versions.sync, &request, JOINING)
+        .await
+        .map_err(|error| error.to_string())?;
     match answer.error_code {
         0 => {
             let assigned = read_assignment(answer.assignment).ok_or("an unreadable assignment")?;
@@ -143,7 +150,7 @@ async fn heartbeat(member: &Member) -> HeartbeatResult {
         .with_group_id(member.coordinator.group_id())
         .with_generation_id(member.generation)
         .with_member_id(text(&member.id));
-    match member.coordinator.call(4, &request, DEADLINE).await {
+    match member.coordinator.call(member.versions.heartbeat, &request, DEADLINE).await {
         Ok(answer) if answer.error_code == 0 => HeartbeatResult::Member,
         Ok(answer) if answer.error_code == RebalanceInProgress.code() => HeartbeatResult::Rebalance,
         // Only a coordinator can end the membership, and this broker is not it.

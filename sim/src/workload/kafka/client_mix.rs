@@ -2,7 +2,8 @@
 //! so everything else that a seed draws is the same without them.
 
 use super::{
-    INVALID_PRODUCER, KafkaInvalidProducer, KafkaMember, KafkaProducer, KafkaReader, KafkaUser, NAME,
+    ClassicVersions, INVALID_PRODUCER, KafkaInvalidProducer, KafkaMember, KafkaProducer, KafkaReader,
+    KafkaUser, NAME,
 };
 use crate::history::Acks;
 use crate::pace::Pace;
@@ -47,6 +48,8 @@ pub struct KafkaClientMix {
     pub protocol: Protocol,
     /// Node whose rack all readers and members share. `None`: drawn for each.
     pub rack: Option<u64>,
+    /// Producers and members of classic groups draw among old request versions too.
+    pub old_versions: bool,
     seed: Seed,
 }
 
@@ -65,6 +68,7 @@ pub fn draw(seed: Seed, clients: usize) -> Option<KafkaClientMix> {
         invalid_producers: usize::from(seed.fork("liars").rng().random_bool(INVALID_PRODUCER_SHARE)),
         protocol,
         rack: None,
+        old_versions: false,
         seed,
     })
 }
@@ -83,7 +87,16 @@ impl KafkaClientMix {
     /// One client of each kind, and this many producers of invalid batches.
     pub fn with_invalid_producers(invalid_producers: usize, seed: Seed) -> KafkaClientMix {
         let protocol = Protocol::Classic;
-        KafkaClientMix { producers: 1, readers: 1, members: 1, invalid_producers, protocol, rack: None, seed }
+        KafkaClientMix {
+            producers: 1,
+            readers: 1,
+            members: 1,
+            invalid_producers,
+            protocol,
+            rack: None,
+            old_versions: false,
+            seed,
+        }
     }
 
     fn rack(&self, rng: &mut StdRng) -> String {
@@ -103,6 +116,11 @@ impl KafkaClientMix {
         for number in 0..self.producers {
             let mut plan = producer(&mut rng, number, bootstrap, &keep_all);
             plan.pause = pace.pause(plan.pause);
+            if self.old_versions {
+                // Zstandard needs version 7.
+                plan.version =
+                    rng.random_range(if plan.compression == Compression::Zstd { 7 } else { 3 }..=9);
+            }
             users.push((format!("{NAME}producer-{number}"), KafkaUser::Producer(plan)));
         }
         for number in 0..self.readers {
@@ -114,8 +132,14 @@ impl KafkaClientMix {
         }
         let group = self.group();
         for number in 0..self.members {
-            let plan =
+            let mut plan =
                 KafkaMember { rack: self.rack(&mut rng), ..member(&mut rng, group, bootstrap, topics) };
+            if self.old_versions {
+                // Before JoinGroup 4 each repeated request adds a member.
+                let (join, sync, heartbeat) =
+                    (rng.random_range(4..=9), rng.random_range(0..=5), rng.random_range(0..=4));
+                plan.classic_versions = ClassicVersions { join, sync, heartbeat };
+            }
             let user = match self.protocol {
                 Protocol::Classic => KafkaUser::Classic(plan),
                 Protocol::Consumer => KafkaUser::Consumer(plan),
@@ -176,6 +200,7 @@ fn member(rng: &mut StdRng, group: &str, bootstrap: &str, topics: &[TopicPlan]) 
         topics: topics.iter().map(|topic| topic.name.clone()).collect(),
         work: Duration::from_millis(rng.random_range(1..100)),
         fetch_version: fetch_version(rng),
+        classic_versions: ClassicVersions { join: 6, sync: 5, heartbeat: 4 },
         rack: String::new(),
     }
 }

@@ -27,6 +27,7 @@ pub struct Member {
     /// Generation, or member epoch in the consumer protocol.
     pub generation: i32,
     pub owned: BTreeSet<Tp>,
+    pub versions: super::ClassicVersions,
     fetcher: Fetcher,
     /// Owned partitions without a start position yet.
     unplaced: BTreeSet<Tp>,
@@ -50,6 +51,7 @@ impl Member {
             owned: BTreeSet::new(),
             unplaced: BTreeSet::new(),
             processed: BTreeMap::new(),
+            versions: plan.classic_versions,
             work: plan.work,
             late: None,
             world,

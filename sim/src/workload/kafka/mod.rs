@@ -50,8 +50,17 @@ pub struct KafkaMember {
     pub work: Duration,
     /// Version of its fetch requests.
     pub fetch_version: i16,
+    pub classic_versions: ClassicVersions,
     /// Its rack, empty if it has none.
     pub rack: String,
+}
+
+/// Versions of the requests of a member of a classic group.
+#[derive(Clone, Copy, Debug)]
+pub struct ClassicVersions {
+    pub join: i16,
+    pub sync: i16,
+    pub heartbeat: i16,
 }
 
 /// One client and its behaviour.
