@@ -5,12 +5,17 @@
 //! A scenario waits for one exact state in a cluster of its own choice. A condition takes the cluster and the
 //! clients that the seed drew, and draws its own targets and times.
 
+mod common;
+mod deaf_node;
 mod missing_volume;
 mod older_copy;
+mod recovering_connections;
+mod restart_alone;
 mod slow_disks;
 mod small_disks;
 mod unreadable;
 mod version_skew;
+mod wrong_clock;
 
 use crate::harness::Harness;
 use crate::run_plan::RunPlan;
@@ -52,6 +57,10 @@ pub const ALL: &[(usize, Condition)] = &[
     (9, small_disks::SMALL_DISKS),
     (10, older_copy::OLDER_COPY),
     (11, version_skew::VERSION_SKEW),
+    (5, wrong_clock::WRONG_CLOCK_AT_START),
+    (6, deaf_node::DEAF_NODE),
+    (7, restart_alone::RESTART_ALONE),
+    (8, recovering_connections::RECOVERING_CONNECTIONS),
 ];
 
 /// The condition of the exploration with this seed.

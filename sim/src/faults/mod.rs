@@ -49,6 +49,10 @@ kinds! {
     Partition = "partition",
     /// One set of hosts cannot reach another, but hears it.
     OneWayPartition = "one-way partition",
+    /// Nobody can connect to a node, which still opens connections itself.
+    DeafNode = "deaf node",
+    /// Retransmission makes up for losses, so requests arrive after their sender has given up.
+    RecoveringConnections = "recovering connections",
     /// Single messages are lost, each together with its connection.
     Loss = "loss",
     /// Each message of one host is delayed by a random time.
@@ -81,6 +85,8 @@ kinds! {
     SmallDisk = "small disk",
     /// A machine comes back with an older copy of its data directory.
     OlderCopy = "older copy",
+    /// A node starts with a wall clock that is hours to decades wrong.
+    WrongClock = "wrong clock at start",
     /// A wall clock jumps by up to an hour, forward or back.
     ClockJump = "clock jump",
     /// A wall clock runs up to 10 % too fast or too slow.
@@ -95,6 +101,8 @@ kinds! {
     RollingRestart = "rolling restart",
     /// A node is upgraded to another release, or rolled back.
     OtherRelease = "other release",
+    /// A replica restarts while the other replicas of its partition are away.
+    RestartAlone = "restart alone",
     /// A client's process dies and is restarted.
     ClientCrash = "client crash",
     /// A client and the nodes cannot reach each other for a while.
@@ -104,6 +112,10 @@ kinds! {
 impl FaultKind {
     /// Kinds that no plan draws. Only [conditions](crate::conditions) bring them about.
     pub const OF_CONDITIONS: &[FaultKind] = &[
+        FaultKind::DeafNode,
+        FaultKind::RecoveringConnections,
+        FaultKind::WrongClock,
+        FaultKind::RestartAlone,
         FaultKind::BadSector,
         FaultKind::MissingVolume,
         FaultKind::SmallDisk,

@@ -136,6 +136,11 @@ impl Harness<'_> {
         self.injector.rot_places(&self.world, id, path, places);
     }
 
+    /// Records a fault that the caller brings about and ends itself. It counts until [`Harness::repair`].
+    pub fn record_lasting(&mut self, kind: FaultKind, details: &str) -> FaultId {
+        self.injector.record_scripted(&self.world, kind, details)
+    }
+
     pub fn repair(&mut self, fault: FaultId) {
         self.injector.repair(&mut self.world, fault);
     }

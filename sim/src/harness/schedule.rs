@@ -36,6 +36,11 @@ impl Schedule {
         self.planned.retain(|fault| self.begun_us + fault.at_us >= now_us);
     }
 
+    /// Lets the faults that are still to come happen this much later.
+    pub fn postpone(&mut self, by_us: u64) {
+        self.begun_us += by_us;
+    }
+
     pub(super) fn inject_due(&mut self, injector: &mut Injector, world: &mut World) {
         let now = world.now_us();
         while self.planned.front().is_some_and(|next| self.begun_us + next.at_us <= now)

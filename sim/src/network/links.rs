@@ -4,7 +4,7 @@ use super::kernels::{Route, Segment};
 use super::tcp::Tcp;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Time between the late data of a connection and its end, so that the receiver acts on the data.
@@ -19,6 +19,8 @@ pub struct Links {
     pub now_us: u64,
     /// Whether a repeated segment can make up for a lost one. Otherwise a loss silences its direction.
     pub connections_recover: bool,
+    /// Hosts whose losses silence a direction nevertheless.
+    pub final_losses: BTreeSet<usize>,
     /// A fault has flushed since the last step.
     is_flushed: bool,
     rng: StdRng,
@@ -98,6 +100,7 @@ impl Links {
             tcp,
             now_us: 0,
             connections_recover: false,
+            final_losses: BTreeSet::new(),
             is_flushed: false,
             rng,
             links: Vec::new(),
@@ -248,8 +251,9 @@ impl Links {
     }
 
     fn lose(&mut self, segment: &Segment) {
+        let recovers = self.connections_recover && !self.final_losses.contains(&segment.route.from.host);
         if let Some(end) = self.tcp.end(segment.route) {
-            end.flow.is_silent |= segment.length() > 0 && !self.connections_recover;
+            end.flow.is_silent |= segment.length() > 0 && !recovers;
         }
     }
 

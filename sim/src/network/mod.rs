@@ -85,6 +85,11 @@ impl Network {
         self.0.lock().links.connections_recover = true;
     }
 
+    /// Exempts what this host sends from [`Network::let_connections_recover`].
+    pub fn keep_losses_final(&self, host: &str) {
+        self.change(host, host, |links, host, _| links.final_losses.extend([host]));
+    }
+
     /// Loses everything that `from` has in flight to `to`, and everything that it sends there from now on.
     pub fn cut(&self, from: &str, to: &str) {
         self.change(from, to, |links, from, to| links.set_state(from, to, LinkState::Cut));

@@ -2,7 +2,7 @@
 //! oracle's checks. It also fails if its hazard did not happen.
 
 mod access;
-mod common;
+pub(crate) mod common;
 mod disk;
 mod failover;
 mod groups;

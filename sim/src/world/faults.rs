@@ -141,6 +141,11 @@ impl World {
         self.trace.note("run", format_args!("connections recover from losses"));
     }
 
+    /// Exempts what this host sends from [`World::let_connections_recover`].
+    pub fn keep_losses_final(&mut self, host: &str) {
+        self.network.keep_losses_final(host);
+    }
+
     /// Loses everything that `from` sends to `to`, until [`World::reconnect`]. Connections that lose something
     /// stay silent, unless [they recover](World::let_connections_recover).
     pub fn cut(&mut self, from: &str, to: &str) {

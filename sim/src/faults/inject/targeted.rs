@@ -41,6 +41,12 @@ impl Injector {
         fault
     }
 
+    /// Records a lasting fault of which [`Injector::repair`] has nothing to undo.
+    pub fn record_scripted(&mut self, world: &World, kind: FaultKind, details: &str) -> FaultId {
+        let fault = self.begin();
+        self.record_lasting(world, fault, kind, details, Undo::Network)
+    }
+
     /// Kills the process; it stays down.
     pub fn crash(&mut self, world: &mut World, id: u64) {
         world.crash(id);
@@ -119,7 +125,7 @@ impl Injector {
         let fault = self.begin();
         from.iter().for_each(|from| self.links.filter(world, fault, from, to));
         let details = format!("{} -> {to}, own connections", from.join(" "));
-        self.record_lasting(world, fault, FaultKind::OneWayPartition, &details, Undo::Network)
+        self.record_lasting(world, fault, FaultKind::DeafNode, &details, Undo::Network)
     }
 
     pub fn cut_both_ways(&mut self, world: &mut World, side: &[String], rest: &[String]) -> FaultId {

@@ -1,11 +1,12 @@
 // Lanes of the chart: { y, h, draw(svg), tell(ms) }. They are laid out once and drawn again when the view changes.
 
 const FAMILIES = [
-  ["process", ["crash", "power loss", "crash point", "pause", "rolling restart", "other release"]],
-  ["network", ["partition", "one-way partition", "loss", "delay", "slow link", "late connections"]],
+  ["process", ["crash", "power loss", "crash point", "pause", "rolling restart", "restart alone", "other release"]],
+  ["network", ["partition", "one-way partition", "loss", "delay", "slow link", "late connections",
+    "deaf node", "recovering connections"]],
   ["disk", ["slow disk", "slow reads", "read error", "write error", "fsync error", "disk full", "bit rot", "wiped disk",
     "bad sector", "missing volume", "small disk", "older copy"]],
-  ["clock", ["clock jump", "clock drift"]],
+  ["clock", ["clock jump", "clock drift", "wrong clock at start"]],
   ["order", ["membership change under partition", "operation"]],
   ["client", ["client crash", "client cut off"]],
 ];
