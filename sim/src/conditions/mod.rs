@@ -5,6 +5,7 @@
 //! A scenario waits for one exact state in a cluster of its own choice. A condition takes the cluster and the
 //! clients that the seed drew, and draws its own targets and times.
 
+mod backup;
 mod common;
 mod deaf_node;
 mod missing_volume;
@@ -61,6 +62,7 @@ pub const ALL: &[(usize, Condition)] = &[
     (6, deaf_node::DEAF_NODE),
     (7, restart_alone::RESTART_ALONE),
     (8, recovering_connections::RECOVERING_CONNECTIONS),
+    (12, backup::BACKUP),
 ];
 
 /// The condition of the exploration with this seed.

@@ -103,6 +103,10 @@ kinds! {
     OtherRelease = "other release",
     /// A replica restarts while the other replicas of its partition are away.
     RestartAlone = "restart alone",
+    /// A backup ends with success.
+    Backup = "backup",
+    /// A restore into a new cluster ends, in any way.
+    Restore = "restore",
     /// A client's process dies and is restarted.
     ClientCrash = "client crash",
     /// A client and the nodes cannot reach each other for a while.
@@ -121,6 +125,8 @@ impl FaultKind {
         FaultKind::SmallDisk,
         FaultKind::OlderCopy,
         FaultKind::OtherRelease,
+        FaultKind::Backup,
+        FaultKind::Restore,
     ];
 
     /// Whether the fault destroys durable data.
@@ -142,6 +148,8 @@ impl FaultKind {
                 | ClockJump
                 | Membership
                 | Operation
+                | Backup
+                | Restore
                 | SmallDisk
                 | OlderCopy
                 | OtherRelease

@@ -59,6 +59,8 @@ pub struct Harness<'a> {
     pub history: Vec<Event>,
     /// Slowest recovery so far.
     pub recovery: Recovery,
+    /// State that the script of a condition leaves for its check.
+    pub of_condition: Option<Box<dyn std::any::Any>>,
     recovers_within: Duration,
     /// Service that SDK clients received since the cluster last converged.
     serving: Option<Serving>,
@@ -99,6 +101,7 @@ impl Harness<'_> {
             work: WorkCounters::default(),
             history: Vec::new(),
             recovery: Recovery::default(),
+            of_condition: None,
             recovers_within,
             serving: None,
             front_serving: None,

@@ -31,6 +31,7 @@ mod i22_schemas;
 mod i23_schema_ids;
 pub mod i24_space;
 pub mod i25_versions;
+pub mod i28_backup;
 pub mod ledger;
 mod member_epochs;
 mod partition_ledger;

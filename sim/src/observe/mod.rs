@@ -1,9 +1,11 @@
 //! The state of nodes as seen between two steps: the white-box half of what the oracle gets. Plain values, so
 //! that the broker's types stay in this module.
 
+mod facts;
 mod features;
 mod registry;
 
+pub use facts::Facts;
 pub use registry::{RegistryView, SchemaView, VersionView};
 
 use crate::history::Tp;

@@ -260,6 +260,16 @@ impl World {
         Ok(())
     }
 
+    /// Runs the final checks, and ends all checking. The machines can then hold another cluster.
+    ///
+    /// # Errors
+    /// As [`World::finish`].
+    pub fn dismiss_oracle(&mut self) -> Result<(), Failure> {
+        self.finish()?;
+        self.invariants.clear();
+        Ok(())
+    }
+
     pub fn seed(&self) -> Seed {
         self.seed
     }

@@ -7,7 +7,7 @@ const FAMILIES = [
   ["disk", ["slow disk", "slow reads", "read error", "write error", "fsync error", "disk full", "bit rot", "wiped disk",
     "bad sector", "missing volume", "small disk", "older copy"]],
   ["clock", ["clock jump", "clock drift", "wrong clock at start"]],
-  ["order", ["membership change under partition", "operation"]],
+  ["order", ["membership change under partition", "operation", "backup", "restore"]],
   ["client", ["client crash", "client cut off"]],
 ];
 const family = (kind) => (FAMILIES.find(([, kinds]) => kinds.includes(kind)) ?? ["client"])[0];
