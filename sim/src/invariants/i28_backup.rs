@@ -1,1 +1,259 @@
-//! Checks of backups.
+//! I28: a backup that reports success is complete, and a restore that reports success brings all of it back.
+//! Source: "Back up and restore" in operating.md.
+//!
+//! The condition `backup` calls these checks; they are not in [`super::all`].
+//!
+//! * Each backup ends beyond every record that was acknowledged with acks=all before it began, and not before a
+//!   committed offset in it. It starts no later than deletions allow.
+//! * A restored log has the bounds of the backup. Between them it has every record that was acknowledged or that
+//!   the first cluster still has, with the same offset, content and timestamp, and no other.
+//! * A [fact](Facts) that did not change during the backup is restored as it was. A number that changed lies
+//!   between its values.
+//!
+//! Exceptions that correct clusters need:
+//! * A partition that the backup names as missing has no records and no committed offsets.
+//! * An unclean election, in either cluster, voids the promises about the records of its partition.
+//! * Retention may raise a log start in either cluster, and a new leader may have a lower one.
+//! * In a compacted topic, a later record of the same key replaces a record.
+//! * Nodes report the intended replicas without asking a majority, so the number at a node that lags counts too.
+
+use super::{Check, named};
+use crate::history::{Acks, Attempt, Event, EventKind, Outcome, TopicSettings, Tp};
+use crate::observe::{Facts, NodeView};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+named!("I28-backup");
+
+/// Reports a violation that the condition has seen by itself.
+pub fn broken(what: String) -> Check {
+    violated(what)
+}
+
+/// A partition as a client has read it.
+#[derive(Clone, Debug, Default)]
+pub struct Log {
+    pub bounds: Range<i64>,
+    pub records: BTreeMap<i64, StoredRecord>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredRecord {
+    pub attempt: Option<Attempt>,
+    pub checksum: u32,
+    pub timestamp_ms: i64,
+}
+
+/// What the clients of the first cluster were told about one partition.
+#[derive(Debug, Default)]
+pub struct Promises {
+    /// The attempt at each offset, with the time of its first acknowledgement.
+    acknowledged: BTreeMap<i64, (Attempt, u64)>,
+    failed: BTreeSet<Attempt>,
+    keys: BTreeMap<Attempt, u32>,
+    deletable_below: i64,
+}
+
+/// Collects the promises of all partitions.
+pub fn promises(history: &[Event]) -> BTreeMap<Tp, Promises> {
+    let (mut all, mut sent) = (BTreeMap::<Tp, Promises>::new(), BTreeMap::new());
+    for event in history {
+        match &event.kind {
+            EventKind::Send { attempt, tp, acks, key, .. } => {
+                sent.insert(*attempt, (tp, *acks));
+                all.entry(tp.clone()).or_default().keys.extend(key.map(|key| (*attempt, key)));
+            }
+            EventKind::Sent { attempt, outcome, .. } => {
+                let Some(&(tp, acks)) = sent.get(attempt) else { continue };
+                let promises = all.entry(tp.clone()).or_default();
+                if let (Outcome::Acknowledged(Some(offset)), Acks::All) = (outcome, acks) {
+                    promises.acknowledged.entry(*offset).or_insert((*attempt, event.at_us));
+                } else if matches!(outcome, Outcome::Failed(_)) {
+                    promises.failed.insert(*attempt);
+                }
+            }
+            EventKind::DeleteRecords { tp, before, .. } => {
+                let below = &mut all.entry(tp.clone()).or_default().deletable_below;
+                *below = (*below).max(if *before < 0 { i64::MAX } else { *before });
+            }
+            _ => {}
+        }
+    }
+    all
+}
+
+/// A partition of the first cluster at the end of the run.
+#[derive(Debug)]
+pub struct Original {
+    pub tp: Tp,
+    pub settings: TopicSettings,
+    pub promises: Promises,
+    pub log: Log,
+}
+
+impl Original {
+    /// Checks the bounds that a backup reports. `committed`: the largest offset of a group in that backup.
+    pub fn check_backup(&self, begun_us: u64, bounds: &Range<i64>, committed: i64) -> Check {
+        let has = format!("the backup that began at {begun_us} µs has the offsets {bounds:?} of {}", self.tp);
+        let mut beyond = self.promises.acknowledged.range(bounds.end..);
+        if let Some((offset, (attempt, at_us))) = beyond.find(|(_, (_, at_us))| *at_us < begun_us) {
+            return violated(format!(
+                "{has}, but {attempt:?} was acknowledged at offset {offset} at {at_us} µs"
+            ));
+        }
+        if bounds.end > self.log.bounds.end {
+            return violated(format!("{has}, but the partition ends at {}", self.log.bounds.end));
+        }
+        if committed > bounds.end {
+            return violated(format!("{has}, and the committed offset {committed}"));
+        }
+        let deletable = self.promises.deletable_below;
+        if bounds.start > deletable && self.settings.retention_bytes.is_none() {
+            return violated(format!("{has}, but only those below {deletable} were deleted"));
+        }
+        Ok(())
+    }
+
+    /// Compares the records of the restored log from `start` on.
+    pub fn check_records(&self, start: i64, restored: &Log) -> Check {
+        let Original { tp, settings, promises, log } = self;
+        let key_of = |attempt: Option<Attempt>| promises.keys.get(&attempt?);
+        let mut last_of_key = BTreeMap::new();
+        for (offset, record) in &restored.records {
+            let original = log.records.get(offset);
+            let may_be_gone = *offset < log.bounds.start || settings.compacted;
+            // With `dedup.key`, an attempt is repeated after it has failed.
+            let has_failed =
+                !settings.keyed && record.attempt.is_some_and(|one| promises.failed.contains(&one));
+            if has_failed || original.map_or(!may_be_gone, |original| original != record) {
+                return violated(format!(
+                    "{tp} offset {offset} was restored as {record:?}, and was {original:?}"
+                ));
+            }
+            last_of_key.extend(key_of(record.attempt).map(|key| (key, *offset)));
+        }
+        let range = start.max(restored.bounds.start)..restored.bounds.end;
+        let acknowledged =
+            promises.acknowledged.iter().map(|(offset, (attempt, _))| (offset, Some(*attempt)));
+        let kept = log.records.iter().map(|(offset, record)| (offset, record.attempt));
+        for (offset, attempt) in acknowledged.chain(kept).filter(|(offset, _)| range.contains(offset)) {
+            let is_replaced = || key_of(attempt).and_then(|key| last_of_key.get(key)) > Some(offset);
+            let found = restored.records.get(offset);
+            if found.map_or_else(|| !is_replaced(), |found| found.attempt != attempt) {
+                return violated(format!(
+                    "{tp} offset {offset} held {attempt:?}, and was restored as {found:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The metadata of the first cluster from the start of a backup on.
+#[derive(Clone, Debug, Default)]
+pub struct States {
+    newest_index: u64,
+    /// Each state that was the newest.
+    newest: Vec<Facts>,
+    lagging: Vec<Facts>,
+    seen: BTreeSet<u64>,
+}
+
+impl States {
+    pub fn see(&mut self, views: &BTreeMap<u64, NodeView>) {
+        for view in views.values().filter(|view| self.seen.insert(view.image.index)) {
+            if view.image.index > self.newest_index {
+                self.newest_index = view.image.index;
+                self.newest.push(view.facts());
+            } else {
+                self.lagging.push(view.facts());
+            }
+        }
+    }
+
+    /// Forgets all but the newest state.
+    pub fn restart(&mut self) {
+        let newest = Vec::from_iter(self.newest.pop());
+        *self = States { newest_index: self.newest_index, newest, ..States::default() };
+    }
+
+    /// Compares the facts of the restored cluster, except those whose description begins with one of `excused`.
+    pub fn check(&self, restored: &Facts, excused: &[String]) -> Check {
+        let names: BTreeSet<&String> = self.newest.iter().chain([restored]).flat_map(Facts::keys).collect();
+        for name in names.into_iter().filter(|name| !excused.iter().any(|one| name.starts_with(one))) {
+            let may_lag = name.starts_with("replicas ");
+            let states = self.newest.iter().chain(self.lagging.iter().filter(|_| may_lag));
+            let values: BTreeSet<Option<&String>> = states.map(|state| state.get(name)).collect();
+            // A value may have come and gone within one step.
+            let number = |value: Option<&String>| value.and_then(|value| value.parse::<i64>().ok());
+            let (numbers, found) = (values.iter().map(|value| number(*value)), restored.get(name));
+            let is_between = (numbers.clone().min()..=numbers.max()).contains(&Some(number(found)));
+            if !values.contains(&found) && (values.len() == 1 || !is_between) {
+                return violated(format!(
+                    "{name}: restored as {found:?}, but during the backup it was {values:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A log with attempt N at each offset N.
+    fn log(bounds: Range<i64>, offsets: &[i64]) -> Log {
+        let record =
+            |at: i64| StoredRecord { attempt: Some(Attempt(at as u64)), checksum: 0, timestamp_ms: 0 };
+        Log { bounds, records: offsets.iter().map(|at| (*at, record(*at))).collect() }
+    }
+
+    /// Offset N was acknowledged at N µs, and offset 0 was deleted later.
+    fn original() -> Original {
+        let acknowledged = (0..3).map(|at| (at as i64, (Attempt(at), at))).collect();
+        let promises = Promises { acknowledged, deletable_below: 1, ..Promises::default() };
+        Original {
+            tp: Tp::new("t", 0),
+            settings: TopicSettings::durable(1, 3),
+            promises,
+            log: log(1..4, &[1, 2]),
+        }
+    }
+
+    #[test]
+    fn a_backup_covers_what_was_acknowledged_before_it_began() {
+        let original = original();
+        original.check_backup(2, &(1..2), 2).unwrap();
+        for (begun_us, bounds, committed) in [(3, 1..2, 0), (2, 1..5, 0), (2, 1..2, 3), (2, 2..2, 0)] {
+            original.check_backup(begun_us, &bounds, committed).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn a_restored_log_has_the_same_records_and_no_others() {
+        let mut original = original();
+        original.check_records(0, &log(0..3, &[0, 1, 2])).unwrap();
+        original.check_records(0, &log(0..3, &[1, 2])).unwrap_err();
+        original.check_records(0, &log(0..4, &[0, 1, 2, 3])).unwrap_err();
+        let mut changed = log(1..3, &[1, 2]);
+        changed.records.get_mut(&2).unwrap().timestamp_ms = 1;
+        original.check_records(1, &changed).unwrap_err();
+        original.promises.keys = [(Attempt(0), 7), (Attempt(2), 7)].into();
+        original.check_records(0, &log(0..3, &[1, 2])).unwrap();
+        original.check_records(0, &log(0..3, &[0, 1])).unwrap_err();
+    }
+
+    #[test]
+    fn a_fact_is_restored_as_it_was_during_the_backup() {
+        let facts = |flush: &str, offset: &str| {
+            Facts::from([("flush".to_owned(), flush.to_owned()), ("offset".to_owned(), offset.to_owned())])
+        };
+        let states = States { newest: vec![facts("ack", "5"), facts("ack", "9")], ..States::default() };
+        states.check(&facts("ack", "7"), &[]).unwrap();
+        states.check(&facts("ack", "4"), &["offset".to_owned()]).unwrap();
+        for wrong in [facts("ack", "4"), facts("ack", "10"), facts("os", "5"), Facts::new()] {
+            states.check(&wrong, &[]).unwrap_err();
+        }
+    }
+}

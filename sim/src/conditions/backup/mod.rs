@@ -1,5 +1,350 @@
-//! Backup and restore.
+//! An operator takes backups while the usual faults happen, and interrupts some. After the run's own checks all
+//! disks are lost, and one of the backups is restored into a new cluster on the same machines: with faults, with
+//! nodes that are down or join later, interrupted and repeated. I28 compares the two clusters.
+
+mod shell;
 
 use super::Condition;
+use crate::faults::FaultKind;
+use crate::faults::plan::{self, Scope};
+use crate::harness::Harness;
+use crate::harness::schedule::Schedule;
+use crate::history::Tp;
+use crate::invariants::i19_liveness::{converged, identical, restored};
+use crate::invariants::i28_backup::{Log, Original, States, broken, promises};
+use crate::run_plan::RunPlan;
+use crate::seeds::Seed;
+use crate::workload::access;
+use crate::world::Failure;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use shell::{Shell, Terms};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+use strandline_backup::format::Manifest;
+use strandline_backup::{Cause, MemoryDirectory, Options, Progress};
+use strandline_client::{Client, Error, ErrorKind, Quota, QuotaName};
 
-pub const BACKUP: Condition = Condition { name: "backup", ..Condition::NONE };
+pub const BACKUP: Condition = Condition {
+    name: "backup",
+    about: "backups during the faults, and a restore into a new cluster with everything compared",
+    setup,
+    script,
+    check,
+};
+
+/// Time limit for the new cluster to form, and to recover.
+const SETTLING: Duration = Duration::from_secs(90);
+/// Attempts of a command without faults. The first may still meet connections that a fault has silenced.
+const CALM_TRIES: usize = 3;
+
+/// A backup that reported success.
+struct Backup {
+    begun_us: u64,
+    directory: MemoryDirectory,
+    manifest: Manifest,
+    states: States,
+}
+
+impl Backup {
+    /// The offsets of a partition, unless the backup names it as missing.
+    fn bounds(&self, tp: &Tp) -> Option<Range<i64>> {
+        let topic = self.manifest.topics.iter().find(|topic| *topic.name == *tp.topic);
+        match topic.and_then(|topic| topic.partitions.get(tp.partition as usize)) {
+            Some(partition) => partition.missing.is_none().then_some(partition.start..partition.end),
+            None => Some(0..0),
+        }
+    }
+
+    /// The largest offset that a group has committed for a partition.
+    fn committed(&self, tp: &Tp) -> i64 {
+        let offsets = self.manifest.groups.iter().flat_map(|group| &group.offsets);
+        let offsets = offsets.filter(|one| *one.topic == *tp.topic && one.partition == tp.partition);
+        offsets.map(|one| one.offset).max().unwrap_or(0)
+    }
+}
+
+fn setup(plan: &mut RunPlan, seed: Seed) {
+    if seed.fork("setup").rng().random_bool(0.5) {
+        let topic = &mut plan.topics[0];
+        topic.configs.push(("min.insync.replicas".to_owned(), topic.settings.min_insync.to_string()));
+    }
+}
+
+fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
+    let mut rng = seed.fork("script").rng();
+    let shell = Shell::open(harness, "backup");
+    let (mut backups, mut states) = (Vec::new(), States::default());
+    let until_us = harness.world.now_us() + rng.random_range(15_000_000..50_000_000);
+    states.see(harness.world.views());
+    while harness.world.now_us() < until_us {
+        if rng.random_bool(0.3) {
+            let (terms, number) = (Terms::draw(&mut rng), rng.random_range(1..100));
+            let command = async move |client| change_limits(client, number).await;
+            shell.run(harness, terms, |harness| states.see(harness.world.views()), command)?;
+        }
+        harness.wait(Duration::from_millis(rng.random_range(0..8_000)), |harness| {
+            states.see(harness.world.views());
+            false
+        })?;
+        backups.extend(back_up(harness, &shell, Terms::draw(&mut rng), &mut states)?);
+    }
+    harness.of_condition = Some(Box::new(backups));
+    Ok(())
+}
+
+/// Gives the cluster a quota and a setting, which slow nobody down.
+async fn change_limits(client: Client, number: u64) -> Result<(), Error> {
+    let client_id = Some(QuotaName::Named(format!("importer-{}", number % 3)));
+    let limits = [("producer_byte_rate".to_owned(), number << 20)].into();
+    client.admin().set_quota(&Quota { user: None, client_id, limits }).await?;
+    let setting = ("replica.copy.bytes.per.second".to_owned(), format!("{number}MiB"));
+    client.admin().alter_node_settings(None, [setting], []).await
+}
+
+/// Takes a backup, and returns it if it reports success.
+fn back_up(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    terms: Terms,
+    states: &mut States,
+) -> Result<Option<Backup>, Failure> {
+    let (begun_us, directory) = (harness.world.now_us(), MemoryDirectory::default());
+    let files = directory.clone();
+    let command = async move |client: Client| {
+        let is_copying = Cell::new(false);
+        let progress = |progress: Progress<'_>| is_copying.set(!matches!(progress, Progress::Ended));
+        let result =
+            strandline_backup::create(&client, &files, &Options::default(), terms.patience, &progress).await;
+        result.map_err(|failure| (failure, is_copying.get()))
+    };
+    states.restart();
+    harness.world.trace().note("backup", format_args!("a backup begins: {terms:?}"));
+    let why = match shell.run(harness, terms, |harness| states.see(harness.world.views()), command)? {
+        Some(Ok(report)) => {
+            let details =
+                format!("{} partitions missing, {:?}", report.manifest.missing().count(), report.warnings);
+            harness.injector.record_condition(&harness.world, FaultKind::Backup, &details);
+            return Ok(Some(Backup {
+                begun_us,
+                directory,
+                manifest: report.manifest,
+                states: states.clone(),
+            }));
+        }
+        Some(Err((failure, was_copying))) => {
+            let is_unreachable = match &failure.cause {
+                Cause::Cluster(error) => matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Connection),
+                cause => matches!(cause, Cause::Unreachable),
+            };
+            if was_copying && is_unreachable {
+                broken(format!("one partition cost the whole backup: {}", failure.message))
+                    .map_err(Failure::Safety)?;
+            }
+            failure.message
+        }
+        None => "interrupted".to_owned(),
+    };
+    harness.world.trace().note("backup", format_args!("no backup: {why}"));
+    if Manifest::read(&directory).is_ok() {
+        broken(format!("a backup that failed looks complete: {why}")).map_err(Failure::Safety)?;
+    }
+    Ok(None)
+}
+
+fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
+    let mut rng = seed.fork("check").rng();
+    let backups = harness.of_condition.take().and_then(|kept| kept.downcast::<Vec<Backup>>().ok());
+    let mut backups = *backups.expect("the script has left them");
+    let shell = Shell::open(harness, "restore");
+    if backups.is_empty() {
+        let mut states = States::default();
+        states.see(harness.world.views());
+        backups.push(calmly(harness, "no backup succeeds", |harness| {
+            Ok(back_up(harness, &shell, Terms::CALM, &mut states)?.ok_or_else(String::new))
+        })?);
+    }
+    let originals = originals(harness, &shell)?;
+    for (backup, original) in backups.iter().flat_map(|one| originals.iter().map(move |other| (one, other))) {
+        if let Some(bounds) = backup.bounds(&original.tp) {
+            original
+                .check_backup(backup.begun_us, &bounds, backup.committed(&original.tp))
+                .map_err(Failure::Safety)?;
+        }
+    }
+    let backup = backups.swap_remove(rng.random_range(0..backups.len()));
+    harness.world.trace().note("restore", format_args!("the backup of {} µs is restored", backup.begun_us));
+    harness.world.dismiss_oracle()?;
+    form_new_cluster(harness, &mut rng)?;
+    restore(harness, &shell, &backup, seed, &mut rng)?;
+    compare(harness, &shell, &backup, &originals)
+}
+
+/// Repeats an attempt in a cluster without faults, where it must succeed.
+fn calmly<T>(
+    harness: &mut Harness<'_>,
+    what: &str,
+    mut attempt: impl FnMut(&mut Harness<'_>) -> Result<Result<T, String>, Failure>,
+) -> Result<T, Failure> {
+    let mut reasons = Vec::new();
+    loop {
+        match attempt(harness)? {
+            Ok(result) => return Ok(result),
+            Err(why) => reasons.push(why),
+        }
+        if reasons.len() == CALM_TRIES {
+            harness.describe();
+            broken(format!("{what} in a cluster without faults: {reasons:?}")).map_err(Failure::Liveness)?;
+        }
+        harness.run_for(Duration::from_secs(2))?;
+    }
+}
+
+/// Runs a command that ends with an error of the SDK.
+fn run_calm<T: 'static>(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    command: impl AsyncFnOnce(Client) -> Result<T, Error> + 'static,
+) -> Result<Result<T, String>, Failure> {
+    let result = shell.run(harness, Terms::CALM, |_| {}, command)?;
+    Ok(result
+        .map_or_else(|| Err("it does not end".to_owned()), |ended| ended.map_err(|error| error.to_string())))
+}
+
+fn read_logs(harness: &mut Harness<'_>, shell: &Shell) -> Result<BTreeMap<Tp, Log>, Failure> {
+    calmly(harness, "the logs cannot be read", |harness| run_calm(harness, shell, shell::read_logs))
+}
+
+/// The partitions of the first cluster that have had no unclean election.
+fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, Failure> {
+    let logs = read_logs(harness, shell)?;
+    let (mut promises, topics) = (promises(&harness.history), harness.plan.all_topics());
+    let original = |(tp, log): (Tp, Log)| {
+        let settings = topics.iter().find(|topic| *topic.name == *tp.topic)?.settings;
+        let is_clean = harness.partition(&tp).unclean_epoch == 0;
+        is_clean.then(|| Original { settings, promises: promises.remove(&tp).unwrap_or_default(), log, tp })
+    };
+    Ok(logs.into_iter().filter_map(original).collect())
+}
+
+/// Replaces all disks. Some nodes of the new cluster may be down until the next [`Harness::heal`].
+fn form_new_cluster(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
+    // A client that has ended could still be restarted by a fault.
+    for name in harness.world.client_names().iter().filter(|name| &***name != "restore") {
+        harness.world.crash_client(name);
+    }
+    let nodes = if rng.random_bool(0.5) { harness.plan.nodes } else { harness.plan.nodes.min(3) };
+    for new in harness.plan.node_configs() {
+        let id = new.node_id.0;
+        harness.world.crash(id);
+        harness.world.wipe(id);
+        harness.world.configure(id, |config| {
+            (config.form_cluster, config.join) = (new.form_cluster, new.join);
+            config.replica_copy_bytes_per_second = 32 << 20;
+        });
+        harness.start_in(id, Duration::from_secs(if id <= nodes as u64 { 0 } else { 3_600 }));
+    }
+    harness
+        .until(SETTLING, "the new cluster did not form", |harness| converged(harness.world.views(), nodes))?;
+    if rng.random_bool(0.5) {
+        let id = rng.random_range(1..=nodes as u64);
+        harness.crash(id);
+        let is_fenced =
+            |harness: &Harness<'_>| harness.agreed().brokers.get(&id).is_some_and(|one| one.fenced);
+        harness.wait(Duration::from_millis(rng.random_range(0..20_000)), is_fenced)?;
+    }
+    Ok(())
+}
+
+/// Restores until that succeeds: up to twice with faults, then without.
+fn restore(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    backup: &Backup,
+    seed: Seed,
+    rng: &mut StdRng,
+) -> Result<(), Failure> {
+    let attempt = |harness: &mut Harness<'_>, terms: Terms| -> Result<Result<(), String>, Failure> {
+        let files = backup.directory.clone();
+        let command = async move |client: Client| {
+            strandline_backup::restore(&client, &files, &Options::default(), &|_| {}).await
+        };
+        harness.world.trace().note("restore", format_args!("a restore begins: {terms:?}"));
+        let result = match shell.run(harness, terms, |_| {}, command)? {
+            Some(result) => result.map(|report| report.warnings).map_err(|failure| failure.message),
+            None => Err("interrupted".to_owned()),
+        };
+        harness.injector.record_condition(&harness.world, FaultKind::Restore, &format!("{result:?}"));
+        settle(harness)?;
+        Ok(result.map(drop))
+    };
+    for round in 0..2 {
+        // Without the deletion, the restore must either refuse or complete what is there.
+        if round > 0 && rng.random_bool(0.5) {
+            calmly(harness, "the topics cannot be deleted", |harness| {
+                run_calm(harness, shell, shell::delete_topics)
+            })?;
+        }
+        if rng.random_bool(0.6) {
+            let mut faults =
+                plan::draw(seed.nth(round), Scope { faulty_us: 6_000_000, nodes: harness.plan.nodes });
+            // The oracle no longer follows damage, and the admin client is gone.
+            use FaultKind::{Membership, Operation, ReadError};
+            faults.retain(|one| {
+                !one.kind.destroys() && !matches!(one.kind, Membership | Operation | ReadError)
+            });
+            harness.schedule = Schedule::new(harness.world.now_us(), faults);
+            harness.run_for(Duration::from_millis(rng.random_range(0..2_000)))?;
+        }
+        if attempt(harness, Terms::draw(rng))?.is_ok() {
+            return Ok(());
+        }
+    }
+    calmly(harness, "no restore succeeds", |harness| match run_calm(harness, shell, shell::delete_topics)? {
+        Ok(()) => attempt(harness, Terms::CALM),
+        failed => Ok(failed),
+    })
+}
+
+/// Ends all faults, and waits until each partition has its replicas and all of them are equal.
+fn settle(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    harness.heal();
+    // Requests that a fault has held back arrive now.
+    harness.run_for(Duration::from_secs(2))?;
+    harness.until(SETTLING, "the new cluster did not recover", |harness| {
+        let (views, agreed) = (harness.world.views(), harness.agreed());
+        converged(views, harness.plan.nodes)?;
+        restored(&agreed, |_, _| true)?;
+        identical(views)
+    })
+}
+
+fn compare(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    backup: &Backup,
+    originals: &[Original],
+) -> Result<(), Failure> {
+    let logs = read_logs(harness, shell)?;
+    // The new cluster has an administrator of its own.
+    let mut excused = vec![format!("user {}", access::administrator().user)];
+    for (tp, log) in &logs {
+        let (bounds, partition) = (backup.bounds(tp), harness.partition(tp));
+        excused.extend(bounds.is_none().then(|| format!("offset of {tp} ")));
+        let original = originals.iter().find(|original| original.tp == *tp);
+        let (Some(bounds), Some(original), 0) = (bounds, original, partition.unclean_epoch) else { continue };
+        let may_start_lower = partition.leader_epoch > 0;
+        if log.bounds.end != bounds.end
+            || log.bounds.start < bounds.start && !may_start_lower
+            || log.bounds.start > bounds.start && original.settings.retention_bytes.is_none()
+        {
+            broken(format!("{tp} was restored with the offsets {:?} instead of {bounds:?}", log.bounds))
+                .map_err(Failure::Safety)?;
+        }
+        original.check_records(bounds.start, log).map_err(Failure::Safety)?;
+    }
+    let newest = harness.world.views().values().max_by_key(|view| view.image.index);
+    backup.states.check(&newest.expect("all nodes run").facts(), &excused).map_err(Failure::Safety)
+}
