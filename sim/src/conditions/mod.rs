@@ -6,14 +6,17 @@
 //! clients that the seed drew, and draws its own targets and times.
 
 mod backup;
+mod commanding;
 mod common;
 mod deaf_node;
 mod missing_volume;
 mod older_copy;
+mod operator;
 mod recovering_connections;
 mod restart_alone;
 mod slow_disks;
 mod small_disks;
+mod topics_while_away;
 mod unreadable;
 mod version_skew;
 mod wrong_clock;
@@ -52,6 +55,8 @@ impl Condition {
 
 /// All conditions, each with the number of its share.
 pub const ALL: &[(usize, Condition)] = &[
+    (0, operator::OPERATOR),
+    (1, topics_while_away::TOPICS_WHILE_AWAY),
     (2, unreadable::UNREADABLE),
     (3, missing_volume::MISSING_VOLUME),
     (4, slow_disks::SLOW_DISKS),

@@ -5,6 +5,7 @@
 //! will. *Unknown*: the client cannot tell (a timeout, a lost response, its own death), and the oracle
 //! assumes neither. An attempt that a crashed client left open counts as unknown.
 
+pub mod commands;
 pub mod registry;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -265,6 +266,17 @@ pub enum EventKind {
         call: u64,
         outcome: Outcome<registry::Reply>,
     },
+    /// An operator's command starts.
+    Command {
+        session: Session,
+        call: u64,
+        invocation: commands::Invocation,
+    },
+    CommandEnded {
+        session: Session,
+        call: u64,
+        outcome: Outcome<()>,
+    },
     /// The session has ended; no further event comes from it.
     Gone {
         session: Session,
@@ -299,6 +311,8 @@ impl EventKind {
             | EventKind::AccessAnswer { session, .. }
             | EventKind::RegistryRequest { session, .. }
             | EventKind::RegistryAnswer { session, .. }
+            | EventKind::Command { session, .. }
+            | EventKind::CommandEnded { session, .. }
             | EventKind::Gone { session } => Some(*session),
         }
     }

@@ -7,6 +7,7 @@
 //!
 //! An incomplete replica may lead only if the topic allows it (hazard 3): an unclean election in a topic that
 //! has never allowed one and acknowledges only flushed records is a violation, whatever its consequences.
+//! An operator who orders one allows it.
 //!
 //! A joining replica is checked only while it runs under the registration in the agreed state, so it cannot
 //! have lost anything since its end was counted. The start of the leader's epoch is the smaller of its log
@@ -14,7 +15,8 @@
 
 use super::ledger::{ReplicaState, Shared};
 use super::{Check, Invariant, Observation, named};
-use crate::history::Tp;
+use crate::history::commands::Command;
+use crate::history::{Event, EventKind, Tp};
 use crate::observe::{PartitionView, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,6 +61,15 @@ impl UncleanReturn {
 impl Invariant for UncleanReturn {
     fn name(&self) -> &'static str {
         NAME
+    }
+
+    fn event(&mut self, event: &Event) -> Check {
+        if let EventKind::Command { invocation, .. } = &event.kind
+            && let Command::ElectUnclean { tp } = &invocation.command
+        {
+            self.allowing.insert(tp.topic.clone());
+        }
+        Ok(())
     }
 
     fn observe(&mut self, _: &Observation<'_>) -> Check {

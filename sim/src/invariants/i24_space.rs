@@ -172,6 +172,8 @@ mod tests {
                 isr: replicas.iter().copied().filter(|id| *id < 3).collect(),
                 elr: [].into(),
                 unclean_epoch: 0,
+                moving_to: None,
+                counted: 3,
             };
             self.image.partitions.insert(Tp::new("t", partition), Arc::new(view));
         }

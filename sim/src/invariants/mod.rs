@@ -31,6 +31,8 @@ mod i22_schemas;
 mod i23_schema_ids;
 pub mod i24_space;
 pub mod i25_versions;
+pub mod i26_commands;
+mod i27_intended_replicas;
 pub mod i28_backup;
 pub mod ledger;
 mod member_epochs;
@@ -117,6 +119,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(i22_schemas::Schemas::default()),
         Box::new(i23_schema_ids::SchemaIds::default()),
         Box::new(i25_versions::Versions::default()),
+        Box::new(i26_commands::Commands::new(shared())),
+        Box::new(i27_intended_replicas::IntendedReplicas::new(shared())),
     ]
 }
 

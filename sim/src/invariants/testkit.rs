@@ -51,6 +51,8 @@ impl TestBench {
             isr: [1, 2, 3].into(),
             elr: [].into(),
             unclean_epoch: 0,
+            moving_to: None,
+            counted: 3,
         };
         let image = ImageView {
             index: 10,

@@ -171,6 +171,10 @@ pub struct ImageView {
     pub intended: BTreeMap<Tp, usize>,
     /// Brokers that get no new replicas, because an operator keeps them away.
     pub closed: BTreeSet<u64>,
+    pub cordoned: BTreeSet<u64>,
+    pub draining: BTreeSet<u64>,
+    /// Brokers that are drained of their leaderships only.
+    pub standby: BTreeSet<u64>,
     pub access: Arc<AccessView>,
     pub registry: Arc<RegistryView>,
 }
@@ -212,6 +216,10 @@ pub struct PartitionView {
     pub elr: BTreeSet<u64>,
     /// Leader epoch of the last unclean election, 0 if there was none.
     pub unclean_epoch: i32,
+    /// Target of the reassignment under way.
+    pub moving_to: Option<Vec<u64>>,
+    /// Number of replicas to which `min.insync.replicas` is limited.
+    pub counted: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -382,6 +390,8 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
             isr: partition.isr.iter().map(|id| id.0).collect(),
             elr: partition.elr.iter().map(|id| id.0).collect(),
             unclean_epoch: partition.unclean_epoch.0,
+            moving_to: partition.reassignment.as_ref().map(|target| target.iter().map(|id| id.0).collect()),
+            counted: image.counted_replicas(*tp, partition),
         };
         Some((name, Arc::new(view)))
     });
@@ -429,8 +439,9 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
     });
     let intended =
         image.partitions.keys().filter_map(|tp| Some((named(image, *tp)?, image.intended_replicas(*tp))));
-    let draining = image.brokers.values().filter(|broker| broker.draining).map(|broker| broker.id);
-    let closed = draining.chain(image.cordoned.iter().copied()).map(|id| id.0);
+    let draining = image.brokers.values().filter(|broker| broker.draining).map(|broker| broker.id.0);
+    let (draining, cordoned): (BTreeSet<u64>, BTreeSet<u64>) =
+        (draining.collect(), image.cordoned.iter().map(|id| id.0).collect());
     let unclean_topics = image.topics.values().filter(allows).map(|topic| topic.name.clone());
     ImageView {
         index: image.index,
@@ -444,7 +455,10 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         topics: topics.collect(),
         unclean_topics: unclean_topics.collect(),
         intended: intended.collect(),
-        closed: closed.collect(),
+        closed: &draining | &cordoned,
+        cordoned,
+        draining,
+        standby: image.standby.iter().map(|id| id.0).collect(),
         access: access_of(image, before),
         registry: registry::view_of(
             &image.registry,

@@ -326,6 +326,8 @@ mod tests {
             isr: [1, 2, 3].into(),
             elr: BTreeSet::new(),
             unclean_epoch: 0,
+            moving_to: None,
+            counted: 3,
         };
         let now =
             PartitionView { leader: None, leader_epoch: 5, isr: [].into(), elr: [1].into(), ..then.clone() };

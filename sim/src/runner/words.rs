@@ -97,6 +97,8 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
         | EventKind::AccessChanged { change: call, .. }
         | EventKind::AccessRequest { request: call, .. }
         | EventKind::AccessAnswer { request: call, .. }
+        | EventKind::Command { call, .. }
+        | EventKind::CommandEnded { call, .. }
         | EventKind::RegistryRequest { call, .. }
         | EventKind::RegistryAnswer { call, .. } => vec![Subject::Call(*call)],
         EventKind::AccessListed { .. } => Vec::new(),
@@ -185,6 +187,10 @@ fn did(kind: &EventKind) -> String {
         EventKind::RegistryRequest { call, request, .. } => format!("begins request {call}: {request:?}"),
         EventKind::RegistryAnswer { call, outcome, .. } => {
             format!("has request {call} {}", became(outcome, |reply| format!(": {reply:?}")))
+        }
+        EventKind::Command { call, invocation, .. } => format!("begins request {call}: {invocation:?}"),
+        EventKind::CommandEnded { call, outcome, .. } => {
+            format!("has request {call} {}", became(outcome, |()| String::new()))
         }
         EventKind::Gone { .. } => "is gone".to_owned(),
     }

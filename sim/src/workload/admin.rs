@@ -122,6 +122,11 @@ impl AdminCommands {
         self.0.lock().done.get(&number).cloned()
     }
 
+    /// Records that another client has asked for this number of replicas.
+    pub fn allow(&self, topic: &str, replicas: usize) {
+        self.0.lock().of_topic.entry(topic.to_owned()).or_default().insert(replicas);
+    }
+
     /// Whether a command has asked for this number of replicas. Which of several holds depends on which were
     /// applied, and when.
     pub fn has_asked_for(&self, tp: &Tp, replicas: usize) -> bool {

@@ -7,6 +7,7 @@ pub mod group;
 pub mod http;
 pub mod kafka;
 pub mod offsets;
+pub mod operator;
 pub mod produce;
 pub mod read;
 pub mod registry;
