@@ -1,5 +1,5 @@
-//! Delays between retries, also for the gateway. They double from a first delay up to a maximum. Each one is drawn
-//! at random from the upper half, so that clients that failed together do not return together.
+//! Delays between retries, shared with the gateway. They double from a first delay up to a maximum. Each one
+//! is drawn at random from the upper half, so that clients that failed together do not return together.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -62,7 +62,7 @@ impl fmt::Debug for ClientBuilder {
     }
 }
 
-// This is the only place where the client reads the wall clock; simulations supply a clock of their own.
+// This is the only place where the client reads the wall clock; simulations supply their own clock.
 #[allow(clippy::disallowed_methods)]
 fn system_clock() -> i64 {
     std::time::SystemTime::now()

@@ -66,7 +66,7 @@ struct Retries {
 /// Time without a retry after which the next one has nothing to do with the last one. Connecting to a machine that
 /// is gone takes up to 3 seconds.
 const RETRIES_GAP: Duration = Duration::from_secs(5);
-/// Time after a retry for which it counts as going on.
+/// Time after a retry for which it counts as in progress.
 const RETRIES_RECENT: Duration = Duration::from_secs(1);
 
 /// Lets concurrent callers share a refresh.
@@ -493,7 +493,7 @@ mod tests {
         }
         assert_eq!(broker.state.lock().calls, ["metadata t"]);
 
-        // One for each: whoever waits for the first one may still have a moment to ask.
+        // One for each: a caller that waits for the first one may still have a moment to ask.
         for _ in 0..3 {
             broker.inject("metadata", Fault::Wait(Arc::new(Notify::new())));
         }

@@ -49,7 +49,7 @@ async fn consume(client: &Client) -> strandline_client::Result<Option<OffsetAndM
         .rebalance_listener(Listener)
         .build()?;
     consumer.subscribe(["orders"])?;
-    let record = consumer.next().await.expect("the stream goes on")?;
+    let record = consumer.next().await.expect("the stream continues")?;
     let partition = record.topic_partition();
     if let Some(Lag { position, high_watermark, log_start_offset }) = consumer.lag(&partition) {
         assert!(log_start_offset <= position && position <= high_watermark);

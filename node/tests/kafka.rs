@@ -279,7 +279,7 @@ fn log_append_time_is_returned_to_producers_and_consumers() {
         let records = wire.ask(11, &fetch("t", 0, 0)).await.responses[0].partitions[0].records.clone();
         let header = BatchHeader::parse(&records.unwrap()).unwrap();
         assert_eq!(header.max_timestamp(), taken.log_append_time_ms);
-        // A repeated batch has the time of its first copy, also in a topic with idempotency keys.
+        // A repeated batch has the time of its first copy, including in a topic with idempotency keys.
         wire.create_topic("u", 1, &[by_broker, ("dedup.key", "key")]).await;
         let init = wire.ask(4, &InitProducerIdRequest::default().with_transactional_id(None)).await;
         let batch = built(Compression::None, Some((init.producer_id.0, 0, 0)), &["b"]);

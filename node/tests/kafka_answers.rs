@@ -44,7 +44,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("produce more records than promised", NAMED),
     ("produce no records where two billion are promised", NAMED),
     ("idempotent: the first batch again", "Kafka tells the time of the batch as that of its append"),
-    ("fetch behind the end", START),
+    ("fetch beyond the end", START),
     ("fetch before the start", START),
     (
         "names of a topic's configuration",
@@ -372,7 +372,7 @@ async fn reading(client: &mut Conversation) {
     client.quietly(9, &produce("r", 0, -1, batch(&["a", "b", "c"]))).await;
     for (label, name, partition, offset) in [
         ("fetch at the end", "r", 0, 3),
-        ("fetch behind the end", "r", 0, 4),
+        ("fetch beyond the end", "r", 0, 4),
         ("fetch before the start", "r", 0, -1),
         ("fetch a partition that does not exist", "r", 5, 0),
         ("fetch a topic that does not exist", "none", 0, 0),
@@ -393,7 +393,7 @@ async fn reading(client: &mut Conversation) {
     }
     client.ask("list a partition that does not exist", 9, &offsets("r", 5, -1)).await;
     for (label, name, offset) in [
-        ("delete records behind the end", "r", 9),
+        ("delete records beyond the end", "r", 9),
         ("delete records", "r", 2),
         ("delete records that are gone", "r", 1),
         ("delete all records", "r", -1),

@@ -129,7 +129,7 @@ fn a_fetch_session_returns_only_changes_and_has_its_own_errors() {
         wire.produce_until_taken(9, &produce("t", 1, -1, batch(&["c"]))).await;
         let news = wire.ask(12, &next(2)).await;
         assert_eq!((news.responses.len(), news.responses[0].partitions[0].partition_index), (1, 1));
-        // Partition 1 was forgotten explicitly, so it does not occur any more.
+        // Partition 1 was forgotten explicitly, so it no longer occurs.
         let forget = ForgottenTopic::default().with_topic(topic_name("t")).with_partitions(vec![1]);
         let forgotten = wire.ask(12, &next(3).with_forgotten_topics_data(vec![forget])).await;
         assert_eq!(forgotten.responses.len(), 0);

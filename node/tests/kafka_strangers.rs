@@ -1,6 +1,6 @@
 //! Clients that send invalid requests: the fuzzing corpus, and the same inputs with bytes changed by a fixed
 //! seed.
-#![allow(clippy::disallowed_methods, reason = "the seeds of the fuzzer lie in files")]
+#![allow(clippy::disallowed_methods, reason = "the seeds of the fuzzer are in files")]
 
 use crate::common::strangers::connection;
 

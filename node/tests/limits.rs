@@ -33,12 +33,12 @@ fn clients_beyond_max_connections_are_refused_but_other_nodes_do_not_count() {
                 true => held.push(connection),
                 false => refused += 1,
             }
-            assert!(held.len() < 3, "the client has a connection of its own");
+            assert!(held.len() < 3, "the client has its own connection");
         }
         let peer = nodes[0].config.listen_peer.to_string();
         let mut peer = TcpStream::connect(peer).await.unwrap();
         peer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
-        assert!(is_served(&mut peer).await, "the other nodes have a listener of their own");
+        assert!(is_served(&mut peer).await, "the other nodes have their own listener");
         let status = first.cluster_status(ClusterStatusRequest {}).await.unwrap().into_inner();
         assert!(status.error.is_none(), "who is connected is served");
 

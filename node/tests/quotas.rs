@@ -95,7 +95,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
                 assert_eq!((second.request_id, second.partitions[0].error.clone()), (2, None));
                 assert!(!is_limited || began.elapsed() >= PAID, "{user}: {:?}", began.elapsed());
 
-                // The consumed bytes are paid before the next fetch, also on another stream.
+                // The consumed bytes are paid before the next fetch, including on another stream.
                 let began = Instant::now();
                 for offset in [1, 2] {
                     let (requests, stream) = tokio::sync::mpsc::channel(1);

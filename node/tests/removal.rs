@@ -42,7 +42,7 @@ async fn partitions(client: &mut Client, name: &str, allow_auto_create: bool) ->
     client.metadata(request).await.unwrap().into_inner().topics.remove(0).partitions
 }
 
-/// Regression test: such topics had two replicas for ever, and refused writes at the next restart of a node; and a
+/// Regression test: such topics had two replicas forever, and refused writes at the next restart of a node; and a
 /// request for three was refused.
 #[test]
 fn a_topic_that_is_created_while_a_node_is_away_has_a_replica_on_it() {

@@ -56,7 +56,7 @@ fn a_client_that_reads_late_gets_all_answers() {
         }
         let answers = StrandlineClient::new(channel).produce(ReceiverStream::new(stream)).await;
         let mut answers = answers.unwrap().into_inner();
-        // Reads when the node does not append any more.
+        // Reads when the node no longer appends.
         let mut end = 0;
         loop {
             tokio::time::sleep(Duration::from_millis(300)).await;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures the figures of ops/docs/performance.md and RESULTS.md that are not comparisons: start, size, idle CPU,
-# many partitions, a node that was away, a large text under SIGKILL, HTTP, schemas. Needs release builds in
+# many partitions, a node that was down, a large text under SIGKILL, HTTP, schemas. Needs release builds in
 # target/release (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK). Run it on a
 # quiet machine:
 #
@@ -112,8 +112,8 @@ figures_away() {
     node=$!
     from=$(now_ms)
     until is_whole; do sleep 0.05; kill -0 "$node"; done
-    say "a node away for 8 s, $((missing / 1024)) MiB behind: in sync after" "$(($(now_ms) - from)) ms"
-    kill -0 "$producer" && say "  writes went on" "yes"
+    say "a node down for 8 s, $((missing / 1024)) MiB behind: in sync after" "$(($(now_ms) - from)) ms"
+    kill -0 "$producer" && say "  writes continued" "yes"
     wait "$producer" || { cat "$work/away.err" >&2; exit 1; }
     say "  producer over its 40 s" "$(grep throughput "$work/away.txt" | tr -s ' ')"
     kill -INT "$node"

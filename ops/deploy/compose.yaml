@@ -24,7 +24,7 @@ x-settings: &settings
   STRANDLINE_LISTEN_PEER: 0.0.0.0:7170
   STRANDLINE_LISTEN_GRPC: 0.0.0.0:7070
   STRANDLINE_LISTEN_HTTP: 0.0.0.0:8080
-  # Kafka clients on this machine reach each node at a port of its own.
+  # Kafka clients on this machine reach each node at its own port.
   STRANDLINE_LISTEN_KAFKA: 0.0.0.0:9092
   STRANDLINE_INGEST_DEVELOPMENT: "true"
 

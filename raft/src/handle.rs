@@ -274,7 +274,7 @@ impl RaftHandle {
         self.inner.peers.learnt_addresses()
     }
 
-    /// Waits until Raft has stopped by itself, and returns the reason. The node must stop then.
+    /// Waits until Raft has stopped on its own, and returns the reason. The node must stop then.
     ///
     /// This watches the server metrics only. The full metrics change with each heartbeat and would wake the
     /// caller seventy times a second, a quarter of an idle node's work. Both end with Raft's task, and the
@@ -372,7 +372,7 @@ impl Inner {
         if let Err(why) = proposal_queue::check_forwarded(count, &commands) {
             return Outcome::NotProposed(why);
         }
-        // The forwarding node has a deadline of its own, and reports the outcome known at that time.
+        // The forwarding node has its own deadline, and reports the outcome known at that time.
         self.enqueue(count, commands, Instant::now() + Duration::from_secs(10), true).await
     }
 }

@@ -48,7 +48,8 @@ impl JoinBarrier {
 
     /// Checks whether a node whose log ends with `last` may replace its metadata by `image`, from a leader
     /// with this vote. If the cluster was recovered from an older copy than this node's, it may not. It also
-    /// stops serving older leaders then, so that the old cluster does not go on beside the recovered one.
+    /// stops serving older leaders then, so that the old cluster does not continue alongside the recovered
+    /// one.
     ///
     /// # Errors
     /// The reason for refusing the image.

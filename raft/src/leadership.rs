@@ -1,9 +1,9 @@
 //! The current leader, and the quick replacement of one whose process is gone.
 //!
-//! By itself Raft notices a dead leader by its silence: followers honour its lease for `election_max_ms`, and
-//! then wait for a random time. A killed process is noticeable at once, however: its connections break and
-//! new ones are refused. In that case the followers drop the lease and start an election. That is as safe as
-//! any election, because no read relies on leases here; a false alarm costs one election.
+//! Without help, Raft notices a dead leader by its silence: followers honour its lease for `election_max_ms`,
+//! and then wait for a random time. A killed process is noticeable at once, however: its connections break
+//! and new ones are refused. In that case the followers drop the lease and start an election. That is as safe
+//! as any election, because no read relies on leases here; a false alarm costs one election.
 
 use crate::handle::{Inner, Leadership, RaftHandle};
 use crate::state_machine::StateMachine;
@@ -123,8 +123,8 @@ impl Inner {
                 return;
             }
             let request = TransferLeaderRequest::new(vote, candidate, None);
-            // A refusal means that another vote has been granted meanwhile; that election continues by
-            // itself.
+            // A refusal means that another vote has been granted meanwhile; that election continues without
+            // help.
             let _ = self.raft.handle_transfer_leader(request).await;
         }
     }

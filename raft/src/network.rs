@@ -280,7 +280,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             // after that request has come; otherwise it would be refused again and again without a pause.
             //
             // While the peer receives a snapshot, a stream opened before keeps asking for purged entries. It
-            // would send empty requests for ever and never look at the entries after the snapshot. So the
+            // would send empty requests forever and never look at the entries after the snapshot. So the
             // stream ends here, and openraft opens a new one.
             let log = self.log.clone();
             let is_alive = move |request: &AppendEntriesRequest<TypeConfig>| {

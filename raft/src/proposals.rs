@@ -110,7 +110,7 @@ fn refuse_all(queued: Vec<QueuedProposal>, why: &str) {
     }
 }
 
-/// Takes the next proposals within the limits, but at least one. Drops those for which nobody waits any more.
+/// Takes the next proposals within the limits, but at least one. Drops those that are no longer awaited.
 fn take_batch(waiting: &mut VecDeque<QueuedProposal>) -> Vec<QueuedProposal> {
     let now = Instant::now();
     let mut batch: Vec<QueuedProposal> = Vec::new();

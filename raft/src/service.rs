@@ -64,7 +64,7 @@ impl Service {
         let request: Append = self.open(message)?;
         self.inner.join_barrier.check_leader(&request.vote).map_err(Status::failed_precondition)?;
         let theirs = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
-        // openraft would cut the log, and go on with a state that the other nodes do not have.
+        // openraft would cut the log, and continue with a state that the other nodes do not have.
         if let Some(committed) = self.inner.log.contradicted(&request.vote, theirs) {
             return Err(Status::failed_precondition(
                 self.inner.join_barrier.contradict(&request.vote, committed),

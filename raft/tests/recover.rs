@@ -1,4 +1,4 @@
-//! A cluster that lost its majority goes on from one node's copy of the metadata.
+//! A cluster that lost its majority continues from one node's copy of the metadata.
 
 use crate::common::{self, Cluster, brokers};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ fn recover_node(cluster: &Cluster, id: u64) {
         let copy = recover::read(&disk, &dir, scratch.path()).await.unwrap();
         recover::become_only_voter(&disk, &dir, id, &address, &copy).await.unwrap();
     });
-    // The applied state is a cache, which lies in the Raft directory of a node but beside it here.
+    // The applied state is a cache, which is in the Raft directory of a node but next to it here.
     std::fs::remove_dir_all(node.place.sled_dir()).unwrap();
 }
 

@@ -49,7 +49,7 @@ impl Drop for SimulatedTime {
     }
 }
 
-/// The machine's monotonic clock, also on a thread with a world. Measures how fast a simulation runs.
+/// The machine's monotonic clock, including on a thread with a world. Measures how fast a simulation runs.
 #[cfg(target_os = "linux")]
 pub fn machine_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };

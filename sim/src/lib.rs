@@ -1,7 +1,7 @@
 //! Simulated Strandline clusters: the code of the real node and SDK in one thread, on a simulated network,
 //! clock and disk, with faults and an independent oracle. A seed replays a run.
 //!
-//! Tests of applications use [`Cluster`], or [`add_to_turmoil`] if they have a `turmoil::Sim` of their own.
+//! Tests of applications use [`Cluster`], or [`add_to_turmoil`] if they have their own `turmoil::Sim`.
 
 pub mod clock;
 pub mod cluster;

@@ -36,7 +36,7 @@ pub struct RunPlan {
     pub http: Option<HttpClientMix>,
     /// Logins and access rules. `None`: clients need no login.
     pub access: Option<AccessPlan>,
-    /// Clients of the schema registry, with a topic of their own that is not in `topics`.
+    /// Clients of the schema registry, with their own topic that is not in `topics`.
     pub registry: Option<RegistryPlan>,
     pub pace: Pace,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
@@ -124,7 +124,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         }
         topics.push(TopicPlan { name: "others".to_owned(), settings, configs, own_producer: None });
     }
-    // Each of these has a random stream of its own, so that adding one changes nothing else that a seed
+    // Each of these has its own random stream, so that adding one changes nothing else that a seed
     // draws.
     if seed.fork("compacted").rng().random_bool(0.25) && limits.clients > 0 {
         topics.push(compacted(plain.settings));

@@ -43,7 +43,7 @@ impl Pipeline {
 }
 
 /// The bug: when partitions move to another worker, this one commits everything that it has *read*, as if it
-/// were processed, and drops the waiting orders. The next owner starts behind them.
+/// were processed, and drops the waiting orders. The next owner starts after them.
 struct Hasty(Pipeline);
 
 #[async_trait]

@@ -2,7 +2,7 @@
 //! which nothing was appended is missing.
 //!
 //! Invariants: epochs and start offsets strictly increase; every start is below the log end, except that the
-//! last entry may lie at the end of a log whose records were all removed by retention.
+//! last entry may be at the end of a log whose records were all removed by retention.
 
 use serde::{Deserialize, Serialize};
 use strandline_record::{LeaderEpoch, Offset};
@@ -36,7 +36,7 @@ impl EpochCache {
     }
 
     /// Returns the epoch of the batch that holds `offset`. Batches are checked against it, since the epoch in
-    /// a batch's header lies outside the checksum.
+    /// a batch's header is outside the checksum.
     pub fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|(_, start)| *start <= offset);
         self.entries[..after].last().map(|(epoch, _)| *epoch)

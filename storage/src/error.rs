@@ -21,7 +21,7 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    #[error("the file system of {} is mounted read-only: mount it for writing. The kernel does that by itself after an error of the disk; its log (dmesg) says so", .path.display())]
+    #[error("the file system of {} is mounted read-only: mount it for writing. The kernel does that automatically after an error of the disk; its log (dmesg) says so", .path.display())]
     ReadOnly { path: PathBuf },
     /// The directory was written by a newer release.
     #[error("{} has format version {found}, this release reads up to version {known}: start the release that wrote it, or a newer one", .path.display())]

@@ -42,7 +42,7 @@ pub struct KnownHighWatermark {
 
 type Known = BTreeMap<TopicPartition, KnownHighWatermark>;
 
-/// What the file had at the start, and what it has now.
+/// The file's contents at the start and now.
 #[derive(Debug, Default)]
 pub(crate) struct SavedHighWatermarks {
     found: Mutex<Known>,
@@ -56,7 +56,7 @@ impl SavedHighWatermarks {
     }
 }
 
-/// Reads the file. What is missing or damaged is only unknown.
+/// Reads the file. Missing or damaged entries count as unknown.
 pub(crate) fn read(shared: &Shared, clean: bool) {
     let mut known = match shared.disk.read_file(&shared.root.join(FILE), FILE_BYTES_MAX) {
         Ok(bytes) => decode(&bytes),
@@ -143,7 +143,7 @@ fn encode(known: &Known) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> Known {
     let mut known = Known::new();
     for (tp, found) in bytes.chunks_exact(BLOCK).filter_map(decode_block).flatten() {
-        // Blocks of several times may lie side by side after a power loss.
+        // Blocks of several times may be side by side after a power loss.
         let newest = known.entry(tp).or_insert(found);
         *newest = found.max(*newest);
     }

@@ -23,7 +23,7 @@ pub fn is_compacted(number: u64) -> bool {
     (COMPACTED..APPENDED_AGAIN).contains(&number) || number >= COMPACTED_AGAIN
 }
 
-/// How many numbers of its kind lie below this one.
+/// How many numbers of its kind are below this one.
 fn count(number: u64) -> u64 {
     match number {
         0..COMPACTED => number,
@@ -67,7 +67,7 @@ pub fn is_sound(number: u64) -> bool {
 }
 
 /// Returns the number of a log's next appended file, as read from disk; `None` if it cannot be one. After the
-/// first range, earlier releases wrote the number behind it and then stopped.
+/// first range, earlier releases wrote the number after it and then stopped.
 pub fn read_next(number: u64) -> Option<u64> {
     match number {
         COMPACTED => Some(APPENDED_AGAIN),

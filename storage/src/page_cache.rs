@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use strandline_record::TopicPartition;
 
-/// Length of the active segment's tail that stays in the page cache, also in a follower's log.
+/// Length of the active segment's tail that stays in the page cache, including in a follower's log.
 const TAIL_BYTES: u64 = 8 << 20;
 /// Least length of a range, except for the last one of a segment. Keeps the list of ranges short.
 const STEP_BYTES: u64 = 1 << 20;

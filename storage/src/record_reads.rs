@@ -1,6 +1,6 @@
 //! Reading only batches with records. Compaction and idempotency keys leave batches without any, which replicas
 //! and backups need. Many Kafka clients move on only when a response contains a record, and would ask for the
-//! same offset for ever.
+//! same offset forever.
 
 use crate::error::ReadError;
 use crate::log::{PartitionLog, ReadBatches};

@@ -1,4 +1,4 @@
-//! One file of a log: whole batches back to back, and nothing else. Its index (see [`crate::index`]) may lie
+//! One file of a log: whole batches back to back, and nothing else. Its index (see [`crate::index`]) may be
 //! next to it and can always be rebuilt.
 //!
 //! Names: `logs/<topic id>-<partition>/<base offset>-<number>.log`. The number (see [`crate::numbers`]) counts the
@@ -39,7 +39,7 @@ pub struct Segment {
     /// Times at which the first and the newest batch were appended, ms since the Unix epoch.
     pub first_append_ms: i64,
     pub newest_append_ms: i64,
-    /// No batch is appended to it any more.
+    /// It accepts no more batches.
     pub closed: bool,
 }
 
@@ -163,7 +163,7 @@ impl<'a> Scanner<'a> {
                 match self.file.read_at(&mut self.buffer[filled..], self.position + filled as u64) {
                     Ok(0) => break,
                     Ok(read) => filled += read,
-                    // What is unreadable may not be needed.
+                    // The unreadable part may not be needed.
                     Err(_) if filled >= len => break,
                     Err(error) => {
                         self.buffer.clear();

@@ -196,9 +196,9 @@ impl Shared {
     }
 
     /// Reports that a log could not be written for a reason other than a full disk. The process must end, as
-    /// after a failed sync, so that its peers take over the partitions it leads; if it went on, it would keep
-    /// leading a partition whose log accepts nothing. The journal's worker tells the host, so that no append
-    /// waits for that.
+    /// after a failed sync, so that its peers take over the partitions it leads; if it continued, it would
+    /// keep leading a partition whose log accepts nothing. The journal's worker tells the host, so that no
+    /// append waits for that.
     pub fn write_failed(&self, tp: TopicPartition, error: io::Error) {
         tracing::error!(log = %tp, %error, "cannot write to a log: this process must end");
         self.fail();

@@ -2,10 +2,10 @@
 //!
 //! The wall clock of a node may be wrong when it starts: it may have no battery, and be set seconds later. So a
 //! store does not date anything before its node knows the time ([`Store::set_time`]). Until then an append has the
-//! time [`TIME_UNKNOWN`], which lies beyond all others, and nothing has an age. Once the time is known, these appends
+//! time [`TIME_UNKNOWN`], which is beyond all others, and nothing has an age. Once the time is known, these appends
 //! are dated to the present, but not before the newest append that the log had at the start.
 //!
-//! A known time may lie in the future because the clocks were ahead then, or because they are behind now. Those of this
+//! A known time may be in the future because the clocks were ahead then, or because they are behind now. Those of this
 //! process are dated to the present, so that a clock that was ahead does not stop compaction; when the clocks are set
 //! forward, they move along. Those from before the start stay as they are: if the clocks are behind for hours after a
 //! power failure, old records must not seem to be from that time once the clocks are set. So a record may count as
@@ -94,7 +94,7 @@ impl PartitionLog {
 }
 
 impl Inner {
-    /// Dates what has no time to the present, and what was appended since the start and lies in the future.
+    /// Dates what has no time to the present, and what was appended since the start and is in the future.
     pub fn date_from_future(&mut self, now_ms: i64) {
         let latest_ms = now_ms.max(self.restored.newest_ms);
         for segment in &mut self.segments {

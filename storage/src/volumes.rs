@@ -61,7 +61,7 @@ impl Volumes {
     }
 }
 
-/// What the last checkpoint says about a part of the directory.
+/// The last checkpoint's record of a part of the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// It has the identity file.

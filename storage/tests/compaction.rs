@@ -68,7 +68,7 @@ fn a_read_that_begins_in_a_gap_continues_after_it() {
 #[test]
 fn a_read_of_records_skips_batches_without_any_across_segments() {
     let mut it = keyed();
-    // The last records of a batch are removed, so that some offsets lie behind its last record.
+    // The last records of a batch are removed, so that some offsets are after its last record.
     it.append(&[(7, false), (1, false), (2, false)], Compression::Lz4, None).unwrap();
     rounds(&mut it, 0..5, 60);
     it.compact().unwrap();

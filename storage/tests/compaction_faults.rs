@@ -25,7 +25,7 @@ fn damage_found_by_a_pass_marks_the_log_and_drops_nothing() {
         let file = disk.open(&path, OpenMode::ReadWrite).unwrap();
         match damage {
             "bit" => file.write_all_at(&[std::io::IoSlice::new(b"?")], 200).unwrap(),
-            // The epoch lies outside the checksum.
+            // The epoch is outside the checksum.
             "epoch" => file.write_all_at(&[std::io::IoSlice::new(&[0, 0, 0, 9])], 12).unwrap(),
             _ => file.set_len(10).unwrap(),
         }

@@ -148,9 +148,9 @@ fn sweep_in_mode(script: Script) {
         // The store can be used afterwards.
         let mut it = Modelled { node, logs, next_id: 1_000, epoch: 100, mixed: false };
         for log in 0..3 {
-            it.append(log, 1, 20).expect("it goes on");
+            it.append(log, 1, 20).expect("it continues");
         }
-        it.flush().expect("it goes on");
+        it.flush().expect("it continues");
         it.check_exact();
         let logs = it.logs.clone();
         let node = Node::open(&it.node.power_loss());

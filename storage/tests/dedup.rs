@@ -210,7 +210,7 @@ fn a_follower_knows_what_its_leader_knew() {
     assert_eq!(repeats(&append(&leader, &asked, NOW + 9)), repeats(&append(&follower, &asked, NOW + 9)));
 }
 
-/// A replica that was added, or was away for long, must not treat old keys as new ones.
+/// A replica that was added, or was down for long, must not treat old keys as new ones.
 #[test]
 fn a_follower_that_copies_an_old_log_forgets_its_keys_when_the_leader_does() {
     let node = Node::open(&SimDisk::new(1));

@@ -126,7 +126,7 @@ fn a_full_disk_refuses_appends_and_takes_them_again_when_there_is_space() {
     assert_eq!(node.store.disk_state(), DiskState::Full);
     assert!(matches!(append(&node, 1, 1, 10), Err(AppendError::StorageFull)), "every log is read-only");
     node.run();
-    assert_eq!(see(&node.log(0)).end, appended as i64, "reading goes on");
+    assert_eq!(see(&node.log(0)).end, appended as i64, "reading continues");
     disk.set_capacity(None);
     assert_eq!(node.store.disk_state(), DiskState::Ok);
     append(&node, 0, 1_000, 20_000).unwrap();

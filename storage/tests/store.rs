@@ -294,7 +294,7 @@ fn reads_are_whole_batches_within_the_bounds() {
         assert_eq!((first.base_offset, first.next_offset), (Offset(from), Offset(from + 3)));
         assert!(read(size - 1, false, from + 3).bytes.is_empty());
         assert!(!read(size - 1, true, from + 3).bytes.is_empty());
-        assert!(read(size, true, from + 2).bytes.is_empty(), "only what lies wholly below the bound");
+        assert!(read(size, true, from + 2).bytes.is_empty(), "only what is wholly below the bound");
     }
     // The same result in slices; from memory there is one for each batch.
     for (from, max, upto) in
@@ -544,6 +544,6 @@ fn logs_can_be_deleted_during_a_checkpoint() {
     drop((store, host));
     let (_host, store) = open();
     assert_eq!(check_consistent(&store.get(tp(0)).unwrap()).end, 20);
-    assert!((1..100).all(|n| store.get(tp(n)).is_none()), "what was deleted stays away");
+    assert!((1..100).all(|n| store.get(tp(n)).is_none()), "what was deleted stays deleted");
     assert_eq!(store.unknown_directories(), Vec::<String>::new());
 }

@@ -64,7 +64,7 @@ fn an_unreadable_end_of_one_log_ends_no_node_and_is_damage_after_some_time() {
         let refused = append(&node, 0, 50);
         assert!(matches!(refused, Err(AppendError::Unreadable(_))), "{refused:?}");
         pass(&node, second..second + 1);
-        append(&node, 1, 200 + second).expect("other logs go on");
+        append(&node, 1, 200 + second).expect("other logs continue");
         assert!(node.log(0).damaged().is_none() && !node.store.is_failed());
     }
     pass(&node, 10..12);
@@ -208,7 +208,8 @@ fn a_log_that_has_lost_its_end_stays_damaged_wherever_its_mark_moves() {
     node.host.run_named("journal").unwrap();
     assert_eq!(node.log(0).flushed_end(), Offset(21));
     let disk = node.kill();
-    // Two segments are away at the start, so that the last append is not replayed. They come back one by one.
+    // Two segments are missing at the start, so that the last append is not replayed. They come back one by
+    // one.
     let segments = files(&disk, ".log");
     let aside = |at: usize| PathBuf::from(format!("/data/aside-{at}"));
     [1, 3].into_iter().for_each(|at| disk.rename(&segments[at].0, &aside(at)).unwrap());

@@ -55,7 +55,7 @@ pub async fn read(io: &mut (impl AsyncRead + Unpin)) -> Option<Bytes> {
 /// Decodes a frame from [`read`] into its correlation id and the response.
 ///
 /// # Errors
-/// [`RequestError::Malformed`], also if bytes are left over.
+/// [`RequestError::Malformed`], even if bytes are left over.
 pub fn decode<Q: Request>(version: i16, mut frame: Bytes) -> Result<(i32, Q::Response), RequestError> {
     let malformed =
         |what: String| RequestError::Malformed(format!("key {} version {version}: {what}", Q::KEY));

@@ -28,7 +28,7 @@ pub struct StoredBatches {
 /// A user or client id in a [`Quota`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuotaName {
-    /// Every user or client id without a quota of its own.
+    /// Every user or client id without its own quota.
     Default,
     /// The user or client id with this name.
     Named(String),

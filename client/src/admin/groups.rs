@@ -58,7 +58,7 @@ pub struct GroupMember {
 /// An offset that a group has committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
-    /// Next offset to read, with the metadata that was committed beside it.
+    /// Next offset to read, with the metadata that was committed with it.
     pub position: OffsetAndMetadata,
     /// Time of the commit in milliseconds since the Unix epoch; -1 if unknown.
     pub commit_time_ms: i64,
@@ -335,7 +335,7 @@ impl crate::inner::Inner {
     }
 
     /// Commits offsets, with retries. Committing the same offsets twice is harmless, so this is repeated
-    /// after a lost answer. Each offset belongs to the topic whose id is beside it or, without an id, to the
+    /// after a lost answer. Each offset belongs to the topic whose id is next to it or, without an id, to the
     /// topic that has the name now. Returns the partitions whose offsets were refused, each with its error;
     /// all others were committed.
     pub(crate) async fn commit_offsets<'a>(

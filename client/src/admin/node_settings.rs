@@ -13,7 +13,7 @@ const THROTTLES: [&str; 2] = ["leader.replication.throttled.rate", "follower.rep
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeSetting {
-    /// The node for which it holds; `None`: every node without a value of its own.
+    /// The node to which it applies; `None`: every node without its own value.
     pub node: Option<u64>,
     /// Name of the key.
     pub key: String,
@@ -78,7 +78,7 @@ impl Admin {
         .map(drop)
     }
 
-    /// Lets a node, or every node (`None`), keep its replicas however long it is away. Copies that have begun go on,
+    /// Lets a node, or every node (`None`), keep its replicas however long it is down. Copies in progress continue,
     /// and so does everything that a person orders.
     ///
     /// # Errors
@@ -88,7 +88,7 @@ impl Admin {
     }
 
     /// Ends the suspension for one node, or every suspension (`None`). One for all nodes does not end for a single
-    /// node. The replicas of a node that has been away for long enough are replaced at once.
+    /// node. The replicas of a node that has been down for long enough are replaced at once.
     pub async fn resume_replacement(&self, node: Option<u64>) -> Result<()> {
         for setting in self.node_settings().await? {
             if setting.suspends_replacement() && (node.is_none() || setting.node == node) {

@@ -155,7 +155,7 @@ pub struct NodeStatus {
     pub cordoned: bool,
     /// Whether the node leads no partition until its [drain](Admin::drain) ends.
     pub standby: bool,
-    /// Whether the node [keeps its replicas](Admin::suspend_replacement) however long it is away.
+    /// Whether the node [keeps its replicas](Admin::suspend_replacement) however long it is down.
     pub replacement_suspended: bool,
     /// The node's report; `None` if it could not be asked.
     pub report: Option<NodeReport>,

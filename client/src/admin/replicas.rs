@@ -1,4 +1,4 @@
-//! Replicas and leadership: how many replicas topics are to have, where they are, and who leads.
+//! Replicas and leadership: how many replicas topics should have, where they are, and who leads.
 
 use super::Admin;
 use crate::call::Effect;
@@ -43,11 +43,11 @@ pub struct MoveProgress {
     pub bytes_left: Option<u64>,
 }
 
-/// How many replicas a topic is to have. Returned by [`Admin::replication`].
+/// How many replicas a topic should have. Returned by [`Admin::replication`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicReplication {
-    /// Number of replicas that partition 0, 1, … is to have.
+    /// Number of replicas that partition 0, 1, … should have.
     pub intended: Vec<u32>,
     /// Number that the topic gets when the cluster has enough nodes; `None` if it has.
     pub awaited: Option<u32>,
@@ -72,7 +72,7 @@ pub struct UncleanChoice {
 }
 
 impl Admin {
-    /// Sets how many replicas each partition of a topic is to have. The cluster creates and removes replicas
+    /// Sets how many replicas each partition of a topic should have. The cluster creates and removes replicas
     /// accordingly, and restores this number after the loss of a node. Returns the moves that this takes;
     /// with `dry_run` nothing else happens.
     ///
@@ -97,14 +97,14 @@ impl Admin {
         Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
     }
 
-    /// Returns for each of these topics how many replicas partition 0, 1, … is to have; for all topics if
+    /// Returns for each of these topics how many replicas partition 0, 1, … should have; for all topics if
     /// `topics` is empty. A partition with fewer in-sync replicas is under-replicated.
     pub async fn intended_replicas(&self, topics: &[&str]) -> Result<BTreeMap<String, Vec<u32>>> {
         let replication = self.replication(topics).await?;
         Ok(replication.into_iter().map(|(topic, replication)| (topic, replication.intended)).collect())
     }
 
-    /// Returns how many replicas these topics are to have, and how many must be in sync; for all topics if `topics` is
+    /// Returns how many replicas these topics should have, and how many must be in sync; for all topics if `topics` is
     /// empty.
     pub async fn replication(&self, topics: &[&str]) -> Result<BTreeMap<String, TopicReplication>> {
         let topics: Vec<String> = topics.iter().map(|name| (*name).to_owned()).collect();

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// How often the partitions are counted before a difference counts as a missing right.
 const COUNTS: usize = 3;
-/// `min.insync.replicas` of a topic without a value of its own. Another default of the nodes becomes the topic's own.
+/// `min.insync.replicas` of a topic without its own value. Another default of the nodes becomes the topic's own.
 const DEFAULT_MINIMUM: usize = 2;
 
 /// The consequences of stopping a node. Returned by [`Admin::can_stop`].
@@ -22,7 +22,7 @@ pub struct StopCheck {
     pub lose_leader: Vec<TopicPartition>,
     /// Partitions that would refuse writes with `acks=all`, because too few replicas would be in sync.
     pub refuse_writes: Vec<TopicPartition>,
-    /// Partitions whose only replica is on the node. They have no leader while it is away, whenever it stops.
+    /// Partitions whose only replica is on the node. They have no leader while it is down, whenever it stops.
     pub only_replica: Vec<TopicPartition>,
     /// Whether the metadata would have no majority: no failed leader would be replaced.
     pub loses_majority: bool,

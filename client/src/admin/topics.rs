@@ -85,7 +85,7 @@ pub struct TopicConfig {
     pub name: String,
     /// Current value.
     pub value: String,
-    /// Whether the value is the broker's default, because the topic has none of its own.
+    /// Whether the value is the broker's default, because the topic does not set one.
     pub is_default: bool,
     /// Description of the key.
     pub documentation: String,

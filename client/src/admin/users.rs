@@ -78,7 +78,7 @@ impl Admin {
                     Box::pin(async move { wire.export_users(request).await })
                 })
                 .await?;
-            // Also ends if a node would repeat a page for ever.
+            // Also ends if a node would repeat a page forever.
             if page.users.last().is_none_or(|last| last.name <= after) {
                 return Ok(users);
             }

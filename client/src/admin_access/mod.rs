@@ -106,7 +106,7 @@ named! {
         DescribeConfigs = "describe-configs",
         /// Changing configurations. Includes `DescribeConfigs`.
         AlterConfigs = "alter-configs",
-        /// Being an idempotent producer; whoever may write to a topic may do this, too.
+        /// Being an idempotent producer; the right to write to a topic includes this.
         IdempotentWrite = "idempotent-write",
     }
 }
@@ -134,7 +134,7 @@ pub struct AclRule {
     pub resource: AclResource,
     /// Its name; `*` stands for every name.
     pub name: String,
-    /// The rule holds for all names that begin with `name`.
+    /// The rule applies to all names that begin with `name`.
     pub prefixed: bool,
     /// `User:NAME`; `User:*` stands for everybody.
     pub principal: String,
@@ -222,7 +222,7 @@ pub struct AclFilter {
 /// How an [`AclFilter`] compares the names of rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NameMatching {
-    /// Rules that hold for the thing of this name, whatever their own name is.
+    /// Rules that apply to the resource of this name, whatever their own name is.
     #[default]
     Applying,
     /// Rules that were written with exactly this name.

@@ -1,4 +1,4 @@
-//! Access rules for subjects of the schema registry. They have types of their own, because programs match
+//! Access rules for subjects of the schema registry. They have their own types, because programs match
 //! [`AclResource`] completely.
 
 use super::{AclFilter, AclOperation, AclResource, AclRule, NameMatching};
@@ -15,7 +15,7 @@ const SUBJECT: i32 = v1::AclResource::Subject as i32;
 pub struct SubjectRule {
     /// Name of the subject, with its context unless that is the default one; `*` stands for every name.
     pub name: String,
-    /// The rule holds for all names that begin with `name`.
+    /// The rule applies to all names that begin with `name`.
     pub prefixed: bool,
     /// `User:NAME`; `User:*` stands for everybody.
     pub principal: String,

@@ -70,7 +70,7 @@ impl ConsumerBuilder {
     }
 
     /// Makes the consumer a static member of the group (KIP-345). If it restarts within the session time-out,
-    /// it gets its partitions back without a rebalance. Each member needs an id of its own.
+    /// it gets its partitions back without a rebalance. Each member needs its own id.
     pub fn group_instance_id(mut self, id: impl Into<String>) -> Self {
         self.options.instance_id = Some(id.into());
         self

@@ -3,7 +3,7 @@
 //! Invariants
 //! - Commits are sent one after the other.
 //! - A commit by the application marks the records before it as processed, so no later automatic commit goes
-//!   back behind it. If it succeeds, it also replaces commits for the same partitions that wait in the
+//!   back past it. If it succeeds, it also replaces commits for the same partitions that wait in the
 //!   background.
 //! - Commits that wait in the background are sent before their partitions are released.
 //! - An offset is committed to the topic that was read, identified by its id, and never to another topic of

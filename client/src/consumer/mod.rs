@@ -212,7 +212,7 @@ impl Consumer {
                     let (tp, incarnation) = (cursor.partition.clone(), cursor.incarnation);
                     let error = Error::invalid(format!(
                         "more than {UNACKNOWLEDGED_MAX} records of {tp} are not acknowledged: call acknowledge for each \
-                         that is processed, then seek to go on"
+                         that is processed, then seek to continue"
                     ));
                     shared.change(|state| state.positions.stop_current(&tp, incarnation, error));
                 }
@@ -384,7 +384,7 @@ impl Drop for PollGuard<'_> {
 }
 
 /// Runs a background task. A panic, which a rebalance listener can cause, must not leave the application
-/// waiting for ever: the consumer leaves its group, and its stream ends with the reason.
+/// waiting forever: the consumer leaves its group, and its stream ends with the reason.
 async fn guard(shared: Arc<Shared>, task: impl Future<Output = ()>) {
     let Err(panic) = AssertUnwindSafe(task).catch_unwind().await else { return };
     let why = panic.downcast_ref::<&str>().map(|why| (*why).to_owned());

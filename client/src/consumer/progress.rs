@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
 
-/// Start in a partition without a valid position, because no offset was committed or the offset is not in the
-/// log any more.
+/// Start in a partition without a valid position, because no offset was committed or the offset is no longer
+/// in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum AutoOffsetReset {
     /// Start at the first record in the log.

@@ -154,7 +154,7 @@ fn node(broker: &Broker, status: Option<&NodeStatus>, holds: usize, findings: &m
     let silent = status.filter(|status| status.report.is_none()).map(|status| status.unreachable.as_str());
     let reason = silent.filter(|why| !why.is_empty()).map(|why| format!(": {why}")).unwrap_or_default();
     let standby = status.is_some_and(|status| status.standby);
-    // A node that has nothing to do any more may be stopped for maintenance.
+    // A node that has nothing left to do may be stopped for maintenance.
     let is_idle = holds == 0 && broker.draining || standby && !broker.draining;
     match (broker.fenced, report) {
         (true, None) if is_idle => {}
@@ -213,7 +213,7 @@ fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Findi
             &DISK_FULL,
             "Make room: shorten the retention of large topics (`strandline topic \
              alter TOPIC --config retention.ms=…`), enlarge the disk, or move replicas away (`strandline cluster drain \
-             {id}`). The node takes records again by itself",
+             {id}`). The node accepts records again automatically",
         )),
         DiskHealth::NearlyFull => Some((
             &DISK_NEARLY_FULL,
@@ -301,7 +301,7 @@ fn suspension(facts: &Facts, findings: &mut Vec<Finding>) {
     let ids: Vec<u64> =
         facts.nodes.iter().filter(|node| node.replacement_suspended).map(|node| node.id).collect();
     if !ids.is_empty() {
-        let what = format!("the replicas of {} are not replaced, however long a node is away", nodes(&ids));
+        let what = format!("the replicas of {} are not replaced, however long a node is down", nodes(&ids));
         let cure = "When the planned work is done, run `strandline cluster resume-replacement`";
         add(findings, &REPLACEMENT_SUSPENDED, ids, what, cure);
     }
@@ -339,7 +339,7 @@ fn differences(facts: &Facts, findings: &mut Vec<Finding>) {
             &OPEN_TO_STRANGERS,
             open.clone(),
             format!(
-                "{} can be reached from other machines without a login: whoever reaches the ports can read, change and \
+                "{} can be reached from other machines without a login: anyone who reaches the ports can read, change and \
                  delete everything",
                 nodes(&open)
             ),

@@ -27,7 +27,7 @@ pub(super) struct Facts {
     pub versions: Option<MetadataVersions>,
     pub nodes: Vec<NodeStatus>,
     pub topics: Vec<TopicDescription>,
-    /// By topic: how many replicas partition 0, 1, … is to have.
+    /// By topic: how many replicas partition 0, 1, … should have.
     pub intended: BTreeMap<String, Vec<u32>>,
     /// By topic: how many in-sync replicas writes with acks=all need now, of partition 0, 1, …
     pub needed: BTreeMap<String, Vec<u32>>,
@@ -120,7 +120,7 @@ pub(super) async fn gather(admin: &Admin) -> Result<Facts> {
         part("intended replicas", &skipped, admin.replication(&[])),
         part("moves", &skipped, admin.moves()),
         async {
-            // While a node is down, the possible version is unknown. That is no finding of its own.
+            // While a node is down, the possible version is unknown. That is not a separate finding.
             tokio::time::timeout(PART_TIMEOUT, admin.metadata_versions()).await.ok()?.ok()
         }
     );

@@ -101,7 +101,7 @@ pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
                 kind: &GROUP_ABANDONED,
                 what: format!("group {name} has no members and is {} records behind", group.lag),
                 cure: format!(
-                    "Start its consumers. If nobody needs the group any more, delete it: `strandline group delete {name}`"
+                    "Start its consumers. If the group is no longer needed, delete it: `strandline group delete {name}`"
                 ),
                 nodes: Vec::new(),
             });

@@ -120,7 +120,7 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
     }
     if !under.is_empty() {
         let what = format!(
-            "{} have fewer replicas in sync than they are to have: {}",
+            "{} have fewer replicas in sync than they should have: {}",
             count(under.len(), "partition"),
             some(&under)
         );
@@ -166,7 +166,7 @@ fn hidden(facts: &Facts, leaderless: usize, under: usize, findings: &mut Vec<Fin
         .map(|(all, named)| (all as usize).saturating_sub(named).min(hidden));
     let kinds = [
         (leaderless, &NO_LEADER, "cannot be read or written, because no replica with all records runs"),
-        (under, &UNDER_REPLICATED, "have fewer replicas in sync than they are to have"),
+        (under, &UNDER_REPLICATED, "have fewer replicas in sync than they should have"),
     ];
     for (number, kind, what) in kinds.into_iter().filter(|(number, ..)| *number > 0) {
         let what = format!("{} that could not be examined {what}", count(number, "partition"));

@@ -90,7 +90,7 @@ codes! {
     DuplicateSequence = 14, "DUPLICATE_SEQUENCE";
     /// Another producer has taken over the producer id.
     ProducerFenced = 15, "PRODUCER_FENCED";
-    /// The log has no record of this producer id any more.
+    /// The log no longer has a record of this producer id.
     UnknownProducerId = 16, "UNKNOWN_PRODUCER_ID";
     /// The broker did not finish in time. The outcome of a change is unknown. Retriable.
     RequestTimedOut = 17, "REQUEST_TIMED_OUT";

@@ -373,7 +373,7 @@ impl fmt::Debug for Error {
 impl std::error::Error for Error {
     /// Returns the first cause of a failed connection or call, such as an [`io::Error`](std::io::Error).
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        // What lies between is only the way through the layers of the transport.
+        // The errors in between only show the path through the layers of the transport.
         let status: &tonic::Status = self.0.source.as_ref()?;
         std::error::Error::source(status).map(root_cause)
     }

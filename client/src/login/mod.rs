@@ -128,8 +128,8 @@ impl Credentials {
     }
 
     /// Logs in with tokens from a function. It is called before the first call to the cluster, again before a
-    /// token expires, and after the cluster has refused one. It may take its time: calls go on with the old
-    /// token while that is valid. After a minute without an answer it is called again.
+    /// token expires, and after the cluster has refused one. It may take its time: calls continue with the
+    /// old token while that is valid. After a minute without an answer it is called again.
     ///
     /// ```
     /// use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Results of sends. All records of a batch share one [`BatchDelivery`], which is settled once. A handle
-//! consists of that and an index, so a record needs neither a channel nor an allocation of its own.
+//! consists of that and an index, so a record needs neither its own channel nor its own allocation.
 
 use crate::error::{Error, Result};
 use crate::types::Delivery;

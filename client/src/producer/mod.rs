@@ -169,7 +169,7 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the compression level. Its meaning depends on the codec, which has a default of its own.
+    /// Sets the compression level. Its meaning depends on the codec, which has its own default.
     pub fn compression_level(mut self, level: i32) -> Self {
         self.compression_level = Some(level);
         self
@@ -484,7 +484,7 @@ impl Producer {
         }
         Err(Error::indeterminate(format!(
             "the producer was closed before all its records were acknowledged, which took longer than {limit:?}; \
-             their handles say what became of each"
+             their handles show the result of each"
         )))
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Shared {
     /// Notified when batches were settled, for callers of `flush`.
     pub(super) settled: Notify,
     pub(super) closing: AtomicBool,
-    /// Whether unsettled batches are to be given up.
+    /// Whether unsettled batches should be given up.
     pub(super) abandoned: AtomicBool,
     pub(super) ended: AtomicBool,
 }

@@ -256,7 +256,7 @@ async fn requests_that_a_quota_holds_back_are_not_given_up_and_sent_again() {
     let mut sent = Vec::new();
     for _ in 0..10 {
         sent.push(producer.send(Record::to("t").value("v")).await.unwrap());
-        // Long enough for a request of its own.
+        // Long enough for its own request.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     for sent in sent {
@@ -328,7 +328,7 @@ async fn durations_without_a_limit_are_accepted() {
         assert_eq!(consumer.recv().await.unwrap().unwrap().offset, 0);
         assert!(client.consumer().heartbeat_interval(Duration::MAX).build().is_err());
     };
-    tokio::time::timeout(Duration::from_secs(20), works).await.expect("nothing waits for ever");
+    tokio::time::timeout(Duration::from_secs(20), works).await.expect("nothing waits forever");
 }
 
 /// On this runtime with one thread, the batches leave only when the application's task yields.

@@ -227,7 +227,7 @@ impl Schemas {
         Ok(rows.names.into_iter().zip(rows.max_ids).collect())
     }
 
-    /// Returns the scopes that have settings or a mode of their own. `prefix` is that of [`SchemaFilter::prefix`].
+    /// Returns the scopes that have their own settings or mode. `prefix` is that of [`SchemaFilter::prefix`].
     pub async fn scopes(&self, prefix: &str) -> Result<Vec<Scope>> {
         let rows = self.rows(SchemaFilter::prefix(prefix), RegistryRows::Scopes).await?;
         rows.scopes.into_iter().map(Scope::from_wire).collect()

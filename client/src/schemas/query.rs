@@ -26,7 +26,7 @@ impl SchemaQuery {
         }
     }
 
-    /// Selects the schema with this id, also if its versions are marked as deleted.
+    /// Selects the schema with this id, even if its versions are marked as deleted.
     pub fn id(id: u32) -> Self {
         Self::id_in("", id)
     }

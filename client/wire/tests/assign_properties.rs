@@ -133,7 +133,7 @@ proptest! {
         for assignor in [&RoundRobin as &dyn Assignor, &CooperativeSticky] {
             prop_assert!(spread(&assignor.assign(&topics, &members)) <= 1, "{}", assignor.name());
         }
-        // The range assignor balances each topic by itself.
+        // The range assignor balances each topic separately.
         let ranges = Range.assign(&topics, &members);
         for topic in topics.keys() {
             let of_topic = ranges.iter().map(|(id, mine)| {

@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(
             first(NOW + 9 * DAY),
             (None, [false, true, true]),
-            "the node was away, or the clocks are ahead"
+            "the node was down, or the clocks are ahead"
         );
         let behind = Some(ClockNotice::Jumped { by_ms: -DAY });
         assert_eq!(first(NOW - DAY), (behind, [false, false, true]));

@@ -81,7 +81,7 @@ pub struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// A disk begins as nearly full, so that the higher of the two limits for free space holds for its first
+    /// A disk begins as nearly full, so that the higher of the two limits for free space applies to its first
     /// sample. Otherwise a node with little space would get its leadership back by a restart.
     pub fn new(limits: DiskLimits, first: DiskSample, now_ms: u64) -> Self {
         let mut monitor = DiskMonitor {

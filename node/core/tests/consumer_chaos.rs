@@ -27,7 +27,7 @@ const CONVERGE_MS: u64 = 2 * SESSION_MS as u64 + 2 * REBALANCE_MS as u64;
 struct Client {
     name: usize,
     instance: Option<Arc<str>>,
-    /// Number of starts: each process has a member id of its own.
+    /// Number of starts: each process has its own member id.
     starts: usize,
     alive: bool,
     /// Coordinator that the client uses.

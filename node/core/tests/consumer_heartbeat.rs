@@ -142,7 +142,7 @@ fn the_partitions_of_a_leaving_member_go_to_the_others() {
     assert_eq!(world.coordinators[0].commit_check(&"".into(), None), Ok(None));
     let epoch = world.agreed().unwrap().epoch;
     world.exchange(join("m3", &["a"]));
-    assert!(world.agreed().unwrap().epoch > epoch, "epochs go on");
+    assert!(world.agreed().unwrap().epoch > epoch, "epochs continue");
 }
 
 #[test]

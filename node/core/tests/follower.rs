@@ -134,7 +134,7 @@ fn the_log_start_never_passes_the_own_high_watermark() {
 fn a_flush_is_acknowledged_only_under_its_own_epoch_and_truncation() {
     let (mut follower, number) = asked(START);
     let token = follower.flush_token();
-    assert_eq!(follower.flushed(token, Offset(7)), Some(Offset(7)), "the request is out: by itself");
+    assert_eq!(follower.flushed(token, Offset(7)), Some(Offset(7)), "the request is out: sent separately");
     assert_eq!(follower.flushed(token, Offset(7)), None, "nothing new");
     let old_epoch = FlushToken { leader_epoch: LeaderEpoch(4), ..token };
     assert_eq!(follower.flushed(old_epoch, Offset(8)), None);

@@ -168,7 +168,7 @@ fn a_rebalance_goes_on_without_dynamic_members_that_do_not_join_in_time_but_keep
     assert_eq!(answer.members.iter().map(|m| &*m.member_id).collect::<Vec<_>>(), ["m1", "m3"]);
     assert_eq!(w.heartbeat(0, "m2", 1), Err(GroupError::UnknownMemberId));
     assert_eq!(w.heartbeat(0, "m3", 1), Err(GroupError::IllegalGeneration), "it has to join again");
-    // A static member that is away for longer than its session is removed as well.
+    // A static member that is absent for longer than its session is removed as well.
     w.advance(5_000);
     assert_eq!(w.heartbeat(0, "m1", 2), Ok(()));
     w.advance(5_000);

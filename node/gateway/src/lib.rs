@@ -6,8 +6,8 @@
 //!                              └ connections       └ admission: rate, requests and bytes in flight
 //! ```
 //!
-//! Each node mounts a gateway in its own process (`listen.http`), and `strandline gateway` runs one by
-//! itself. Both call [`serve`]. A gateway keeps nothing that an acknowledgement depends on, so
+//! Each node mounts a gateway in its own process (`listen.http`), and `strandline gateway` runs one
+//! alone. Both call [`serve`]. A gateway keeps nothing that an acknowledgement depends on, so
 //! any gateway can serve any topic.
 //!
 //! Invariants: a write is answered with 200 only when its records are on disk on every in-sync replica; an

@@ -10,7 +10,7 @@ use std::time::Duration;
 use strandline_client::{Producer, ProducerBuilder, TopicDescription};
 use tokio::sync::Semaphore;
 
-/// Most requests that have a producer of their own at one time.
+/// Most requests that have their own producer at one time.
 const PRODUCERS_MAX: usize = 32;
 
 /// Whether a topic refuses records whose schema id is wrong.

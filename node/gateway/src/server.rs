@@ -140,7 +140,7 @@ async fn serve_all(
         });
     }
     drop(listener);
-    // Event streams do not end by themselves.
+    // Event streams do not end on their own.
     app.live.stop();
     let closing = tokio::spawn({
         let app = app.clone();

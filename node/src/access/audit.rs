@@ -31,12 +31,12 @@ const MAX_REMEMBERED: usize = 10_000;
 /// and topics that exist are shorter.
 const MAX_TEXT: usize = 1100;
 
-/// What a client asks for, beyond the operation and its resource.
+/// Details of a client's request, beyond the operation and its resource.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Asked<'a> {
     /// Name of the request.
     pub request: &'a str,
-    /// What it changes, if the resource does not say so.
+    /// The change, if the resource does not say so.
     pub change: &'a str,
 }
 
@@ -198,7 +198,7 @@ impl Audit {
         self.record(decision, always, now_ms);
     }
 
-    /// Records users, rules and settings that were changed, each with a line of its own.
+    /// Records users, rules and settings that were changed, one line each.
     pub fn changed(&self, who: &Identity, request: &str, command: &Command, now_ms: u64) {
         let operation = match command {
             Command::AlterNodeConfigs { .. } => AclOperation::AlterConfigs,
@@ -300,7 +300,7 @@ mod tests {
         audit.flush(AGAIN_MS);
         assert_eq!(audit.counts(), [3, 0], "it is too early");
         audit.flush(AGAIN_MS + 5);
-        assert_eq!(audit.counts(), [0], "one goes on, the other one is forgotten");
+        assert_eq!(audit.counts(), [0], "one continues, the other one is forgotten");
         audit.flush(2 * AGAIN_MS + 5);
         assert_eq!(audit.counts(), [0; 0]);
     }

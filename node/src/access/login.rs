@@ -247,7 +247,7 @@ impl Access {
         self.audit.login(who, None, self.clock.now_ms());
     }
 
-    /// Refuses a login whose address has failed too often. [`Access::prove`] does so by itself.
+    /// Refuses a login whose address has failed too often. [`Access::prove`] does so automatically.
     pub fn admit(&self, host: &str) -> Result<(), LoginError> {
         self.logins.admit(host, self.clock.now_ms())
     }
@@ -308,7 +308,7 @@ impl Access {
     /// for it, which involves a majority of nodes: after a restart all clients log in at once.
     async fn read_newest(&self) -> bool {
         let arrived = Instant::now();
-        // The read has a time limit of its own. Otherwise logins that have waited long would all give up theirs.
+        // The read has its own time limit. Otherwise logins that have waited long would all give up theirs.
         let waiting = tokio::time::timeout(NEWEST_METADATA, self.logins.looked_at.lock());
         let Ok(mut looked_at) = waiting.await else { return false };
         if looked_at.is_some_and(|began| began > arrived) {
@@ -343,7 +343,7 @@ impl Access {
         self.admit(host)?;
         let password = password.clone();
         let verify = move || {
-            // The comparison goes on if the client does not wait for it.
+            // The comparison continues if the client does not wait for it.
             let _turn = turn;
             let is_proven = |candidate: &Proven| {
                 scram::verify_password(candidate.mechanism, password.expose(), &candidate.credential)

@@ -150,7 +150,7 @@ impl Access {
         !self.rules_apply() || who.is_node || self.is_super(&who.principal)
     }
 
-    /// Whether no rule holds for this principal (`super.users`).
+    /// Whether no rule applies to this principal (`super.users`).
     pub fn is_super(&self, principal: &str) -> bool {
         self.super_users.contains(principal)
     }

@@ -20,7 +20,7 @@ use strandline_metadata::quotas::{
     CONSUMER_BYTE_RATE, MAX_NAME_BYTES, PRODUCER_BYTE_RATE, QuotaEntity, QuotaName,
 };
 
-/// Direction of record bytes. Each has a quota of its own.
+/// Direction of record bytes. Each has its own quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
     Produced,

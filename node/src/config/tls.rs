@@ -147,7 +147,7 @@ impl NodeConfig {
 
     /// Whether clients of a listener identify themselves with a certificate. Nobody does over HTTP. Where its callers
     /// need a login, they are not asked for one, so that probes, Prometheus and browsers are served. Access rules do not
-    /// replace the certificate: those for everybody would hold for strangers.
+    /// replace the certificate: those foreverybody would apply to strangers.
     pub fn client_auth(&self, listener: TlsListener) -> TlsClientAuth {
         let is_guarded = self.client_authentication == ClientAuthentication::Required;
         match self.tls_client_auth {

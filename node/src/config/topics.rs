@@ -40,7 +40,7 @@ pub struct TopicValue {
     pub key: &'static ConfigKey,
     pub value: Arc<str>,
     pub source: ValueSource,
-    /// The node's key and value that would apply if the topic had none of its own.
+    /// The node's key and value that would apply if the topic did not set one.
     pub node: Option<(&'static str, Arc<str>)>,
 }
 

@@ -138,7 +138,7 @@ impl NodeConfig {
             "raft.election.max.ms",
             self.raft_election_max.as_millis(),
             self.raft_election_min.as_millis() + 10,
-            "it must lie above raft.election.min.ms, or voters seek election at the same moment",
+            "it must be above raft.election.min.ms, or voters seek election at the same moment",
         );
         at_least(
             "group.max.session.timeout.ms",

@@ -1,6 +1,6 @@
 //! Which process is this node. A data directory is copied to a new machine, and the old machine boots again;
 //! a virtual machine is cloned, or frozen and woken up: then two processes have the identity of one node.
-//! One of them goes on, and the other ends with a message that names both.
+//! One of them continues, and the other ends with a message that names both.
 //!
 //! Each start of a process draws a *run*, which it registers with the cluster from metadata version 3 on. Just
 //! before that, it adds the run to the list of runs in its data directory, which is copied together with the

@@ -117,7 +117,7 @@ impl Requests {
     }
 }
 
-/// Codes below this have a counter of their own; all others share the first one, which is `unknown`.
+/// Codes below this have their own counter; all others share the first one, which is `unknown`.
 const CODES: usize = 160;
 
 /// Counters with small numbers as keys.

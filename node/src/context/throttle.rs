@@ -50,7 +50,7 @@ impl Throttle {
 
     /// Changes the limit; 0: none.
     pub fn limit(&self, bytes_per_second: u64) {
-        // What exceeded the old limit would delay the first bytes under the new one for long.
+        // Bytes that exceeded the old limit would delay the first bytes under the new one for long.
         if self.bytes_per_second.swap(bytes_per_second, Ordering::Relaxed) != bytes_per_second {
             *self.state.lock() = State { balance: 0.0, updated: Instant::now() };
         }

@@ -51,7 +51,7 @@ pub struct NewTopic {
 
 impl Controller {
     /// Creates a topic. A number of replicas that the request names is refused if the cluster has fewer nodes; nodes
-    /// that are away count.
+    /// that are down count.
     pub async fn create_topic(&self, new: NewTopic) -> Result<Created, ServeError> {
         let may_grow = new.replication.is_none();
         self.create(new, may_grow).await
@@ -261,7 +261,7 @@ impl Controller {
     }
 
     /// Sets the target replicas, which the controller then establishes; `None` cancels a reassignment. The
-    /// partition is to have as many replicas from then on.
+    /// partition should have as many replicas from then on.
     pub async fn reassign(
         &self,
         tp: TopicPartition,
@@ -276,7 +276,7 @@ impl Controller {
                     let why = format!("node {leaving} is being removed");
                     return Err(ServeError::Rejected(Rejection::InvalidReplicas(why)));
                 }
-                // What is on its way there has been counted already.
+                // Replicas on their way there have been counted already.
                 let coming = image.partition(tp).and_then(|partition| partition.reassignment.as_ref());
                 let added = target.iter().filter(|id| coming.is_none_or(|coming| !coming.contains(id)));
                 let copies = added.map(|id| (tp, *id)).collect();
@@ -332,7 +332,7 @@ impl Controller {
 
     // ---- removing a node ----
 
-    /// Removes a node that is gone for good and holds no replicas any more.
+    /// Removes a node that is gone for good and no longer holds replicas.
     pub async fn unregister(&self, id: BrokerId) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
         self.propose_and_wait(Command::UnregisterBroker { id }).await
@@ -460,8 +460,8 @@ pub(crate) fn removal_cancelled(id: BrokerId) -> ServeError {
     ))
 }
 
-/// Whether the cluster can record that a new topic is to have more replicas than it gets at first. Before metadata
-/// version 4 it would show partitions as under-replicated for which it has no nodes.
+/// Whether the cluster can record that a new topic should have more replicas than it gets at first. Before
+/// metadata version 4 it would show partitions as under-replicated for which it has no nodes.
 fn can_record(image: &Image, replicas: usize) -> bool {
     let version = image.metadata_version;
     version >= MetadataVersion::V4 || version >= MetadataVersion::V3 && replicas <= image.brokers.size()
@@ -473,7 +473,7 @@ fn mark_inherited(image: &Image, topic: TopicId, keys: &BTreeSet<Arc<str>>) -> O
     (is_known && !keys.is_empty()).then(|| Command::InheritConfigs { topic, keys: keys.clone() })
 }
 
-/// How many replicas the partitions of this topic are to have.
+/// How many replicas the partitions of this topic should have.
 fn usual_replicas(image: &Image, topic: TopicId) -> usize {
     let first = TopicPartition { topic, partition: PartitionId(0) };
     match image.replication.get(&topic) {
@@ -483,7 +483,7 @@ fn usual_replicas(image: &Image, topic: TopicId) -> usize {
 }
 
 /// Checks that new partitions get enough replicas for the topic's `min.insync.replicas`, if it sets one. Nodes that
-/// are away are among them, so fewer than usual are possible only after a removal.
+/// are down are among them, so fewer than usual are possible only after a removal.
 fn check_minimum(topic: &Topic, usual: usize, possible: usize) -> Result<(), ServeError> {
     let needed = TopicSettings::from_configs(&topic.configs, usual).min_insync_replicas;
     match possible < needed && topic.configs.contains_key(configs::MIN_INSYNC_REPLICAS) {
@@ -507,7 +507,7 @@ fn check_own_minimum(image: &Image, set: &TopicConfigs, replicas: usize) -> Resu
             reason: format!(
                 "{own} is more than the topic's number of replicas ({replicas}), so it would refuse writes with \
                  acks=all; set at most {replicas}, or run `strandline cluster upgrade` first, after which the cluster \
-                 limits the value by itself"
+                 limits the value automatically"
             ),
         })),
         _ => Ok(()),

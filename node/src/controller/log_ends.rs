@@ -21,7 +21,7 @@ pub struct LogSize {
     pub high_watermark: Offset,
 }
 
-/// Asks a broker for the ends of its logs of these partitions, as far as no leader can change them any more.
+/// Asks a broker for the ends of its logs of these partitions, as far as leaders can no longer change them.
 pub async fn ask(
     context: &Context,
     id: BrokerId,

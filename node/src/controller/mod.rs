@@ -132,7 +132,7 @@ impl Controller {
             tokio::select! {
                 biased;
                 () = self.context.stopping.cancelled() => return,
-                // Raft has stopped, so this node leads nothing any more.
+                // Raft has stopped, so this node no longer leads anything.
                 changed = leadership.changed() => if changed.is_err() { return },
                 event = queue.recv() => match event {
                     // This node has just become the leader, so the stream must not be lost.
@@ -311,7 +311,7 @@ impl Controller {
         }
     }
 
-    /// Runs an effect in a task of its own. The image or the Raft membership shows its result.
+    /// Runs an effect in its own task. The image or the Raft membership shows its result.
     fn carry_out(self: &Arc<Self>, effect: Effect) {
         let this = self.clone();
         tokio::spawn(async move {

@@ -43,7 +43,7 @@ pub struct MoveProgress {
 }
 
 impl Controller {
-    /// Sets how many replicas a topic, or one of its partitions, is to have, and returns the moves that
+    /// Sets how many replicas a topic, or one of its partitions, should have, and returns the moves that
     /// establish them. The controller chooses the nodes, so the moves may differ if the cluster changes.
     pub async fn set_replication(
         &self,
@@ -135,7 +135,7 @@ impl Controller {
         Ok(moves)
     }
 
-    /// Ends [`Controller::drain`]: the node leads again and takes new replicas. Moves under way go on.
+    /// Ends [`Controller::drain`]: the node leads again and takes new replicas. Moves under way continue.
     pub async fn undrain(&self, id: BrokerId) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
         let mut commands = vec![Command::SetDraining { id, draining: false }];
@@ -177,7 +177,7 @@ impl Controller {
         Ok(moves_of(&image, planned))
     }
 
-    /// Computes a plan on a thread of its own: with thousands of partitions it would delay heartbeats.
+    /// Computes a plan on its own thread: with thousands of partitions it would delay heartbeats.
     pub(super) async fn plan<T: Send + 'static>(
         &self,
         compute: impl FnOnce() -> T + Send + 'static,
@@ -235,8 +235,8 @@ impl Controller {
         progress
     }
 
-    /// Cancels the ordered moves of a topic, or all of them, and returns their number. The controller goes on
-    /// restoring replicas and draining nodes: these end with [`Controller::set_replication`] and
+    /// Cancels the ordered moves of a topic, or all of them, and returns their number. The controller
+    /// continues restoring replicas and draining nodes: these end with [`Controller::set_replication`] and
     /// [`Controller::undrain`].
     pub async fn cancel_moves(&self, topic: Option<&str>) -> Result<usize, ServeError> {
         self.context.metadata.linearize().await?;

@@ -1,4 +1,4 @@
-//! Replacement of a node: by another one that takes its replicas over, or by itself after it has lost its disk.
+//! Replacement of a node: by another one that takes its replicas over, or in place after it has lost its disk.
 
 use super::leadership::name;
 use super::operations::by_name;
@@ -24,8 +24,8 @@ impl Controller {
     /// Frees `old` for its removal, and returns the moves that this takes. Its replicas go to `with`. If that
     /// is `None`, the node has lost its data and will come back under the same id: its replicas are given up
     /// where others are in sync, and restored when it is back. Copying them to other nodes first would take
-    /// longer. Nodes that have lost their data together must be named together, `also` beside the first: the replicas
-    /// that are left may be too few to give up one after the other.
+    /// longer. Nodes that have lost their data together must be named together, `also` in addition to the
+    /// first: the replicas that are left may be too few to give up one after the other.
     pub async fn replace(
         &self,
         old: BrokerId,
@@ -69,7 +69,7 @@ impl Controller {
         if dry_run {
             return Ok(moves);
         }
-        // The mark comes last: with an earlier one the controller could choose targets of its own.
+        // The mark comes last: with an earlier one the controller could choose its own targets.
         let marks = all.into_iter().map(|id| Command::SetDraining { id, draining: true });
         let changes = moves.iter().flat_map(|change| commands(&image, change, with.is_some()));
         let commands: Vec<Command> = changes.chain(marks).collect();
@@ -135,7 +135,7 @@ impl Controller {
 }
 
 /// Says for which nodes a node that leaves waits, and what helps. `None` while replicas are being copied, or if it waits
-/// for no node that is away.
+/// for no node that is down.
 pub fn awaited(image: &Image, leaving: BrokerId) -> Option<String> {
     let held = || image.partitions.iter().filter(|(_, partition)| partition.replicas.contains(&leaving));
     if held().any(|(tp, _)| reassignment::copies(image, *tp)) {
@@ -202,7 +202,7 @@ fn commands(image: &Image, change: &Move, has_successor: bool) -> Vec<Command> {
     }
 }
 
-/// The partitions whose replicas on `old` have an obvious place to go, or are to be given up.
+/// The partitions whose replicas on `old` have an obvious place to go, or should be given up.
 fn planned(image: &Image, old: &[BrokerId], with: Option<BrokerId>) -> Vec<Move> {
     let change = |(tp, partition): (&TopicPartition, &Arc<strandline_metadata::Partition>)| {
         let held = partition.reassignment.as_ref().unwrap_or(&partition.replicas);

@@ -21,7 +21,7 @@ use strandline_record::BrokerId;
 const COPY_RATE: &str = "replica.copy.bytes.per.second";
 const REPLACE_AFTER: &str = "replica.replace.after.ms";
 const LOG_LEVEL: &str = "log.level";
-/// While this is `true`, a node keeps its replicas however long it is away.
+/// While this is `true`, a node keeps its replicas however long it is down.
 const SUSPENDED: &str = "replica.replace.suspended";
 /// Kafka's limits for copies that a node sends and receives, which `kafka-reassign-partitions --throttle` sets for the
 /// time of a move. They replace `replica.copy.bytes.per.second` in that direction.
@@ -44,7 +44,7 @@ pub enum SettingSource {
     Cluster,
 }
 
-/// The changes that hold for one node.
+/// The changes that apply to one node.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings<'a> {
     node: BrokerId,
@@ -73,7 +73,7 @@ impl<'a> Settings<'a> {
         current
     }
 
-    /// Whether the node keeps its replicas however long it is away.
+    /// Whether the node keeps its replicas however long it is down.
     pub fn is_replacement_suspended(self) -> bool {
         self.changed(SUSPENDED).is_some()
     }
@@ -97,7 +97,7 @@ pub fn changeable() -> impl Iterator<Item = &'static str> {
     DYNAMIC.into_iter().chain(TEMPORARY)
 }
 
-/// Returns how long each broker may be away before its replicas are replaced. A value for one node is about that
+/// Returns how long each broker may be down before its replicas are replaced. A value for one node is about that
 /// node's absence, whichever node is the controller; `own` is the controller's configuration.
 pub fn replace_after_ms(own: &NodeConfig, image: &Image) -> BTreeMap<BrokerId, u64> {
     let of = |settings: Settings<'_>| match settings.is_replacement_suspended() {

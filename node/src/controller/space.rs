@@ -56,7 +56,7 @@ impl Controller {
 }
 
 impl Controller {
-    /// Refuses the removal of a node if no disk has room for its replicas. One that has begun goes on.
+    /// Refuses the removal of a node if no disk has room for its replicas. One that has begun continues.
     pub async fn check_removal(&self, id: BrokerId) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
@@ -94,7 +94,7 @@ impl Controller {
             needed.into_iter().find(|(id, bytes)| fitness.space.room(*id).is_some_and(|room| *bytes > room));
         let Some((id, bytes)) = too_much else { return Ok(()) };
         Err(ServeError::InvalidRequest(format!(
-            "the disk of node {id} has no room: {} are to be copied there, and it can take {}; free space, or choose another \
+            "the disk of node {id} has no room: {} must be copied there, and it can take {}; free space, or choose another \
              node",
             size(bytes),
             size(fitness.space.room(id).unwrap_or(0))

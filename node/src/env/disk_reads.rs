@@ -1,4 +1,4 @@
-//! Reads that may wait for the disk, on threads of their own. The runtime's threads also send heartbeats, and
+//! Reads that may wait for the disk, on dedicated threads. The runtime's threads also send heartbeats, and
 //! a node that misses those is fenced, however healthy it is.
 //!
 //! Data in memory is read directly by the caller; everything else comes here. A read keeps nothing of the node alive

@@ -1,5 +1,5 @@
 //! The end of a process after a fatal failure. If the disk hangs, some of its threads wait in the kernel, and the
-//! process stays until they return; its connections would stay open as long, and others would go on waiting for it.
+//! process stays until they return; its connections would stay open as long, and others would keep waiting for it.
 //! So the connections are closed first, then the reason is told, then the process ends.
 
 use std::os::fd::RawFd;
@@ -43,9 +43,9 @@ fn for_each_socket(listeners: bool, then: impl Fn(RawFd)) {
     }
 }
 
-/// Ends every connection, as a broken network would, and leaves the rest to the process when it goes on.
+/// Ends every connection, as a broken network would, and leaves the rest to the process when it continues.
 pub fn break_connections() {
-    // SAFETY: a plain system call; whoever uses the connection sees that it has ended.
+    // SAFETY: a plain system call; the user of the connection sees that it has ended.
     for_each_socket(false, |descriptor| unsafe {
         libc::shutdown(descriptor, libc::SHUT_RDWR);
     });
@@ -58,7 +58,7 @@ pub fn close_connections() {
 }
 
 fn close_socket(descriptor: RawFd) {
-    // SAFETY: plain system calls on a descriptor that nobody needs any more.
+    // SAFETY: plain system calls on a descriptor that is no longer needed.
     unsafe {
         libc::shutdown(descriptor, libc::SHUT_RDWR);
         if let Some(nowhere) = NOWHERE.get().copied().filter(|nowhere| *nowhere >= 0) {

@@ -1,10 +1,10 @@
 //! Conditions of this node that last and need an operator: a full disk, a peer that does not answer, a clock that
 //! is wrong. `cluster doctor`, the dashboard and the metrics show them while they last.
 //!
-//! Whoever notices a condition calls [`Problems::set`] each time, and [`Problems::clear`] once it is over. The log
-//! gets one line when it begins, and one when it has ended, with how long it lasted and how often it was
-//! reported. A condition that comes back within [`CALM`] has not ended, so one that comes and goes does not fill
-//! the log.
+//! Code that notices a condition calls [`Problems::set`] each time, and [`Problems::clear`] once it is over.
+//! The log gets one line when it begins, and one when it has ended, with how long it lasted and how often it
+//! was reported. A condition that comes back within [`CALM`] has not ended, so one that comes and goes does
+//! not fill the log.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time for which a condition must stay away before it counts as over.
+/// Time for which a condition must be absent before it counts as over.
 pub const CALM: Duration = Duration::from_secs(10);
 /// Maximum conditions that are kept. Less urgent ones beyond that are dropped.
 const MAX: usize = 64;
@@ -61,7 +61,7 @@ fn what(text: &str) -> &str {
 
 impl Problems {
     /// Reports that the condition `key` holds. `text` says what is wrong, with the values, then what to do. A
-    /// change of the text alone is not logged: what is worth a line of its own gets a key of its own.
+    /// change of the text alone is not logged: a change that deserves its own line gets its own key.
     pub fn set(&self, key: &str, text: impl Into<String>) {
         self.report(key, text.into(), true);
     }
@@ -94,7 +94,7 @@ impl Problems {
         known.insert(key, Condition { text, since: Instant::now(), times: 1, cleared: None, listed });
     }
 
-    /// Reports that the condition `key` does not hold (any more).
+    /// Reports that the condition `key` does not hold, or no longer holds.
     pub fn clear(&self, key: &str) {
         let mut known = self.known.lock();
         if known.is_empty() {
@@ -115,7 +115,7 @@ impl Problems {
         held.map(|condition| condition.text.clone()).collect()
     }
 
-    /// Removes and logs conditions that have stayed away for [`CALM`]. Returns when the next one is due.
+    /// Removes and logs conditions that have been absent for [`CALM`]. Returns when the next one is due.
     fn settle(&self) -> Option<Instant> {
         let now = Instant::now();
         let mut known = self.known.lock();

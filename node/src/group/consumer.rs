@@ -52,7 +52,7 @@ impl Groups {
                 match (classic.is_idle(), request.epoch) {
                     (true, _) => {}
                     (false, JOIN_EPOCH) => return Err(protocol_changing()),
-                    // The member was away for so long that the group has changed its protocol since.
+                    // The member was absent for so long that the group has changed its protocol since.
                     (false, _) => return Err(ServeError::Group(GroupError::UnknownMemberId)),
                 }
                 let next = Coordinated::consumer(&group.into(), &image, &self.limits, now);

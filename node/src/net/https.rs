@@ -1,4 +1,4 @@
-//! The TLS listener of the HTTP gateway, which runs in the same process as a node or in one of its own.
+//! The TLS listener of the HTTP gateway, which runs in the same process as a node or in a separate one.
 
 use super::accept::{Acceptor, Limits, ServedIo};
 use super::tls::NodeTls;

@@ -13,7 +13,7 @@ const QUIET: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Notices {
     listener: &'static str,
-    /// What happened to the connections.
+    /// The event that affected the connections.
     event: &'static str,
     /// By kind of cause: the last line, and the number of connections without one since.
     last: Mutex<BTreeMap<&'static str, (Instant, u64)>>,

@@ -5,7 +5,7 @@ use super::{Partition, RoleState, ServeError};
 use strandline_record::Offset;
 use strandline_storage::{Deletion, RecordSpan, RetentionRule};
 
-/// Times that are plausible as seconds since the Unix epoch: the years 2001 to 5138. As milliseconds they lie before
+/// Times that are plausible as seconds since the Unix epoch: the years 2001 to 5138. As milliseconds they are before
 /// 1974.
 const LIKE_SECONDS: std::ops::Range<i64> = 1_000_000_000..100_000_000_000;
 

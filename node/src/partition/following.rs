@@ -247,7 +247,7 @@ impl Partition {
             let key = "replica:full".to_owned();
             let text = format!(
                 "replicas on this node are out of sync, because its disk has no space (first topic {topic}, partition \
-                 {partition}); they catch up by themselves when there is space"
+                 {partition}); they catch up automatically when there is space"
             );
             self.context.problems.set_unlisted(&key, text);
             return Some(key);

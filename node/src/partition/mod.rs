@@ -304,7 +304,7 @@ impl Partition {
         }
     }
 
-    /// Sends a proposal in a task of its own. The core's resend pause limits how many there are.
+    /// Sends a proposal in its own task. The core's resend pause limits how many there are.
     fn propose(&self, command: Command) {
         let Some(partition) = self.this.upgrade() else { return };
         tokio::spawn(async move {

@@ -60,7 +60,7 @@ impl Orphans {
 /// Returns the size of the files that were set aside in a data directory, as far as they can be listed. Waits for the disk.
 pub fn bytes(disk: &dyn Disk, data_dir: &Path) -> u64 {
     let list = |dir: &Path| disk.read_dir(dir).unwrap_or_default();
-    // The second is used if the logs have a file system of their own.
+    // The second is used if the logs have their own file system.
     let places = ["orphaned", "logs/orphaned"].map(|place| data_dir.join(place));
     let logs = places.iter().flat_map(|place| list(place)).filter(|entry| entry.is_dir);
     logs.flat_map(|log| list(&log.path)).map(|file| file.len).sum()

@@ -168,8 +168,9 @@ impl ScopeEdit {
 
     fn change(&self, before: &ScopeView) -> Result<ScopeChange, RegistryError> {
         let ScopeView { name: scope, own, .. } = before;
-        let missing =
-            |what: &str| Code::UnknownSubject.because(format!("subject '{scope}' has no {what} of its own"));
+        let missing = |what: &str| {
+            Code::UnknownSubject.because(format!("subject '{scope}' does not set its own {what}"))
+        };
         match self {
             ScopeEdit::Settings(values) => {
                 let mut all = own.settings.clone();

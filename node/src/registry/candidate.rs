@@ -281,7 +281,7 @@ fn identity_references(references: &[SchemaReference]) -> Vec<identity::Referenc
         .collect()
 }
 
-/// The versions of a subject, the latest first; with `deleted`, also those that are marked so.
+/// The versions of a subject, the latest first; with `deleted`, soft-deleted ones too.
 pub(super) fn versions(registry: &Registry, subject: &Subject, deleted: bool) -> Vec<u32> {
     let all = registry.subjects().get(subject).into_iter().flat_map(|state| state.versions.iter().rev());
     all.filter(|(_, version)| deleted || !version.deleted).map(|(number, _)| *number).collect()

@@ -49,7 +49,7 @@ pub enum Rows {
     Schemas,
     Subjects,
     Contexts,
-    /// Subjects and contexts with settings or a mode of their own.
+    /// Subjects and contexts with their own settings or mode.
     Scopes,
     /// Contexts that have given an id, also removed ones, each with the largest.
     MaxIds,

@@ -155,7 +155,7 @@ struct Job {
     abandoned: Arc<AtomicBool>,
 }
 
-/// Tells a [`Job`] when nobody waits for it any more.
+/// Tells a [`Job`] when its caller has stopped waiting.
 struct Waiting(Arc<AtomicBool>);
 
 impl Drop for Waiting {

@@ -1,8 +1,8 @@
 //! Reads of one schema.
 //!
 //! An id or guid that this node knows is answered from its image, without asking anybody: it means one schema until
-//! that is deleted permanently. The same holds for a version with its number if deleted ones count, which is how
-//! clients fetch references; there the node asks first, and answers without a majority too.
+//! that is deleted permanently. The same applies to a version with its number if deleted ones count, which is
+//! how clients fetch references; there the node asks first, and answers without a majority too.
 
 use super::candidate::{self, Candidate, Content, version_number};
 use super::error::{Code, RegistryError, excerpt};

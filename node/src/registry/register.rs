@@ -123,7 +123,7 @@ impl Call<'_> {
     }
 }
 
-/// Decides what a registration is to do in the job's image.
+/// Decides what a registration should do in the job's image.
 fn plan(
     job: &Job,
     subject: &Subject,

@@ -1,4 +1,4 @@
-//! Who may do what in the registry (`ops/docs/security.md`).
+//! Access rights in the registry (`ops/docs/security.md`).
 
 use super::Call;
 use super::error::RegistryError;

@@ -1,5 +1,5 @@
-//! Whole nodes inside a test: real sockets and the real `run`, with simulated disks. Each node has a runtime
-//! of its own that can be dropped at any moment.
+//! Whole nodes inside a test: real sockets and the real `run`, with simulated disks. Each node has its own
+//! runtime that can be dropped at any moment.
 #![allow(dead_code, reason = "each test program uses its own part")]
 #![allow(clippy::disallowed_methods, reason = "tests choose free ports and wait")]
 
@@ -72,8 +72,8 @@ impl Node {
     pub fn start(&mut self) {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        // A worker that fails because of a power loss only ends itself, because the test's process must go
-        // on.
+        // A worker that fails because of a power loss only ends itself, because the test's process must
+        // continue.
         let workers = Arc::new(ThreadHost::new(Arc::new(|_, _| {})));
         let env = Arc::new(TestEnv { real: RealEnv::new(), disk: self.disk.clone(), workers });
         let (stop, stopped) = tokio::sync::oneshot::channel();
@@ -143,7 +143,7 @@ impl Drop for Node {
 
 /// Creates `count` nodes that form one cluster, and does not start them.
 pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
-    // Each cluster has a loopback address of its own, so that nobody takes its ports before it starts.
+    // Each cluster has its own loopback address, so that nobody takes its ports before it starts.
     static CLUSTERS: AtomicU16 = AtomicU16::new(0);
     let [high, low] = CLUSTERS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     let host = Ipv4Addr::new(127, 1, high, low);

@@ -1,4 +1,4 @@
-//! What the requests mean, on one node.
+//! Semantics of the requests, on one node.
 
 use super::*;
 
@@ -198,7 +198,11 @@ fn contexts_have_their_own_ids_and_settings_and_are_searched_for_plain_names() {
             assert_eq!(client.register_with(import.clone()).await.unwrap().created, created);
         }
         assert_eq!(client.import(":.old:s", record("c"), 1, 6).await, Err(42205));
-        assert_eq!(client.register(":.old:s", record("b")).await, Ok(5), "producers go on during an import");
+        assert_eq!(
+            client.register(":.old:s", record("b")).await,
+            Ok(5),
+            "producers continue during an import"
+        );
         assert_eq!(client.register(":.old:s", record("b c?")).await, Err(42205));
         for by in [By::Id(1), By::Guid(guid), By::Version(5), By::Version(-1), By::Content(record("b"))] {
             assert_eq!(client.get("s", by).await.unwrap().subject, ":.old:s");

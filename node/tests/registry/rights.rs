@@ -1,4 +1,4 @@
-//! Rights on subjects: by rules of their own, by topics, and behind a gateway.
+//! Rights on subjects: by their own rules, by topics, and behind a gateway.
 
 use super::*;
 use crate::secured::{ADMIN, admin, on_a_secured_node, set_password};

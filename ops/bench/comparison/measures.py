@@ -1,4 +1,4 @@
-"""What is measured in each system's turn."""
+"""The measurements in each system's turn."""
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -77,7 +77,7 @@ def await_quiet_disk(directory: Path, seconds: float = 10) -> None:
 
 def await_steady_syncs(directory: Path, seconds: float = 20) -> None:
     """Waits until small writes to the disk of `directory` have been synced without a pause for a second, at most for so many
-    seconds. A virtual disk that has taken gigabytes stalls now and then, though it has nothing to do any more."""
+    seconds. A virtual disk that has taken gigabytes stalls now and then, though it has nothing left to do."""
     until = time.monotonic() + seconds
     steady = time.monotonic()
     with tempfile.TemporaryFile(dir=directory) as file:

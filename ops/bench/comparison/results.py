@@ -86,7 +86,7 @@ class Results:
         return cls(**{name: stored[name] for name in cls.__dataclass_fields__})
 
     def save(self, file: Path) -> None:
-        """Beside the figures of every round, the file has the ratios, which `load` does not need."""
+        """In addition to the figures of every round, the file has the ratios, which `load` does not need."""
         ratios = [{"measure": each.title.replace("`", ""), "with": each.other.replace("`", ""), **ratio._asdict()}
                   for each in OTHERS + SHARES if (ratio := self.ratio(each))]
         file.write_text(json.dumps({**asdict(self), "ratios": ratios}, indent=1, ensure_ascii=False) + "\n")

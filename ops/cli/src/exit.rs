@@ -14,7 +14,7 @@ use strandline_node::RunError;
 /// Exit code of a command. Scripts rely on the numbers, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Any failure without a code of its own.
+    /// Any failure without its own code.
     Failure = 1,
     /// The command line or a configuration value is wrong; nothing was done.
     Usage = 2,
@@ -224,7 +224,7 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
             "start the missing nodes (`strandline cluster status` shows them), or lower the topic's min.insync.replicas"
         }
         ErrorCode::StorageFull => {
-            "free space on the node's disk, or shorten the retention of a topic; the node then accepts records by itself"
+            "free space on the node's disk, or shorten the retention of a topic; the node then accepts records automatically"
         }
         ErrorCode::TopicExists => {
             "`strandline topic describe TOPIC` shows the topic, `strandline topic alter TOPIC` changes it"

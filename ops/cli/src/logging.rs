@@ -52,7 +52,8 @@ pub fn for_command(verbosity: u8) {
 fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
     let quiet = match level.trim() {
         plain @ ("info" | "warn") => {
-            // These log each call that meets a stopped Raft, also in a clean stop. The node reports failures.
+            // These log each call that meets a stopped Raft, including in a clean stop. The node reports
+            // failures.
             let calls = "openraft::raft::raft_inner=off,openraft::raft::stream_append=off";
             format!("{plain},openraft=error,{calls},h2=warn,hyper=warn,tower=warn,sled=warn")
         }
@@ -61,7 +62,7 @@ fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
     // Spans for trace export do not belong in the log.
     EnvFilter::try_new(format!("{quiet},{SPANS}=off")).map_err(|error| {
         Failure::usage(format_args!("invalid {name} `{level}`: {error}")).hint(
-            "use error, warn, info, debug or trace, also for single modules: info,strandline_raft=debug",
+            "use error, warn, info, debug or trace, or levels for single modules: info,strandline_raft=debug",
         )
     })
 }

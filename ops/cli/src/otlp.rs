@@ -1,6 +1,6 @@
 //! Exports traces by OpenTelemetry (OTLP over gRPC) to `otlp.endpoint`.
 //!
-//! Only spans with the target [`SPANS`] are exported. Libraries create spans of their own, even while they
+//! Only spans with the target [`SPANS`] are exported. Libraries create their own spans, even while they
 //! export traces, and those stay here. Without an endpoint nothing subscribes to that target, and a span
 //! costs one atomic load.
 

@@ -19,7 +19,7 @@ impl Output {
         if self.json { self.json_line(value) } else { self.line(&text()) }
     }
 
-    /// Prints a JSON document on a line of its own.
+    /// Prints a JSON document on its own line.
     pub fn json_line(self, value: &impl Serialize) -> Result<(), Failure> {
         self.line(&serde_json::to_string(value).expect("our own types serialise"))
     }

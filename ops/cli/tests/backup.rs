@@ -370,7 +370,7 @@ fn restored_records_are_kept_as_long_as_in_the_old_cluster() {
 }
 
 /// Regression tests: one partition without a leader cost the whole backup, and a topic that lacked a replica at that
-/// moment was restored with fewer for ever.
+/// moment was restored with fewer forever.
 #[test]
 fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
     let old = Dev::start_with(3, &["--no-restart"]);
@@ -417,7 +417,7 @@ fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
     );
 }
 
-/// What a restore into a smaller cluster says, and what it refuses.
+/// Messages and refusals of a restore into a smaller cluster.
 fn refusals(backup: &Path, manifest: &Value) {
     let single = Single::start(&[]);
     let path = backup.to_str().unwrap();

@@ -81,6 +81,6 @@ async fn only_the_last_value_of_each_key_remains_on_every_leader() {
     wait_for("the new leader's compaction", SOON, || read(&dev).len() < 2000);
     cli.produce_ok(&keyed, &lines(9003..9020));
     let values = last_values(&dev);
-    assert_eq!(values["key-0"].1, "value 9000", "and it goes on");
+    assert_eq!(values["key-0"].1, "value 9000", "and it continues");
     assert_eq!(values["key-19"].1, "value 9019");
 }

@@ -17,7 +17,7 @@ fn system(program: &str, args: &[&str]) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-/// A file system of its own, unmounted when dropped.
+/// A separate file system, unmounted when dropped.
 struct Mounted(PathBuf);
 
 impl Mounted {

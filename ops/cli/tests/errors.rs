@@ -458,9 +458,9 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     assert_eq!(error.last_broker_error(), Some(ErrorCode::StorageFull), "{error}");
     assert!(error.is_retriable() && !error.may_have_happened(), "{error}");
 
-    // Reads and changes of metadata still work, also after a restart on the full disk.
+    // Reads and changes of metadata still work, even after a restart on the full disk.
     let refused = ["produce", "kept", "--delivery-timeout", "500ms"];
-    let says = &["disk of this node is full", "until space is free", "accepts records by itself"];
+    let says = &["disk of this node is full", "until space is free", "accepts records automatically"];
     single.cli.refuses(&refused, "lost\n", 6, says);
     let patient = ["produce", "kept", "--delivery-timeout", "4s"];
     single.cli.refuses(&patient, "lost\n", 6, &["waiting, because this fails: produce to kept-0"]);
@@ -470,7 +470,7 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     assert_eq!(single.cli.read("kept"), kept);
     single.cli.ok(&["topic", "create", "made-while-full"]);
 
-    // A waiting producer succeeds by itself once there is space.
+    // A waiting producer succeeds automatically once there is space.
     let mut waiting = single.cli.command(&["produce", "kept"]);
     let mut waiting =
         waiting.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();

@@ -46,7 +46,7 @@ fn a_file_of_events_is_written_as_a_whole_or_not_at_all() {
         [header.as_bytes(), b"M\xfcller;buy;1.200;2024-01-15\nM\xfcller;buy;12,50;2024-01-16\n"].concat();
     written(&["ingest.events", "--encoding", "windows-1252"], &excel);
     wait_for_totals(&gateway, "M%C3%BCller", (2, 1212.5));
-    // Events over several lines, behind one that has a line of its own.
+    // Events over several lines, after one that has its own line.
     let json = "{\"client\":\"j\",\"amount\":1,\"ts\":1}\n{\n  \"client\": \"j\",\n  \"amount\": 2,\n  \"ts\": 2\n}\n";
     written(&["ingest.events"], json.as_bytes());
     wait_for_totals(&gateway, "j", (2, 3.0));

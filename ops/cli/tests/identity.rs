@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(40);
 
-/// Three nodes, each started by itself.
+/// Three nodes, each started separately.
 pub struct Cluster {
     /// `None`: stopped. Dropped first, since a failed test shows the logs in `dir`.
     pub nodes: Vec<Option<Node>>,

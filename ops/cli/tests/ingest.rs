@@ -161,7 +161,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     let answer = http::post(&dev.http(2), "/api/events", &event(2));
     assert!([200, 202].contains(&answer.status), "{answer:?}");
     for node in 1..=3 {
-        wait_for("counting to go on in the new topics", Duration::from_secs(30), || {
+        wait_for("counting to continue in the new topics", Duration::from_secs(30), || {
             totals(&dev.http(node))["count"] == counted + 1
         });
         wait_for("the status to say that all is well", Duration::from_secs(30), || is_well(node));
@@ -235,7 +235,7 @@ fn two_gateways_that_get_one_event_at_once_agree_which_was_the_first() {
     wait_for("the view to be made again", Duration::from_secs(20), || {
         http::get(&again.address, "/api/aggregations").status == 200 && totals(&again.address)["count"] == 25
     });
-    // By default, each gateway has a view of its own.
+    // By default, each gateway has its own view.
     let plain = Gateway::start(&dev.bootstrap());
     wait_for("a view in a file that nobody named", Duration::from_secs(20), || {
         http::get(&plain.address, "/api/aggregations").status == 200 && totals(&plain.address)["count"] == 25

@@ -82,7 +82,7 @@ fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
     dev.ok(&["topic", "create", "text", "--partitions", "6", "--replication", "3"]);
     let before = text(20_000, 100);
     assert!(dev.produce(&["text", "--key-separator", ":"], &before).status.success());
-    // Under load: this producer's lines go on while everything dies and comes back.
+    // Under load: this producer's lines continue while everything dies and comes back.
     let during: String = (0..20_000).map(|n| format!("during-{}:{n}\n", n % 50)).collect();
     let producer = produce_slowly(&dev, during.clone(), 20, Duration::from_millis(50));
     std::thread::sleep(Duration::from_millis(400));

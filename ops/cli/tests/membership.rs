@@ -96,7 +96,7 @@ async fn a_fourth_node_joins_takes_replicas_and_is_drained_and_removed() {
     let four = Node::start(&again);
     wait_for("the new node 4 to serve", LIMIT, || serves(&cli, 4));
 
-    // A client that knows only the removed node still learns the result, also after that node is gone.
+    // A client that knows only the removed node still learns the result, even after that node is gone.
     let client = Client::builder().bootstrap(format!("127.0.0.1:{}", again.grpc)).build().unwrap();
     let steps: Vec<_> = client.admin().remove_node(4).await.unwrap().collect().await;
     assert!(steps.last().unwrap().as_ref().unwrap().done, "{steps:?}");

@@ -1,4 +1,4 @@
-//! What a node remembers across a restart.
+//! State that survives a restart.
 
 use crate::common::{Node, wait_for};
 use crate::disks::trio;

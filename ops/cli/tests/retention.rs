@@ -15,7 +15,7 @@ async fn the_log_of_a_node_says_which_records_were_deleted_and_why() {
         let configs = ["--config", "retention.ms=-1", "--config", "segment.bytes=4096"];
         node.cli.ok(&[&["topic", "create", topic, "--partitions", "1"], &configs[..]].concat());
         for n in 0..3 {
-            // Each record fills a segment, also if it is compressed.
+            // Each record fills a segment, even if it is compressed.
             let value: Vec<u8> = (0..3000).map(|_| rand::random()).collect();
             producer
                 .send_and_wait(Record::to(topic).value(value).timestamp_ms(first_ms + n * 1000))

@@ -145,7 +145,7 @@ fn an_import_keeps_everything_can_be_repeated_and_overwrites_nothing() {
     only_the_same_schema_may_have_an_id(&target, &original);
     assert_eq!(target.export("second"), original);
 
-    // Both sides go on. The removed schema's id is not given again.
+    // Both sides continue. The removed schema's id is not given again.
     source.register("payment-2", fixed(2));
     assert_eq!(counts(&import(cli, &["--from", &url])), [1, 0, 0, 8]);
     assert_eq!(target.register("mine", fixed(6)), 9);

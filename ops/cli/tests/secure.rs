@@ -116,7 +116,7 @@ fn the_secured_deployments_name_existing_settings_and_a_node_starts_with_them() 
         assert_eq!(variables(text).iter().find(|name| !known(name)), None);
     }
 
-    // What the first container does, and then a node, with their files in a directory of this test.
+    // The steps of the first container, and then a node, with their files in a directory of this test.
     let dir = tempfile::tempdir().expect("a directory");
     let here = |text: &str| text.replace("/etc/strandline", &dir.path().display().to_string());
     let (_, script) = compose.split_once("- |\n").expect("a script");

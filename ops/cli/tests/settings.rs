@@ -32,7 +32,7 @@ fn a_node_keeps_its_replicas_while_its_replacement_is_suspended() {
     }
     cli.refuses(&["cluster", "suspend-replacement", "9"], "", 3, &["9"]);
     assert!(cli.ok(&["cluster", "suspend-replacement", "4"]).contains("suspended for node 4,"));
-    // Node 4 is away for longer than node 5, so it would be replaced first.
+    // Node 4 is down for longer than node 5, so it would be replaced first.
     dev.kill(4);
     wait_for("node 4 to be down", LIMIT, || state(&cli, 4) == "down, replacement suspended");
     dev.kill(5);

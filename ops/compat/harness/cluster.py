@@ -111,7 +111,7 @@ class Cluster:
         return self.directory / "data" / "client"
 
     def login(self, mechanism: str = "SCRAM-SHA-512", user: str = "admin") -> dict[str, str] | None:
-        """What a client needs to log in; None if it need not."""
+        """A client's credentials; None if it need not."""
         if not self.secure:
             return None
         settings = self.clients if user == "admin" else self.clients / user

@@ -155,13 +155,13 @@ def new_topic(name: str, partitions: int = 1, replicas: int = 1, configs: dict[s
 
 
 def subscription(topics: list[str], version: int = 0) -> str:
-    """What a consumer sends to its group: the topics that it wants."""
+    """A consumer's subscription: the topics that it wants."""
     data = struct.pack(">hi", version, len(topics)) + b"".join(struct.pack(">h", len(t)) + t.encode() for t in topics)
     return batches.text(data + struct.pack(">i", -1) + (struct.pack(">i", 0) if version else b""))
 
 
 def assignment(topic: str, partitions: list[int]) -> str:
-    """What a group's leader sends for a member: its partitions of one topic."""
+    """The assignment that a group's leader sends for a member: its partitions of one topic."""
     name = struct.pack(">h", len(topic)) + topic.encode()
     places = struct.pack(f">i{len(partitions)}i", len(partitions), *partitions)
     return batches.text(struct.pack(">hi", 0, 1) + name + places + struct.pack(">i", -1))

@@ -26,7 +26,7 @@ pub(crate) struct DemoRequest {
     /// Payments per minute; 100 000 by default.
     #[schema(minimum = 10_000, maximum = 1_000_000)]
     rate_per_minute: Option<u32>,
-    /// Minutes from now after which it stops by itself; 15 by default.
+    /// Minutes from now after which it stops automatically; 15 by default.
     #[schema(minimum = 1, maximum = 120)]
     minutes: Option<u32>,
 }

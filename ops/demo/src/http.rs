@@ -86,7 +86,7 @@ async fn show(
 
 /// Start the demonstration, or change its rate
 ///
-/// Only in development mode. It stops by itself after `minutes`, 15 by default.
+/// Only in development mode. It stops automatically after `minutes`, 15 by default.
 #[utoipa::path(
     put,
     path = "/v1/demo",

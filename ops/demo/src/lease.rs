@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A process that dies remains a member until its session expires, and nobody else can start meanwhile. A
-//! process that was suspended for longer may continue for up to [`LOST`] beside its successor: then two
+//! process that was suspended for longer may continue for up to [`LOST`] alongside its successor: then two
 //! streams of payments run for a moment, which is harmless.
 
 use super::Running;
@@ -48,7 +48,7 @@ pub struct Holder {
     pub rate_per_minute: u32,
     /// Start time in milliseconds since 1970; 0 if unknown.
     pub started_at: i64,
-    /// Time at which it stops by itself, in milliseconds since 1970.
+    /// Time at which it stops automatically, in milliseconds since 1970.
     pub ends_at: Option<i64>,
 }
 
@@ -156,7 +156,7 @@ impl Lease {
     /// Polls the empty topic, so that the consumer takes part in rebalances.
     async fn poll(&mut self) {
         if self.consumer.poll(1, POLL).await.is_err() {
-            // The consumer recovers by itself; the pause avoids a busy loop.
+            // The consumer recovers automatically; the pause avoids a busy loop.
             tokio::time::sleep(POLL).await;
         }
     }

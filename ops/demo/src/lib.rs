@@ -10,7 +10,7 @@
 //! ```
 //!
 //! It uses the cluster only through the SDK. [`Demonstration`] adds it to a gateway, for the dashboard's
-//! button; `strandline demo` runs it by itself. The schedule (`script`, `pace`), the payments
+//! button; `strandline demo` runs it standalone. The schedule (`script`, `pace`), the payments
 //! (`payment`) and their processing (`work`, `ledger`) are pure; `produce`, `members`, `observe`
 //! and `lease` do the I/O.
 //!
@@ -65,7 +65,7 @@ const FINISH: Duration = Duration::from_secs(10);
 pub struct Plan {
     /// Payments per minute.
     pub rate_per_minute: u32,
-    /// Duration after which it stops by itself; `None` for no limit.
+    /// Duration after which it stops automatically; `None` for no limit.
     pub limit: Option<Duration>,
     /// Whether the groups run.
     pub groups: bool,
@@ -161,7 +161,7 @@ impl Demo {
         self.0.settings.send_modify(|settings| settings.rate_per_minute = per_minute);
     }
 
-    /// Sets the remaining time after which it stops by itself.
+    /// Sets the remaining time after which it stops automatically.
     pub fn set_limit(&self, limit: Duration) {
         self.0.settings.send_modify(|settings| settings.ends = Instant::now().checked_add(limit));
     }

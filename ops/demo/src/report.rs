@@ -50,7 +50,7 @@ pub struct Report {
     pub ended: Option<Ended>,
     /// Start time, in milliseconds since 1970.
     pub started_at: i64,
-    /// Time at which it stops by itself, in milliseconds since 1970.
+    /// Time at which it stops automatically, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends_at: Option<i64>,
     /// Requested payments per minute.

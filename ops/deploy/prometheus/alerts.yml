@@ -11,7 +11,7 @@ groups:
         annotations:
           finding: no-majority
           summary: "No majority: the cluster has no metadata leader"
-          description: "Start nodes until a majority of the voters runs, or repair the network between them. Until then, partitions that have a leader go on, but no failed leader is replaced and nothing can be changed."
+          description: "Start nodes until a majority of the voters runs, or repair the network between them. Until then, partitions that have a leader continue, but no failed leader is replaced and nothing can be changed."
 
       - alert: StrandlineOfflinePartitions
         expr: max(strandline_offline_partitions) > 0
@@ -100,7 +100,7 @@ groups:
         annotations:
           finding: partitions-under-replicated
           summary: "Partitions under-replicated: {{ $value }}"
-          description: "They have fewer replicas in sync than they are to have. `strandline cluster doctor` says whether to start a node, to add one, or to wait."
+          description: "They have fewer replicas in sync than they should have. `strandline cluster doctor` says whether to start a node, to add one, or to wait."
 
       - alert: StrandlineDiskNearlyFull
         expr: >-
@@ -164,7 +164,7 @@ groups:
         annotations:
           finding: open-to-strangers
           summary: "Open to strangers: {{ $labels.instance }} asks other machines for no login"
-          description: "Whoever reaches its ports can read, change and delete everything. Require logins and encryption, or let only known machines through the firewall."
+          description: "Anyone who reaches its ports can read, change and delete everything. Require logins and encryption, or let only known machines through the firewall."
 
       - alert: StrandlineVersionsDiffer
         expr: count(count by (version, commit) (strandline_build_info)) > 1
@@ -254,5 +254,5 @@ groups:
         for: 15m
         labels: {severity: info}
         annotations:
-          summary: "{{ $value }} {{ $labels.kind }}s have no series of their own"
+          summary: "{{ $value }} {{ $labels.kind }}s have no separate series"
           description: "Totals still include them. To see each one, raise http.metrics.max.partitions."

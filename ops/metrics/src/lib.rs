@@ -5,8 +5,8 @@
 //!  existing state (offsets, sizes, epochs) ───────────┼─ Source::gather, at a scrape ─► Page ─► text
 //! ```
 //!
-//! There is no global state: a process may hold several nodes (the simulation does), each with counters of
-//! its own, and a scrape gets the [`Source`]s that it shows. There is no clock either: times are passed in.
+//! There is no global state: a process may hold several nodes (the simulation does), each with its own
+//! counters, and a scrape gets the [`Source`]s that it shows. There is no clock either: times are passed in.
 //!
 //! Invariants: a [`Metric`] is a constant in a table of its crate, so that documentation and output cannot
 //! differ; each source limits the number of its label values; incrementing a counter costs one or two relaxed

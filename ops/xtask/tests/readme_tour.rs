@@ -7,7 +7,7 @@ use std::path::Path;
 
 fn document(path: &str) -> String {
     let root =
-        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("ops/xtask lies in the workspace");
+        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("ops/xtask is in the workspace");
     std::fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 

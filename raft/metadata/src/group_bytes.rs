@@ -1,4 +1,4 @@
-//! Memory of the consumer groups in the metadata. Members bring data of their own, so the number of groups alone does
+//! Memory of the consumer groups in the metadata. Members bring their own data, so the number of groups alone does
 //! not limit the size of a snapshot, which every node must be able to read.
 
 use crate::consumer_group::{ConsumerGroup, ConsumerMember, Partitions};

@@ -76,7 +76,7 @@ pub struct Image {
     /// Configuration of nodes that was changed while they ran.
     #[serde(skip)]
     pub node_configs: NodeConfigs,
-    /// How many replicas each topic is to have. Every topic has an entry from metadata version 3 on.
+    /// How many replicas each topic should have. Every topic has an entry from metadata version 3 on.
     #[serde(skip)]
     pub replication: Map<TopicId, Arc<Replication>>,
     /// Settings that each topic has from the nodes' configuration, and not by request. Recorded from metadata
@@ -123,11 +123,11 @@ pub struct Image {
     pub registry: Registry,
 }
 
-/// How many replicas a topic is to have, whatever it has at the moment.
+/// How many replicas a topic should have, whatever it has at the moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replication {
     pub replicas: u32,
-    /// Partitions that are to have another number.
+    /// Partitions that should have another number.
     pub exceptions: BTreeMap<PartitionId, u32>,
     /// Reassignments under way that a person has ordered. The controller plans all others.
     pub ordered: BTreeMap<PartitionId, BeforeOrder>,
@@ -137,12 +137,12 @@ pub struct Replication {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeforeOrder {
     pub replicas: Vec<BrokerId>,
-    /// How many replicas it was to have.
+    /// How many replicas it was meant to have.
     pub intended: u32,
 }
 
 impl Replication {
-    /// How many replicas this partition is to have.
+    /// How many replicas this partition should have.
     pub fn of(&self, partition: PartitionId) -> u32 {
         self.exceptions.get(&partition).copied().unwrap_or(self.replicas)
     }
@@ -344,7 +344,7 @@ impl Image {
         self.brokers.get(&id)
     }
 
-    /// How many replicas a partition is to have. Before metadata version 3 this is what it has, or will have
+    /// How many replicas a partition should have. Before metadata version 3 this is what it has, or will have
     /// after its reassignment.
     pub fn intended_replicas(&self, tp: TopicPartition) -> usize {
         let intended = self.replication.get(&tp.topic).map(|topic| topic.of(tp.partition) as usize);
@@ -353,7 +353,7 @@ impl Image {
         intended.unwrap_or_else(|| self.partition(tp).map_or(0, present))
     }
 
-    /// Whether fewer replicas of this partition are in sync than it is to have.
+    /// Whether fewer replicas of this partition are in sync than it should have.
     pub fn is_under_replicated(&self, tp: TopicPartition) -> bool {
         self.partition(tp).is_some_and(|partition| partition.isr.len() < self.intended_replicas(tp))
     }

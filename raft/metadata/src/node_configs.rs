@@ -5,7 +5,7 @@ use crate::image::TopicConfigs;
 use std::collections::BTreeMap;
 use strandline_record::BrokerId;
 
-/// Values by node; `None` holds for every node without a value of its own.
+/// Values by node; `None` applies to every node without its own value.
 pub type NodeConfigs = BTreeMap<Option<BrokerId>, TopicConfigs>;
 
 /// Most keys of one node.

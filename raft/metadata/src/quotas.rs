@@ -25,7 +25,7 @@ pub struct QuotaEntity {
 /// The name in a [`QuotaEntity`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum QuotaName {
-    /// Every user or client id without a quota of its own. Each of them gets the whole quota for itself.
+    /// Every user or client id without its own quota. Each of them gets the whole quota for itself.
     Default,
     Named(Arc<str>),
 }

@@ -439,7 +439,7 @@ fn commands_for_unknown_partitions_or_topics_are_refused() {
     assert_eq!(world.partition().isr, set(&[1, 2, 3]));
 }
 
-/// A partition of [1, 2, 3] that moves to [4], in a topic with a minimum of its own.
+/// A partition of [1, 2, 3] that moves to [4], in a topic with its own minimum.
 fn moving_to_one_replica(version: MetadataVersion) -> World {
     let mut world = World::with_brokers(4);
     world.image.metadata_version = version;

@@ -321,7 +321,7 @@ fn check_epochs(before: &Image, after: &Image, delta: &Delta) {
     for (group, old) in before.consumer_groups.iter() {
         let Some(new) = after.consumer_groups.get(group) else { continue };
         assert!(new.epoch >= old.epoch && new.target_epoch >= old.target_epoch);
-        assert!(new.version > old.version || new == old, "a change has a version of its own");
+        assert!(new.version > old.version || new == old, "a change has its own version");
         for (id, member) in &old.members {
             assert!(new.members.get(id).is_none_or(|m| m.epoch >= member.epoch));
         }
@@ -365,7 +365,7 @@ fn check_delta(before: &Image, after: &Image, delta: &Delta) {
     }
 }
 
-/// Checks how many replicas partitions are to have: only a person's command changes that, which may have to wait for
+/// Checks how many replicas partitions should have: only a person's command changes that, which may have to wait for
 /// more brokers, and a replica that
 /// is added lowers the number that `min.insync.replicas` asks for in no partition.
 fn check_intentions(before: &Image, after: &Image, command: &Command) {

@@ -1,4 +1,5 @@
-//! How many replicas a partition is to have, who changes that number, and what new replicas count for.
+//! How many replicas a partition should have, which commands change that number, and what new replicas count
+//! for.
 
 use crate::common::{CLUSTER, TOPIC, World, create_topic, id};
 use strandline_metadata::command::tp;
@@ -209,7 +210,7 @@ fn a_person_who_lowers_the_number_of_replicas_lowers_the_minimum_after_a_loss() 
     }
 }
 
-/// Regression test: a topic from the first moments of a cluster had one replica for ever.
+/// Regression test: a topic from the first moments of a cluster had one replica forever.
 #[test]
 fn a_topic_that_is_to_have_more_replicas_than_there_are_brokers_grows_with_the_cluster() {
     let mut world = World::with_brokers(1);

@@ -20,7 +20,7 @@ use std::io;
 pub const SEGMENT_MAGIC: &[u8; 8] = b"STRNDRFT";
 pub const VERSION: u32 = 1;
 pub const SEGMENT_HEADER_BYTES: usize = 32;
-/// Size of the header and the first frame, which are synced before anything is written behind them.
+/// Size of the header and the first frame, which are synced before anything is written after them.
 pub const FIRST_BLOCK_BYTES: usize = 512;
 const FRAME_MAGIC: u32 = 0x5246_4C53;
 pub const FRAME_HEADER_BYTES: usize = 20;

@@ -123,7 +123,7 @@ impl Recovered {
             return Err(error);
         }
         let (Some(header), Some((first_lsn, _))) = (header, first) else {
-            // The first block is synced before anything is written behind it.
+            // The first block is synced before anything is written after it.
             if !last || bytes.len() > FIRST_BLOCK_BYTES {
                 return Err(damaged(0, "the segment's header or first frame is unreadable".to_owned()));
             }

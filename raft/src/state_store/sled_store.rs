@@ -31,7 +31,7 @@
 //! a store is closed, its file stays locked for a moment until sled's threads have ended. Opening waits for
 //! that; otherwise an intact store would be removed.
 //!
-//! sled keeps each large value or page in a file of its own, which it never syncs. At a start it skips a missing
+//! sled keeps each large value or page in its own file, which it never syncs. At a start it skips a missing
 //! one and applies the later changes, even those of the same batch. So `m` has a checksum of all other items, and a
 //! store that does not match it is unreadable. Earlier builds ignore the checksum, and write `m` without one.
 
@@ -257,7 +257,7 @@ fn open_unlocked(config: &sled::Config) -> io::Result<sled::Db> {
     let give_up = now() + LOCK_WAIT;
     loop {
         match config.open() {
-            // sled has no error kind of its own for a locked file.
+            // sled has no specific error kind for a locked file.
             Err(sled::Error::Io(error))
                 if error.to_string().starts_with("could not acquire lock") && now() < give_up =>
             {

@@ -74,7 +74,7 @@ pub struct TestNode {
 
 impl TestNode {
     pub fn new(id: u64, place: Place, tune: fn(&mut RaftConfig)) -> Self {
-        // Each node has a loopback address of its own, so that nobody takes its port before it starts.
+        // Each node has its own loopback address, so that nobody takes its port before it starts.
         static NODES: AtomicU16 = AtomicU16::new(0);
         let [high, low] = NODES.fetch_add(1, Ordering::Relaxed).to_be_bytes();
         let address = TcpListener::bind((Ipv4Addr::new(127, 1, high, low), 0)).unwrap().local_addr().unwrap();

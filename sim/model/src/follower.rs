@@ -17,7 +17,7 @@ impl Replication {
             return;
         }
         if !has(image.replicas, b) {
-            // The broker has no replica any more, so the log is deleted.
+            // The broker no longer has a replica, so the log is deleted.
             replica.leave_role();
             replica.cut(Log::EMPTY, 0);
             (replica.disk, replica.flush) = (Log::EMPTY, None);

@@ -131,7 +131,7 @@ scenarios! {
         start_isr: 0b001, start_replicas: 0b001;
     // A replica is removed and added again.
     Quick "reassign-back" => leader_epochs: 2, reassignments: 2, alters: 1, lag: 2, start_isr: 0b011;
-    // Members of the ISR are to be removed.
+    // Members of the ISR should be removed.
     Quick "reassign-shrink" => leader_epochs: 3, reassignments: 2, lag: 1, start_isr: 0b011;
     // A reassignment to fewer replicas lowers the required ISR size.
     Deep "reassign-target" => leader_epochs: 3, reassignments: 1, targets: 1, fences: 1, unfences: 1, lag: 1,

@@ -34,7 +34,7 @@ pub struct Bounds {
     pub flush_later: bool,
     /// Power losses may keep any part of the unflushed records, instead of none or all of them.
     pub partial_loss: bool,
-    /// Flushes are steps of their own even if no power loss follows.
+    /// Flushes are separate steps even if no power loss follows.
     pub lazy_flush: bool,
     /// Start and end of a flush are separate steps, and the log may change in between.
     pub slow_flush: bool,
@@ -70,7 +70,7 @@ impl Bounds {
         acks: false,
     };
 
-    /// Whether flushes are steps of their own. If no unflushed record can be lost, a slow flush has the same
+    /// Whether flushes are separate steps. If no unflushed record can be lost, a slow flush has the same
     /// effect as a slow fetch.
     pub fn flushes(&self) -> bool {
         self.crashes > 0 || self.lazy_flush || self.slow_flush

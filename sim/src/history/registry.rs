@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub const DEFAULT_CONTEXT: &str = ".";
-/// The context whose settings hold for all others.
+/// The context whose settings apply to all others.
 pub const GLOBAL_CONTEXT: &str = ".__GLOBAL";
 /// The subject that schemas refer to, in each context.
 pub const PARTS: &str = "parts";

@@ -13,7 +13,7 @@
 //! | `10.1.0.k` | the source of all connections that a kernel opens |
 //! | `11.x.y.z` | a peer as a kernel sees it; it names the local host and the remote one |
 //!
-//! No kernel owns the address of a peer, so all segments pass the links, also those within one host.
+//! No kernel owns the address of a peer, so all segments pass the links, including those within one host.
 
 use std::cell::{Cell, RefCell};
 use std::mem::ManuallyDrop;
@@ -124,7 +124,7 @@ impl Segment {
         self.tcp.payload.len() as u32 + u32::from(self.tcp.flags.syn) + u32::from(self.tcp.flags.fin)
     }
 
-    /// Whether all its sequence numbers lie before `next`. They wrap around (RFC 9293, section 3.4).
+    /// Whether all its sequence numbers are before `next`. They wrap around (RFC 9293, section 3.4).
     pub fn ends_by(&self, next: u32) -> bool {
         next.wrapping_sub(self.end()).cast_signed() >= 0
     }
@@ -224,7 +224,7 @@ fn with_guard(network: u64, call: impl FnOnce(&EnterGuard)) {
     assert!(
         network == NEWEST.get(),
         "this simulated world has ended, because its thread has created another one; give each world that is \
-         still needed a thread of its own"
+         still needed its own thread"
     );
     GUARD.with(|guard| call(guard.borrow().as_ref().expect("the newest network has a guard")));
 }

@@ -206,7 +206,7 @@ impl Links {
         let (from, to) = (segment.route.from.host, segment.route.to.host);
         let Some(end) = self.tcp.end(segment.route) else { return };
         if end.flow.is_silent && segment.length() > 0 {
-            // Nothing of a closed socket can arrive any more, so its kernel need not go on repeating it.
+            // Segments of a closed socket can no longer arrive, so its kernel need not keep repeating them.
             if end.is_closed() {
                 self.tcp.reset(segment.route);
             }
@@ -235,7 +235,7 @@ impl Links {
         self.in_flight.entry(arrival_us).or_default().push(InFlight { segment, period });
     }
 
-    /// Returns an answer that is to be sent.
+    /// Returns an answer to send.
     fn arrive(&mut self, due: InFlight) -> Option<Segment> {
         let route = due.segment.route;
         let link = &mut self.links[route.from.host][route.to.host];

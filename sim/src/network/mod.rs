@@ -188,7 +188,7 @@ impl Interface {
         Ok(Listener { tcp: Mutex::new(tcp), address, interface: self.clone() })
     }
 
-    /// Holds back everything that this host sends on the connections that it has open now, also after it has
+    /// Holds back everything that this host sends on the connections that it has open now, even after it has
     /// closed them. New connections work.
     pub fn hold_connections(&self) {
         self.network.0.lock().links.flushed().hold_connections(self.host);

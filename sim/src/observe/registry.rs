@@ -11,7 +11,7 @@ pub struct RegistryView {
     pub schemas: BTreeMap<(Arc<str>, u32), SchemaView>,
     /// The versions of each subject, by number.
     pub subjects: BTreeMap<Subject, BTreeMap<u32, VersionView>>,
-    /// The compatibility levels that subjects and contexts have of their own.
+    /// The compatibility levels that are set on subjects and contexts.
     pub levels: BTreeMap<Subject, Arc<str>>,
 }
 

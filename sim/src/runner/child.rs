@@ -1,4 +1,4 @@
-//! Runs each seed in a process of its own. Task ids come from a process-wide counter, so a run is
+//! Runs each seed in its own process. Task ids come from a process-wide counter, so a run is
 //! reproducible only in a new process. A crash also ends only its own run.
 
 use super::outcome::Outcome;

@@ -6,7 +6,7 @@
 //!                 └──────────── Outcome ◀─────────┴───────────── JSON ◀── Outcome ◀───────┘
 //! ```
 //!
-//! Every run has a process of its own. Threads and the machine's clocks and files are used only here, never
+//! Every run has its own process. Threads and the machine's clocks and files are used only here, never
 //! inside a run.
 
 mod child;

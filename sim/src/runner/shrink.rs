@@ -2,7 +2,7 @@
 //! happens.
 //!
 //! Each dimension in turn is tried at several smaller sizes in parallel. The smallest one that still fails
-//! with the same verdict and invariant is kept, until no dimension shrinks any more. Failures are not
+//! with the same verdict and invariant is kept, until no dimension shrinks further. Failures are not
 //! monotone in any dimension, so the result is small but not always the smallest.
 
 use super::child::{self, Extras};

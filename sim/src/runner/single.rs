@@ -53,7 +53,7 @@ pub fn carry_out(command: &Run) -> io::Result<Outcome> {
         recovery: Recovery::default(),
         trace: trace.hash(),
     });
-    // Includes panics of detached tasks, which would not end the run by themselves.
+    // Includes panics of detached tasks, which would not end the run on their own.
     if let (None, Some(panic)) = (&report.failure, panics.first()) {
         report.failure = Some(Failure::Crash(panic.clone()));
     }

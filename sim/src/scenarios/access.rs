@@ -10,7 +10,7 @@ use crate::world::Failure;
 pub const STALE_RIGHTS: Scenario = Scenario {
     name: "stale-rights",
     hazard: 49,
-    about: "users and access rules change while one node after another is cut off or restarts: no node may go on with \
+    about: "users and access rules change while one node after another is cut off or restarts: no node may continue with \
         rights that were revoked",
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 3, 1);

@@ -112,7 +112,7 @@ fn fail_syncs_at(harness: &mut Harness<'_>, places: &[&str]) -> Result<(), Failu
         harness.settle()?;
         let (leader, ..) = get_trio(harness, &first_partition())?;
         if place == "/raft/" {
-            // The failed frame must be small and lie on two pages. Later writes then touch the second page
+            // The failed frame must be small and span two pages. Later writes then touch the second page
             // again, but not the first.
             let crosses = |harness: &Harness<'_>| {
                 let newest = harness.world.node(leader).machine().disk.last_write(place);
@@ -127,7 +127,7 @@ fn fail_syncs_at(harness: &mut Harness<'_>, places: &[&str]) -> Result<(), Failu
             !harness.world.node(leader).is_up() || harness.world.node(leader).lives() > life
         };
         if !harness.wait(seconds(1), node)? {
-            let what = format!("node {leader} goes on after a failed sync of {place}");
+            let what = format!("node {leader} continues after a failed sync of {place}");
             return Err(Failure::Safety(Violation { invariant: "I1-durability", what }));
         }
         harness.settle()?;
@@ -157,7 +157,7 @@ fn disk_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let began = harness.world.now_us();
     while harness.world.now_us() < stood.1 + 1_500_000 {
         if harness.world.now_us() > began + 20_000_000 {
-            return Err(not_provoked("the leader went on appending"));
+            return Err(not_provoked("the leader kept appending"));
         }
         harness.step()?;
         if end(harness) != stood.0 {
@@ -235,7 +235,7 @@ fn checkpoint_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
         }
         files > 3
     };
-    harness.require(seconds(60), "the journal went on without a checkpoint", has_gone_on)?;
+    harness.require(seconds(60), "the journal continued without a checkpoint", has_gone_on)?;
     still_there(harness, leader, life)?;
     harness.lose_power(leader, UnsyncedData::Lost);
     harness.world.node(leader).machine().disk.clear_faults();
@@ -324,7 +324,7 @@ fn crash_points(harness: &mut Harness<'_>) -> Result<(), Failure> {
 pub const SLOW_DISK: Scenario = Scenario {
     name: "slow-disk",
     hazard: 43,
-    about: "one disk is a thousand times slower: its replicas leave the ISR, and the others go on without it",
+    about: "one disk is a thousand times slower: its replicas leave the ISR, and the others continue without it",
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 3, 1);
         plan.overrides.node = short_replica_lag;

@@ -224,7 +224,7 @@ fn former_majority(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     harness.require(seconds(10), "another leader", is_succeeded)?;
     for id in gone {
         // The node must run while it is removed, because a majority of the five voters needs it. It then ends
-        // by itself.
+        // automatically.
         harness.start_in(*id, seconds(3600));
         remove(harness, *id)?;
         harness.require(seconds(20), "the removed node ended", |harness| !harness.world.node(*id).is_up())?;

@@ -1,4 +1,4 @@
-//! The cluster restores the intended number of replicas by itself, while clients go on.
+//! The cluster restores the intended number of replicas automatically, while clients continue.
 
 use super::Scenario;
 use super::common::{
@@ -15,7 +15,7 @@ const RESTORED_WITHIN: Duration = Duration::from_secs(20);
 pub const LOST_NODE: Scenario = Scenario {
     name: "lost-node",
     hazard: 21,
-    about: "a node stays away for longer than replica.replace.after.ms: others take over its replicas, and it comes back \
+    about: "a node stays down for longer than replica.replace.after.ms: others take over its replicas, and it comes back \
         without them",
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 4, 4);

@@ -44,8 +44,8 @@ pub fn read_of(session: Session, record: &ConsumerRecord) -> EventKind {
     }
 }
 
-/// Records a consumer's error. Returns the position to seek to, or `None` if the consumer continues by
-/// itself.
+/// Records a consumer's error. Returns the position to seek to, or `None` if the consumer continues
+/// automatically.
 pub fn record_error(world: &ClientWorld, session: Session, error: &Error) -> Option<(TopicPartition, i64)> {
     let name = &world.name;
     match error.kind() {

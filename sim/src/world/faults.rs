@@ -153,7 +153,7 @@ impl World {
         self.trace.note(from, format_args!("cannot reach {to}"));
     }
 
-    /// Loses what `from` sends to `to` on connections of its own, until [`World::reconnect`].
+    /// Loses what `from` sends to `to` on its own connections, until [`World::reconnect`].
     pub fn filter(&mut self, from: &str, to: &str) {
         self.network.filter(from, to);
         self.trace.note(from, format_args!("cannot connect to {to}"));

@@ -67,7 +67,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// One simulated world. It cannot go on after its thread has created another one.
+/// One simulated world. It cannot continue after its thread has created another one.
 pub struct World {
     hosts: Hosts,
     network: Network,

@@ -63,7 +63,7 @@ struct Current {
     life: Life,
     state: NodeState,
     inspect: Arc<Mutex<Option<Inspect>>>,
-    /// For a last observation of a process that ended by itself.
+    /// For a last observation of a process that ended on its own.
     last: Option<Inspect>,
     stop: Option<oneshot::Sender<()>>,
 }

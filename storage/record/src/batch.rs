@@ -338,7 +338,7 @@ pub fn validate_batch(bytes: &[u8], limits: BatchLimits) -> Result<BatchHeader, 
     }
 }
 
-/// Sets the base offset. It lies outside the checksum, so the batch stays valid.
+/// Sets the base offset. It is outside the checksum, so the batch stays valid.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.
@@ -347,7 +347,7 @@ pub fn write_base_offset(batch: &mut [u8], offset: Offset) {
     batch[at::BASE_OFFSET..at::BASE_OFFSET + 8].copy_from_slice(&offset.get().to_be_bytes());
 }
 
-/// Sets the leader epoch. It lies outside the checksum, so the batch stays valid.
+/// Sets the leader epoch. It is outside the checksum, so the batch stays valid.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.

@@ -174,7 +174,7 @@ impl BatchBuilder {
     /// epoch, or -1 for none.
     ///
     /// # Panics
-    /// If the batch would exceed `i32::MAX` bytes. Callers keep batches below a limit of their own, with
+    /// If the batch would exceed `i32::MAX` bytes. Callers keep batches below their own limit, with
     /// [`BatchBuilder::size_if_appended`].
     pub fn append(
         &mut self,
@@ -196,7 +196,7 @@ impl BatchBuilder {
     /// If the record's offset is outside the batch's range.
     pub fn append_record(&mut self, record: &Record) {
         let delta = record.offset.get() - self.base_offset.get();
-        assert!((0..=i64::from(i32::MAX)).contains(&delta), "a record lies behind its batch's base offset");
+        assert!((0..=i64::from(i32::MAX)).contains(&delta), "a record is after its batch's base offset");
         self.put(
             delta as i32,
             record.timestamp_ms,

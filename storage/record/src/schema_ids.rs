@@ -67,7 +67,7 @@ pub trait SchemaIdJudge {
     fn judge(&mut self, part: RecordPart, id: SchemaId) -> Result<(), String>;
 }
 
-/// What a record says about the schema of one part.
+/// A record's reference to the schema of one part.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PartSchema {
     /// `None`: the part is null. `Some(None)`: it does not begin with an id.

@@ -36,7 +36,7 @@ fn offsets_are_counted_from_the_base_offset_to_an_exclusive_end() {
     let mut batch = batch(3);
     write_base_offset(&mut batch, Offset(500));
     write_leader_epoch(&mut batch, LeaderEpoch(4));
-    let header = producer(&batch).expect("base offset and leader epoch lie outside the checksum");
+    let header = producer(&batch).expect("base offset and leader epoch are outside the checksum");
     assert_eq!(
         (header.base_offset(), header.last_offset(), header.next_offset()),
         (500.into(), 502.into(), 503.into())

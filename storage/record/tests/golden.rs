@@ -94,7 +94,7 @@ fn blocks_of_other_encoders_are_decompressed() {
         // One literal; raw, as librdkafka writes it, and framed, as Java does.
         (Compression::Snappy, "0a 24 30313233343536373839"),
         (Compression::Snappy, "82534e4150505900 00000001 00000001 0000000c 0a 24 30313233343536373839"),
-        // An uncompressed block behind the frame header of Kafka's Java client.
+        // An uncompressed block after the frame header of Kafka's Java client.
         (Compression::Lz4, "04224d18 60 40 82 0a000080 30313233343536373839 00000000"),
         // One raw block, size stated; and in two frames, sizes not stated.
         (Compression::Zstd, "28b52ffd 20 0a 510000 30313233343536373839"),

@@ -47,7 +47,7 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Running,
-    /// The last checkpoint of a store that is being closed: nothing is appended any more.
+    /// The last checkpoint of a store that is being closed: no more appends follow.
     Closing,
 }
 
@@ -332,7 +332,7 @@ pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> i
         ignore_missing(shared.disk.rename(&from.join(&name), &to.join(&name)))?;
         shared.files.forget(&(tp, segment.number));
     }
-    tracing::warn!(log = %tp, to = %to.display(), segments = segments.len(), "the segments behind the damage are kept here");
+    tracing::warn!(log = %tp, to = %to.display(), segments = segments.len(), "the segments after the damage are kept here");
     [&to, &orphaned, &from].into_iter().try_for_each(|dir| shared.disk.sync_dir(dir))
 }
 

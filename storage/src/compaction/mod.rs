@@ -19,7 +19,7 @@
 //!   without the journal, recovery adopts files with consecutive numbers; it must neither find these files
 //!   among them nor miss a number.
 //! * Batches stay contiguous. A *filler*, a batch without records, replaces each run of removed batches of
-//!   one leader epoch. Base offsets lie outside the checksums of batches, and they are checked by the rule
+//!   one leader epoch. Base offsets are outside the checksums of batches, and they are checked by the rule
 //!   that each batch begins where the previous one ends, on disk as in replication. Fillers also preserve the
 //!   starts of leader epochs.
 //! * Nothing at or above the high watermark is touched, nor anything that changes while the pass runs: a pass

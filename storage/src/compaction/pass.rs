@@ -137,7 +137,7 @@ impl Source {
                 tracing::error!(log = %tp, position = bad.position, reason = %bad.reason, "compaction found damage");
                 damaged(place.offset)
             })?;
-            // The epoch lies outside the checksum, so it is compared here. Epochs below the log start are no
+            // The epoch is outside the checksum, so it is compared here. Epochs below the log start are no
             // longer known.
             let base = header.base_offset();
             let readable = header.next_offset() > self.start;

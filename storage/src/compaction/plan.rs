@@ -134,7 +134,7 @@ mod tests {
     fn a_pass_covers_closed_segments_below_the_high_watermark_that_are_old_enough() {
         let log = log(&[100; 6]);
         assert_eq!(covered(found(&log, 0, 0, 60, 50)), Some((5, 0)));
-        assert_eq!(covered(found(&log, 0, 0, 49, 50)), Some((4, 0)), "the bound lies in the fifth");
+        assert_eq!(covered(found(&log, 0, 0, 49, 50)), Some((4, 0)), "the bound is in the fifth");
         assert_eq!(covered(found(&log, 0, 0, 60, 3)), Some((3, 0)), "the fourth is of this hour");
         assert_eq!(covered(found(&log, 0, 0, 5, 50)), None);
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Idempotency keys on disk, so that a start reads 24 bytes of a record instead of all of it.
 //!
-//! The keys of a segment lie next to it, in `<base>-<number>.keys`: chunks back to back, which are written while the
-//! segment grows and never synced on their own. Layout of a chunk, little-endian:
+//! The keys of a segment are stored next to it, in `<base>-<number>.keys`: chunks back to back, which are
+//! written while the segment grows and never synced on their own. Layout of a chunk, little-endian:
 //!
 //! ```text
 //!   0   8  magic "SLDEDUP1"
@@ -14,7 +14,7 @@
 //! ```
 //!
 //! The hashes are keyed with the directory's secret. A file is a cache: the segment has the same keys. Bytes of a
-//! segment never change, so each chunk stays true, also where a truncation has cut the segment.
+//! segment never change, so each chunk stays true, even where a truncation has cut the segment.
 
 use super::Dedup;
 use super::index::Hash;
@@ -148,9 +148,9 @@ impl PartitionLog {
         inner.dedup.current.as_ref().is_some_and(|dedup| dedup.saved.max(inner.start) < dedup.next.min(end))
     }
 
-    /// Saves keys that lie in no file yet, a bounded number of them. Call it every second or so. Returns whether
-    /// there are more. Those of records that arrive meanwhile wait for the next time, so a busy log does not delay
-    /// others, and its chunks do not become tiny.
+    /// Saves keys that are not in a file yet, a bounded number of them. Call it every second or so. Returns
+    /// whether there are more. Those of records that arrive meanwhile wait for the next time, so a busy log
+    /// does not delay others, and its chunks do not become tiny.
     ///
     /// # Errors
     /// If the file cannot be written. The next start then reads these records instead.

@@ -30,10 +30,10 @@ const STEPS_BEFORE_AN_APPEND: usize = 8;
 const READY_AT_ONCE: usize = 1 << 15;
 const READY_TIMES: usize = 64;
 
-/// What a step has read.
+/// The result of one read step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeysRead {
-    /// Nothing is missing any more.
+    /// No keys are missing now.
     All,
     Some,
     /// Some, from records, which takes the longest.

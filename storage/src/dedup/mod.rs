@@ -77,7 +77,7 @@ pub(crate) struct Dedup {
     next: Offset,
     /// Incremented by every change that invalidates a read in progress.
     changes: u64,
-    /// Offset below which the keys lie in files (see [`mod@file`]), and where the next ones go.
+    /// Offset below which the keys are in files (see [`mod@file`]), and where the next ones go.
     saved: Offset,
     place: Place,
     /// Where the next keys are read from a file, and the segment whose file has no more.

@@ -95,7 +95,7 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// where that is cheaper (`syncfs`).
     fn sync_filesystem(&self, path: &Path) -> io::Result<()>;
     /// Whether [`Disk::sync_filesystem`] of `path` is one operation, which syncs everything and reports every
-    /// write error. Otherwise it syncs each file by itself.
+    /// write error. Otherwise it syncs each file separately.
     fn syncs_at_once(&self, _path: &Path) -> bool {
         true
     }

@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(12);
 /// First pause before a read is repeated. Each further one is twice as long, up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Number of unreadable blocks in a row that are tried one by one. Behind them, each step is twice as long as the one
+/// Number of unreadable blocks in a row that are tried one by one. After them, each step is twice as long as the one
 /// before: a device takes seconds for each read of a bad sector.
 const SINGLE_BLOCKS: u32 = 16;
 

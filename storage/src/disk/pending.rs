@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn the_longest_operation_is_found_until_it_returns() {
-        // A list of its own: other tests of this process use the real disk, with another clock.
+        // A separate list: other tests of this process use the real disk, with another clock.
         let operations = Operations::new();
         let (seconds, path) = (Duration::from_secs, |name: &str| Arc::from(Path::new(name)));
         let (sync, write) = (path("/sync"), path("/write"));

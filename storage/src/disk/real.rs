@@ -376,7 +376,7 @@ impl DiskFile for RealFile {
                 unsafe { libc::pread(self.file.as_raw_fd(), rest.as_mut_ptr().cast(), rest.len(), at) };
             match read {
                 0 => return Err(self.read_failed(io::ErrorKind::UnexpectedEof.into())),
-                // SAFETY: the call has initialized this many bytes behind the previous ones.
+                // SAFETY: the call has initialized this many bytes after the previous ones.
                 1.. => unsafe { bytes.set_len(bytes.len() + read as usize) },
                 _ => {
                     let error = io::Error::last_os_error();

@@ -1,5 +1,5 @@
 //! A few descriptors in reserve. When clients have used up the process's limit, a node must still be able to open
-//! the next file of its journal: it could not go on without it.
+//! the next file of its journal: it could not continue without it.
 
 use parking_lot::Mutex;
 use std::io;

@@ -14,7 +14,7 @@ const RELIABLE_SYNCFS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010
 
 /// An open directory through which its file system is synced.
 ///
-/// The kernel reports a write error once for each descriptor. If `logs/` is a file system of its own, checkpoints and
+/// The kernel reports a write error once for each descriptor. If `logs/` is a separate file system, checkpoints and
 /// commits of bulk share one. So syncs take turns, and all fail after the first that did.
 #[derive(Debug)]
 pub(super) struct Watched {

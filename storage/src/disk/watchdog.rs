@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Reports an operation that does not return as the fatal error of a worker. It runs on a thread of its own,
+/// Reports an operation that does not return as the fatal error of a worker. It runs on its own thread,
 /// which touches no file.
 #[derive(Debug)]
 pub struct Watchdog {
@@ -56,8 +56,8 @@ impl Worker for Watchdog {
 /// Reaction to an operation that does not return. Returns whether it is done.
 pub type OnStall = Box<dyn Fn() -> bool + Send>;
 
-/// Calls a function while an operation does not return, until the function says that it is done. It runs on a thread
-/// of its own, because the others may be those that wait.
+/// Calls a function while an operation does not return, until the function says that it is done. It runs on its
+/// own thread, because the others may be those that wait.
 pub struct StallAlarm {
     disk: Arc<dyn Disk>,
     limit: Duration,

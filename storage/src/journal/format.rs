@@ -2,7 +2,7 @@
 //!
 //! A journal file is a sequence of *groups*. Each is written by one write and made durable by one sync before
 //! the next one begins. A group begins at a multiple of 4096 ([`BLOCK`]), so that no page with acknowledged
-//! bytes is ever written again, and so that groups can be found behind an unreadable one. Little-endian:
+//! bytes is ever written again, and so that groups can be found after an unreadable one. Little-endian:
 //!
 //! ```text
 //! group      0   4  magic "SLJG"
@@ -243,7 +243,7 @@ fn encode_entry(entry: &Entry, place: Place, payload_bytes: usize, payload_crc: 
         Op::Append { base, position, .. } if place == Place::Segments => (REFERENCE, *base, *position),
         Op::Reference(_) => unreachable!("references are only read"),
         Op::Append { base, end, .. } => {
-            let offsets = u32::try_from(end.get() - base.get()).expect("an append lies in one segment");
+            let offsets = u32::try_from(end.get() - base.get()).expect("an append is in one segment");
             (1, *base, offsets)
         }
         Op::Truncate { end, .. } => (2, *end, 0),

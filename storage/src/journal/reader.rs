@@ -211,8 +211,8 @@ impl JournalScan {
         self.unread.iter().filter(|(_, unread)| !unread.gaps.is_empty()).map(|(id, _)| *id).collect()
     }
 
-    /// Whether unreadable blocks may hide acknowledged groups behind the highest one found. The next group would
-    /// lie directly behind that one, or at the start of a file that is not in use. A single unreadable block there
+    /// Whether unreadable blocks may hide acknowledged groups after the highest one found. The next group would
+    /// be directly after that one, or at the start of a file that is not in use. A single unreadable block there
     /// is what a power loss may leave of a torn group.
     pub fn may_hide_groups(&self) -> bool {
         let highest = self.groups.values().next_back();

@@ -1,4 +1,4 @@
-//! Syncs the segments on a thread of its own, so that the journal can go on when that takes long: the sync also
+//! Syncs the segments on its own thread, so that the journal can continue when that takes long: the sync also
 //! writes what other programs have left, and a disk that hangs would hold up all appends.
 //!
 //! ```text
@@ -7,7 +7,7 @@
 //!   this:       └─ syncfs ───────────────────────────────── duration, for the next choice
 //! ```
 //!
-//! There is one sync at a time. Without threads (a simulated disk) the journal's worker syncs by itself.
+//! There is one sync at a time. Without threads (a simulated disk) the journal's worker syncs itself.
 
 use super::choice::Load;
 use crate::segment::LOGS;
@@ -72,7 +72,7 @@ impl SegmentSync {
         }
     }
 
-    /// Waits for the sync to return, but not much longer than `usual`. `false`: it goes on.
+    /// Waits for the sync to return, but not much longer than `usual`. `false`: it continues.
     ///
     /// # Errors
     /// If it failed.
@@ -124,7 +124,7 @@ impl Worker for SyncWorker {
             Err(error) => Step::Failed(error.kind()),
         };
         self.exchange.changed.notify_all();
-        // Also if nobody waits any more: after a failed sync the durable state is unknown.
+        // Even if the caller has stopped waiting: after a failed sync the durable state is unknown.
         synced.inspect_err(|_| self.shared.fail())
     }
 }

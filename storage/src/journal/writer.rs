@@ -57,7 +57,7 @@ pub struct JournalWriter {
     write_back: WriteBack,
     choice: Choice,
     pressure: Pressure,
-    /// `None`: the disk is a simulated one, and this worker syncs the segments by itself.
+    /// `None`: the disk is a simulated one, and this worker syncs the segments itself.
     sync: Option<SegmentSync>,
 }
 
@@ -293,7 +293,7 @@ impl Worker for JournalWriter {
             }
         }
         if begun && self.stuck.is_empty() && self.shared.journal.pending_bytes() > 0 {
-            // The attempts to write a group on a full disk have used up the wake-ups of the entries behind it.
+            // The attempts to write a group on a full disk have used up the wake-ups of the entries after it.
             self.shared.journal.wake();
         }
         Ok(())

@@ -230,7 +230,7 @@ impl PartitionLog {
     }
 
     /// Appends a leader's batches unchanged. They must be intact, start at the log end, and their epochs must
-    /// not decrease. An empty log may begin inside the first batch, where its leader's log start lies. Of a
+    /// not decrease. An empty log may begin inside the first batch, where its leader's log start is. Of a
     /// filler that begins before the log end (the leader has compacted more than this replica) only the rest
     /// is appended. `key_ages` says how long ago the leader saw their idempotency keys, see
     /// [`key_ages`](Self::key_ages).

@@ -9,7 +9,7 @@
 //!
 //! Only errors of the device become damage. A lack of memory or descriptors says nothing about the bytes.
 //!
-//! A mark at the log end says that records may be missing behind it ([`Inner::ends_whole`]). No read can disprove that,
+//! A mark at the log end says that records may be missing after it ([`Inner::ends_whole`]). No read can disprove that,
 //! so a mark in front of the end moves there if the log has lost its end as well.
 
 use super::state::{index_path, open_segment, read_fault};
@@ -63,7 +63,7 @@ impl View {
         self.segments.get(self.segments.partition_point(|segment| segment.end <= offset))
     }
 
-    /// Reads the batches from `from` on, up to [`READ_BYTES`], and checks that the files behind them are complete.
+    /// Reads the batches from `from` on, up to [`READ_BYTES`], and checks that the files after them are complete.
     pub fn examine(&self, shared: &Shared, tp: TopicPartition, from: Offset) -> Finding {
         match self.read(shared, tp, from.max(self.start)) {
             Ok(()) => Finding::Good,
@@ -99,7 +99,7 @@ impl View {
         let index = index::read(&*shared.disk, &index_path(shared, tp, segment), segment);
         let (position, mut offset) = index.map_or((0, segment.base), |file| file.index.before_offset(from));
         let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, from))?;
-        // The device is to be asked, not the page cache.
+        // Read from the device, not the page cache.
         file.advise_dont_need(position, (segment.bytes - position).min(2 * READ_BYTES));
         let mut scanner = Scanner::new(&*file, position, segment.bytes, offset, true);
         let mut left = READ_BYTES;
@@ -137,7 +137,7 @@ impl Inner {
         match finding {
             _ if self.mark_stays => Some(mark),
             Finding::Damaged(at) => Some(*at),
-            // What lies behind the marked place is another doubt.
+            // Data after the marked place is a separate doubt.
             Finding::Unreadable(at, _) if *at <= mark => Some(mark),
             Finding::Good | Finding::Unreadable(..) => (!self.ends_whole).then_some(self.end),
         }

@@ -143,7 +143,7 @@ pub(crate) struct Inner {
     pub segments: VecDeque<Segment>,
     pub epochs: EpochCache,
     pub damaged: Option<Offset>,
-    /// No record behind the log end was lost. If a damaged log is found intact, its mark then goes.
+    /// No record after the log end was lost. If a damaged log is found intact, its mark then goes.
     pub ends_whole: bool,
     /// The mark of damage was set for another reason than unreadable or wrong bytes, so no read takes it back.
     pub mark_stays: bool,
@@ -347,7 +347,7 @@ impl PartitionLog {
     }
 
     /// Limits the removal of tombstones to those below `bound`, which every replica is known to have.
-    /// Otherwise a replica that never received a tombstone would keep the record that it deletes for ever.
+    /// Otherwise a replica that never received a tombstone would keep the record that it deletes forever.
     pub fn set_tombstone_bound(&self, bound: Offset) {
         self.lock().tombstone_bound = bound;
     }

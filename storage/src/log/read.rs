@@ -79,7 +79,7 @@ struct ReadPlan<'a> {
 }
 
 impl ReadPlan<'_> {
-    /// Whether these bytes are the expected batch. Offset and epoch are compared separately, as they lie
+    /// Whether these bytes are the expected batch. Offset and epoch are compared separately, as they are
     /// outside the checksum.
     fn is_intact(&self, header: &BatchHeader, bytes: Option<&[u8]>, expected: Offset) -> bool {
         header.base_offset() == expected
@@ -97,7 +97,7 @@ enum FoundBatches {
 
 impl PartitionLog {
     /// Reads batches, beginning with the one that holds `from`. Returns only whole batches whose records all
-    /// lie below `upto` (the high watermark for consumers, the log end for followers): at most `max_bytes` of
+    /// are below `upto` (the high watermark for consumers, the log end for followers): at most `max_bytes` of
     /// them, or one larger batch with `min_one_batch`. May return less than `max_bytes` at the end of a
     /// segment.
     pub fn read(

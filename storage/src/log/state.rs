@@ -217,7 +217,7 @@ impl Inner {
         }
     }
 
-    /// Closes the active segment: nothing is appended to it any more.
+    /// Closes the active segment: it accepts no more appends.
     pub fn close_active(&mut self, shared: &Shared, tp: TopicPartition) {
         self.save_index(shared, tp);
         if let Some(segment) = self.segments.back_mut().filter(|segment| !segment.closed) {
@@ -305,7 +305,7 @@ impl Inner {
             // damaged.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if !shared.has_logs() {
-                    // The volume is no longer mounted, and the file would lie on the disk below it.
+                    // The volume is no longer mounted, and the file would be on the disk below it.
                     return Err(StorageFault::Unreadable(self.end, error));
                 }
                 shared.disk.create_dir_all(&log_dir(&shared.root, tp))?;
@@ -376,7 +376,7 @@ impl Inner {
             .map_or(self.start, |loaded| loaded.index.before_offset(self.end).1.max(self.start))
     }
 
-    /// Records a batch that continues the log and now lies at the end of the active segment.
+    /// Records a batch that continues the log and is now at the end of the active segment.
     pub fn take_in(&mut self, header: &BatchHeader, now_ms: i64) {
         let segment = self.segments.back_mut().expect("it holds the batch");
         segment.append(header, now_ms);

@@ -112,7 +112,7 @@ impl PartitionLog {
     }
 
     /// Like [`repair`](Self::repair), for the log of a new leader, from which nobody can fetch the records again. The
-    /// segments behind the damage move to `orphaned/`.
+    /// segments after the damage move to `orphaned/`.
     pub fn repair_as_leader(self: &Arc<Self>) -> Result<Offset, LogError> {
         if let Some(from) = self.examine_damage() {
             let behind: Vec<Segment> =
@@ -172,7 +172,7 @@ impl Inner {
         tp: TopicPartition,
         end: Offset,
     ) -> Result<Offset, StorageFault> {
-        assert!(self.start <= end && end < self.end, "a cut lies in the log");
+        assert!(self.start <= end && end < self.end, "a cut is in the log");
         // Everything that can fail comes first; the changes after it cannot.
         let at = self.segments.partition_point(|segment| segment.end <= end);
         let segment = self.segments[at];

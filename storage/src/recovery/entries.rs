@@ -195,9 +195,9 @@ impl Replay<'_> {
                 if inner.start < *start && *start <= inner.end {
                     inner.advance_start(shared, tp, *start);
                 } else if *start > inner.end && log.adopts {
-                    // The records up to `start` were not synced, and they were to be deleted anyway. Unlike a
-                    // reset this leaves no gap in the file numbers, because the log continued in the file of
-                    // the entry's next number.
+                    // The records up to `start` were not synced, and they were going to be deleted anyway.
+                    // Unlike a reset this leaves no gap in the file numbers, because the log continued in the
+                    // file of the entry's next number.
                     let next_number = inner.next_number.max(*next_number);
                     inner.reset(shared, tp, *start);
                     inner.next_number = next_number;

@@ -143,7 +143,7 @@ impl Replay<'_> {
     }
 
     /// Cuts a log with an unreadable append at `end`, as its next entries say. If everything before `end` is readable,
-    /// nothing is missing any more. Otherwise the log stays as it is.
+    /// nothing is missing now. Otherwise the log stays as it is.
     pub(super) fn cut_unread(
         &mut self,
         inner: &mut Inner,

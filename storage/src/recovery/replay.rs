@@ -352,7 +352,7 @@ impl Replay<'_> {
             lower(&mut log.lock().damaged, from);
             lost = true;
         }
-        // Files are adopted only behind what is known.
+        // Files are adopted only after the known ones.
         let (broken, unread) = (lost && adopts, (lost && !adopts).then(Unread::default));
         let log = RecoveringLog { log, files, adopts, broken, unread, uncertain: false, buffer: Vec::new() };
         self.logs.insert(tp, log);

@@ -103,7 +103,7 @@ impl Node {
     }
 
     pub fn run(&self) {
-        self.host.run_all().expect("the workers go on");
+        self.host.run_all().expect("the workers continue");
     }
 
     /// The process dies; no written data is lost.

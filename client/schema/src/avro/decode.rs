@@ -44,7 +44,7 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// Decodes one value that lies within `depth` arrays and objects.
+    /// Decodes one value nested in `depth` arrays and objects.
     fn value(&mut self, id: TypeId, depth: usize) -> Result<(), Failure> {
         if self.out.len() > self.max_bytes {
             return Err(format!("the value takes more than {} bytes as JSON", self.max_bytes).into());

@@ -110,7 +110,7 @@ pub(super) fn decimal_bytes(
 }
 
 impl Temporal {
-    /// Returns the text for a value, or `None` if it lies outside the years 0 to 9999 or outside a day.
+    /// Returns the text for a value, or `None` if it is outside the years 0 to 9999 or outside a day.
     pub fn format(self, value: i64) -> Option<String> {
         let (seconds, fraction) = match self {
             Temporal::Date => (value.checked_mul(SECONDS_PER_DAY)?, String::new()),

@@ -242,7 +242,7 @@ impl Type {
         }
     }
 
-    /// Returns the usual shape of this type's values in JSON. A union has none of its own and counts as an object.
+    /// Returns the usual shape of this type's values in JSON. A union has no single shape and counts as an object.
     pub fn shape(&self) -> Shape {
         match (&self.kind, self.logical) {
             (_, Some(Logical::Decimal { .. })) => Shape::Number,

@@ -30,7 +30,7 @@ type Members = Vec<(String, Json)>;
 struct Printer<'a> {
     model: &'a Model,
     normalize: bool,
-    /// The named types that need no definition any more.
+    /// The named types that no longer need a definition.
     defined: BTreeSet<TypeId>,
 }
 

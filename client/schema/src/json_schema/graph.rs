@@ -150,7 +150,7 @@ pub(super) struct ArrayShape {
     pub is_unique: bool,
 }
 
-/// The rule for properties or items that have no schema of their own.
+/// The rule for properties or items without their own schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rest {
     Allowed,

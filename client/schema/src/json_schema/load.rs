@@ -268,7 +268,7 @@ impl<'a> Loader<'a> {
         let mut parts = Vec::new();
         if let Some(Value::String(address)) = keywords.get("$ref") {
             let reference = self.reference(address, scope)?;
-            // Before 2019-09, keywords beside `$ref` have no meaning.
+            // Before 2019-09, keywords next to `$ref` have no meaning.
             if !scope.is_modern() {
                 return Ok(reference);
             }

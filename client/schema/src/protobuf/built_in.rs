@@ -7,7 +7,7 @@ use prost_reflect::prost_types::FileDescriptorProto;
 pub(super) const META: &str = "confluent/meta.proto";
 
 /// Whether `name` is one of the files in `google/protobuf/`. A reference cannot replace these: their messages have
-/// a JSON form of their own, and each client would bring another release of them.
+/// their own JSON form, and each client would bring another release of them.
 pub(super) fn is_well_known(name: &str) -> bool {
     name.starts_with("google/protobuf/") && DescriptorPool::global().get_file_by_name(name).is_some()
 }

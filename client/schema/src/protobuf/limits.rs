@@ -105,7 +105,7 @@ pub(super) fn check(file: &FileDescriptorProto) -> Result<(), String> {
 fn check_message(message: &DescriptorProto, scope: usize, depth: usize) -> Result<(), String> {
     let name = message.name();
     let scope = check_name(name, scope)?;
-    // The hidden message of a map lies one level below the deepest braces.
+    // The hidden message of a map is one level below the deepest braces.
     if depth > MAX_NESTING + 1 {
         return Err(format!("message '{name}' is nested more than {MAX_NESTING} deep"));
     }

@@ -190,7 +190,7 @@ fn guarded<T>(convert: impl FnOnce() -> Result<T, String>) -> Result<T, DataErro
         .map_err(DataError::Invalid)
 }
 
-/// Moves the hidden messages of maps and groups behind the written ones, so that a message path means the same in
+/// Moves the hidden messages of maps and groups after the written ones, so that a message path means the same in
 /// the descriptor as in the text.
 fn order_as_paths_count(parent: &mut DynamicMessage, field: &str, written: &[tree::Message]) {
     let Some(Value::List(children)) = parent.get_field_by_name_mut(field) else { return };

@@ -65,7 +65,7 @@ fn normalize_fields(fields: &mut [Field]) {
 
 fn normalize_enum(definition: &mut Enum) {
     sort_ranges(&mut definition.reserved);
-    // In proto3 the first value must stay 0, also if others are negative.
+    // In proto3 the first value must stay 0, even if others are negative.
     let zero_first = definition.values.first().is_some_and(|first| first.number == 0);
     let key = |number: i32| (zero_first && number != 0, number);
     definition.values.sort_by(|a, b| (key(a.number), &a.name).cmp(&(key(b.number), &b.name)));

@@ -11,7 +11,7 @@ use strandline_schema::Policy;
 
 use super::{avro, field, parse_with, record};
 
-/// A type with one of its values. Attributes that only our side is to see stand in `logical`.
+/// A type with one of its values. Attributes that only our side should see are in `logical`.
 #[derive(Debug, Clone)]
 enum Sample {
     Scalar {

@@ -47,8 +47,8 @@ pub(super) async fn committed(
 /// Returns those of `missing` that were added to their topic after the group began to read it, with a time
 /// before their first record. `Latest` was chosen before they existed, so their records are new to the group.
 ///
-/// Partitions are only ever added behind the others, so this looks for commits below. A partition below another
-/// one with a commit existed already, and the group has left it out. One behind all commits may have existed, too:
+/// Partitions are only ever added after the others, so this looks for commits below. A partition below another
+/// one with a commit existed already, and the group has left it out. One after all commits may have existed, too:
 /// the time keeps the consumer from reading such a partition from the start of its log. It is that of the oldest
 /// commit, because other members may have committed again since the partition was added.
 async fn added_since(

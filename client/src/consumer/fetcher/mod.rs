@@ -2,7 +2,7 @@
 //! up committed offsets and starting positions, and passes the answers to [`super::positions`], which decides
 //! what they mean.
 //!
-//! Partitions whose last fetch returned records are fetched in requests of their own, apart from quiet ones.
+//! Partitions whose last fetch returned records are fetched in separate requests, apart from quiet ones.
 //! So the next request for a busy partition need not list all quiet partitions again.
 
 mod lookups;

@@ -35,12 +35,12 @@ pub(super) async fn close(shared: &Arc<Shared>) -> Result<()> {
         return Ok(());
     }
     // An application that closes the consumer has processed all its records, so a rebalance that waits for
-    // the gate may go on.
+    // the gate may continue.
     shared.change(|state| state.idle = true);
     shared.entered_poll.notify_waiters();
     let mut closed = shared.group.closed.subscribe();
     shared.group.closing.send_replace(true);
-    // The steps of closing have deadlines of their own. This limit is for a rebalance listener that does not
+    // The steps of closing have their own deadlines. This limit is for a rebalance listener that does not
     // return.
     let limit = shared.client.inner.options.operation_timeout * 3;
     match tokio::time::timeout(limit, closed.wait_for(Option::is_some)).await {

@@ -270,7 +270,7 @@ async fn a_static_leader_that_comes_back_finds_partitions_that_were_added() {
     let mut before = start();
     read(&mut before, 1).await;
     drop(before);
-    // One partition is added while the member is away, another one after its return.
+    // One partition is added while the member is absent, another one after its return.
     broker.set_end("t", 1, 1);
     let mut after = start();
     assert!(read(&mut after, 2).await.contains(&("t-1".to_owned(), 0)));
@@ -333,7 +333,7 @@ async fn more_partitions_than_fit_into_a_fetch_are_read() {
     assert_eq!(partitions.len(), 10_100);
 }
 
-/// A member that began at the end of its topic is away while a partition is added.
+/// A member that began at the end of its topic is absent while a partition is added.
 #[tokio::test]
 async fn a_partition_added_while_the_group_was_away_is_read_from_its_start() {
     const DAY_MS: i64 = 86_400_000;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  eager        prepare: Gate, Commit all, Revoked all, Open          complete: Gate, Assigned all, Open
-//!  cooperative  prepare: Commit all (goes on reading)                 complete: Gate, Commit taken, Revoked taken,
+//!  cooperative  prepare: Commit all (keeps reading)                 complete: Gate, Commit taken, Revoked taken,
 //!                                                                               Assigned new, Open, Rejoin if taken
 //!  lost         prepare: Gate, Lost all, Open  (no commit: the partitions may have other owners already)
 //! ```
@@ -25,7 +25,7 @@ pub(crate) type Partitions = BTreeSet<TopicPartition>;
 pub(crate) enum Cause {
     /// The group rebalances or the subscription changed. The consumer is still a member.
     Rebalance,
-    /// The group removed this member, which owns no partitions any more.
+    /// The group removed this member, which no longer owns partitions.
     Lost,
 }
 

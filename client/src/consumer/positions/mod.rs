@@ -69,7 +69,7 @@ struct Slot {
     log_start: i64,
 }
 
-/// Number of leader epochs whose first offset a partition remembers. If more epochs than this lie after the
+/// Number of leader epochs whose first offset a partition remembers. If more epochs than this are after the
 /// point where two histories diverge, the truncation error names an end offset that is too high, never one
 /// that is too low.
 const EPOCHS: usize = 16;
@@ -347,7 +347,7 @@ impl Positions {
     }
 
     /// Returns the processed offsets that the group does not have yet, for an automatic commit. With
-    /// `renew`, also those that it has.
+    /// `renew`, including those that it has.
     pub(crate) fn uncommitted(&self, renew: bool, of: impl Fn(&TopicPartition) -> bool) -> Commits {
         let mut offsets = self.offsets(true, of);
         offsets.retain(|_, commit| {
@@ -491,7 +491,7 @@ impl Positions {
     /// Handles a partition that was added after the group began, and later than `since_ms`.
     pub(crate) fn added_since(&mut self, tp: &TopicPartition, incarnation: u64, since_ms: i64) {
         if self.current(tp, incarnation).is_some() {
-            tracing::info!(partition = %tp, "partition added while the group was away; reading its first records");
+            tracing::info!(partition = %tp, "partition added while the group was absent; reading its first records");
             self.unresolve(tp, OffsetSpec::Timestamp(since_ms));
         }
     }

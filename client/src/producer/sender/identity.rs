@@ -102,7 +102,7 @@ impl ProducerIdentity {
             Err(error) => {
                 tracing::warn!(%error, "could not get a producer id; records wait until there is one");
                 if !error.is_retriable() {
-                    // The cluster does not bump the epoch of this id any more: request a new id (KIP-360).
+                    // The cluster no longer bumps the epoch of this id: request a new id (KIP-360).
                     self.current = None;
                 }
                 self.last_error = Some(error);

@@ -2,8 +2,8 @@
 //! reported.
 //!
 //! A program that drops its producer at the end of `main` also ends the runtime, and with it this task, a
-//! moment later. Records that are not acknowledged by then are delivered by a new runtime on a thread of its
-//! own, and the end of the old runtime waits for that thread.
+//! moment later. Records that are not acknowledged by then are delivered by a new runtime on its own
+//! thread, and the end of the old runtime waits for that thread.
 
 use super::Sender;
 use crate::error::Error;

@@ -40,8 +40,8 @@ impl Sender {
                 let error = Error::new(
                     ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
                     format!(
-                        "topic {} was deleted and created again with {partitions} partitions, and has no partition {} \
-                         any more; send the record again",
+                        "topic {} was deleted and created again with {partitions} partitions, and no longer has partition \
+                         {}; send the record again",
                         queue.topic, queue.partition
                     ),
                 );
@@ -102,7 +102,7 @@ impl Sender {
         });
     }
 
-    /// Sends batches of the partitions in `due`, which `broker` leads under the leader epoch beside each.
+    /// Sends batches of the partitions in `due`, which `broker` leads under the leader epoch given with each.
     fn transmit_to(&mut self, broker: u64, mut due: Vec<(Slot, i32)>, now: Instant) {
         let inner = &self.client.inner;
         let Some(address) = inner.broker_address(broker) else { return };

@@ -21,7 +21,7 @@ pub(super) struct UnseenFailures {
 }
 
 impl UnseenFailures {
-    /// Counts the records of a failed batch that have no handle any more.
+    /// Counts the records of a failed batch that no longer have a handle.
     pub(super) fn count(&mut self, batch: &Batch, error: &Error) {
         // The batch has one reference, and each handle has another.
         let handles = Arc::strong_count(&batch.delivery) - 1;

@@ -12,7 +12,7 @@
 //!
 //! Invariants
 //! - The window holds at most `limit` batches. For an idempotent producer that is at most five, because the
-//!   broker remembers five (KIP-98). Those that were acknowledged behind an unsettled one count as well:
+//!   broker remembers five (KIP-98). Those that were acknowledged after an unsettled one count as well:
 //!   otherwise the broker could forget it before it is sent again.
 //! - Unless the window is broken, sequences ascend from the first batch to the last without overlap, under
 //!   one producer id and epoch. A gap between two batches is a batch that was acknowledged before the one
@@ -22,7 +22,7 @@
 //! - The first batch under an identity is sent alone until the broker has it. A broker accepts any sequence
 //!   from a producer that it does not know. If it had refused the first batch temporarily, it would accept
 //!   the second one as the producer's first.
-//! - Once a batch was reported as indeterminate, nothing is sent behind it until its outcome is known. If it
+//! - Once a batch was reported as indeterminate, nothing is sent after it until its outcome is known. If it
 //!   is not in the log, the broker refuses all later batches, and a later one without an answer could not be
 //!   sent again.
 //! - A batch gets a new sequence only if every attempt to send it was answered with a refusal (where KIP-360
@@ -250,7 +250,7 @@ impl<B> Window<B> {
             Outcome::NotAppended => self.keep_or_drop(at),
             Outcome::OutOfOrder | Outcome::IdentityLost if !self.idempotent => self.drop_entry(at),
             Outcome::OutOfOrder => {
-                // Behind an unsettled batch, this only follows from that one's failure. At the head of the
+                // After an unsettled batch, this only follows from that one's failure. At the head of the
                 // window the gap is real.
                 self.broken |= head;
                 self.keep_or_drop(at)

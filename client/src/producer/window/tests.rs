@@ -382,7 +382,7 @@ fn after_an_unknown_outcome_a_batch_never_gets_another_sequence() {
     window.settle(again[0].0, Outcome::OutOfOrder);
     window.settle(again[1].0, Outcome::OutOfOrder);
     assert_eq!(window.recover(Identity { epoch: 1, ..FIRST }), [("a", Verdict::Indeterminate)]);
-    assert_eq!(take_all(&mut window).len(), 1, "b goes on");
+    assert_eq!(take_all(&mut window).len(), 1, "b continues");
 }
 
 #[test]

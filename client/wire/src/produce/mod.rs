@@ -29,7 +29,7 @@ pub const PATH: &str = "/strandline.v1.Strandline/Produce";
 
 /// Maximum size of a message that a broker accepts, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of a batch in bytes. It fits into a request of its own, with room for the other fields.
+/// Maximum size of a batch in bytes. It fits into its own request, with room for the other fields.
 pub const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 1024;
 
 const PREFIX: usize = 5;
@@ -37,7 +37,7 @@ const PREFIX: usize = 5;
 const PARTITIONS: u32 = 4;
 const BATCHES: u32 = 4;
 
-/// Encodes a request with its prefix as a sequence of pieces. Each batch is a piece of its own and is not
+/// Encodes a request with its prefix as a sequence of pieces. Each batch is a separate piece and is not
 /// copied.
 pub fn encode_in_pieces(request: ProduceRequest) -> VecDeque<Bytes> {
     let batches: Vec<Bytes> = request.partitions.iter().map(|p| p.batches.clone()).collect();

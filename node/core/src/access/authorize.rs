@@ -54,7 +54,7 @@ pub fn wire_number(operation: AclOperation) -> i8 {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations(u16);
 
-/// Every operation except `All`, which is no operation of its own.
+/// Every operation except `All`, which is not a real operation.
 const EVERY: u16 = 0b1_1111_1111_1000;
 
 impl Operations {

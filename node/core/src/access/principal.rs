@@ -83,7 +83,7 @@ impl FromStr for MappingRules {
     }
 }
 
-/// Reads one rule; returns it and the text behind it.
+/// Reads one rule; returns it and the text after it.
 fn next_rule(text: &str) -> Result<(Rule, &str), String> {
     if let Some(rest) = text.strip_prefix("DEFAULT") {
         return Ok((Rule::Default, rest));
@@ -93,7 +93,7 @@ fn next_rule(text: &str) -> Result<(Rule, &str), String> {
         .ok_or_else(|| format!("`{text}` begins with neither RULE: nor DEFAULT"))?;
     let parts = part(rest).and_then(|(pattern, rest)| part(rest).map(|(text, rest)| (pattern, text, rest)));
     let Some((pattern, replacement, rest)) = parts else {
-        return Err(format!("`{text}` is not written RULE:PATTERN/REPLACEMENT/, with L or U behind it"));
+        return Err(format!("`{text}` is not written RULE:PATTERN/REPLACEMENT/, with L or U after it"));
     };
     let (case, rest) = match rest.chars().next() {
         Some('L') => (Case::Lower, &rest[1..]),
@@ -103,7 +103,7 @@ fn next_rule(text: &str) -> Result<(Rule, &str), String> {
     // Kafka demands that the whole subject matches.
     let anchored = Regex::new(&format!("^(?:{pattern})$"));
     let pattern = anchored.map_err(|error| format!("the pattern `{pattern}` is not valid: {error}"))?;
-    // `$1` would otherwise take the letters behind it into its name.
+    // `$1` would otherwise take the letters after it into its name.
     let replacement = Regex::new(r"\$(\d+)").expect("a valid pattern").replace_all(&replacement, "$${$1}");
     Ok((Rule::Pattern { pattern, replacement: replacement.into_owned(), case }, rest))
 }

@@ -40,7 +40,7 @@ impl Index {
         if delta.full || !delta.brokers.is_empty() {
             return self.rebuild(image, now_ms);
         }
-        // How many replicas partitions are to have is recorded by topic.
+        // How many replicas partitions should have is recorded by topic.
         let of_topic = |id| image.topics.get(id).map_or(0, |topic| topic.partitions);
         let of_topics = delta.topics.iter().flat_map(|id| {
             (0..of_topic(id)).map(|n| TopicPartition { topic: *id, partition: PartitionId(n) })

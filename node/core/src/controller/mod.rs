@@ -68,9 +68,9 @@ pub struct ControllerConfig {
     pub hand_over_batch: usize,
     /// Most partitions that copy data for a reassignment at the same time.
     pub max_moves: usize,
-    /// `replica.replace.after.ms`: the replicas of a broker that has been away for this long are replaced.
+    /// `replica.replace.after.ms`: the replicas of a broker that has been down for this long are replaced.
     pub replace_after_ms: u64,
-    /// A new replica that has not been in sync yet is given up if its broker is away for this long.
+    /// A new replica that has not been in sync yet is given up if its broker is down for this long.
     pub abandon_copy_after_ms: u64,
     /// Interval between plans for missing replicas while the metadata does not change.
     pub plan_interval_ms: u64,
@@ -190,8 +190,8 @@ impl Controller {
         controller
     }
 
-    /// Sets how long each of these brokers may be away before its replicas are replaced, in milliseconds; `u64::MAX`:
-    /// for ever. Others have [`ControllerConfig::replace_after_ms`]. Absences count from their beginning.
+    /// Sets how long each of these brokers may be down before its replicas are replaced, in milliseconds; `u64::MAX`:
+    /// forever. Others have [`ControllerConfig::replace_after_ms`]. Absences count from their beginning.
     pub fn set_replace_after(&mut self, times_ms: BTreeMap<BrokerId, u64>) {
         self.replace_after_ms = times_ms;
     }

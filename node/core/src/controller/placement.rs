@@ -1,7 +1,7 @@
 //! Placement of the replicas of new partitions.
 //!
 //! Replicas are placed one at a time, greedily, on registered brokers that are neither draining nor cordoned. Those
-//! that are away come last, and never first in a list: they join the ISR when they return. So a topic that is created
+//! that are down come last, and never first in a list: they join the ISR when they return. So a topic that is created
 //! while a node restarts has as many replicas as any other. The first
 //! replica (the preferred leader) goes to the broker that leads the fewest partitions of the topic. Each
 //! further one goes to a rack that the partition uses least, then to the broker with the fewest replicas of
@@ -151,7 +151,7 @@ pub struct Placer<'a> {
     pub(super) image: &'a Image,
     pub(super) fitness: &'a Fitness,
     candidates: Vec<BrokerId>,
-    /// What is left after the planned changes.
+    /// Space left after the planned changes.
     space: Space,
     /// Computed when it is first needed: often no broker can take a replica.
     loads: OnceCell<BTreeMap<BrokerId, Load>>,

@@ -10,11 +10,11 @@
 //!     SetReplicas [2 3 4]          `apply` ends the reassignment
 //! ```
 //!
-//! No replica is removed before its replacement is in sync; a staying replica whose broker is away is not
+//! No replica is removed before its replacement is in sync; a staying replica whose broker is down is not
 //! waited for, and another order of the same replicas waits for nothing. Only partitions that copy take one of the
-//! [`ControllerConfig::max_moves`](super::ControllerConfig::max_moves) places, so moves that cannot go on do not delay
-//! others. Each step names the partition epoch on which it was decided, so a step decided on an older
-//! image has no effect.
+//! [`ControllerConfig::max_moves`](super::ControllerConfig::max_moves) places, so moves that cannot continue
+//! do not delay others. Each step names the partition epoch on which it was decided, so a step decided on an
+//! older image has no effect.
 
 use super::placement::{Placer, target_replicas};
 use super::restoration::Fitness;
@@ -194,7 +194,7 @@ fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: 
     replaces && !target.iter().any(waits) && in_sync >= needed.min(target.len())
 }
 
-/// Returns the brokers that are away and for which a reassignment that has begun waits.
+/// Returns the brokers that are down and for which a reassignment that has begun waits.
 pub fn awaited(image: &Image, tp: TopicPartition) -> Vec<BrokerId> {
     let Some(partition) = image.partition(tp).filter(|partition| has_begun(partition)) else { return vec![] };
     let target = target_replicas(partition);
@@ -210,7 +210,7 @@ fn copying(image: &Image, reassigning: &BTreeSet<TopicPartition>) -> usize {
     reassigning.iter().chain(added).filter(|tp| copies(image, **tp)).count()
 }
 
-/// Whether a partition copies data to a new replica now. Without a leader, or while the new replica's broker is away,
+/// Whether a partition copies data to a new replica now. Without a leader, or while the new replica's broker is down,
 /// it only waits.
 pub fn copies(image: &Image, tp: TopicPartition) -> bool {
     let Some(partition) = image.partition(tp).filter(|partition| partition.leader.is_some()) else {

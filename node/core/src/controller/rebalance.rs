@@ -68,7 +68,7 @@ impl Sizes {
 }
 
 /// Returns the partitions that should move, each with its new replicas. Partitions that are moving already,
-/// have no leader or have a replica on a broker that is away stay where they are.
+/// have no leader or have a replica on a broker that is down stay where they are.
 pub fn plan(image: &Image, fitness: &Fitness, sizes: &Sizes) -> Vec<(TopicPartition, Vec<BrokerId>)> {
     let mut plan = Plan::new(image, fitness, sizes);
     if plan.places.len() < 2 {
@@ -85,7 +85,7 @@ pub fn plan(image: &Image, fitness: &Fitness, sizes: &Sizes) -> Vec<(TopicPartit
 }
 
 /// The command that moves a partition as planned. A partition that lacks a replica at the moment keeps the number that it
-/// is to have: an order would make the present number the intended one.
+/// should have: an order would make the present number the intended one.
 pub fn command(image: &Image, tp: TopicPartition, target: Vec<BrokerId>) -> Command {
     match image.intended_replicas(tp) == target.len() {
         true => reassignment::order(image, tp, target),
@@ -128,7 +128,7 @@ struct Plan<'a> {
     places: BTreeMap<BrokerId, Held>,
     /// Brokers that take no replicas.
     unfit: &'a BTreeSet<BrokerId>,
-    /// What is left after the planned moves. Space that they free does not count.
+    /// Space left after the planned moves. Space that they free does not count.
     space: Space,
     /// Replicas of the partitions that may move.
     lists: BTreeMap<TopicPartition, Vec<BrokerId>>,

@@ -3,7 +3,7 @@
 //! ```text
 //!   a replica is on a draining broker ───────────▶ another broker takes it over; if there is none, the list
 //!                                                  becomes shorter, unless min.insync.replicas forbids it
-//!   … on a broker that has been away too long ───▶ another broker takes it over; if there is none, it stays
+//!   … on a broker that has been down too long ───▶ another broker takes it over; if there is none, it stays
 //!   there are fewer replicas than intended ──────▶ one is added where a broker can take it
 //!   there are more than intended ────────────────▶ the least useful one is removed
 //!   a new replica copies to a disk without room ─▶ the copy is given up, even if no other broker can take it
@@ -27,11 +27,11 @@ use strandline_record::{BrokerId, TopicPartition};
 /// The state of brokers, as far as it decides about their replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fitness {
-    /// Brokers that have been away for so long that their replicas are replaced.
+    /// Brokers that have been down for so long that their replicas are replaced.
     pub lost: BTreeSet<BrokerId>,
     /// Brokers that are no place for a new replica at the moment.
     pub unfit: BTreeSet<BrokerId>,
-    /// Brokers that have been away for so long that copies to them are begun again elsewhere.
+    /// Brokers that have been down for so long that copies to them are begun again elsewhere.
     pub silent: BTreeSet<BrokerId>,
     /// Brokers whose disks have no room for copies that have begun. A slow disk does not belong here: often the copying
     /// itself makes it slow.
@@ -56,7 +56,7 @@ impl Absences {
         self.0.iter().filter(|(id, since)| is_long(**id, **since)).map(|(id, _)| *id).collect()
     }
 
-    /// Brokers whose replicas are to be replaced. If half of all brokers or more are away, the cause is probably a
+    /// Brokers whose replicas should be replaced. If half of all brokers or more are down, the cause is probably a
     /// network or a power supply, and copying everything to the others would make it worse.
     fn lost(&self, after_ms: impl Fn(BrokerId) -> u64, brokers: usize, now_ms: u64) -> BTreeSet<BrokerId> {
         match self.0.len() * 2 < brokers {
@@ -84,7 +84,7 @@ impl Controller {
         Fitness { lost, unfit, silent, full, space }
     }
 
-    /// Asks for the sizes of partitions that are to be copied.
+    /// Asks for the sizes of partitions that will be copied.
     pub(super) fn ask_sizes(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
         let (misplaced, reassigning) = (&self.index.misplaced_replicas, &self.index.reassigning);
         self.sizes.keep(|tp| misplaced.contains(tp) || reassigning.contains(tp));
@@ -104,7 +104,7 @@ impl Controller {
         let fitness = self.fitness(image, now_ms);
         let mut placer = Placer::new(image, &fitness);
         let (mut planned, mut unknown) = (0, 0);
-        // What copies still lack is not free for others, so it must be known first.
+        // Space that copies still need is not free for others, so it must be known first.
         let mut is_counted = true;
         for &tp in image.new_replicas.keys() {
             is_counted &= self.sizes.is_known(tp, now_ms);
@@ -221,7 +221,7 @@ impl Placer<'_> {
         all_taken && !target.is_empty() && target.len() >= needed
     }
 
-    /// The replica to remove first: one that is out of sync, on a broker that is away or better without it, on a
+    /// The replica to remove first: one that is out of sync, on a broker that is down or better without it, on a
     /// rack that has another one, or on the busiest broker; the leader last.
     fn least_useful(&self, partition: &Partition, staying: &[BrokerId]) -> BrokerId {
         let rack = |id: BrokerId| self.image.broker(id).and_then(|broker| broker.rack.clone());
@@ -295,8 +295,8 @@ pub fn plan_drain(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainPlan {
     plan
 }
 
-/// Whether a partition that gets these replicas has fewer than now, and fewer than it is to have. While replicas move, it
-/// has more than it is to have.
+/// Whether a partition that gets these replicas has fewer than now, and fewer than it should have. While
+/// replicas move, it has more than it should have.
 pub fn loses_replicas(image: &Image, tp: TopicPartition, target: &[BrokerId]) -> bool {
     let held = image.partition(tp).map_or(0, |partition| partition.replicas.len());
     target.len() < held.min(image.intended_replicas(tp))

@@ -122,7 +122,7 @@ pub struct ReportedDisk {
 /// The sessions of all brokers.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    /// Kept while a broker is away, so that it does not lead before it has reported again.
+    /// Kept while a broker is down, so that it does not lead before it has reported again.
     disks: BTreeMap<BrokerId, ReportedDisk>,
     config: ControllerConfig,
     sessions: BTreeMap<BrokerId, Session>,

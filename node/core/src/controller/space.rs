@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use strandline_metadata::Image;
 use strandline_record::{BrokerId, TopicPartition};
 
-/// Room on disks, and sizes of partitions. What is not known limits nothing: brokers of earlier releases do not report
+/// Room on disks, and sizes of partitions. Unknown values limit nothing: brokers of earlier releases do not report
 /// it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Space {

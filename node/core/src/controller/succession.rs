@@ -6,7 +6,8 @@
 //!   so a controller that would fence half of the live brokers or more, although Raft reaches them, doubts itself.
 //!   So does one that hears nothing of them for longer although they are fenced already, as after a restart of all nodes.
 //! * **Its disk is stalled**, and another voter has a good one; or it is slow, and a majority has good ones. Otherwise
-//!   every commit waits for a slow disk whoever leads, and so does every vote: the election may take many seconds.
+//!   every commit waits for a slow disk whichever node leads, and so does every vote: the election may take
+//!   many seconds.
 //!
 //! A broker pauses between two hand-overs. Otherwise two brokers that are equally unfit would pass
 //! the leadership to each other, and nobody would do the controller's work. The pause of a deaf broker is short,
@@ -131,7 +132,8 @@ fn is_deaf(
 ) -> bool {
     let live = || image.brokers.values().filter(|broker| !broker.fenced).map(|broker| broker.id);
     let silent = |id: BrokerId, ms: u64| sessions.silent_ms(id, now_ms).is_some_and(|silent| silent >= ms);
-    // Heartbeats do not end at the same moment: when the first broker is to be fenced, the next ones are only overdue.
+    // Heartbeats do not end at the same moment: when the first broker is due to be fenced, the next ones are
+    // only overdue.
     let overdue =
         |id: &BrokerId| silent(*id, config.session_timeout_ms / 2) && membership.reached.contains(id);
     live().any(|id| silent(id, config.session_timeout_ms))

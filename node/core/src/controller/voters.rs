@@ -182,7 +182,7 @@ impl Voters {
                 wanted.insert(id);
             }
         }
-        // If there are too many, those that are away go first, and this leader last.
+        // If there are too many, those that are down go first, and this leader last.
         while wanted.len() > size.max(1) {
             let away = |id: BrokerId| image.broker(id).is_none_or(|broker| broker.fenced);
             let Some(&least) = wanted.iter().max_by_key(|&&id| (id != self.me, away(id), id)) else { break };

@@ -102,7 +102,7 @@ pub enum GroupError {
     InvalidRegularExpression(String),
     #[error(
         "the group has members of the classic protocol, and cannot switch while they are there: they are not consumers, \
-         or their assignor keeps data of its own in the assignments, as cooperative-sticky of librdkafka does"
+         or their assignor keeps its own data in the assignments, as cooperative-sticky of librdkafka does"
     )]
     OtherProtocol,
 }

@@ -326,7 +326,7 @@ impl Follower {
             }
             FetchOutcome::Diverging { epoch: None, end: start } => {
                 // An empty log has nothing to lose. (Its high watermark may be just its log start, left after
-                // a power loss that took the records behind it.)
+                // a power loss that took the records after it.)
                 if self.log_start < self.log_end {
                     self.check_truncation(start);
                 }
@@ -419,7 +419,7 @@ impl Follower {
     }
 
     /// A flush requested under `token`, after [`Follower::appended`], has made everything below `end`
-    /// durable. Returns the flushed end if it must be sent in an acknowledgement of its own; otherwise the
+    /// durable. Returns the flushed end if it must be sent in a separate acknowledgement; otherwise the
     /// next request carries it.
     pub fn flushed(&mut self, token: FlushToken, end: Offset) -> Option<Offset> {
         if token != self.flush_token() || end <= self.flushed {

@@ -239,7 +239,8 @@ impl Replica {
     }
 
     /// Whether there is damage that `agreed` does not record yet. Reports end then, not with the repair: each
-    /// applied report begins a leader epoch, and without another replica to fetch from, they would go on forever.
+    /// applied report begins a leader epoch, and without another replica to fetch from, they would continue
+    /// forever.
     pub fn has_unreported_damage(&self, registered: BrokerEpoch, agreed: &Partition) -> bool {
         self.damage.is_some_and(|damage| !damage_reported(self.me, registered, damage, agreed))
     }

@@ -70,7 +70,7 @@ fn fence(led: &mut Led, broker: u64) {
     led.sees(&Delta { full: true, ..Delta::default() });
 }
 
-/// Lets broker 3 be away for so long that its replicas are replaced. Returns whether partition 0 gets a new one.
+/// Lets broker 3 be down for so long that its replicas are replaced. Returns whether partition 0 gets a new one.
 fn restores(led: &mut Led) -> bool {
     led.carry_on(ControllerConfig::default().replace_after_ms + 5_000);
     led.cluster.partition(0).replicas.contains(&id(4))
@@ -91,7 +91,7 @@ fn another_order_of_the_same_replicas_waits_for_nobody() {
 #[test]
 fn moves_that_cannot_go_on_hold_no_place() {
     let max = ControllerConfig::default().max_moves;
-    // Broker 3 is to be emptied, and dies.
+    // Broker 3 is being drained, and dies.
     let mut led = with_40_others(&[3]);
     (1..=40).for_each(|number| led.move_to(number, &[2]));
     led.carry_on(1_000);
@@ -102,7 +102,7 @@ fn moves_that_cannot_go_on_hold_no_place() {
     assert!(restores(&mut led));
     assert_eq!(begun(&led), max, "no other one begins without a leader");
 
-    // A move to a broker that is away does not begin.
+    // A move to a broker that is down does not begin.
     let mut led = with_40_others(&[1, 2, 3]);
     fence(&mut led, 4);
     (1..=40).for_each(|number| led.move_to(number, &[1, 2, 4]));
@@ -110,7 +110,7 @@ fn moves_that_cannot_go_on_hold_no_place() {
     assert!((1..=40).all(|number| led.cluster.partition(number).replicas.len() == 3));
 }
 
-/// Regression test: a node could not be removed while another was away.
+/// Regression test: a node could not be removed while another was down.
 #[test]
 fn a_move_waits_for_the_new_replica_and_not_for_one_that_is_away() {
     let target: &[u64] = &[4, 2, 3];

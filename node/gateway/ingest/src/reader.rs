@@ -1,6 +1,6 @@
 //! The reader of the pipeline: polls records and passes them to the processor, batch by batch and in order.
 //!
-//! Invariant: the next record to read is the one after the store's offset. This also holds for partitions
+//! Invariant: the next record to read is the one after the store's offset. This also applies to partitions
 //! that were just assigned, after the log was truncated, and when the store was emptied or replaced by an
 //! older copy. Duplicate events are recognised, so reading a record again counts nothing twice: in doubt, the
 //! reader goes back.

@@ -21,7 +21,7 @@
 //!
 //! The keys put all records of one event into one partition, in an order that is the same for every reader:
 //! the first record is the event, the others are duplicates. The key is the only source of the id for events
-//! that have an id of their own or no time, because their id is not the digest of the members above. Records
+//! that have their own id or no time, because their id is not the digest of the members above. Records
 //! that other programs write to `ingest.events` are normalised when they are read.
 
 use super::normalise::{

@@ -167,8 +167,8 @@ impl TopicManager {
         ends.into_iter().map(|(partition, listed)| Some((sources[&partition], listed.offset?))).collect()
     }
 
-    /// Recreates topics that are deleted while the store is open. Runs beside the reader, which may be
-    /// blocked on writing a dead letter. Never returns.
+    /// Recreates topics that are deleted while the store is open. Runs concurrently with the reader, which
+    /// may be blocked on writing a dead letter. Never returns.
     pub(super) async fn restore(&self) -> ! {
         loop {
             tokio::time::sleep(RESTORE_INTERVAL).await;

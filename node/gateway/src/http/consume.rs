@@ -209,7 +209,7 @@ pub(crate) fn wait(wait_ms: Option<u64>) -> Result<Duration, Problem> {
     Ok(Duration::from_millis(wait_ms))
 }
 
-/// Checks that a number lies between 1 and `most`.
+/// Checks that a number is between 1 and `most`.
 pub(crate) fn at_most(name: &str, number: usize, most: usize) -> Result<usize, Problem> {
     match (1..=most).contains(&number) {
         true => Ok(number),

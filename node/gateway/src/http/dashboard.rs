@@ -70,7 +70,7 @@ fn kind(name: &str) -> &'static str {
     }
 }
 
-/// The page. The part of the URL behind `#` selects the view.
+/// The page. The part of the URL after `#` selects the view.
 pub(crate) async fn page(headers: HeaderMap) -> Result<Response, Problem> {
     serve("index.html", "no-cache", &headers)
 }

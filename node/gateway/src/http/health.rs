@@ -58,7 +58,7 @@ pub(crate) async fn ready(
     }
     if params.in_sync && app.host.node.as_ref().is_some_and(|node| !node.in_sync()) {
         let why = "replicas on this node are not in sync".to_owned();
-        return Err(not_ready(why, "they catch up by themselves; try again in a moment"));
+        return Err(not_ready(why, "they catch up automatically; try again in a moment"));
     }
     Ok(Json(Health { status: "ready" }))
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use strandline_client::Consumer;
 use tokio::time::Instant;
 
-/// Timeout for leaving a group. After it, the member's session expires by itself.
+/// Timeout for leaving a group. After it, the member's session expires on its own.
 const LEAVE_WITHIN: Duration = Duration::from_secs(5);
 /// Interval between checks for idle consumers.
 const SWEEP: Duration = Duration::from_secs(1);
@@ -82,8 +82,9 @@ impl Instances {
         let found = self.kept.lock().get(&(group.to_owned(), id.to_owned())).cloned();
         if found.as_ref().is_some_and(|instance| instance.owner != access::principal()) {
             let detail = format!("consumer {id} belongs to another user");
-            return Err(Problem::new(StatusCode::FORBIDDEN, "access-denied", detail)
-                .hint("create a consumer of your own"));
+            return Err(
+                Problem::new(StatusCode::FORBIDDEN, "access-denied", detail).hint("create your own consumer")
+            );
         }
         found.ok_or_else(|| {
             let detail = format!("this gateway has no consumer {id} in group {group}");

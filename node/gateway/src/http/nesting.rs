@@ -2,7 +2,7 @@
 //! answer unreadable, so it is returned as text instead. Pure.
 
 /// Maximum nesting depth that is returned as JSON. `jq` accepts 256 levels, Python about 1 000, serde_json
-/// 128; the answer adds a few levels of its own.
+/// 128; the answer adds a few more levels.
 const MOST: usize = 100;
 
 /// Whether common parsers accept an answer that contains this valid JSON.

@@ -176,10 +176,10 @@ impl From<Error> for Problem {
 const UNKNOWN: &str = "the request may or may not have taken effect; check before you repeat it";
 const LATER: &str = "try again in a moment";
 const NOT_ALLOWED: &str = "#gateway-not-allowed";
-/// What to do if the cluster refuses the login of the gateway.
+/// Hint for when the cluster refuses the login of the gateway.
 pub(crate) const LOGIN_OF_GATEWAY: &str =
     "start the gateway with a valid login, for example --client-config FILE";
-/// What to do if the gateway lacks a right.
+/// Hint for when the gateway lacks a right.
 pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this right, and cluster-action on the cluster \
                                             to check its callers: strandline acl add --user GATEWAY --cluster --allow \
                                             cluster-action";
@@ -312,7 +312,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("record-too-large", "413: the record exceeds the topic's max.message.bytes"),
     ("unsupported-media-type", "415: CloudEvents are supported as JSON only"),
     ("unsupported-encoding", "415: compressed request bodies are not supported"),
-    ("offset-out-of-range", "416: the offset does not lie between logStartOffset and highWatermark"),
+    ("offset-out-of-range", "416: the offset is not between logStartOffset and highWatermark"),
     ("idempotency-key-reused", "422: the key was already used for a different request"),
     ("rate-limited", "429: the client exceeds its request rate; nothing was done"),
     ("too-many-in-flight", "429: too many requests are in flight; retry after Retry-After; nothing was done"),

@@ -27,7 +27,7 @@ pub enum Decimals {
     Configured,
 }
 
-/// What a cell shows about the decimal sign.
+/// A cell's evidence about the decimal sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
     /// The number can only have this sign.

@@ -11,7 +11,7 @@ pub(super) const SEPARATORS: [u8; 3] = [b',', b';', b'\t'];
 pub(super) fn no_header(above: &[u8], line: &[u8]) -> String {
     let all = [above, line].concat();
     let first = excerpt(all.trim_ascii().split(|byte| *byte == b'\n').next().unwrap_or_default());
-    // JSON behind a comment or a fence looks like a table.
+    // JSON after a comment or a fence looks like a table.
     if let Some(what) = not_a_header(std::slice::from_ref(&first)).filter(|what| *what != "JSON") {
         return format!("{first:?} is {what}, not the beginning of JSON or the header of a table; remove it");
     }

@@ -118,7 +118,7 @@ impl AccessFront {
             Ok(()) => Ok(removed),
             Err(error) if user.is_none() => Err(error),
             Err(error) => Err(ServeError::ProposalUnknown(format!(
-                "{name} cannot log in any more, but the access rules may still be there: {error}; run the command again"
+                "{name} can no longer log in, but the access rules may still be there: {error}; run the command again"
             ))),
         }
     }

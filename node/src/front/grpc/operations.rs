@@ -283,7 +283,7 @@ impl Operations for OperationsFront {
     }
 }
 
-/// Moves all replicas off a node and removes it, and reports the progress. The work goes on when the client
+/// Moves all replicas off a node and removes it, and reports the progress. The work continues when the client
 /// has left, until it is done or the node is kept after all.
 pub fn remove_node(
     controller: Arc<Controller>,

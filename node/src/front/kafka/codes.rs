@@ -61,7 +61,7 @@ pub fn denied(resource: ResourceType) -> ResponseError {
     }
 }
 
-/// Returns the error code for a request about a group. Temporary failures have codes of their own there.
+/// Returns the error code for a request about a group. Temporary failures have their own codes there.
 pub fn group_code(error: &ServeError) -> Code {
     match error {
         ServeError::ClusterNotReady(_) => CoordinatorLoadInProgress.code(),

@@ -58,7 +58,7 @@ fn node(context: &Context, broker: &Broker, page: &mut Page) {
 
 fn sums(image: &Image, partitions: &[PartitionMetrics], page: &mut Page) {
     let leading = || partitions.iter().filter_map(|partition| partition.leading.as_ref());
-    // Whether the partition has fewer replicas in sync than it is to have.
+    // Whether the partition has fewer replicas in sync than it should have.
     let lacks = |partition: &&PartitionMetrics| {
         let led = partition.leading.as_ref();
         led.is_some_and(|led| led.isr < image.intended_replicas(partition.tp))

@@ -193,12 +193,12 @@ fn learn_addresses(context: &Context, ours: &[&Answer]) {
 }
 
 /// If the cluster was recovered from another node's copy of the metadata (`strandline cluster recover`)
-/// while this one was away, this node must not help to elect a leader for the old metadata.
+/// while this one was down, this node must not help to elect a leader for the old metadata.
 async fn follow_recovery(context: &Context, ours: &[&Answer]) {
     let own = recovered_times(context.raft.term().await);
     let recovered = ours.iter().map(|answer| &answer.reply).filter(|reply| recovered_times(reply.term) > own);
     if let Some(newest) = recovered.max_by_key(|reply| reply.term) {
-        let text = "the cluster was recovered from the metadata of another node while this one was away; \
+        let text = "the cluster was recovered from the metadata of another node while this one was down; \
             this node takes over the recovered metadata";
         context.problems.set(RECOVERED, text);
         context.raft.set_join_barrier(newest.term, newest.committed);
@@ -222,7 +222,7 @@ async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), 
     Err(RunError::WrongDirectory(format!(
         "`strandline cluster recover` was run on this node and on another one, so there are two clusters with one \
          identity; node {} ({address}) belongs to the other. To let this node join that, replace the directory raft \
-         in {} by the newest raft.before-recovery-N beside it, and start this node again",
+         in {} by the newest raft.before-recovery-N next to it, and start this node again",
         reply.broker_id,
         context.config.data_dir.display()
     )))

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Invariants: a listener holds at most [`Limits::max_connections`] connections, each until its socket is
-//! closed; a connection takes its slot only after its TLS handshake, and those under way have a limit of their own
+//! closed; a connection takes its slot only after its TLS handshake, and those under way have their own limit
 //! ([`Handshakes`]), so that silent hosts keep nobody out; a connection that has not sent the HTTP/2 preface after
 //! [`Limits::handshake`] is closed (HTTP/2's own pings notice later silence); whatever remote hosts do, few lines
 //! are logged about it.

@@ -93,7 +93,7 @@ impl Dialer {
     }
 
     /// Returns the addresses to which TLS failed and has not worked since, with the reason. Forgets those that
-    /// do not count any more: `counts` gets an address and the time since the failure.
+    /// no longer count: `counts` gets an address and the time since the failure.
     pub fn failures(&self, counts: impl Fn(&str, Duration) -> bool) -> Vec<(String, String)> {
         let mut failures = self.failures.lock();
         failures.retain(|address, failure| counts(address, failure.at.elapsed()));

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// An authority and certificates in a directory of their own.
+/// An authority and certificates in their own directory.
 struct Authority {
     dir: tempfile::TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -91,7 +91,7 @@ async fn beside<T>(acceptor: &mut Acceptor, client: impl Future<Output = T>) -> 
     };
     tokio::select! {
         ended = client => ended,
-        () = serving => unreachable!("it accepts for ever"),
+        () = serving => unreachable!("it accepts forever"),
     }
 }
 

@@ -109,8 +109,8 @@ fn remaining(facts: &Facts, now_ms: i64) -> Option<String> {
     let soon = (EXPIRES_SOON.as_millis() as i64).min((valid_until_ms - valid_from_ms) / 3);
     (valid_until_ms - now_ms < soon).then(|| {
         format!(
-            "the certificate {subject} expires in {}; renew it with `strandline cert renew`; the node takes the new file \
-             by itself",
+            "the certificate {subject} expires in {}; renew it with `strandline cert renew`; the node loads the new file \
+             automatically",
             apart(*valid_until_ms, now_ms)
         )
     })

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Both directions collect: one wake-up and one message serve every partition with something to send.
-//! Messages travel as frames on a connection of their own ([`frame`]). Each side sends something at least
+//! Messages travel as frames on their own connection ([`frame`]). Each side sends something at least
 //! every [`KEEP_ALIVE`], and closes the stream after [`SILENCE`] without a message, because a peer or the
 //! network can fail without closing the connection.
 

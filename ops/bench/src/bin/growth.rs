@@ -1,7 +1,8 @@
 //! Measures how the cost of a cluster grows with its clients and with its consumer groups.
 //!
-//! The load stays the same: so many records a second, shared by all producers, each with connections of its own; or read by
-//! every group, each with one member that commits once a second. What grows is then the cost of having them.
+//! The load stays the same: so many records a second, shared by all producers, each with its own connections; or read by
+//! every group, each with one member that commits once a second. The growth then shows the cost of having
+//! them.
 #![allow(clippy::disallowed_methods, reason = "a benchmark: the clock is what it measures")]
 
 use clap::Parser;
@@ -107,7 +108,7 @@ fn client(args: &Args) -> Result<Client, Failure> {
     Ok(Client::builder().bootstrap(args.bootstrap.clone()).build()?)
 }
 
-/// Producers that have sent a record to the topic, each with a client of its own.
+/// Producers that have sent a record to the topic, each with its own client.
 async fn connect(args: &Args, count: usize) -> Result<Vec<Producer>, Failure> {
     let producers = (0..count).map(|_| async {
         let producer = client(args)?.producer().linger(Duration::ZERO).build()?;

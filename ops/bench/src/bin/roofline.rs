@@ -5,7 +5,7 @@
 //! protocol, no metadata, and nothing is read. The throughput of a broker is reported as
 //! a share of this, from the same run on the same machine.
 //!
-//! Each node and the client are processes of their own (the program starts itself), with blocking sockets and
+//! Each node and the client are separate processes (the program starts itself), with blocking sockets and
 //! a few threads. A frame is `len u32, crc32c u32, id u64, payload`; an acknowledgement is the id.
 #![allow(clippy::disallowed_methods, reason = "a benchmark: clock, files and sockets are what it measures")]
 

@@ -1,4 +1,4 @@
-//! `strandline gateway`: the HTTP gateway as a process of its own, in front of a cluster.
+//! `strandline gateway`: the HTTP gateway as a separate process, in front of a cluster.
 
 use super::name_bootstrap;
 use super::serve::{runtime, stopped};
@@ -19,7 +19,7 @@ use strandline_node::config::{LogFormat, NodeConfig, key};
 
 /// Run an HTTP gateway in front of a cluster until SIGTERM or Ctrl-C
 ///
-/// Nodes with --listen-http serve the same API; use this command to run gateways on machines of their own.
+/// Nodes with --listen-http serve the same API; use this command to run gateways on separate machines.
 /// Any number may run, and each serves every topic.
 ///
 /// A gateway's only data is a view of ingested events, in ./strandline-gateway-PORT/ingest.sqlite unless
@@ -33,7 +33,8 @@ Examples:
 pub struct GatewayArgs {
     #[command(flatten)]
     pub flags: GatewayFlags,
-    /// Log level: error, warn, info, debug or trace, also for single modules (info,strandline_gateway=debug)
+    /// Log level: error, warn, info, debug or trace, or levels for single modules
+    /// (info,strandline_gateway=debug)
     #[arg(long, default_value = "info", value_name = "TEXT")]
     pub log_level: String,
 }

@@ -147,7 +147,7 @@ async fn reset(
     })
 }
 
-/// Whether the requested offset lies outside the partition.
+/// Whether the requested offset is outside the partition.
 fn moved(to: OffsetSpec, offset: i64) -> bool {
     matches!(to, OffsetSpec::Offset(wanted) if wanted != offset)
 }
@@ -191,7 +191,7 @@ async fn progress(
             topic.partitions.iter().any(|p| p.partition == tp.partition && p.leader.is_some())
         })
     };
-    // Each partition by itself, so that one that does not answer leaves the others known.
+    // Each partition separately, so that one that does not answer leaves the others known.
     let asked = progress.iter_mut().filter(|(tp, _)| led(tp)).map(|(tp, entry)| async move {
         let listed = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await;
         entry.end = listed.ok().and_then(|ends| ends.get(tp)?.offset);

@@ -85,7 +85,7 @@ async fn run_node(
 }
 
 /// Runs the node together with a gateway that is its client. On shutdown the gateway stops first, so that its
-/// open requests are answered while the node still serves. If the node ends by itself, so does the gateway.
+/// open requests are answered while the node still serves. If the node ends on its own, so does the gateway.
 async fn with_gateway(
     config: NodeConfig,
     address: &HostPort,
@@ -119,7 +119,7 @@ async fn with_gateway(
     let (served, last_answer) = tokio::sync::oneshot::channel();
     let serving = tokio::spawn(async move {
         let ended = strandline_gateway::serve(gateway, listener, client, host, shutdown).await;
-        // Fails if the node has ended by itself.
+        // Fails if the node has ended on its own.
         let _ = served.send(());
         ended
     });

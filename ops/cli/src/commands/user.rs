@@ -172,7 +172,7 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             let denying = left.len() - allowing;
             if denying > 0 {
                 out.remark(&format!(
-                    "rules that still deny {name} something: {denying}; they hold for certificates and tokens of this name. \
+                    "rules that still deny {name} something: {denying}; they apply to certificates and tokens of this name. \
                      `strandline acl remove --user {name}` removes them"
                 ));
             }

@@ -1,5 +1,5 @@
 //! Commands that order work in the cluster and then show its progress. A signal ends only the display, so
-//! each command says beforehand what goes on without it, and how to stop that.
+//! each command says beforehand what continues without it, and how to stop that.
 
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
@@ -36,7 +36,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Notes what goes on in the cluster without this command, and how to stop it.
+    /// Notes what continues in the cluster without this command, and how to stop it.
     pub fn goes_on(&self, text: impl Into<String>) {
         *self.work.borrow_mut() = Work::GoesOn(text.into());
     }
@@ -99,7 +99,7 @@ impl Steps {
         Steps { out, bar: out.progress(None), last: None }
     }
 
-    /// Shows a step. `changing` is a part that changes too often for a line of its own, such as bytes.
+    /// Shows a step. `changing` is a part that changes too often for its own line, such as bytes.
     pub fn show(&mut self, step: &str, changing: &str) {
         if self.bar.is_hidden() && self.last.as_deref() != Some(step) {
             self.out.remark(step);
@@ -183,7 +183,7 @@ fn catches_up(change: &ReplicaMove, now: &PartitionDescription, down: &BTreeSet<
     now.replicas.iter().any(|id| !now.isr.contains(id) && !is_excused(id))
 }
 
-/// How many replicas partitions are to have.
+/// How many replicas partitions should have.
 struct Intended(BTreeMap<String, Vec<u32>>);
 
 impl Intended {
@@ -198,7 +198,7 @@ impl Intended {
     }
 }
 
-/// Number of partitions that would have fewer replicas than now and than they are to have.
+/// Number of partitions that would have fewer replicas than now and than they should have.
 pub async fn losing_replicas(admin: &Admin, moves: &[ReplicaMove]) -> Result<usize, Failure> {
     let shorter: Vec<&ReplicaMove> =
         moves.iter().filter(|change| change.to.len() < change.from.len()).collect();
@@ -277,7 +277,7 @@ pub fn not_visible(what: &str) -> Failure {
         .hint("the cluster does the work all the same; `strandline cluster moves` shows what is left")
 }
 
-/// Shows the progress of moves until the replicas are where they are to be. Returns the number of moves that
+/// Shows the progress of moves until the replicas are where they should be. Returns the number of moves that
 /// were not made because they were cancelled or replaced by others.
 async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal) -> Result<usize, Failure> {
     let mut steps = Steps::new(out);

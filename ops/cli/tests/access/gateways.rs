@@ -18,7 +18,7 @@ fn a_gateway_does_not_lend_its_own_rights_whatever_its_flags_say() {
     assert_eq!(deleted.status, 401, "{deleted:?}");
     assert!(cluster.admin(&["topic", "list"]).contains("secret"));
 
-    // Without a login of its own it cannot check anybody, and says so to everybody who asks.
+    // Without its own login it cannot check anybody, and says so to everybody who asks.
     let nobody = Gateway::start_with(&cluster.bootstrap(), &["--client-authentication", "none"]);
     let problem = http::get(&nobody.address, "/v1/topics").expect(503);
     assert_eq!(problem["type"], "/docs#gateway-not-allowed", "{problem}");

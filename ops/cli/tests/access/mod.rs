@@ -75,7 +75,7 @@ impl Secured {
         format!("127.0.0.1:{}", self.http)
     }
 
-    /// Starts a gateway of its own, with the administrator's login and no flags about its callers.
+    /// Starts a standalone gateway, with the administrator's login and no flags about its callers.
     pub fn gateway(&self) -> Gateway {
         let password = self.directory.path().join("admin.password").display().to_string();
         Gateway::start_with(&self.bootstrap(), &["--user", "admin", "--password-file", &password])
@@ -256,7 +256,7 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
         cluster.add_user("carol", "x");
         cluster.admin(&["acl", "add", "--user", "carol", "--topic", "other", "--allow", "read"]);
         let written = count().lines().count();
-        wait_for("both to go on", LIMIT, || count().lines().count() > written + 40);
+        wait_for("both to continue", LIMIT, || count().lines().count() > written + 40);
         cluster.admin(&["acl", "remove", "--user", "alice", "--topic", "load"]);
         cluster.admin(&["user", "remove", "bob"]);
     });

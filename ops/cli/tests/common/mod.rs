@@ -1,4 +1,4 @@
-//! A real cluster of real processes for tests: `strandline dev` on free ports in a directory of its own.
+//! A real cluster of real processes for tests: `strandline dev` on free ports in its own directory.
 
 pub mod http;
 
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 pub const BIN: &str = env!("CARGO_BIN_EXE_strandline");
 
 /// Returns the first of `count` consecutive free ports. Ranges differ between test processes and within one,
-/// and lie below the range from which the system takes the local ports of outgoing connections.
+/// and are below the range from which the system takes the local ports of outgoing connections.
 pub fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = 20_000 + (std::process::id() % 120) as u16 * 100;
@@ -296,7 +296,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node with its log beside its data directory.
+    /// Starts a node with its log next to its data directory.
     pub fn start(flags: &NodeFlags) -> Node {
         let log = flags.dir.with_extension("log");
         let file = std::fs::OpenOptions::new().create(true).append(true).open(&log).expect("a log");
@@ -310,10 +310,10 @@ impl Node {
         self.process.stop()
     }
 
-    /// Waits for the node to end by itself, and returns its exit code and its log.
+    /// Waits for the node to end on its own, and returns its exit code and its log.
     pub fn wait(mut self, limit: Duration) -> (Option<i32>, String) {
         let mut status = None;
-        wait_for("the node to end by itself", limit, || {
+        wait_for("the node to end on its own", limit, || {
             status = self.process.0.try_wait().expect("it can be waited for");
             status.is_some()
         });
@@ -386,7 +386,7 @@ impl NodeFlags {
         command
     }
 
-    /// Starts a node that must end by itself, with this exit code and a message that contains all of `says`.
+    /// Starts a node that must end on its own, with this exit code and a message that contains all of `says`.
     pub fn refused(&self, code: i32, says: &[&str]) {
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());

@@ -71,7 +71,7 @@ fn callers_reach_only_the_subjects_of_their_rules_and_topics() {
     transcript::run(&cluster.http(), "rights");
     assert!(http::get(&cluster.http(), "/subjects").header("www-authenticate").is_some());
 
-    // A gateway of its own does not lend its rights, which are the administrator's.
+    // A standalone gateway does not lend its rights, which are the administrator's.
     let gateway = cluster.gateway();
     let get = |path| http::request(&gateway.address, "GET", path, &[&transcript::login("consumer")], "");
     assert_eq!(get("/subjects").expect(200), json!(["orders-key", "orders-value"]));

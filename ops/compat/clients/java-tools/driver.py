@@ -57,7 +57,7 @@ def command(tool, *words):
 
 
 def run(tool, *words):
-    """What the tool printed; an error if it failed."""
+    """The tool's output; an error if it failed."""
     done = subprocess.run(command(tool, *words), capture_output=True, text=True, timeout=120)
     if done.returncode:
         raise RuntimeError(f"{tool}: {done.returncode}: {(done.stderr + done.stdout).strip()[-400:]}")
@@ -115,7 +115,7 @@ def produce(request):
 
 
 class Member:
-    """kafka-verifiable-consumer, which prints what it reads and owns as JSON. By itself it commits behind every poll, and
+    """kafka-verifiable-consumer, which prints what it reads and owns as JSON. By default it commits after every poll, and
     does not again when that fails in a rebalance; so the consumer in it commits, except where a limit counts."""
 
     def __init__(self, request):

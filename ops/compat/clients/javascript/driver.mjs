@@ -1,4 +1,4 @@
-// What the drivers in JavaScript share: the loop of requests (ops/compat/README.md has the protocol), the pace of a producer
+// Shared code of the JavaScript drivers: the loop of requests (ops/compat/README.md has the protocol), the pace of a producer
 // and the file of a member.
 import { openSync, readFileSync, writeSync } from 'node:fs'
 import { createInterface } from 'node:readline'
@@ -11,7 +11,7 @@ export const authority = login && readFileSync(login.ca, 'utf8')
 
 export class NotAvailable extends Error {}
 
-/** Sends `request.count` records in pieces, one piece behind the other, by `send(records)`. */
+/** Sends `request.count` records in pieces, one piece after the other, by `send(records)`. */
 export async function produce(request, send) {
   const piece = request.rate ? Math.max(1, Math.floor(request.rate / 20)) : 1000
   const began = performance.now()
@@ -27,10 +27,10 @@ export async function produce(request, send) {
 }
 
 /**
- * Sends the records of each partition by themselves, at the same time. Both clients here treat a send to several leaders, of
+ * Sends the records of each partition separately, at the same time. Both clients here treat a send to several leaders, of
  * which one dies, as if its partitions moved together: kafkajs resolves without the records of the dead leader when their
  * new one has answered for others already (https://github.com/tulios/kafkajs/issues/1303), @platformatic/kafka sends what
- * the dead one led on to the new leader of the first of its partitions. Who wants neither works around it like this.
+ * the dead one led on to the new leader of the first of its partitions. This workaround avoids both.
  */
 export function byPartition(partitions, send) {
   return messages => {

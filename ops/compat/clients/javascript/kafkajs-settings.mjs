@@ -1,4 +1,4 @@
-// What the drivers of kafkajs and of NestJS share. kafkajs brings gzip; snappy comes by its own package, lz4 and zstd as its manual says a codec is added.
+// Shared code of the kafkajs and NestJS drivers. kafkajs brings gzip; snappy comes by its own package, lz4 and zstd as its manual says a codec is added.
 import zlib from 'node:zlib'
 import kafkajs from 'kafkajs'
 import snappy from 'kafkajs-snappy'

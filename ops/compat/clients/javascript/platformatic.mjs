@@ -32,7 +32,7 @@ async function commit() {
   if (offsets.length) await consumer.commit({ offsets })
 }
 
-/** Reads on from what is committed. A stream ends with an error when a leader dies, and another one goes on. */
+/** Reads on from what is committed. A stream ends with an error when a leader dies, and another one continues. */
 async function read() {
   stream = await consumer.consume({ topics: [rows.topic, ...rows.others], mode: 'committed', fallbackMode: 'earliest' })
   stream.on('data', message => rows.row(message.partition, message.offset, message.key, message.value))
@@ -78,7 +78,7 @@ serve({
     committing = (async () => {
       while (!ending) {
         await sleep(100)
-        // Refused while the group rebalances: then the records are read again by whoever gets the partition.
+        // Refused while the group rebalances: then the records are read again by the member that gets the partition.
         await commit().catch(error => console.error(String(error)))
       }
     })()

@@ -67,7 +67,7 @@ def produce(request):
 
 
 class Member:
-    """`kcat -G`, which commits by itself every five seconds and when it ends."""
+    """`kcat -G`, which commits automatically every five seconds and when it ends."""
 
     def __init__(self, request):
         words = ["-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=10000",

@@ -64,7 +64,7 @@ class Driver(driver.Driver):
 
     @property
     def admin(self):
-        """A new one for each request: librdkafka waits for ever for a coordinator that it has remembered and that was out of
+        """A new one for each request: librdkafka waits forever for a coordinator that it has remembered and that was out of
         the metadata for a while (https://github.com/confluentinc/librdkafka/issues/5511)."""
         self.latest = AdminClient({**login(), "bootstrap.servers": self.bootstrap})
         return self.latest

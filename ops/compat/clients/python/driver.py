@@ -1,4 +1,4 @@
-"""What the drivers in Python share: the loop of requests (`ops/compat/README.md` has the protocol) and a member's thread."""
+"""Shared code of the Python drivers: the loop of requests (`ops/compat/README.md` has the protocol) and a member's thread."""
 import json
 import os
 import sys
@@ -61,9 +61,9 @@ class Pace:
 
 
 class Member:
-    """Reads in a thread of its own until it is told to leave. `limit`: so many records are taken and committed, no more.
+    """Reads in its own thread until it is told to leave. `limit`: so many records are taken and committed, no more.
 
-    What a client has to give: `open()`, `poll()` → [(partition, offset, key, value)], `owned()` → partitions,
+    A client must provide: `open()`, `poll()` → [(partition, offset, key, value)], `owned()` → partitions,
     `commit({partition: next offset})`, `close()`; and it calls `give_up(partitions)` before they are someone else's.
     """
 

@@ -155,7 +155,7 @@ def compile_proto(request):
 
 
 def produce(request):
-    """Sends each record in a batch of its own, and returns the name of its error or None."""
+    """Sends each record in its own batch, and returns the name of its error or None."""
     producer = confluent_kafka.Producer({"bootstrap.servers": request["bootstrap"], "linger.ms": 0})
     errors = []
     for record in request["records"]:

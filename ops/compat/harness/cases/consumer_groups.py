@@ -89,7 +89,7 @@ def consumer_group(side: Side) -> None:
 
 
 def migration(side: Side) -> None:
-    """A member of the newer protocol joins a classic group: both go on, and the group becomes classic again at the end."""
+    """A member of the newer protocol joins a classic group: both continue, and the group becomes classic again at the end."""
     note, group = side.note, opened(side)
     everything = assignment(group.topic, [0, 1, 2, 3])
     joined = group.enter()

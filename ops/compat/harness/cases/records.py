@@ -1,4 +1,4 @@
-"""What brokers accept from producers, and how they find offsets by time."""
+"""Validation of produced batches, and lookup of offsets by time."""
 from ..batches import batch
 from ..side import Json, Side
 

@@ -29,7 +29,7 @@ class Writer:
 
 
 class Run:
-    """All clients write to topics of their own, which check schema ids, and then read all topics."""
+    """All clients write to their own topics, which check schema ids, and then read all topics."""
 
     def __init__(self, cluster: Cluster, urls: list[str], carrier: Driver) -> None:
         """The last of `urls` belongs to a node that stays up."""

@@ -166,7 +166,7 @@ struct MutantRunner {
     seeds: u64,
     /// The build with all woven mutants, none of them switched on.
     clean: Simulator,
-    /// Number of each mutant in that build. `None` if it needs a build of its own.
+    /// Number of each mutant in that build. `None` if it needs its own build.
     woven: Vec<Option<u32>>,
 }
 
@@ -184,7 +184,7 @@ impl MutantRunner {
             let (apply, revert) = (|| checkout.apply(&patch.path), || checkout.revert());
             let added = weave.add(checkout.dir(), patch, number, apply, revert)?;
             if let Err(why) = &added {
-                eprintln!("{} gets a build of its own: {why}", patch.name);
+                eprintln!("{} gets its own build: {why}", patch.name);
             }
             woven.push(added.is_ok().then_some(number));
         }

@@ -77,7 +77,7 @@ impl Weave {
     /// Writes all mutants into the tree at `dir`.
     ///
     /// # Errors
-    /// A file cannot be read or written, or lies in no crate.
+    /// A file cannot be read or written, or is in no crate.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let mut roots = BTreeMap::new();
         for (file, functions) in &self.0 {

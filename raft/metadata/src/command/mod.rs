@@ -237,7 +237,7 @@ pub enum Command {
         order: ProposalOrder,
         command: Box<Command>,
     },
-    /// Sets how many replicas a topic (`partition`: `None`), or one of its partitions, is to have. The
+    /// Sets how many replicas a topic (`partition`: `None`), or one of its partitions, should have. The
     /// controller establishes them.
     SetReplication {
         topic: TopicId,
@@ -258,7 +258,7 @@ pub enum Command {
         add: Vec<Acl>,
         remove: Vec<Acl>,
     },
-    /// A reassignment that a person orders: the partition is to have as many replicas as `target`. `None`
+    /// A reassignment that a person orders: the partition should have as many replicas as `target`. `None`
     /// cancels it, and the partition returns to its earlier replicas and their number. Plans of the controller
     /// use `SetReassignment`, which leaves the intended number alone.
     OrderReassignment {

@@ -32,7 +32,7 @@ const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "
 pub const TOPIC_CONFIGS: &[ConfigKey] = &[
     key(CLEANUP_POLICY, V::V1, Choice(&["delete", "compact", "compact,delete", "delete,compact"]), "delete")
         .doc(
-            "What happens to old segments. delete: removed once they exceed the retention time or \
+            "Cleanup policy for old segments. delete: removed once they exceed the retention time or \
             size. compact: only the last record of each key is kept; records without a key are refused. \
             Both can be combined.",
         )

@@ -163,7 +163,7 @@ pub(super) fn check_capacity(image: &Image, id: &Arc<str>) -> Result<(), Rejecti
     Err(Rejection::TooManyGroups(format!("the cluster has reached its limit of {groups} groups")))
 }
 
-/// Checks the limit on the memory of all groups, if this group is to have more than before.
+/// Checks the limit on the memory of all groups, if this group would have more than before.
 pub(super) fn check_bytes(image: &Image, id: &Arc<str>, cost: u64, limit: u64) -> Result<(), Rejection> {
     let before = image.group_cost(id);
     let all = image.group_bytes.saturating_sub(before) + cost;

@@ -23,8 +23,8 @@ pub const MAX_OFFSET_BYTES: u64 = 512 << 20;
 /// group of the consumer protocol, the member must be at its current epoch. A commit without a member
 /// requires a group without members.
 ///
-/// Partitions that do not exist (any more) are skipped, as if the topic had been deleted just after the
-/// commit, so that the commit's other partitions are not affected.
+/// Partitions that do not exist, or no longer exist, are skipped, as if the topic had been deleted just after
+/// the commit, so that the commit's other partitions are not affected.
 ///
 /// A negative offset removes the committed one, from metadata version 4 on. kafkajs commits -2 or -1 to begin again at
 /// the start or the end, and takes any negative offset for none. A late commit may then set an older offset: records
@@ -130,7 +130,7 @@ fn check_consumer(group: &ConsumerGroup, member: Option<&CommitMember>) -> Resul
         return if group.members.is_empty() { Ok(()) } else { Err(Rejection::GroupNotEmpty) };
     };
     let known = group.members.get(&member.member_id).ok_or(Rejection::UnknownMember)?;
-    // The partitions of a member that is away may belong to another member already, at the same epoch.
+    // The partitions of a member that is absent may belong to another member already, at the same epoch.
     if known.epoch.0 == member.generation.0 && !known.away {
         Ok(())
     } else {

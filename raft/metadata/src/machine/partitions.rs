@@ -56,8 +56,8 @@ pub(super) fn alter(
 /// is no leader, or the ISR is too small, only replicas outside the ISR and the ELR may be removed. Reaching
 /// the target ends the reassignment. A removed leader is replaced by election.
 ///
-/// A replica that is removed without a reassignment, while its broker is away, was lost with its disk, and another one
-/// is to take its place. So it still counts for `min.insync.replicas`, from metadata version 4 on.
+/// A replica that is removed without a reassignment, while its broker is down, was lost with its disk, and another one
+/// should take its place. So it still counts for `min.insync.replicas`, from metadata version 4 on.
 ///
 /// A removal starts a new leader epoch in any case. The acknowledgements of the removed replica must not
 /// count when it is added again, because it has deleted its log in between (hazard 7; the leader's image may
@@ -117,7 +117,7 @@ pub(super) fn set_replicas(
 
 /// Like [`set_reassignment`], for a target that does not change the intended number of replicas.
 ///
-/// A replica that the target drops while its broker is away, and not being drained, was lost with its disk. It still
+/// A replica that the target drops while its broker is down, and not being drained, was lost with its disk. It still
 /// counts for `min.insync.replicas`, as in [`set_replicas`].
 pub(super) fn plan_reassignment(
     image: &mut Image,

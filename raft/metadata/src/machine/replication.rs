@@ -15,10 +15,10 @@ use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
 /// Most replicas that a partition may be intended to have.
 pub const MAX_REPLICAS: u32 = 15;
 
-/// Sets how many replicas a topic, or one partition of it, is to have. The controller establishes them.
+/// Sets how many replicas a topic, or one partition of it, should have. The controller establishes them.
 ///
-/// From metadata version 4 on, a topic that is to have more than the cluster has brokers is to have one on each,
-/// and gets the others when more brokers register ([`grow`]).
+/// From metadata version 4 on, a topic that should have more than the cluster has brokers should have one on
+/// each, and gets the others when more brokers register ([`grow`]).
 pub(super) fn set_replication(
     image: &mut Image,
     topic: TopicId,

@@ -190,7 +190,7 @@ fn check_supported(image: &Image, set: &TopicConfigs, unset: &BTreeSet<Arc<str>>
     }
 }
 
-/// Applies the limit of `min.insync.replicas` to topics with a value of their own, when the cluster begins to use
+/// Applies the limit of `min.insync.replicas` to topics with their own value, when the cluster begins to use
 /// [`configs::MIN_INSYNC_LIMITED_SINCE`]. Where the ISR has the lower minimum, the ELR becomes empty
 /// (`put_partition`), because the high watermark may then pass what its members hold.
 pub(super) fn limit_min_insync(image: &mut Image, delta: &mut Delta) {
@@ -205,7 +205,7 @@ pub(super) fn limit_min_insync(image: &mut Image, delta: &mut Delta) {
     }
 }
 
-/// Sets the built-in retention on every topic that has none of its own, since that has applied to it so far.
+/// Sets the built-in retention on every topic that does not set one, since that has applied to it so far.
 /// From metadata version 2 on, topics without a value use their nodes' retention, which may be shorter.
 pub(super) fn pin_retention(image: &mut Image, delta: &mut Delta) {
     let topics: Vec<Arc<Topic>> = image.topics.values().cloned().collect();

@@ -5,7 +5,7 @@ use super::names::Subject;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A version that is to be added.
+/// A version to add.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewVersion {
     pub schema: Arc<StoredSchema>,

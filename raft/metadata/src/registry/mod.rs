@@ -74,7 +74,7 @@ impl Registry {
         self.bytes
     }
 
-    /// The schema with this id, also if all its versions are marked as deleted.
+    /// The schema with this id, even if all its versions are marked as deleted.
     pub fn schema(&self, context: &str, id: u32) -> Option<&Arc<StoredSchema>> {
         self.schemas.get(&SchemaKey::new(context, id))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// Context of the subjects whose names have none.
 pub const DEFAULT_CONTEXT: &str = ".";
-/// Context whose settings and mode hold for all others. It has no subjects.
+/// Context whose settings and mode apply to all others. It has no subjects.
 pub const GLOBAL_CONTEXT: &str = ".__GLOBAL";
 /// Longest name of a subject with its context, in bytes.
 pub const MAX_SUBJECT_BYTES: usize = 1024;
@@ -34,7 +34,7 @@ impl Subject {
         }
     }
 
-    /// Reads a name that is written in `context`: without a context of its own, it has that one.
+    /// Reads a name that is written in `context`: without its own context, it has that one.
     pub fn parse_in(context: &Arc<str>, written: &str) -> Self {
         match written.starts_with(":.") {
             true => Subject::parse(written),
@@ -51,7 +51,7 @@ impl Subject {
         &*self.context == DEFAULT_CONTEXT
     }
 
-    /// Checks the name of a subject that is to have versions. The error says what is wrong.
+    /// Checks the name of a subject that will have versions. The error says what is wrong.
     pub fn check(&self) -> Result<(), String> {
         match (self.is_context(), &*self.context) {
             (true, _) => Err("the name of the subject is empty".to_owned()),
@@ -60,7 +60,7 @@ impl Subject {
         }
     }
 
-    /// Checks the name of a subject or context that is to have settings. The error says what is wrong.
+    /// Checks the name of a subject or context that will have settings. The error says what is wrong.
     pub fn check_scope(&self) -> Result<(), String> {
         let Subject { context, name } = self;
         let why = if self.to_string().len() > MAX_SUBJECT_BYTES {

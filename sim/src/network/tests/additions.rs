@@ -1,4 +1,4 @@
-//! Behaviour that `turmoil-net` lacks by itself. Each test fails without one of the additions.
+//! Behaviour that `turmoil-net` lacks on its own. Each test fails without one of the additions.
 
 use super::MS;
 use super::rig::{Rig, offer, pattern, read, write};

@@ -1,4 +1,4 @@
-//! What each fault does to connections.
+//! The effect of each fault on connections.
 
 use super::MS;
 use super::rig::{Rig, offer, pattern, read, write};

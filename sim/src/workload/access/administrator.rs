@@ -136,7 +136,7 @@ pub async fn add_fixed_users(world: ClientWorld, kafka_bootstrap: &str) {
     }
     let user = ordinary_client().user;
     for (resource, name, operation) in
-        // A gateway with a login of its own asks the cluster about the rights of its callers.
+        // A gateway with its own login asks the cluster about the rights of its callers.
         [(TOPIC, "*", ALL), (GROUP, "*", ALL), (CLUSTER, "kafka-cluster", CLUSTER_ACTION)]
     {
         let rule = rule(&user, resource, LITERAL, name, operation, ALLOW);

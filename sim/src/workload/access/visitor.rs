@@ -1,7 +1,7 @@
 //! A client that acts as different guests and records which requests are served.
 //!
-//! It keeps its connections and streams while the rights of their users change, because a node must not go on
-//! with rights that it checked earlier.
+//! It keeps its connections and streams while the rights of their users change, because a node must not
+//! continue with rights that it checked earlier.
 
 use super::{Addresses, Common};
 use crate::history::{Acks, Admission, EventKind, Outcome, Right, Session, Tp};

@@ -1,4 +1,4 @@
-//! A gateway in a process of its own, with the same code as in a node, and its two clients: a producer and a
+//! A gateway in a separate process, with the same code as in a node, and its two clients: a producer and a
 //! reader that use only HTTP and JSON. They record their events in the common history.
 //!
 //! ```text

@@ -3,7 +3,7 @@
 //! readable.
 //!
 //! It sends each batch once and waits for the response. Valid batches are mixed in, since a broker that
-//! refuses everything would pass otherwise. Each batch has an invented producer id of its own, or none.
+//! refuses everything would pass otherwise. Each batch has its own invented producer id, or none.
 
 use super::batch::{Batch, Entry, Identity, SendResult};
 use super::cluster::Cluster;

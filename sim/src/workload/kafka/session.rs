@@ -3,8 +3,8 @@
 //! ```text
 //!   begin ──full, (0, 0)──▶ session n ──changes, (n, e)──▶ … ──error──▶ (n, 0): give up n, begin anew
 //! ```
-//! Pure. Nothing is sent twice, so a broker that forgets part of the session leaves its client waiting for
-//! ever.
+//! Pure. Nothing is sent twice, so a broker that forgets part of the session leaves its client waiting
+//! forever.
 
 use crate::history::Tp;
 use kafka_protocol::error::ResponseError::FetchSessionIdNotFound;

@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom;
 use std::time::Duration;
 
 const OTHER_CONTEXT: &str = ".other";
-/// Time after which all registrars go on to a new subject. They meet in one subject, and a deletion without an answer
+/// Time after which all registrars move to a new subject. They meet in one subject, and a deletion without an answer
 /// does not excuse the rest of the run.
 const SUBJECT_US: u64 = 8_000_000;
 /// Number of versions in the registry from which schemas are imported.
@@ -132,7 +132,7 @@ impl Registrar<'_> {
         Some(())
     }
 
-    /// Imports one version of a registry that never changes. Its ids lie among those that this one gives.
+    /// Imports one version of a registry that never changes. Its ids are among those that this one gives.
     async fn import(&mut self, context: &str) {
         let subject = Subject::new(context, "imported");
         let version = self.rng.random_range(1..=SOURCE_VERSIONS);

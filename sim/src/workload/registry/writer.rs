@@ -39,7 +39,7 @@ pub async fn write(caller: &Caller, bootstrap: &str, pause: Duration, stop: &Sig
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..3))).await;
         }
         let of_another_subject = caller.recent.choose(&mut rng).filter(|entry| {
-            // Another context has ids of its own.
+            // Another context has its own ids.
             entry.subject.context == subject.context
                 && entry.schema.is_some_and(|schema| schema.name == RecordName::Order)
         });

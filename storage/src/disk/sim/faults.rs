@@ -37,8 +37,8 @@ pub struct SimFault {
     pub(super) hits: FaultHits,
 }
 
-/// Number of operations that a fault has failed so far. Clones share the count, also those made by cloning
-/// the fault.
+/// Number of operations that a fault has failed so far. Clones share the count, including those made by
+/// cloning the fault.
 #[derive(Clone, Debug, Default)]
 pub struct FaultHits(Arc<AtomicU64>);
 

@@ -169,7 +169,7 @@ impl SimDisk {
     }
 
     /// Simulates bit rot: flips one bit of a file, both at rest and in what reads return. `InvalidInput`
-    /// behind the end.
+    /// beyond the end.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         assert!(bit < 8, "a byte has bits 0 to 7");
         let mut state = self.state.lock();
@@ -200,7 +200,7 @@ impl SimDisk {
 
     /// Makes the page that holds this byte of a file unreadable, like a bad sector: this many reads of it fail with
     /// EIO, or all of them with `None`. A write of the whole page ends that; one of a part of it fails, because the rest
-    /// must be read. `InvalidInput` behind the end.
+    /// must be read. `InvalidInput` beyond the end.
     pub fn spoil(&self, path: &Path, offset: u64, reads: Option<u32>) -> io::Result<()> {
         let mut state = self.state.lock();
         let inode = state.look_up(path)?;
@@ -267,7 +267,8 @@ impl SimDisk {
         drawn
     }
 
-    /// Makes a directory the mount point of another file system. It is synced by itself, and has the same capacity.
+    /// Makes a directory the mount point of another file system. It is synced separately, and has the same
+    /// capacity.
     pub fn mount(&self, path: &Path) {
         self.state.lock().mounts.push(Path::new("/").join(path));
     }

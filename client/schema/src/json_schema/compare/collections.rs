@@ -183,7 +183,7 @@ impl<'a> Judge<'a, '_> {
                 Some(before) if needed.is_superset(before) => "DEPENDENCY_ARRAY_EXTENDED",
                 Some(_) => "DEPENDENCY_ARRAY_CHANGED",
             };
-            let text = "beside this property, the reader requires others that the writer may omit";
+            let text = "together with this property, the reader requires others that the writer may omit";
             self.refuse(Place::Name("dependencies", name), rule, text);
         }
         for (name, &reader) in &new.dependent_schemas {

@@ -60,7 +60,7 @@ impl Judge<'_, '_> {
         }
         let matching = self.match_members(old, new);
         if matching.of_writer.iter().flatten().count() < old_count.min(new_count) {
-            let text = "a part of the writer's schema has no part of its own in the reader's that accepts it";
+            let text = "a part of the writer's schema has no separate part in the reader's that accepts it";
             self.refuse(Place::Here, "COMBINED_TYPE_SUBSCHEMAS_CHANGED", text);
             let single = |partners: &[Option<usize>]| -> Vec<usize> {
                 (0..partners.len()).filter(|index| partners[*index].is_none()).take(8).collect()

@@ -186,7 +186,7 @@ struct Judge<'a, 'b> {
 }
 
 impl Judge<'_, '_> {
-    /// Counts work, and returns whether the comparison may go on.
+    /// Counts work, and returns whether the comparison may continue.
     fn spend(&mut self, steps: usize) -> bool {
         self.comparison.steps += steps.min(STEPS_MAX + 1);
         !self.comparison.is_exhausted()

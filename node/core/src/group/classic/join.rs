@@ -287,7 +287,7 @@ impl GroupState {
     }
 
     fn complete_join(&mut self, now: Now) {
-        // Static members may stay away until their session ends.
+        // Static members may stay absent until their session ends.
         let missing: Vec<_> = self
             .members
             .iter()

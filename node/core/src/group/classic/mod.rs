@@ -33,7 +33,7 @@
 //! Differences from Kafka, each of which refuses less or later:
 //! * `apply` decides about commits of members; [`GroupState::commit_check`] only avoids proposals that cannot
 //!   succeed;
-//! * a static member whose subscribed topics changed while it was away causes a rebalance (Kafka misses the
+//! * a static member whose subscribed topics changed while it was absent causes a rebalance (Kafka misses the
 //!   change until the next one).
 
 mod agree;

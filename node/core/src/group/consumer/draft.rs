@@ -153,7 +153,7 @@ impl Draft {
     }
 
     /// Moves each member in `asked` one step towards its target, given the partitions that it reports, and
-    /// also each member that is away.
+    /// also each member that is absent.
     pub fn reconcile(&mut self, asked: &BTreeMap<Arc<str>, Option<Partitions>>) {
         let target_epoch = self.group.target_epoch;
         let behind = |id: &Arc<str>, m: &ConsumerMember| {

@@ -34,7 +34,7 @@
 //!
 //! Differences from Kafka:
 //! * a member may join (epoch 0) whatever epoch it had before (Kafka refuses it until its session ends);
-//! * the partitions that a new target takes from a static member that is away are free at once;
+//! * the partitions that a new target takes from a static member that is absent are free at once;
 //! * a member that confirms a revocation gets another epoch even if it has more partitions to give up;
 //! * a member that knows a higher epoch than this coordinator is told to look for the coordinator, and is not
 //!   fenced;

@@ -62,8 +62,8 @@ fn advance(member: &mut ConsumerMember, epoch: GroupEpoch) {
     }
 }
 
-/// Returns a member that is away after its step. It has stopped consuming, so the partitions that its target
-/// takes are free at once.
+/// Returns a member that is absent after its step. It has stopped consuming, so the partitions that its
+/// target takes are free at once.
 pub fn step_while_away(member: &Arc<ConsumerMember>) -> Arc<ConsumerMember> {
     let (kept, lost) = member.assigned.split(|tp| member.target.contains(tp));
     if lost.is_empty() && member.revoking.is_empty() {

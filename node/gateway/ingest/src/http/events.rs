@@ -114,7 +114,7 @@ pub(super) struct Answer {
     failed: usize,
     #[serde(skip_serializing_if = "is_zero")]
     pending: usize,
-    /// What to do if events of the request count as one, or without their amount.
+    /// Hint for when events of the request count as one, or without their amount.
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
     results: Vec<ResultDocument>,

@@ -8,7 +8,7 @@
 //!
 //! The amount is a plain decimal without exponent or trailing zeros, the time is UTC with three digits after
 //! the point. The [`EventId`] is the SHA-256 of these bytes; two events with the same id are the same event.
-//! If an event has an id of its own that distinguishes it, that becomes another member `"id"` after the
+//! If an event has its own id that distinguishes it, that becomes another member `"id"` after the
 //! client. An event with such an id and without a time has no `"timestamp"`.
 
 use super::Amount;
@@ -38,7 +38,7 @@ pub struct Normalised {
     /// Distinguishes the event from otherwise equal ones: an id from its sender, or one that the gateway
     /// assigned.
     pub own_id: Option<String>,
-    /// Whether the event has a time of its own.
+    /// Whether the event has its own time.
     pub has_time: bool,
     /// Whether the id alone tells when the event arrives again, because it has no time. Without an id, it is a
     /// new event each time.
@@ -46,7 +46,7 @@ pub struct Normalised {
 }
 
 impl Normalised {
-    /// Assigns `name` as id to an event that has neither a time nor an id of its own.
+    /// Assigns `name` as id to an event that has neither its own time nor its own id.
     pub fn or_named(mut self, name: impl FnOnce() -> String) -> Self {
         if !self.has_time && self.own_id.is_none() {
             self.own_id = Some(name());

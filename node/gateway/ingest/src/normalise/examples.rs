@@ -278,7 +278,7 @@ fn nested_fields_are_found_in_text_and_lists_or_the_event_is_rejected() {
         ),
         (r#"{"source":"a","payload":[{"amount":7},{"amount":8}]}"#, "invalid_amount"),
         (r#"{"source":"a","payload":"{\"amount\":7"}"#, "invalid_amount"),
-        // The amount is beside the list.
+        // The amount is next to the list.
         (
             r#"{"source":"a","amount":9,"ts":0,"payload":[{"sku":1},{"sku":2}]}"#,
             "a unknown 9 1970-01-01T00:00:00.000Z",

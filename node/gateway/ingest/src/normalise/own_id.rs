@@ -1,4 +1,4 @@
-//! What distinguishes an event from others with the same client, metric, amount and time.
+//! The id that distinguishes an event from others with the same client, metric, amount and time.
 
 use super::event::EventId;
 use super::fields::{Fields, Value, letters};

@@ -181,7 +181,7 @@ impl Rules {
         };
         let inner = payload.as_deref().map(Fields::parse).transpose()?.unwrap_or_default();
         let cloud_event = if is_first { None } else { own_id::of_cloud_event(&outer) };
-        // The attributes of a CloudEvent say what it is, also where `data` is configured as its payload.
+        // The attributes of a CloudEvent say what it is, even where `data` is configured as its payload.
         let layers = if is_data || cloud_event.is_some() { [&outer, &inner] } else { [&inner, &outer] };
         let event = Reader { rules: self, layers, unread };
         let client = event.client()?;

@@ -3,7 +3,7 @@
 //! A version decides what is found in an event, and which events are the same. An installation keeps its
 //! version, because its stores would count an event that is sent again under a new identity. All gateways have
 //! to agree on it, so it is a part of the topic `ingest.events`: its `dedup.key` names the header in which
-//! gateways write the identity, and each version has a header of its own. New topics get the latest version.
+//! gateways write the identity, and each version has its own header. New topics get the latest version.
 
 use std::fmt;
 

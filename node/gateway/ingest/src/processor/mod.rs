@@ -6,7 +6,7 @@
 //!                                                                               └─ rejected: dead letter
 //! ```
 //!
-//! It is an outage if the store accepts no other write either, or reports a problem of its own; then no event
+//! It is an outage if the store accepts no other write either, or reports an internal problem; then no event
 //! fails. An event is rejected if the store accepts other writes but not this one: it is sent to the
 //! dead-letter topic and written as failed.
 //!
@@ -143,7 +143,7 @@ impl Processor {
         Ok(mismatched_offsets)
     }
 
-    /// Attempts a write. Repeats it while the store reports a problem of its own, independent of the events.
+    /// Attempts a write. Repeats it while the store reports an internal problem, independent of the events.
     async fn attempt(
         &mut self,
         batches: &Arc<[Batch]>,

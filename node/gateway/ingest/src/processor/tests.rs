@@ -176,7 +176,7 @@ async fn no_event_fails_because_of_temporary_errors() {
     assert_eq!(result, Ok(BTreeSet::from([0])));
     assert_eq!(*store.taken.lock(), processed(0..1));
     assert_eq!(*letters.sent.lock(), []);
-    // Delays double, and each lies between half and all of its maximum.
+    // Delays double, and each is between half and all of its maximum.
     let calls = store.calls.lock().clone();
     let delays: Vec<Duration> = calls.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert_eq!(delays.len(), 4);

@@ -1,5 +1,5 @@
 //! Whether callers must log in and whether access rules apply to them. The cluster decides, not the gateway's
-//! configuration: a gateway has rights of its own, which it must not lend to strangers.
+//! configuration: a gateway has its own rights, which it must not lend to strangers.
 //!
 //! The gateway asks all nodes at its start and then every [`AGAIN`], and demands what any of them does: a node whose
 //! configuration lacks the keys must not open the others. It refuses its callers until the first answer. While no node
@@ -16,10 +16,10 @@ const AGAIN: Duration = Duration::from_secs(2);
 const SOON: Duration = Duration::from_millis(200);
 /// Time for which a caller waits for the first answer.
 const FIRST: Duration = Duration::from_secs(5);
-/// Time for which a demand holds that no node makes any more, if some do not answer. The one that made it may restart.
+/// How long a demand outlasts the last node that made it, if some do not answer. That node may be restarting.
 const HOLD: Duration = Duration::from_secs(30);
 
-/// What the cluster demands of everybody who uses it.
+/// The cluster's requirements for all its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Demands {
     /// A login (`client.authentication=required`).

@@ -1,4 +1,4 @@
-//! Logins and rights of HTTP callers. The cluster decides about both, with the users and rules that hold for
+//! Logins and rights of HTTP callers. The cluster decides about both, with the users and rules that apply to
 //! Kafka and SDK clients too; the gateway only asks.
 //!
 //! ```text
@@ -376,7 +376,7 @@ fn fingerprint<const N: usize>(parts: [&str; N]) -> Fingerprint {
     digest.finalize().into()
 }
 
-/// Lets `work` act for the present caller, also in a task of its own.
+/// Lets `work` act for the present caller, including in its own task.
 pub(crate) fn for_caller<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
     let caller = CALLER.try_with(Clone::clone).ok();
     async move {
@@ -424,7 +424,7 @@ pub(crate) fn fingerprint_with_caller(text: &str) -> Fingerprint {
 /// The schema registry, with the rights of the caller instead of the gateway's.
 pub(crate) fn schemas(app: &App) -> Schemas {
     let (mut schemas, admin) = (app.client.schemas(), app.client.admin());
-    // The own node answers without the network, also while other nodes hang.
+    // The own node answers without the network, even while other nodes hang.
     if let (Some(_), [own]) = (&app.host.node, &*admin.bootstrap_addresses()) {
         schemas = schemas.preferring(own.clone());
     }

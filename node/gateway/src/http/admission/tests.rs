@@ -35,7 +35,7 @@ fn slots_and_bytes_are_limited_and_released() {
     assert_eq!(refused(admission.admit(&parts(&[]), Class::Write, 41)), "/docs#too-many-bytes-in-flight");
     let second = admission.admit(&parts(&[]), Class::Write, 40).unwrap();
     assert_eq!(refused(admission.admit(&parts(&[]), Class::Write, 0)), "/docs#too-many-in-flight");
-    let _read = admission.admit(&parts(&[]), Class::Read, 0).expect("reads have slots of their own");
+    let _read = admission.admit(&parts(&[]), Class::Read, 0).expect("reads have their own slots");
     assert_eq!(refused(admission.admit(&parts(&[]), Class::Read, 0)), "/docs#too-many-in-flight");
     drop((first, second));
     admission.admit(&parts(&[]), Class::Write, 100).unwrap();

@@ -35,7 +35,7 @@ fn is_default_context(name: &str) -> bool {
 
 fn lacks(code: u32, name: &str, what: &str) -> RegistryError {
     let message =
-        format!("{name:?} has no {what} of its own; add ?defaultToGlobal=true for what it inherits");
+        format!("{name:?} does not set its own {what}; add ?defaultToGlobal=true for what it inherits");
     RegistryError::new(code, message)
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn set_settings(mut call: Call) -> Result<Value> {
             set(&mut settings, name, value)?;
         }
     }
-    // Unknown members are ignored beside known ones. Alone they are a mistake, often `compatibilityLevel`.
+    // Unknown members are ignored next to known ones. Alone they are a mistake, often `compatibilityLevel`.
     if changed.is_empty() {
         let names = SETTINGS.map(|(name, _)| name).join(", ");
         return Err(RegistryError::new(

@@ -155,7 +155,7 @@ impl ClusterView {
         (self.version, nodes.collect())
     }
 
-    /// Applies a node's list of all topics, and how many replicas they are to have. Returns a message if
+    /// Applies a node's list of all topics, and how many replicas they should have. Returns a message if
     /// anything changed.
     pub(super) fn apply_topics(
         &mut self,

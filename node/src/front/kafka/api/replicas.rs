@@ -200,8 +200,8 @@ pub fn list_reassignments(
     response
 }
 
-/// Describes a reassignment. `new`: replicas that still copy the partition, also where the cluster restores them by
-/// itself.
+/// Describes a reassignment. `new`: replicas that still copy the partition, even where the cluster restores them
+/// automatically.
 fn ongoing(
     number: i32,
     partition: &Partition,

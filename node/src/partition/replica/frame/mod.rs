@@ -10,8 +10,8 @@
 //! ```
 //!
 //! The batches follow the protobuf message instead of being part of it, which saves a copy on both sides: the
-//! writer passes the log's own bytes to one vectored write, and the reader receives a body into memory of its
-//! own and slices the batches from it.
+//! writer passes the log's own bytes to one vectored write, and the reader receives a body into its own
+//! memory and slices the batches from it.
 //!
 //! Invariants: a length is checked against its limit before it is used; [`FrameReader::next`] may be dropped
 //! at any await without losing data; a read buffer holds at most one frame.
@@ -26,7 +26,7 @@ pub const PREFACE: [u8; 8] = *b"SLREPL\0\x01";
 
 const LENGTHS: usize = 8;
 /// Bytes read at a time while looking for the head of a frame. Few after a large body, because the start of
-/// the next body would have to be copied to memory of its own; many if bodies are small.
+/// the next body would have to be copied to its own memory; many if bodies are small.
 const HEAD_READ: usize = 2 << 10;
 const SMALL_READ: usize = 16 << 10;
 const LARGE_BODY: usize = 32 << 10;

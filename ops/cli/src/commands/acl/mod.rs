@@ -19,7 +19,7 @@ const CLUSTER_NAME: &str = "kafka-cluster";
 
 /// Manage access rules: which user may do what
 ///
-/// Without a rule a user may do nothing; rules that deny win over rules that allow. The rules hold for Kafka
+/// Without a rule a user may do nothing; rules that deny win over rules that allow. The rules apply to Kafka
 /// clients, the SDK, this program and HTTP alike, and are those that kafka-acls.sh shows, except for the rules
 /// for subjects. They apply if the nodes run with authorizer.enable=true. Users in super.users may do everything.
 ///
@@ -341,7 +341,7 @@ async fn remark(admin: &Admin, who: &Who, out: Output) {
         && !users.iter().any(|known| known.name == user)
     {
         out.remark(&format!(
-            "note: no user {user} has a password; the rule is for whoever logs in under this name with a certificate or \
+            "note: no user {user} has a password; the rule is for anyone who logs in under this name with a certificate or \
              token"
         ));
     }

@@ -29,7 +29,7 @@ const RESULTS_AT_ONCE: usize = 512;
 pub struct Shared {
     pub acknowledged: AtomicU64,
     pub failed: AtomicU64,
-    /// No more records are to be sent.
+    /// No more records should be sent.
     pub stop: AtomicBool,
 }
 

@@ -145,7 +145,7 @@ impl Authority {
         Ok(Authority { dir: dir.to_owned(), issuer })
     }
 
-    /// Issues a certificate with a new key, beside the authority. `replace` allows to overwrite an existing
+    /// Issues a certificate with a new key, next to the authority. `replace` allows to overwrite an existing
     /// one. Returns its path.
     pub fn issue(&self, request: &Request, replace: bool) -> Result<PathBuf, Failure> {
         let certificate = self.dir.join(format!("{}.pem", request.file));
@@ -160,7 +160,7 @@ impl Authority {
         Ok(certificate)
     }
 
-    /// Writes a certificate to this path, and its new key beside it.
+    /// Writes a certificate to this path, and its new key next to it.
     fn issue_at(&self, certificate: &Path, request: &Request) -> Result<(), Failure> {
         let mut params = params(&request.common_name, &request.names, request.days)?;
         params.is_ca = IsCa::ExplicitNoCa;
@@ -182,8 +182,8 @@ impl Authority {
     }
 
     /// Reads a certificate that this authority has issued, or its own. Refuses every other one: a renewed
-    /// certificate would have the wrong issuer, and its key would be lost. Refuses one without its key beside it,
-    /// too: the old key would stay in use with the new certificate.
+    /// certificate would have the wrong issuer, and its key would be lost. Refuses one without its key next
+    /// to it, too: the old key would stay in use with the new certificate.
     pub fn read_issued(&self, path: &Path) -> Result<Inspected, Failure> {
         let certificate = read(path)?.swap_remove(0);
         if self.has_issued(&certificate) {
@@ -213,7 +213,7 @@ impl Authority {
     }
 
     fn has_issued(&self, certificate: &Inspected) -> bool {
-        // An authority below this one has a key of its own, which cannot be renewed here.
+        // An authority below this one has its own key, which cannot be renewed here.
         let is_other_authority =
             certificate.purposes.contains(&Purpose::Authority) && certificate.subject != certificate.issuer;
         !is_other_authority && certificate.is_signed_by(self.issuer.key().public_key_raw())
@@ -245,7 +245,7 @@ impl Authority {
         Ok(path.to_owned())
     }
 
-    /// Returns the certificates beside the authority that it has issued, and its own.
+    /// Returns the certificates next to the authority that it has issued, and its own.
     pub fn issued(&self) -> Result<Vec<(PathBuf, Inspected)>, Failure> {
         let entries =
             std::fs::read_dir(&self.dir).map_err(|error| Failure::file("use", &self.dir, &error))?;
@@ -394,7 +394,7 @@ mod tests {
         forged.issuer = read(&foreign[0]).unwrap().remove(0).issuer;
         assert!(!other.1.has_issued(&forged));
 
-        // One that lies beside the authority by chance stays as it is.
+        // One that is next to the authority by chance stays as it is.
         std::fs::copy(&foreign[0], dir.path().join("own/bob.pem")).unwrap();
         std::fs::copy(foreign[0].with_extension("key"), dir.path().join("own/bob.key")).unwrap();
         assert_eq!(own.1.issued().unwrap().len(), 2, "alice and the authority itself");

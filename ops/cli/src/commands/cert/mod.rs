@@ -16,7 +16,7 @@ const DEFAULT_DAYS: u32 = 365;
 
 /// Create, renew and show certificates for nodes and users
 ///
-/// An authority of your own issues them; it is two files in --dir. Every node and client gets `ca.pem`, and its own
+/// Your own authority issues them; it is two files in --dir. Every node and client gets `ca.pem`, and its own
 /// certificate and key. Keep `ca.key` away from the nodes: who has it can be any node and any user. A company's
 /// authority can issue the certificates as well; ops/docs/security.md says what they must contain.
 #[derive(Debug, clap::Subcommand)]

@@ -27,7 +27,7 @@ pub struct CanStopArgs {
     /// Id of the node
     #[arg(value_parser = parse_node)]
     node: u64,
-    /// Accept that partitions without another replica have no leader while the node is away
+    /// Accept that partitions without another replica have no leader while the node is down
     #[arg(long)]
     ignore_single: bool,
 }

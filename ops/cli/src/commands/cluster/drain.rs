@@ -30,7 +30,7 @@ pub struct DrainArgs {
     /// Id of the node
     #[arg(value_parser = parse_node)]
     node: u64,
-    /// Move only the leadership; the node keeps its replicas and goes on copying
+    /// Move only the leadership; the node keeps its replicas and continues copying
     #[arg(long)]
     leaders_only: bool,
     /// End the drain: the node may lead and take replicas again, and moves away from it are cancelled

@@ -44,7 +44,7 @@ pub enum ClusterCommand {
     /// Enable the new features of a release that all nodes run
     ///
     /// Run it after the program of every node has been replaced. Until then each node can return to the
-    /// previous release; afterwards none can. Clusters of `strandline dev` do this by themselves.
+    /// previous release; afterwards none can. Clusters of `strandline dev` do this automatically.
     #[command(after_help = "\
 Examples:
     strandline cluster upgrade --dry-run
@@ -58,7 +58,7 @@ Examples:
     /// Copy topics, committed offsets, schemas, users, rules and settings to a directory, while the cluster is in use
     ///
     /// The backup is consistent: it has every record that was acknowledged (with acks=all) before the backup
-    /// began, and no committed offset lies beyond the records. Records that are written meanwhile may be in
+    /// began, and no committed offset is beyond the records. Records that are written meanwhile may be in
     /// it or not.
     ///
     /// The hashes of the users' passwords go to a file that only its owner can read. They need the right to alter

@@ -143,7 +143,7 @@ async fn full_disks(admin: &Admin) -> String {
 }
 
 /// Reports the number of cancelled moves of a topic, or of all topics. If there was none to cancel, it says how to end
-/// the moves that go on: those that the cluster makes by itself.
+/// the moves that continue: those that the cluster makes automatically.
 pub async fn show_cancelled(
     cancelled: usize,
     topic: Option<&str>,

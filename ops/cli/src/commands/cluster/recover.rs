@@ -18,8 +18,8 @@ const TOPICS_SHOWN: usize = 10;
 ///
 /// Run it on the machine of a stopped node that still has its data. Without --yes it changes nothing: it
 /// shows what the node's copy of the metadata has, and what would be given up. If several nodes have
-/// survived, compare their copies and recover the one with the highest position. Surviving nodes rejoin by
-/// themselves when they are started.
+/// survived, compare their copies and recover the one with the highest position. Surviving nodes rejoin
+/// automatically when they are started.
 ///
 /// If only fewer than half of the voters are lost, or the others can still be started, this command is not
 /// needed.
@@ -293,7 +293,7 @@ fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String
         "With --yes, node {id} becomes the only voter, and only its copies of metadata and records count. Given up for \
          good:\n\
          - Every record that the other nodes acknowledged after this one had stopped or was cut off, in all partitions.\n\
-         \x20 A node that dies does not learn whether the others went on, so this copy cannot tell.\n\
+         \x20 A node that dies does not learn whether the others continued, so this copy cannot tell.\n\
          - Every change of topics, settings, users and group offsets that this copy lacks. If the other voters went\n\
          \x20 on without this node after {since}, that is everything since then.\n\
          - The votes of node {}. Nodes that still have their data rejoin when they are started. Never start\n\

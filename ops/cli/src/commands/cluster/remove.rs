@@ -11,7 +11,8 @@ use strandline_client::Admin;
 /// Move all replicas off a node, then remove it from the cluster
 ///
 /// Shows the progress until all replicas have moved. Interrupting the command stops only the display; the
-/// removal continues, and `--cancel` stops it. A removed node that still runs ends by itself with exit code 7.
+/// removal continues, and `--cancel` stops it. A removed node that still runs ends on its own with exit code
+/// 7.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -95,7 +96,7 @@ pub async fn remove(node: u64, admin: &Admin, out: Output, watch: &Watch) -> Res
 
 pub fn removed(node: u64) -> String {
     format!(
-        "node {node} is removed; its process ends by itself within seconds (exit code {}), and its data directory can \
+        "node {node} is removed; its process ends on its own within seconds (exit code {}), and its data directory can \
          be deleted. To use the machine again, start a node with --join and an empty data directory.",
         Exit::Removed as u8
     )

@@ -11,7 +11,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use strandline_client::{Admin, Broker, ClusterStatus, TopicDescription, TopicPartition};
 
-/// Replace a node by another one, or by itself after it has lost its disk
+/// Replace a node with another one, or in place after it has lost its disk
 ///
 /// A node whose disk is gone comes back under its own id: run this command, then start the node with the
 /// configuration that it has and an empty data directory. It gets the replicas that were not restored on other nodes

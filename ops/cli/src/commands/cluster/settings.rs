@@ -25,7 +25,7 @@ Examples:
 
 Keys:
     replica.copy.bytes.per.second  speed at which a node copies partitions to new replicas; 0: no limit
-    replica.replace.after.ms       time for which a node may be away before its replicas are replaced
+    replica.replace.after.ms       time for which a node may be down before its replicas are replaced
     log.level                      error, warn, info, debug or trace, then perhaps levels of modules")]
     Set {
         /// Keys with their values; either all are changed or none
@@ -50,11 +50,11 @@ Examples:
     },
 }
 
-/// Let nodes keep their replicas however long they are away, during planned work
+/// Let nodes keep their replicas however long they are down, during planned work
 ///
 /// Otherwise the replicas of a node are copied to other nodes after replica.replace.after.ms (15 minutes). Copies
-/// that have begun go on, and so do drain, replace-node and remove-node. `cluster status` and `cluster doctor` show
-/// the suspension until `cluster resume-replacement` ends it.
+/// that have begun continue, and so do drain, replace-node and remove-node. `cluster status` and `cluster
+/// doctor` show the suspension until `cluster resume-replacement` ends it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -68,7 +68,7 @@ pub struct SuspendArgs {
 
 /// End suspend-replacement
 ///
-/// The replicas of a node that has been away for longer than replica.replace.after.ms are replaced at once.
+/// The replicas of a node that has been down for longer than replica.replace.after.ms are replaced at once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -130,7 +130,7 @@ async fn show_suspended(admin: &Admin, out: Output) -> Result<(), Failure> {
     let nodes: Vec<u64> = suspended.iter().flatten().copied().collect();
     out.show(&json!({ "all_suspended": suspended.contains(&None), "suspended": nodes }), || {
         if suspended.is_empty() {
-            return "the replicas of nodes that stay away are replaced".to_owned();
+            return "the replicas of nodes that stay down are replaced".to_owned();
         }
         let named: Vec<String> = suspended.iter().copied().map(whom).collect();
         format!(

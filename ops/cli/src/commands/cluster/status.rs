@@ -22,9 +22,9 @@ Examples:
     strandline cluster status --wait                    until the cluster is healthy, for at most 5 minutes
     strandline cluster status --wait=30s
 
-A partition is under-replicated if it has fewer replicas in sync than it is to have.
+A partition is under-replicated if it has fewer replicas in sync than it should have.
 
-Exits with 0 whenever a node answers, also if the cluster is not healthy: check the output. With --wait, exits
+Exits with 0 whenever a node answers, even if the cluster is not healthy: check the output. With --wait, exits
 with 1 if the cluster is not healthy in time.")]
 pub struct StatusArgs {
     /// Wait until every node is up and every partition has a leader and all its replicas in sync [default: 5m]

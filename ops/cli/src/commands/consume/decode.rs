@@ -60,7 +60,7 @@ impl Decoder {
                 }
                 Err(error) => error.to_string(),
             },
-            // Plain keys are usual beside values with schemas.
+            // Plain keys are usual with values with schemas.
             Err(CodecError::NoSchemaId) if part == Part::Key => return Ok(Decoding::Unchanged),
             Err(CodecError::Registry(error)) => {
                 return Err(Failure::from(error).context(format_args!("cannot decode {}", place())));

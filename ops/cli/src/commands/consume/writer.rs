@@ -120,7 +120,7 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// After a failed or missing [`flush`](Self::flush), the next offset of each partition behind the records that
+    /// After a failed or missing [`flush`](Self::flush), the next offset of each partition after the records that
     /// it wrote completely. `None` if every record that was added is written.
     pub fn offsets_after_failure(&self) -> Option<BTreeMap<TopicPartition, OffsetAndMetadata>> {
         let written_bytes = self.failed_at?;

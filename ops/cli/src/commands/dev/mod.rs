@@ -296,7 +296,7 @@ impl Supervisor {
             self.report_removed(id, &format!("(pid {pid}) ended"))?;
             return self.check_any_left();
         }
-        // A node that was killed may start next time. One that ended by itself would fail again.
+        // A node that was killed may start next time. One that ended on its own would fail again.
         if !self.ready
             && let Some(code) = status.code()
         {

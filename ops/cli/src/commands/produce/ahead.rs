@@ -14,7 +14,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub enum Piped {
     /// All of it.
     Whole(Vec<u8>),
-    /// It goes on.
+    /// It continues.
     Open(Box<dyn Read>),
 }
 

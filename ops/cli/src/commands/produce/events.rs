@@ -33,7 +33,7 @@ const PIPE_TIME: Duration = Duration::from_secs(1);
 pub enum Columns {
     /// Any columns: a row becomes a record as it is.
     Any,
-    /// Those that the rules of the ingest pipeline know, and others beside them.
+    /// Those that the rules of the ingest pipeline know, and others as well.
     Of(Arc<Rules>),
 }
 
@@ -190,7 +190,7 @@ fn without_exports(block: Bytes) -> io::Result<Bytes> {
 /// input is a sequence of values, wherever their lines end.
 ///
 /// With `keeps_damaged`, a line that is not JSON is passed on: the ingest pipeline rejects it and keeps it for
-/// audit, and the others count. That does not hold for the first line, without which nothing shows that these are
+/// audit, and the others count. That does not apply to the first line, without which nothing shows that these are
 /// JSON Lines. Returns the number of such lines, and the first.
 fn read_objects(
     input: impl Read,

@@ -1,4 +1,4 @@
-//! Reads standard input as blocks of whole lines, on a thread of its own. Lines are slices of their block, so
+//! Reads standard input as blocks of whole lines, on its own thread. Lines are slices of their block, so
 //! that no line is copied.
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ pub fn read_in_background(input: impl Read + Send + 'static, blocks: mpsc::Sende
     in_background(move || read(input, &blocks));
 }
 
-/// Runs `read` on a thread of its own, because standard input may block forever.
+/// Runs `read` on its own thread, because standard input may block forever.
 pub fn in_background(read: impl FnOnce() + Send + 'static) {
     std::thread::Builder::new().name("stdin".to_owned()).spawn(read).expect("a thread can be started");
 }

@@ -65,7 +65,7 @@ fn parse_import(text: &str) -> Result<(String, PathBuf), String> {
 
 /// The result for a valid schema.
 struct Verdict {
-    /// What it was compared with, and by which level. `None` if there was nothing.
+    /// The version it was compared with, and by which level. `None` if there was nothing.
     compared: Option<(String, Compatibility)>,
     problems: Vec<String>,
 }

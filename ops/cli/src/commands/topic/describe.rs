@@ -26,7 +26,7 @@ pub async fn show(name: &str, no_offsets: bool, admin: &Admin, out: Output) -> R
     out.show(&document(&topic, &configs, &offsets, &intended), || page(&topic, &configs, &offsets, &intended))
 }
 
-/// How many replicas each partition is to have, by topic.
+/// How many replicas each partition should have, by topic.
 #[derive(Default)]
 struct Intended(BTreeMap<String, Vec<u32>>);
 
@@ -41,7 +41,7 @@ impl Intended {
         known.map_or(partition.replicas.len(), |intended| *intended as usize)
     }
 
-    /// The largest number of replicas that a partition of the topic is to have.
+    /// The largest number of replicas that a partition of the topic should have.
     fn largest(&self, topic: &TopicDescription) -> usize {
         topic.partitions.iter().map(|p| self.of(topic, p)).max().unwrap_or(0)
     }

@@ -63,8 +63,8 @@ Examples:
     },
     /// Set configuration keys of a topic or reset them to their defaults; or change its number of replicas
     ///
-    /// Either all changes of configuration keys apply or none. The cluster creates and removes replicas by
-    /// itself, and restores their number after the loss of a node.
+    /// Either all changes of configuration keys apply or none. The cluster creates and removes replicas
+    /// automatically, and restores their number after the loss of a node.
     #[command(
         group = clap::ArgGroup::new("change")
             .args(["configs", "unset", "replication"]).required(true).multiple(true),
@@ -84,7 +84,7 @@ Examples:
         /// Key to reset to its default; may be repeated
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
-        /// Number of replicas that each partition is to have
+        /// Number of replicas that each partition should have
         #[arg(long, value_name = "R", conflicts_with_all = ["configs", "unset"],
             value_parser = clap::value_parser!(u32).range(1..))]
         replication: Option<u32>,

@@ -26,7 +26,7 @@ pub struct ReassignArgs {
     /// Topic, or one partition of it
     #[arg(value_name = "TOPIC[:PARTITION]", value_parser = parse_target)]
     target: Target,
-    /// Ids of the nodes that are to have the replicas
+    /// Ids of the nodes that should have the replicas
     #[arg(long, value_name = "NODE,…", value_delimiter = ',', value_parser = parse_node)]
     to: Vec<u64>,
     /// Stop the moves that were ordered; the partitions keep the replicas that they had
@@ -53,7 +53,7 @@ pub async fn run(args: &ReassignArgs, admin: &Admin, out: Output, watch: &Watch)
                 for (partition, _) in moving {
                     admin.cancel_reassignment(partition).await?;
                     watch.goes_on(
-                        "some moves have been cancelled; `strandline cluster moves` shows those that go on",
+                        "some moves have been cancelled; `strandline cluster moves` shows those that continue",
                     );
                     cancelled += 1;
                 }

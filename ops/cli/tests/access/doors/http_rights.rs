@@ -45,7 +45,7 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     ask("alice", "GET", "/v1/groups/team&x=1/offsets", "", 403);
     ask("alice", "GET", "/v1/groups/team%26x=1/offsets", "", 403);
 
-    // The cluster's rights to list groups and to create topics hold for all of them.
+    // The cluster's rights to list groups and to create topics apply to all of them.
     cluster.add_user("carol", "x");
     assert_eq!(ask("carol", "GET", "/v1/groups", "", 200)["groups"].as_array().map(Vec::len), Some(0));
     ask("carol", "POST", "/v1/topics", r#"{"name":"new"}"#, 403);

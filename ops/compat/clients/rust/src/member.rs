@@ -1,4 +1,4 @@
-//! A member of a group in a thread of its own, which commits what it has read before it gives partitions up.
+//! A member of a group in its own thread, which commits what it has read before it gives partitions up.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -67,7 +67,8 @@ impl Shared {
         while !self.0.leaving.load(Ordering::Relaxed) {
             let polled = consumer.poll(Duration::from_millis(100));
             let mut seen = self.0.seen.lock().expect("no panic under this lock");
-            // An error here is a connection that broke or a leader that moved: librdkafka goes on by itself.
+            // An error here is a connection that broke or a leader that moved: librdkafka continues
+            // automatically.
             if let Some(Ok(record)) = polled
                 && seen.read < limit
             {

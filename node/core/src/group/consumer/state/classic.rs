@@ -153,7 +153,7 @@ impl ConsumerGroupState {
     ) -> Result<Partitions, GroupError> {
         let member = self.classic_member(member_id, instance, generation, now)?;
         let group_epoch = self.agreed.as_ref().map_or(member.epoch, |group| group.epoch);
-        // A member that has partitions to give up gets those that it may keep, and joins again by itself.
+        // A member that has partitions to give up gets those that it may keep, and joins again automatically.
         if member.epoch < group_epoch && member.revoking.is_empty() {
             return Err(GroupError::RebalanceInProgress);
         }
@@ -236,7 +236,7 @@ impl ConsumerGroupState {
         }
     }
 
-    /// Returns the member with this instance id, and whether it is away.
+    /// Returns the member with this instance id, and whether it is absent.
     fn member_of_instance(&self, instance: &str) -> Option<(Arc<str>, bool)> {
         let mut members = self.agreed.iter().flat_map(|group| &group.members);
         let found = members.find(|(_, member)| member.instance_id.as_deref() == Some(instance));

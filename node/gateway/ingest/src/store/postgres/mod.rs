@@ -1,6 +1,6 @@
 //! The shared store: one PostgreSQL database for all gateways, which share the work as a consumer group.
 //!
-//! Every call is one transaction on a connection of its own, and leaves no state on it: timeouts are set for
+//! Every call is one transaction on its own connection, and leaves no state on it: timeouts are set for
 //! the transaction only, and statements are unnamed. A pooler such as PgBouncer can therefore use another
 //! server connection for each transaction. A connection that failed or missed a deadline is closed. One that
 //! was idle for a while is checked before use, because a server may disappear without closing it.

@@ -1,4 +1,4 @@
-//! Tables and indexes, in a schema of their own.
+//! Tables and indexes, in their own schema.
 //!
 //! Amounts are `numeric`, which is exact. Times are milliseconds since the Unix epoch. Status and level are
 //! the numbers of [`Status`](super::Status) and [`Level`](super::super::bucket::Level).

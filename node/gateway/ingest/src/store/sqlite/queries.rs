@@ -72,7 +72,7 @@ pub(super) fn get(
 
 pub(super) fn list(connection: &Connection, filter: &EventFilter) -> Result<Vec<StoredEvent>, StoreError> {
     let refused = filter.status.is_some_and(|status| status != Status::Processed);
-    // Rejected and failed events have indexes of their own.
+    // Rejected and failed events have their own indexes.
     let listed = filter.client.is_some() && !refused;
     let key = if listed { "c" } else { "e" };
     let mut conditions = Conditions::default();

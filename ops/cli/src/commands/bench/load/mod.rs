@@ -64,7 +64,7 @@ pub struct LoadArgs {
     /// closed loop)
     #[arg(long, default_value = "1000", value_name = "R")]
     pub rate: Rate,
-    /// Maximum number of requests in flight; over http each has a connection of its own
+    /// Maximum number of requests in flight; over http each has its own connection
     #[arg(long, default_value_t = 64, value_name = "C", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     pub concurrency: u32,
     /// How long to measure

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  first holds:  ×2, ×2, … until one fails ─┐
-//!  first fails:  ÷2, ÷2, … until one holds ─┴▶ halve what lies between them until that is less than PRECISION
+//!  first fails:  ÷2, ÷2, … until one holds ─┴▶ halve the gap between them until that is less than PRECISION
 //! ```
 
 /// The search ends when the lowest rate that failed exceeds the highest one that held by less than this

@@ -59,7 +59,7 @@ pub struct ImportArgs {
     /// Topic of this cluster with a copy of the records in which Confluent's registry, Karapace or Redpanda keep schemas
     #[arg(long, value_name = "TOPIC", group = "source")]
     from_topic: Option<String>,
-    /// Import into this context, which has ids of its own; a context .other of the source becomes .CONTEXT.other
+    /// Import into this context, which has its own ids; a context .other of the source becomes .CONTEXT.other
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
     context: Option<String>,
     /// Stay in the mode IMPORT and copy changes every 10 s, until `strandline schema mode readwrite`

@@ -152,7 +152,7 @@ pub async fn run<S: Slot>(
             },
         }
     }
-    // Counts the answers since the last tick. A part too short for a rate of its own is only in the totals.
+    // Counts the answers since the last tick. A part too short for its own rate is only in the totals.
     let point = ticks.tick(&mut all, watched, measuring)?;
     if measuring && point.t - points.last().map_or(0.0, |last: &Point| last.t) >= 0.5 {
         each_second(&point, false);

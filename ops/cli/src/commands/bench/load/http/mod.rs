@@ -155,7 +155,7 @@ async fn create_topic(address: &str, topic: &str, args: &LoadArgs, timeout: Dura
     }
 }
 
-/// One request on a connection of its own.
+/// One request on its own connection.
 async fn ask(address: &str, request: &[u8], timeout: Duration) -> Result<Response, ExchangeError> {
     let asked = async {
         let mut connection = Connection::open(address).await?;

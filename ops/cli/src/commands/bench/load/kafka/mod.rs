@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  slot ─▶ partition (by key, or in turn) ─▶ its leader ─▶ one pipelined connection per node ─▶ answer
-//!            ▲                                  │ not the leader any more: metadata again, and once more
+//!            ▲                                  │ no longer the leader: metadata again, and once more
 //!            └──────────────────────────────────┘
 //! ```
 //!

@@ -17,7 +17,7 @@ const LAST_ANSWERS: f64 = 0.25;
 #[derive(Clone, Debug, Serialize)]
 pub struct Parameters {
     pub via: &'static str,
-    /// What each request did: the HTTP method and path, or the topic.
+    /// The target of each request: the HTTP method and path, or the topic.
     pub target: String,
     pub addresses: Vec<String>,
     pub concurrency: usize,

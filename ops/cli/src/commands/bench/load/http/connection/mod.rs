@@ -166,12 +166,12 @@ impl Connection {
                 return self.trailers().await;
             }
             self.known(size, response).await?;
-            // The line end behind the chunk.
+            // The line end after the chunk.
             self.known(2, &mut Response::default()).await?;
         }
     }
 
-    /// Skips the trailers behind the last chunk: header lines up to an empty one.
+    /// Skips the trailers after the last chunk: header lines up to an empty one.
     async fn trailers(&mut self) -> Result<(), ExchangeError> {
         loop {
             match self.buffer.iter().position(|byte| *byte == b'\n') {

@@ -22,7 +22,7 @@ import org.apache.kafka.clients.consumer.RangeAssignor;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
-/** A member of a group in a thread of its own, which commits what it has read before it gives partitions up. */
+/** A member of a group in its own thread, which commits what it has read before it gives partitions up. */
 final class Member extends Thread implements ConsumerRebalanceListener {
     private final KafkaConsumer<String, String> consumer;
     private final BufferedWriter file;
