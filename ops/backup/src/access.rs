@@ -1,5 +1,5 @@
 //! Users and access rules in a backup. The manifest has the rules and the names of the users; the hashes of their
-//! passwords are in a file of their own ([`super::passwords`]).
+//! passwords are in their own file ([`super::passwords`]).
 
 use super::{count, is_refused};
 use crate::failure::{Cause, Failure};

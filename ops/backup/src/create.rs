@@ -42,7 +42,7 @@ pub async fn create(
     let status = admin.cluster_status().await?;
     create_directory(directory)?;
     let mut manifest = Manifest::new(client.now_ms(), status.cluster_id);
-    // The order matters: a committed offset that is read now cannot lie beyond the high watermarks that are
+    // The order matters: a committed offset that is read now cannot be beyond the high watermarks that are
     // read later.
     let groups = group_offsets(admin).await?;
     // From a majority: a leader that was replaced without its knowledge has an old high watermark.
@@ -332,7 +332,7 @@ async fn copy(
         next = chunk.next;
         end = end.max(next);
         if chunk.compacted {
-            // The newest record of a key may lie beyond `end`, and the one before `end` is gone.
+            // The newest record of a key may be beyond `end`, and the one before `end` is gone.
             let latest = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await?;
             end = end.max(latest[tp].offset.unwrap_or(end));
         }

@@ -64,9 +64,10 @@ pub struct Manifest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicBackup {
     pub name: String,
-    /// How many replicas the topic is to have, even if some are lost at the moment.
+    /// How many replicas the topic should have, even if some are lost at the moment.
     pub replication_factor: i32,
-    /// How many it was to get when the old cluster had enough nodes. Older releases do not know this field.
+    /// How many it would have got when the old cluster had enough nodes. Older releases do not know this
+    /// field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_replicas: Option<u32>,
     /// Configuration that was set explicitly.
@@ -146,7 +147,7 @@ impl From<QuotaBackup> for Quota {
 }
 
 impl TopicBackup {
-    /// How many replicas the topic is to have in a cluster with enough nodes.
+    /// How many replicas the topic should have in a cluster with enough nodes.
     pub fn most_replicas(&self) -> i32 {
         self.replication_factor.max(self.awaited_replicas.unwrap_or(0) as i32)
     }

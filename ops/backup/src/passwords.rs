@@ -1,5 +1,5 @@
 //! The file `passwords.json` of a backup: the salted hashes of the users' passwords. They are enough to test guesses of
-//! a password, so they have a file of their own, which only its owner can read.
+//! a password, so they have their own file, which only its owner can read.
 
 use super::format::hex;
 use crate::directory::Directory;

@@ -15,7 +15,7 @@ use strandline_client::{
     TopicPartition,
 };
 
-/// Bytes of batches in one request. A larger batch has a request of its own.
+/// Bytes of batches in one request. A larger batch has its own request.
 const REQUEST_BYTES: usize = 1 << 20;
 /// Offsets that one request may cover.
 const REQUEST_SPAN: i64 = i32::MAX as i64;
@@ -154,7 +154,7 @@ fn warn_of_missing(manifest: &Manifest) -> Vec<String> {
     missing.collect()
 }
 
-/// Warns of restored topics that are to have fewer replicas than in the old cluster.
+/// Warns of restored topics that should have fewer replicas than in the old cluster.
 async fn warn_of_fewer_replicas(admin: &Admin, topics: &[TopicBackup]) -> Result<Vec<String>, Failure> {
     let replication = admin.replication(&[]).await?;
     let warning = |topic: &TopicBackup| {

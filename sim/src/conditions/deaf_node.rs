@@ -1,5 +1,5 @@
 //! A firewall drops every connection to one node, which still opens connections and gets its answers on them. The
-//! node is often the leader of Raft. The others must go on serving (I19), first checked without other faults.
+//! node is often the leader of Raft. The others must keep serving (I19), first checked without other faults.
 
 use super::Condition;
 use super::common::{before_faults, draw_ms};

@@ -1,4 +1,4 @@
-//! A replica restarts while the other replicas of its partition are away. Its high watermark cannot advance then, so
+//! A replica restarts while the other replicas of its partition are down. Its high watermark cannot advance then, so
 //! it must remember which records were visible: all of them after a clean stop, otherwise those that were visible at
 //! the last save. That is checked first, without other faults (I19).
 
@@ -27,7 +27,7 @@ const ROUNDS_US: u64 = 35_000_000;
 
 pub const RESTART_ALONE: Condition = Condition {
     name: "restart-alone",
-    about: "replicas crash, lose power or stop, and start again while the other replicas are away",
+    about: "replicas crash, lose power or stop, and start again while the other replicas are down",
     setup,
     script,
     ..Condition::NONE
@@ -35,7 +35,7 @@ pub const RESTART_ALONE: Condition = Condition {
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
     let mut rng = seed.fork("setup").rng();
-    // A replica leads only while Raft has a majority, and that needs five nodes if two are away.
+    // A replica leads only while Raft has a majority, and that needs five nodes if two are down.
     if plan.nodes < 5 || rng.random_bool(0.3) {
         plan.topics[0].settings = TopicSettings::durable(plan.topics[0].settings.partitions, 2);
     }

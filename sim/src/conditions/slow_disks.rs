@@ -1,4 +1,4 @@
-//! Several disks are slow at once for more than a minute, also those of a majority or of all nodes. The nodes measure
+//! Several disks are slow at once for more than a minute, even those of a majority or of all nodes. The nodes measure
 //! their syncs, so they call their disks slow and give up leadership.
 //!
 //! In most runs the faults of nodes and links wait at first. Then nothing but the disks explains a change of the

@@ -1,7 +1,7 @@
 //! Disks that are too small for all the copies that the cluster would like to make.
 //!
 //! At first nothing else fails, so that the controller's promises can be checked: a node is lost or drained, or a topic
-//! is to have one more replica. Then the usual faults begin, and copies, new records and retention compete for the
+//! should have one more replica. Then the usual faults begin, and copies, new records and retention compete for the
 //! space, until the disks grow.
 
 use super::Condition;

@@ -138,7 +138,7 @@ impl Run<'_, '_> {
             }
             harness.converge()
         })?;
-        // The last checks read every byte, also those that the node never needs.
+        // The last checks read every byte, including those that the node never needs.
         self.harness.world.node(id).machine().device.set_bad_sectors(BadSectors::Ending);
         Ok(())
     }
@@ -213,7 +213,7 @@ impl Run<'_, '_> {
     /// "Known limitations"). A page is outside if it stays the same while further groups are written.
     fn page_of_journal(&mut self, id: u64) -> Result<Option<(PathBuf, u64)>, Failure> {
         let Some((path, end)) = self.disk(id).last_write(".journal") else { return Ok(None) };
-        // Recovery needs the newest groups, and looks at the blocks behind them.
+        // Recovery needs the newest groups, and looks at the blocks after them.
         let block = BLOCK as u64;
         let offset = self.rng.random_range(end.saturating_sub(40 * block)..end + 10 * block);
         let page = |disk: &SimDisk| {

@@ -43,7 +43,7 @@ kinds! {
     PowerLoss = "power loss",
     /// A crash or power loss in the middle of a chosen disk operation.
     CrashPoint = "crash point",
-    /// A process is suspended while time goes on, as by SIGSTOP. It sends, receives and writes nothing.
+    /// A process is suspended while time passes, as by SIGSTOP. It sends, receives and writes nothing.
     Pause = "pause",
     /// Two sets of hosts cannot reach each other.
     Partition = "partition",
@@ -101,7 +101,7 @@ kinds! {
     RollingRestart = "rolling restart",
     /// A node is upgraded to another release, or rolled back.
     OtherRelease = "other release",
-    /// A replica restarts while the other replicas of its partition are away.
+    /// A replica restarts while the other replicas of its partition are down.
     RestartAlone = "restart alone",
     /// A backup ends with success.
     Backup = "backup",

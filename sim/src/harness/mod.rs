@@ -368,7 +368,7 @@ impl Harness<'_> {
         waits.check().map_err(Failure::Liveness)
     }
 
-    /// Checks that the cluster has restored the replicas of every partition by itself.
+    /// Checks that the cluster has restored the replicas of every partition automatically.
     fn has_intended_replicas(&self) -> Result<(), String> {
         let topics = self.plan.all_topics();
         let made_with: BTreeMap<&str, usize> =

@@ -130,7 +130,7 @@ impl Durability {
                 told.begun
             ));
         }
-        // Readers of a compacted topic rely on the last record of each key, whoever wrote it.
+        // Readers of a compacted topic rely on the last record of each key, regardless of who wrote it.
         let mut last = partition.latest.iter().filter(|(_, last)| **last >= start);
         match last.find(|(_, last)| !read.contains_key(last)) {
             Some((key, last)) => {

@@ -11,7 +11,7 @@
 //! * Offsets are dense except in compacted topics and topics with `dedup.key`. There a record must not be
 //!   missing if somebody else has seen it, unless a later record of its key is known by the end of the run.
 //! * A gap may reach up to what may have been deleted. A group member with `auto.offset.reset` continues at
-//!   the log start by itself.
+//!   the log start automatically.
 //! * An assignment, a seek and an out-of-range response start anew, and an unclean election resets both
 //!   orders.
 //!

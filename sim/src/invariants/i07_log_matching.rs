@@ -11,7 +11,7 @@
 //!   fetched from the new leader, so its high watermark counts only from its first change on.
 //! * A replica that was removed and added again is a new one.
 //! * Replicas store batches as the leader wrote them, so they are equal byte for byte. Compacted topics are
-//!   the exception, since each replica compacts by itself; I1 and I2 cover them.
+//!   the exception, since each replica compacts independently; I1 and I2 cover them.
 //! * Offsets below the larger log start, or at or above the smaller high watermark, are not compared.
 
 use super::batch::Batch;
@@ -56,7 +56,7 @@ struct Log<'a> {
 }
 
 impl Log<'_> {
-    /// Batches that lie completely between these offsets.
+    /// Batches that are completely between these offsets.
     fn between(&self, start: i64, end: i64) -> impl Iterator<Item = &Batch> {
         self.batches.iter().filter(move |batch| batch.base >= start && batch.last < end)
     }

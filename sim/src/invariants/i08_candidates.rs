@@ -7,7 +7,7 @@
 //!
 //! Every later ISR and ELR must have the records that a client was told of. The agreed state is the newest
 //! one seen on any node, and a member is removed there before it may lack records. A damaged replica is
-//! checked only once its report is agreed, when it is in neither set, and the same holds for a node that has
+//! checked only once its report is agreed, when it is in neither set, and the same applies to a node that has
 //! not registered again. The leader's high watermark counts only if its epoch is the agreed one, because only
 //! then does its maximal ISR contain the agreed ISR. After an unclean election nothing is checked until the
 //! election has settled.

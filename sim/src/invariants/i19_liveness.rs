@@ -52,8 +52,8 @@ pub fn converged(views: &BTreeMap<u64, NodeView>, nodes: usize) -> Result<(), St
     Ok(())
 }
 
-/// Checks that every partition has as many replicas as it is to have, or one on every node that may hold one.
-/// `is_possible` tells whether a client has asked for that number.
+/// Checks that every partition has as many replicas as it should have, or one on every node that may hold
+/// one. `is_possible` tells whether a client has asked for that number.
 ///
 /// # Errors
 /// Describes the first deviation.
@@ -62,7 +62,7 @@ pub fn restored(agreed: &ImageView, is_possible: impl Fn(&Tp, usize) -> bool) ->
         let has = partition.replicas.len();
         let wanted = *agreed.intended.get(tp).unwrap_or(&has);
         if !is_possible(tp, wanted) {
-            return Err(format!("{tp} is to have {wanted} replicas, which nobody has asked for"));
+            return Err(format!("{tp} should have {wanted} replicas, which nobody has asked for"));
         }
         let is_free = |id: &&u64| !partition.replicas.contains(id) && !agreed.closed.contains(id);
         let free = agreed.brokers.keys().filter(is_free).count();

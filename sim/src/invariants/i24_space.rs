@@ -1,4 +1,4 @@
-//! I24: space is never promised twice. The copies that the cluster starts by itself towards one disk fit there
+//! I24: space is never promised twice. The copies that the cluster starts on its own towards one disk fit there
 //! together, they never fill it so that it refuses records, and a copy without room costs no replica. Source: hazard 38
 //! in hazards.md; Cruise Control's `DiskCapacityGoal`.
 //!

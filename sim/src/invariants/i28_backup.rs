@@ -25,7 +25,7 @@ use std::ops::Range;
 
 named!("I28-backup");
 
-/// Reports a violation that the condition has seen by itself.
+/// Reports a violation that the condition has seen directly.
 pub fn broken(what: String) -> Check {
     violated(what)
 }

@@ -11,8 +11,8 @@
 //!   acks=all, a record read or a latest offset.
 //!
 //! An unclean election starts a new history of its partition. The new leader keeps its log, so acknowledged
-//! records that it knew to be visible stay binding; those above are void. Responses count again once no
-//! leader of an older epoch runs any more ([`PartitionLedger::unclean`]).
+//! records that it knew to be visible stay binding; those above are void. Responses count again once all
+//! leaders of older epochs have stopped ([`PartitionLedger::unclean`]).
 //!
 //! Retention may raise the log start of a replica only if it still has as many bytes as the topic must keep.
 //! Followers adopt that log start.

@@ -92,8 +92,8 @@ impl AdminCommands {
         self.add(command, false)
     }
 
-    /// Queues a command before all that are not urgent. What a cluster needs to recover must not wait for dozens of
-    /// moves, each of which may first ask a node that is gone.
+    /// Queues a command before all that are not urgent. Commands that a cluster needs to recover must not
+    /// wait for dozens of moves, each of which may first ask a node that is gone.
     pub fn submit_urgent(&self, command: AdminCommand) -> u64 {
         self.add(command, true)
     }

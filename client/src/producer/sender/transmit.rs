@@ -40,8 +40,8 @@ impl Sender {
                 let error = Error::new(
                     ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
                     format!(
-                        "topic {} was deleted and created again with {partitions} partitions, and no longer has partition \
-                         {}; send the record again",
+                        "topic {} was deleted and created again with {partitions} partitions, and no longer has \
+                         partition {}; send the record again",
                         queue.topic, queue.partition
                     ),
                 );

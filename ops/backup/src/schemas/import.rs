@@ -19,7 +19,7 @@ use strandline_client::schemas::{
 };
 use strandline_client::{Error, ErrorCode};
 
-/// What an import has done.
+/// The result of an import.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     /// Versions that were added.
@@ -35,7 +35,7 @@ pub struct Report {
     /// A sentence for each thing that is not as in the source.
     pub differences: Vec<String>,
     /// Those of the differences that are versions which the cluster lacks, or changes that it has refused. In the
-    /// others, the cluster has kept a setting, mode, guid or deletion of its own.
+    /// others, the cluster has kept its own setting, mode, guid or deletion.
     #[serde(skip)]
     pub refused: usize,
 }
@@ -106,9 +106,8 @@ impl Importer {
                 }
                 if !self.is_same(theirs, ours).await? {
                     let message = format!("{}: {}; nothing was imported", name(entry), clash(other));
-                    return Err(Failure::new(Cause::Refused, message).hint(
-                        "import into a context of its own: `strandline schema import --context .NAME`",
-                    ));
+                    return Err(Failure::new(Cause::Refused, message)
+                        .hint("import into a separate context: `strandline schema import --context .NAME`"));
                 }
                 let key = |(subject, version): (String, i32)| (subject, version.cast_unsigned());
                 let targets = theirs.targets().map(key).zip(ours.targets().map(key));
@@ -273,7 +272,7 @@ impl Importer {
         Ok(is_same)
     }
 
-    /// Makes sure that no id of the source is given to another schema, also if its own is gone or was refused. The
+    /// Makes sure that no id of the source is given to another schema, even if its own is gone or was refused. The
     /// registry counts on from the largest id that it has ever had, so a placeholder takes that id for a moment.
     async fn reserve_ids(
         &mut self,
@@ -348,7 +347,7 @@ impl Importer {
         Ok(())
     }
 
-    /// Gives each scope the source's mode unless it has one of its own, and ends the mode IMPORT.
+    /// Gives each scope the source's mode unless it already has one, and ends the mode IMPORT.
     async fn copy_modes(&self, source: &Snapshot, report: &mut Report) -> Result<(), Failure> {
         let here: BTreeMap<_, _> =
             self.schemas.scopes(":*:").await?.into_iter().map(|scope| (scope.name, scope.mode)).collect();

@@ -76,7 +76,7 @@ impl CheckedSchemas {
         importer.check_ids(&snapshot).await.map_err(|failure| {
             failure.context("the schemas cannot be restored, and nothing else was").hint(
                 "--topic restores topics without schemas, and `strandline schema import --from DIRECTORY --context .NAME` \
-                 the schemas with ids of their own",
+                 the schemas with their own ids",
             )
         })?;
         Ok(CheckedSchemas { importer, snapshot })

@@ -328,7 +328,7 @@ fn compare(
     originals: &[Original],
 ) -> Result<(), Failure> {
     let logs = read_logs(harness, shell)?;
-    // The new cluster has an administrator of its own.
+    // The new cluster has its own administrator.
     let mut excused = vec![format!("user {}", access::administrator().user)];
     for (tp, log) in &logs {
         let (bounds, partition) = (backup.bounds(tp), harness.partition(tp));

@@ -1,5 +1,5 @@
 //! Acts as an operator would after reading the cluster's status: removes a machine whose disk is gone or that
-//! is to be replaced, lets it join again with an empty disk, and accepts the loss of data that only a lost or
+//! must be replaced, lets it join again with an empty disk, and accepts the loss of data that only a lost or
 //! damaged copy had.
 //!
 //! Unclean elections are allowed only for partitions where no eligible replica has an intact copy and a lost

@@ -22,7 +22,7 @@ impl Injector {
         fault
     }
 
-    /// Records a fault that a condition has brought about by itself.
+    /// Records a fault that a condition has brought about directly.
     pub fn record_condition(&mut self, world: &World, kind: FaultKind, details: &str) {
         self.record_instant(world, kind, details);
     }

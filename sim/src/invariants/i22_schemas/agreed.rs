@@ -1,6 +1,6 @@
 //! Checks the change from one observed state of the agreed registry to the next.
 //!
-//! Several commands may lie between the two, in an unknown order. A new version therefore passes if some order
+//! Several commands may be between the two, in an unknown order. A new version therefore passes if some order
 //! allows it: under the level before or after, and with or without the versions that were deleted meanwhile.
 
 use super::{Schemas, violated};

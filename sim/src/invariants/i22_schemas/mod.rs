@@ -1,6 +1,6 @@
 //! I22: the rules of the schema registry. Source: hazard 50 in hazards.md.
 //!
-//! 1. An id means one schema for ever, and equal schemas have one id in a context.
+//! 1. An id means one schema forever, and equal schemas have one id in a context.
 //! 2. An acknowledged registration is found by every later read, at any node, until somebody deletes it.
 //! 3. Each version was compatible with those that counted, under the level of that moment.
 //! 4. Versions rise by one, and references never dangle.
@@ -9,7 +9,7 @@
 //! the first request in the history, so an application's own use of the registry is not judged.
 //!
 //! Exceptions: an import chooses its version and skips the comparison, and it may take the id of a schema that was
-//! deleted permanently. A deletion counts from its start, and for ever unless it has failed; so one with an unknown
+//! deleted permanently. A deletion counts from its start, and forever unless it has failed; so one with an unknown
 //! outcome excuses every version that it names.
 
 mod agreed;

@@ -11,8 +11,8 @@ use strandline_client::Admin;
 /// Move all replicas off a node, then remove it from the cluster
 ///
 /// Shows the progress until all replicas have moved. Interrupting the command stops only the display; the
-/// removal continues, and `--cancel` stops it. A removed node that still runs ends on its own with exit code
-/// 7.
+/// removal continues, and `--cancel` stops it. A removed node that still runs ends on its own with
+/// exit code 7.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
