@@ -180,10 +180,9 @@ impl Placer<'_> {
                 target.push(*id);
             } else if missing > 0 && (leaves(id) || is_lost(id)) {
                 // Without another place, what is there stays; in the place of a copy without room, what it was to
-                // replace.
-                let present = |&&id: &&BrokerId| {
-                    !leaves(&id) && !is_new(&id) && !staying.contains(&id) && !held.contains(&id)
-                };
+                // replace, even on a draining broker.
+                let present =
+                    |&&id: &&BrokerId| !is_new(&id) && !staying.contains(&id) && !held.contains(&id);
                 let new = self.next(tp, &staying).or_else(|| match has_no_room(id) {
                     true => partition.replicas.iter().find(present).copied(),
                     false => (!leaves(id)).then_some(*id),

@@ -73,6 +73,19 @@ fn a_copy_to_a_disk_that_becomes_full_is_given_up_although_no_other_node_can_tak
     }
 }
 
+/// Regression test: the drained replica was dropped together with the copy.
+#[test]
+fn a_drained_replica_stays_if_its_copy_is_given_up() {
+    let mut led = with_topic(4, &[1, 2, 4], 1);
+    led.agree(Command::SetDraining { id: id(4), draining: true });
+    led.carry_on(5_000);
+    assert_eq!(led.cluster.partition(0).replicas, ids(&[1, 2, 4, 3]));
+    led.disk(3, DiskHealth::NearlyFull);
+    led.carry_on(5_000);
+    assert_eq!(led.cluster.partition(0).replicas, ids(&[1, 2, 4]));
+    assert_eq!(led.carry_on(20_000), []);
+}
+
 #[test]
 fn a_replica_that_was_only_missing_is_given_up_too() {
     let mut led = with_topic(3, &[1, 2], 1);
