@@ -268,6 +268,8 @@ fn nodes_that_have_all_moved_say_whom_they_miss_and_find_each_other_through_one(
     for id in 1..=3 {
         cluster.wait_at(id, cluster.flags[id as usize - 1].peer);
     }
-    assert!(cluster.log(1).contains("node 3 answers at"), "{}", cluster.log(1));
+    // Node 1 stops searching once it has a majority, which one of the others is enough for.
+    let log = cluster.log(1);
+    assert!((2..=3).any(|id| log.contains(&format!("node {id} answers at"))), "{log}");
     assert_eq!(cluster.cli().read("t"), "before\n");
 }
