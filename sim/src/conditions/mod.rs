@@ -7,11 +7,16 @@
 
 mod backup;
 mod commanding;
+mod common;
+mod deaf_node;
 mod missing_volume;
 mod operator;
+mod recovering_connections;
+mod restart_alone;
 mod slow_disks;
 mod topics_while_away;
 mod unreadable;
+mod wrong_clock;
 
 use crate::harness::Harness;
 use crate::run_plan::RunPlan;
@@ -52,6 +57,10 @@ pub const ALL: &[(usize, Condition)] = &[
     (2, unreadable::UNREADABLE),
     (3, missing_volume::MISSING_VOLUME),
     (4, slow_disks::SLOW_DISKS),
+    (5, wrong_clock::WRONG_CLOCK_AT_START),
+    (6, deaf_node::DEAF_NODE),
+    (7, restart_alone::RESTART_ALONE),
+    (8, recovering_connections::RECOVERING_CONNECTIONS),
     (12, backup::BACKUP),
 ];
 
