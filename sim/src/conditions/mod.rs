@@ -10,12 +10,15 @@ mod commanding;
 mod common;
 mod deaf_node;
 mod missing_volume;
+mod older_copy;
 mod operator;
 mod recovering_connections;
 mod restart_alone;
 mod slow_disks;
+mod small_disks;
 mod topics_while_away;
 mod unreadable;
+mod version_skew;
 mod wrong_clock;
 
 use crate::harness::Harness;
@@ -57,6 +60,9 @@ pub const ALL: &[(usize, Condition)] = &[
     (2, unreadable::UNREADABLE),
     (3, missing_volume::MISSING_VOLUME),
     (4, slow_disks::SLOW_DISKS),
+    (9, small_disks::SMALL_DISKS),
+    (10, older_copy::OLDER_COPY),
+    (11, version_skew::VERSION_SKEW),
     (5, wrong_clock::WRONG_CLOCK_AT_START),
     (6, deaf_node::DEAF_NODE),
     (7, restart_alone::RESTART_ALONE),

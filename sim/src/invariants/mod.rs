@@ -29,6 +29,7 @@ pub mod i20_determinism;
 mod i21_access;
 mod i22_schemas;
 mod i23_schema_ids;
+pub mod i24_space;
 pub mod i25_versions;
 pub mod i26_commands;
 mod i27_intended_replicas;

@@ -165,7 +165,7 @@ pub fn not_yet() -> &'static [NotYet] {
             "the simulation cannot tell the memory of one node from another's; node/src/front/kafka/frame.rs \
              tests a connection that is not read",
         ),
-        it(48, "version-skew", "ops/compat/upgrade tests it with the programs of two releases"),
+        it(48, "version-skew", "explorations cover it, with the condition of this name"),
     ];
     LIST
 }
