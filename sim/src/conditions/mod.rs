@@ -60,13 +60,13 @@ pub const ALL: &[(usize, Condition)] = &[
     (2, unreadable::UNREADABLE),
     (3, missing_volume::MISSING_VOLUME),
     (4, slow_disks::SLOW_DISKS),
-    (9, small_disks::SMALL_DISKS),
-    (10, older_copy::OLDER_COPY),
-    (11, version_skew::VERSION_SKEW),
     (5, wrong_clock::WRONG_CLOCK_AT_START),
     (6, deaf_node::DEAF_NODE),
     (7, restart_alone::RESTART_ALONE),
     (8, recovering_connections::RECOVERING_CONNECTIONS),
+    (9, small_disks::SMALL_DISKS),
+    (10, older_copy::OLDER_COPY),
+    (11, version_skew::VERSION_SKEW),
     (12, backup::BACKUP),
 ];
 

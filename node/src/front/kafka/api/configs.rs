@@ -301,7 +301,10 @@ async fn apply(
         },
         (BROKER, Err(error)) => Err(error),
         _ => {
-            return (InvalidRequest.code(), Some(text(&format!("resource type {kind} has no configuration"))));
+            return (
+                InvalidRequest.code(),
+                Some(text(&format!("resource type {kind} has no configuration"))),
+            );
         }
     };
     altered.err().map_or((NONE, None), |error| refused(&error))
