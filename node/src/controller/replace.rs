@@ -77,14 +77,16 @@ impl Controller {
             // A topic that was deleted meanwhile needs no move.
             self.context.metadata.propose(Command::Batch(batch.to_vec()), DEADLINE).await?;
         }
-        self.context.metadata.linearize().await?;
+        self.wait_for_own_change().await;
         Ok(moves)
     }
 
     /// Lets a node stay that is being drained or replaced: the moves away from it are cancelled.
     pub async fn keep(&self, id: BrokerId) -> Result<(), ServeError> {
         self.undrain(id).await?;
-        self.context.metadata.linearize().await?;
+        // The mark is gone already, so this is no refusal.
+        let newest = self.context.metadata.linearize().await;
+        newest.map_err(|error| ServeError::ProposalUnknown(error.to_string()))?;
         let image = self.context.image();
         let leaves = |target: &Vec<BrokerId>| !target.contains(&id);
         // A person has ordered these for another reason.
