@@ -185,7 +185,8 @@ impl Placer<'_> {
                     |&&id: &&BrokerId| !is_new(&id) && !staying.contains(&id) && !held.contains(&id);
                 let new = self.next(tp, &staying).or_else(|| match has_no_room(id) {
                     true => partition.replicas.iter().find(present).copied(),
-                    false => (!leaves(id)).then_some(*id),
+                    // Giving up one copy must not cost the replica that has taken the place of another.
+                    false => (!leaves(id) || !is_new(id) && held.iter().any(has_no_room)).then_some(*id),
                 });
                 let Some(new) = new else { continue };
                 staying.push(new);

@@ -87,6 +87,24 @@ fn a_drained_replica_stays_if_its_copy_is_given_up() {
 }
 
 #[test]
+fn two_drained_replicas_stay_if_their_copies_are_given_up_one_after_the_other() {
+    let mut led = with_topic(5, &[1, 4, 5], 1);
+    for broker in [4, 5] {
+        led.agree(Command::SetDraining { id: id(broker), draining: true });
+    }
+    led.carry_on(5_000);
+    assert_eq!(led.cluster.partition(0).replicas.len(), 5);
+    for broker in [3, 2] {
+        led.disk(broker, DiskHealth::NearlyFull);
+        led.carry_on(5_000);
+    }
+    let mut replicas = led.cluster.partition(0).replicas.clone();
+    replicas.sort();
+    assert_eq!(replicas, ids(&[1, 4, 5]));
+    assert_eq!(led.carry_on(20_000), []);
+}
+
+#[test]
 fn a_replica_that_was_only_missing_is_given_up_too() {
     let mut led = with_topic(3, &[1, 2], 1);
     led.agree(Command::SetReplication { topic: TOPIC, partition: None, replicas: 3 });
