@@ -50,10 +50,10 @@ impl dyn Directory + '_ {
             let mut file = self.create(&partial)?;
             file.write_all(content)?;
             file.finish().await?;
-            self.rename(&partial, name)?;
-            self.sync("")
+            self.rename(&partial, name)
         };
-        written.await.map_err(|error| self.failed("write", name, &error))
+        written.await.map_err(|error| self.failed("write", name, &error))?;
+        self.sync("").map_err(|error| self.failed("sync", "", &error))
     }
 }
 

@@ -330,7 +330,7 @@ impl BatchReader {
                 Ok(read) => {
                     digest.update(&buffer[..read]);
                     bytes += read as u64;
-                    // Lets a signal end the command at once.
+                    // Lets a signal end the command between two reads.
                     tokio::task::yield_now().await;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

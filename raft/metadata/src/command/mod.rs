@@ -232,7 +232,8 @@ pub enum Command {
         retention_ms: u64,
     },
     /// A command of which a late copy could undo something, with the order of its proposal. Rejected with
-    /// `Outdated` if the state that it changes has changed since. `RaftHandle::propose` adds the order.
+    /// `Outdated` if the state that it changes has changed since. The proposer is a run of a node
+    /// (`RaftHandle::propose` adds the order), or a group member that numbers its commits.
     Ordered {
         order: ProposalOrder,
         command: Box<Command>,

@@ -30,9 +30,9 @@ pub const MAX_OFFSET_BYTES: u64 = 512 << 20;
 /// the start or the end, and takes any negative offset for none. A late commit may then set an older offset: records
 /// are read again, and none is missed.
 ///
-/// A late commit never replaces a newer one. If the newer one came through the same coordinator, the late
-/// commit succeeds without effect for that partition, as if it had been applied first. If it came through
-/// another coordinator, the late commit is rejected, because its client may have been told either outcome.
+/// A late commit never replaces a newer one. If the newer one has the same proposer, the late
+/// commit succeeds without effect for that partition, as if it had been applied first. If it has
+/// another proposer, the late commit is rejected, because its client may have been told either outcome.
 pub(super) fn commit(
     image: &mut Image,
     id: &Arc<str>,

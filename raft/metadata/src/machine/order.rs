@@ -7,7 +7,7 @@ use super::access_order;
 use crate::command::{Command, ProposalOrder, Rejection};
 use crate::image::{CommitOrigin, Image};
 
-/// Whether the commit was made after the proposal. Within one run of a node the sequence number decides.
+/// Whether the commit was made after the proposal. Within one proposer the sequence number decides.
 /// Otherwise the commit is newer if the proposer did not know of it when it took the request: a client uses
 /// one coordinator at a time, so it made the commit after the request.
 pub(super) fn is_newer(origin: &CommitOrigin, order: &ProposalOrder) -> bool {
