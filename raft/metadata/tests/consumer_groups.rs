@@ -174,7 +174,7 @@ fn an_instance_id_belongs_to_one_member_and_can_pass_to_another() {
     put(&mut world, change(1, &[("a", Some(of(&[0], true)))]));
     put(&mut world, change(1, &[("a", None), ("b", Some(of(&[0], false)))]));
     let away = ConsumerMember { away: true, ..member(1, &[], &[]) };
-    assert!(refused(&mut world, change(1, &[("c", Some(absent))])), "only a static member is absent");
+    assert!(refused(&mut world, change(1, &[("c", Some(away))])), "only a static member is absent");
 }
 
 #[test]
