@@ -194,7 +194,7 @@ impl MutantRunner {
         checkout.revert()?;
         let report = checkout.scratch_file("unpatched.json");
         let clean = Simulator { program, mutant: None, jobs: options.jobs, report };
-        let found = clean.sweep(Sweep { runs: Runs::Dense, from: 0, seeds: CLEAN_SEEDS })?;
+        let found = clean.sweep(Sweep { runs: Runs::Usual, from: 0, seeds: CLEAN_SEEDS })?;
         if let Some(failure) = found.failures.first() {
             let what = format!("seed {} fails without any mutant: {}", failure.seed, failure.by);
             return Err(io::Error::other(what));
@@ -217,15 +217,16 @@ impl MutantRunner {
     fn try_one(&self, checkout: &Checkout, at: usize, patch: &Patch) -> io::Result<Row> {
         let started = Instant::now();
         let mutant = self.mutated(checkout, at, patch)?;
-        let (seeds, last) = match &patch.condition {
-            Some(condition) => (CONDITION_SEEDS, Runs::Condition(condition)),
-            None => (self.seeds, Runs::Dense),
+        let (seeds, explorations) = match &patch.condition {
+            Some(condition) => (CONDITION_SEEDS, vec![Runs::Condition(condition)]),
+            None => (self.seeds, vec![Runs::Usual, Runs::Dense]),
         };
         let mut spent = RunBudget { runs: 0, left: seeds };
         let mut caught = None;
-        for runs in patch.scenarios.iter().map(|scenario| Runs::Scenario(scenario)).chain([last]) {
+        for runs in patch.scenarios.iter().map(|scenario| Runs::Scenario(scenario)).chain(explorations) {
             let (place, most) = match runs {
                 Runs::Scenario(name) => (name, seeds.div_ceil(SCENARIO_SHARE)),
+                Runs::Usual => ("exploring", seeds / 2),
                 Runs::Dense => ("free", seeds),
                 Runs::Condition(_) => ("exploring", seeds),
             };
@@ -236,7 +237,9 @@ impl MutantRunner {
                     break;
                 }
                 // Some hazards have no scenario.
-                Err(error) if runs != last && error.kind() == io::ErrorKind::InvalidInput => {
+                Err(error)
+                    if matches!(runs, Runs::Scenario(_)) && error.kind() == io::ErrorKind::InvalidInput =>
+                {
                     eprint!("(no scenario {place}) ");
                 }
                 Err(error) => return Err(error),

@@ -36,6 +36,8 @@ pub struct Simulator {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Runs<'a> {
     Scenario(&'a str),
+    /// The usual explorations.
+    Usual,
     /// Explorations with `--dense`.
     Dense,
     /// The usual explorations, as far as they draw this condition.
@@ -79,6 +81,7 @@ impl Sweeper for Simulator {
             .args(["--from", &sweep.from.to_string(), "--jobs", &self.jobs.to_string()])
             .args(match sweep.runs {
                 Runs::Scenario(name) => vec!["--scenario", name],
+                Runs::Usual => vec![],
                 Runs::Dense => vec!["--dense"],
                 Runs::Condition(name) => vec!["--condition", name],
             })

@@ -11,7 +11,7 @@ const HEAD: &str = "\
 Bugs planted on purpose ([sim/mutants](mutants/README.md)) and what caught each of them. `cargo xtask mutants` writes this page.
 
 *In* is the scenario, or \"free\" for exploration with `--dense`, and the seed that failed; the same seed passes without the mutant.
-\"exploring\" is the usual exploration from seed 0 on, of which only the seeds with the mutant's condition were run.
+\"exploring\" is the usual exploration from seed 0 on. For a mutant that names a condition, only the seeds that draw it were run.
 *Runs* is the number of runs until then, scenarios first. *Patch* is a hash of the diff.
 
 | Mutant | Hazard | Caught by | In | Runs | Seconds | Patch |
