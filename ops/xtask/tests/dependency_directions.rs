@@ -26,7 +26,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("kafka", &["client"]),
     ("gateway", &["client", "metrics", "schema"]),
     ("node", &["core", "kafka", "metadata", "metrics", "raft", "record", "schema", "storage", "wire"]),
-    ("ingest", &["client", "gateway", "metrics"]),
+    ("ingest", &["client", "gateway", "metrics", "schema"]),
     ("demo", &["client", "gateway"]),
     ("backup", &["client", "record", "schema"]),
     (
