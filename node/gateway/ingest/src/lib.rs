@@ -29,6 +29,7 @@ pub mod record;
 mod schemas;
 pub mod store;
 mod submit;
+pub mod tenant;
 mod topics;
 
 pub use config::{IngestConfig, StoreLocation};
