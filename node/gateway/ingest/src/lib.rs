@@ -14,6 +14,7 @@
 //! failed.
 #![warn(missing_docs)]
 
+pub mod archive;
 mod config;
 pub mod dead_letters;
 mod extension;

@@ -1,0 +1,5 @@
+//! Archive and retention of events.
+
+mod retention;
+
+pub use retention::{Period, RetentionRules};
