@@ -32,6 +32,7 @@ pub mod store;
 mod submit;
 pub mod tenant;
 mod topics;
+pub mod webhooks;
 
 pub use config::{IngestConfig, StoreLocation};
 pub use extension::IngestExtension;
