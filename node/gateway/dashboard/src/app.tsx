@@ -126,7 +126,7 @@ export function App() {
           {page === "topics" && <TopicsPage name={route.parts[1]} parameters={route.parameters} />}
           {page === "groups" && <GroupsPage name={route.parts[1]} />}
           {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}
-          {page === "ingest" && <IngestPage />}
+          {page === "ingest" && <IngestPage theme={theme} />}
         </Boundary>
         {!PAGES.some(([path]) => path === page) && <p className="muted">This page does not exist.</p>}
       </main>

@@ -1,22 +1,69 @@
 // The ingest page: submit events, see their outcomes, and query them.
 
-import { useState } from "react";
-import { useLoad } from "../api";
+import "./ingest.css";
+import { useState, type ReactNode } from "react";
+import { query, useLoad } from "../api";
+import { Boundary } from "../boundary";
 import { Aggregates } from "./ingest_aggregates";
 import { IngestEvents } from "./ingest_events";
 import { Submit } from "./ingest_submit";
+import { setParameters, useParameters, type TabProps } from "./ingest_tab";
 import { compact, count } from "../format";
-import { link } from "../route";
+import { go, link } from "../route";
 import type { IngestStatus } from "../types";
 import { Panel, Stat, Tabs, ProblemMessage } from "../ui";
 
-type Tab = "aggregates" | "processed" | "rejected" | "failed";
+interface Tab {
+  /// The value of `tab` in the URL.
+  id: string;
+  title: string;
+  show: (props: TabProps) => ReactNode;
+  /// The form for submitting events is shown with this tab.
+  submit?: true;
+  /// Only operators see this tab.
+  operators?: true;
+}
 
-export function IngestPage() {
-  const { data: status, problem, reload } = useLoad<IngestStatus>("/get_status", 2_000);
-  const [tab, setTab] = useState<Tab>("aggregates");
-  // Changes with every submission, so that the lists reload.
+const TABS: [Tab, ...Tab[]] = [
+  { id: "aggregates", title: "Aggregates", submit: true, show: (props) => <Aggregates {...props} /> },
+  { id: "processed", title: "Processed", submit: true, show: (props) => <IngestEvents {...props} status="processed" /> },
+  { id: "rejected", title: "Rejected", submit: true, show: (props) => <IngestEvents {...props} status="rejected" /> },
+  { id: "failed", title: "Dead-lettered", submit: true, show: (props) => <IngestEvents {...props} status="failed" /> },
+];
+
+const DEFAULT_TENANT = "default";
+
+/// The names of the tenants, or undefined for a user who is not an operator.
+function useTenants(sent: number): string[] | undefined {
+  const [isRefused, setRefused] = useState(false);
+  const { data, problem } = useLoad<{ tenants: { name: string }[] }>(isRefused ? null : "/api/tenants", 10_000, sent);
+  if (problem?.status === 403 && !isRefused) setRefused(true);
+  return data?.tenants.map((tenant) => tenant.name);
+}
+
+/// Shown only if there is something to choose.
+function TenantChoice(props: { tenants: string[]; now: string }) {
+  const names = [...new Set([DEFAULT_TENANT, ...props.tenants, props.now])];
+  if (names.length === 1) return null;
+  return (
+    <label className="tenant-choice">
+      <span className="muted">Tenant</span>
+      <select aria-label="Tenant" value={props.now} onChange={({ target }) => setParameters({ tenant: target.value === DEFAULT_TENANT ? "" : target.value })}>
+        {names.map((name) => <option key={name} value={name}>{name}</option>)}
+      </select>
+    </label>
+  );
+}
+
+export function IngestPage({ theme }: { theme: TabProps["theme"] }) {
+  const parameter = useParameters();
+  const tenant = parameter("tenant") || undefined;
+  const { data: status, problem, reload } = useLoad<IngestStatus>(`/get_status${query({ tenant })}`, 2_000);
   const [sent, setSent] = useState(0);
+  const tenants = useTenants(sent);
+  const isOperator = tenants !== undefined;
+  const tab = TABS.find(({ id }) => id === parameter("tab")) ?? TABS[0];
+  const tabs = TABS.filter((one) => one.operators !== true || isOperator || one === tab);
   if (problem !== undefined && problem.status === 503 && status === undefined) {
     return (
       <Panel title="Ingest">
@@ -37,19 +84,16 @@ export function IngestPage() {
         <Stat label="Store lag" value={compact(status?.lag)} note="records to process" />
         <Stat label="Store" value={status?.store.state ?? "–"} note={status?.store.error ?? (status?.store.shared === true ? "shared by all gateways" : "private to this gateway")} tone={status?.store.error === undefined ? undefined : "bad"} />
       </div>
-      <Submit done={() => (setSent(sent + 1), reload())} />
       <Panel
-        title={
-          <Tabs<Tab>
-            label="View"
-            tabs={[["aggregates", "Aggregates"], ["processed", "Processed"], ["rejected", "Rejected"], ["failed", "Dead-lettered"]]}
-            now={tab}
-            go={setTab}
-          />
-        }
+        className="ingest-tabs"
+        title={<Tabs label="View" tabs={tabs.map(({ id, title }) => [id, title])} now={tab.id} go={(id) => go(`${link("ingest")}${query({ tab: id, tenant })}`)} />}
+        aside={tenants && <TenantChoice tenants={tenants} now={tenant ?? DEFAULT_TENANT} />}
       >
-        {tab === "aggregates" ? <Aggregates sent={sent} /> : <IngestEvents key={tab} status={tab} sent={sent} />}
+        <Boundary key={`${tab.id}/${tenant ?? ""}`}>{tab.show({ tenant, isOperator, sent, theme })}</Boundary>
       </Panel>
+      <div hidden={tab.submit !== true}>
+        <Submit tenant={tenant} done={() => (setSent(sent + 1), reload())} />
+      </div>
     </>
   );
 }

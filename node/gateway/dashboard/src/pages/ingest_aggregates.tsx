@@ -3,6 +3,7 @@
 import { useState } from "react";
 import { query, useLoad } from "../api";
 import { count, plural } from "../format";
+import type { TabProps } from "./ingest_tab";
 import type { Aggregation } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
 
@@ -13,9 +14,9 @@ function decimal(value: number | null): string {
   return value === null ? "–" : JSON.stringify(value);
 }
 
-export function Aggregates({ sent }: { sent: number }) {
+export function Aggregates({ sent, tenant }: TabProps) {
   const [filter, setFilter] = useState({ clientId: "", metric: "", startDate: "", endDate: "", groupBy: "both" });
-  const { data, problem } = useLoad<{ aggregations: Aggregation[] }>(`/api/aggregations${query(filter)}`, 3_000, sent);
+  const { data, problem } = useLoad<{ aggregations: Aggregation[] }>(`/api/aggregations${query({ ...filter, tenant })}`, 3_000, sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setFilter({ ...filter, [name]: event.target.value.trim() });
   const by = filter.groupBy;
   const groups = (data?.aggregations ?? []).filter((group) => by !== "none" || group.count > 0);

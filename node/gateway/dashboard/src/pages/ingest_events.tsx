@@ -3,20 +3,21 @@
 import { useState } from "react";
 import { query, useLoad } from "../api";
 import { link } from "../route";
+import type { TabProps } from "./ingest_tab";
 import type { IngestEvent } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
 
 const LIMIT = 50;
 const EMPTY = {
-  processed: ["No processed events", "Submit one above."],
+  processed: ["No processed events", "Submit one below."],
   rejected: ["No rejected events", "Events that cannot be normalised appear here with the reason."],
   failed: ["No dead letters", "Events that the store repeatedly rejects appear here. Simulate a failure to see one."],
 };
 
-export function IngestEvents(props: { status: "processed" | "rejected" | "failed"; sent: number }) {
+export function IngestEvents(props: TabProps & { status: "processed" | "rejected" | "failed" }) {
   const [filter, setFilter] = useState({ clientId: "", startDate: "", endDate: "" });
   const [skip, setSkip] = useState(0);
-  const { data, problem } = useLoad<{ events: IngestEvent[] }>(`/api/events${query({ ...filter, status: props.status, limit: LIMIT, skip })}`, 3_000, props.sent);
+  const { data, problem } = useLoad<{ events: IngestEvent[] }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, skip })}`, 3_000, props.sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => {
     setSkip(0);
     setFilter({ ...filter, [name]: event.target.value.trim() });

@@ -1,7 +1,7 @@
 // The form for submitting events, with the outcome of each.
 
 import { useState } from "react";
-import { Problem, request } from "../api";
+import { Problem, query, request } from "../api";
 import type { IngestAnswer, IngestResult } from "../types";
 import { Badge, Field, Panel, ProblemMessage, type Tone } from "../ui";
 
@@ -42,7 +42,7 @@ function Result({ result }: { result: IngestResult }) {
   );
 }
 
-export function Submit({ done }: { done: () => void }) {
+export function Submit({ tenant, done }: { tenant: string | undefined; done: () => void }) {
   const [text, setText] = useState(() => indented(EXAMPLES[0]?.[1] ?? ""));
   const [fail, setFail] = useState(false);
   const [busy, setBusy] = useState(false);
@@ -53,7 +53,7 @@ export function Submit({ done }: { done: () => void }) {
     setProblem(null);
     try {
       const init = { method: "POST", body: text, headers: { "content-type": "application/json" } };
-      setAnswer(await request<IngestAnswer>(`/api/events${fail ? "?simulateFailure=true" : ""}`, init));
+      setAnswer(await request<IngestAnswer>(`/api/events${query({ tenant, simulateFailure: fail ? "true" : "" })}`, init));
     } catch (error) {
       setAnswer(null);
       setProblem(error instanceof Problem ? error : new Problem(0, String(error)));
