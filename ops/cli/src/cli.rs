@@ -2,8 +2,8 @@
 
 use crate::client_settings::LoginArgs;
 use crate::commands::{
-    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, produce, schema,
-    serve, topic, user,
+    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, ingest, produce,
+    schema, serve, topic, user,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -86,6 +86,8 @@ pub enum Command {
     Schema(schema::SchemaCommand),
     #[command(subcommand)]
     Dlq(dlq::DlqCommand),
+    #[command(subcommand)]
+    Ingest(ingest::IngestCommand),
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     #[command(subcommand)]

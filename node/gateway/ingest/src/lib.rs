@@ -15,6 +15,7 @@
 #![warn(missing_docs)]
 
 pub mod archive;
+pub mod cluster_rules;
 mod config;
 pub mod dead_letters;
 mod extension;

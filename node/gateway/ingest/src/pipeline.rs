@@ -10,13 +10,13 @@
 //! gateway. Reading starts at the offsets in the store. For shared stores the offsets are also committed to
 //! the group, after the store's transaction, so that tools can show the lag.
 
+use super::cluster_rules::{ClusterRules, InForce};
 use super::config::{IngestConfig, StoreLocation};
-use super::normalise::{Rules, RulesVersion};
+use super::normalise::RulesVersion;
 use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
 use super::progress::Progress;
 use super::reader::Reader;
 use super::record::{DeadLetter, EVENTS, REJECTED};
-use super::schemas::SchemaChecks;
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
 use super::topics::{NoTopics, TOPICS, TopicManager, Topics};
 use async_trait::async_trait;
@@ -59,9 +59,7 @@ pub(super) enum Stage {
 /// The ingest pipeline of one gateway.
 pub(super) struct Ingest {
     pub(super) config: IngestConfig,
-    /// The rules in every version.
-    rules: [Rules; RulesVersion::ALL.len()],
-    pub(super) schema_checks: SchemaChecks,
+    pub(super) cluster_rules: tokio::sync::watch::Sender<Arc<InForce>>,
     pub(super) client: Client,
     pub(super) topics: TopicManager,
     pub(super) progress: Progress,
@@ -100,10 +98,14 @@ impl Ingest {
         location: StoreLocation,
         client: Client,
     ) -> Result<Arc<Ingest>, String> {
+        config.compile()?;
         Ok(Arc::new(Ingest {
-            rules: config.compile()?,
+            cluster_rules: tokio::sync::watch::Sender::new(InForce::new(
+                0,
+                ClusterRules::of_file(&config),
+                &client,
+            )?),
             topics: TopicManager::new(client.clone(), config.partitions),
-            schema_checks: SchemaChecks::new(&config.schemas, &client),
             config,
             client,
             progress: Progress::default(),
@@ -122,19 +124,6 @@ impl Ingest {
             StoreLocation::Sqlite(path) => Arc::new(SqliteStore::open_aside(path.clone(), deadline).await?),
             StoreLocation::Postgres(url) => Arc::new(PostgresStore::open(url, deadline).await?),
         })
-    }
-
-    /// The rules in this version.
-    pub(super) fn rules_of(&self, version: RulesVersion) -> &Rules {
-        &self.rules[version as usize]
-    }
-
-    /// The rules for new events.
-    ///
-    /// # Errors
-    /// If the cluster does not say which version it uses.
-    pub(super) async fn rules(&self) -> Result<&Rules, NoTopics> {
-        Ok(self.rules_of(self.topics.version().await?))
     }
 
     pub(super) fn stage(&self) -> Stage {
@@ -264,7 +253,7 @@ impl Ingest {
         let seed = self.client.fork_seed();
         let mut reader = Reader {
             topics: &self.topics,
-            rules: self.rules_of(topics.version),
+            ingest: self,
             progress: &self.progress,
             processor: Processor::new(store.clone(), self.clone(), retry, self.health.clone(), seed),
             next: BTreeMap::new(),

@@ -5,7 +5,7 @@
 //! older copy. Duplicate events are recognised, so reading a record again counts nothing twice: in doubt, the
 //! reader goes back.
 
-use super::normalise::Rules;
+use super::pipeline::Ingest;
 use super::processor::{Extra, Processor, Work};
 use super::progress::Progress;
 use super::record;
@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The reader of one run of the pipeline.
 pub(super) struct Reader<'a> {
     pub(super) topics: &'a TopicManager,
-    pub(super) rules: &'a Rules,
+    pub(super) ingest: &'a Ingest,
     pub(super) progress: &'a Progress,
     pub(super) processor: Processor,
     pub(super) store: Arc<dyn Store>,
@@ -60,7 +60,7 @@ impl Reader<'_> {
             if !records.is_empty() {
                 self.began = Instant::now();
             }
-            let mut work = self.work(&records)?;
+            let mut work = self.work(&records).await?;
             self.skip_gaps(&mut work);
             if !work.batches.is_empty() {
                 self.write(work).await?;
@@ -242,14 +242,18 @@ impl Reader<'_> {
     }
 
     /// Converts records to one batch per source.
-    fn work(&self, records: &[ConsumerRecord]) -> Result<Work, String> {
+    async fn work(&mut self, records: &[ConsumerRecord]) -> Result<Work, String> {
         let mut batches: BTreeMap<Source, Batch> = BTreeMap::new();
         let mut extras = BTreeMap::new();
+        let mut located = Vec::with_capacity(records.len());
         for record in records {
-            let source = *self
-                .sources
-                .get(&record.topic_partition())
-                .ok_or_else(|| format!("partition {} is new", record.topic_partition()))?;
+            let partition = record.topic_partition();
+            let source =
+                self.sources.get(&partition).ok_or_else(|| format!("partition {partition} is new"))?;
+            located.push((*source, record));
+        }
+        let writes = self.ingest.writes_of(&located).await.map_err(|error| error.to_string())?;
+        for ((source, record), write) in located.into_iter().zip(writes) {
             let batch = batches.entry(source).or_insert_with(|| Batch {
                 source,
                 topic: record.topic.clone(),
@@ -259,7 +263,7 @@ impl Reader<'_> {
                 writes: Vec::new(),
             });
             (batch.next, batch.epoch) = (record.offset + 1, record.leader_epoch);
-            batch.writes.push(record::read(record, self.rules));
+            batch.writes.push(write);
             let extra = Extra {
                 value: record.value.clone().unwrap_or_default(),
                 redrives: record::redrives(&record.headers),

@@ -10,7 +10,7 @@ use super::normalise::{Event, EventId, Normalised, Rejection, composed};
 use super::pipeline::{Ingest, Stage};
 use super::store::{EventLookup, Status};
 use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -34,16 +34,19 @@ const TURN: Duration = Duration::from_millis(2);
 const OPEN_EVERY: Duration = Duration::from_millis(20);
 
 /// An entry of `[[ingest.schemas]]`: the events that must match a subject's schema.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaRule {
     /// The subject in the registry.
     pub subject: String,
     /// Its version. `None` is the latest one at the event's arrival.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
     /// Restricts the rule to events of this client.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
     /// Restricts the rule to events with this metric.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub metric: Option<String>,
 }
 
@@ -227,10 +230,11 @@ impl Ingest {
     /// Turns the events that do not match their schemas into rejections.
     pub(super) async fn check_schemas(
         &self,
+        checks: &SchemaChecks,
         texts: &[&RawValue],
         found: &mut [Found],
     ) -> Result<(), Unchecked> {
-        let mismatches = self.schema_checks.mismatches(texts, found).await?;
+        let mismatches = checks.mismatches(texts, found).await?;
         let lookups = mismatches.iter().filter_map(|(at, _)| {
             // An event without a time and an id is a new one each time.
             let event = found[*at].1.as_ref().ok().filter(|event| event.has_time || event.is_undated)?;

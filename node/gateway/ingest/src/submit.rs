@@ -107,7 +107,7 @@ impl Ingest {
                 }
             })
             .collect();
-        self.check_schemas(events, &mut found).await?;
+        self.check_schemas(&rules.in_force.schema_checks, events, &mut found).await?;
         let record = |at: usize| match &found[at] {
             (_, Ok(found)) => {
                 let record = record::accepted(found, events[at], rules.version());

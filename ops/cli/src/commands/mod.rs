@@ -13,6 +13,7 @@ pub mod dev;
 pub mod dlq;
 pub mod gateway;
 pub mod group;
+pub mod ingest;
 pub mod produce;
 mod reference;
 pub mod schema;
@@ -56,6 +57,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Group(command) => run_on_one_thread(group::run(command, &global, out)),
         Command::Schema(command) => run_on_one_thread(schema::run(command, &global, out)),
         Command::Dlq(command) => run_on_one_thread(dlq::run(command, &global, out)),
+        Command::Ingest(command) => run_on_one_thread(ingest::run(command, &global, out)),
         Command::Cluster(command) => run_on_threads(1, cluster::run(command, &global, out)),
         Command::User(command) => run_on_one_thread(user::run(command, &global, out)),
         Command::Acl(command) => run_on_one_thread(acl::run(command, &global, out)),

@@ -190,13 +190,13 @@ async fn ingest_and_wait(
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let ingest = pipeline(&mounted)?;
     let simulate_failure = simulate_failure(ingest, &uri)?;
-    let rules = ingest.rules().await?;
+    let rules = &ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, ingest.config.max_events, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let options = Options { simulate_failure, wait: true, delivery: delivery(&request, rules) };
     let submitted = ingest.submit(&events, options).await?;
-    let hint = hints::of(&events, &submitted, rules.version(), ingest.rules_of(RulesVersion::LATEST));
+    let hint = hints::of(&events, &submitted, rules.version(), rules.in_force.rules_of(RulesVersion::LATEST));
     let error = submitted.iter().find_map(|one| match &one.outcome {
         Outcome::Unwritten(error) => Some(error.clone()),
         _ => None,
@@ -283,7 +283,7 @@ async fn register_one(
 ) -> Result<(StatusCode, Json<Registered>), Problem> {
     let ingest = pipeline(&mounted)?;
     let simulate_failure = simulate_failure(ingest, &uri)?;
-    let rules = ingest.rules().await?;
+    let rules = &ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, 1, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();

@@ -1,11 +1,11 @@
 //! The configuration of the rules, and its defaults.
 
 use super::version::RulesVersion;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// Keys of the table `[ingest.rules]`. Missing keys have their default. Where it is `None`, it depends on the
 /// [version](RulesVersion) of the rules.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RulesConfig {
     /// Names of a nested object that may contain the fields of the event.
@@ -17,12 +17,15 @@ pub struct RulesConfig {
     /// Names of the amount field.
     pub amount_fields: Vec<String>,
     /// Names of the time field.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub time_fields: Option<Vec<String>>,
     /// Names of fields with an id assigned by the sender. Events with different ids are different events
     /// even if everything else is equal. If empty, such ids are ignored.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub id_fields: Option<Vec<String>>,
     /// Headers of an HTTP request in which webhooks send the id of a delivery, and repeat it when they send the
     /// event again.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub id_headers: Option<Vec<String>>,
     /// Additional time formats, in the notation of strftime.
     pub time_formats: Vec<String>,

@@ -1,0 +1,37 @@
+//! The document that a revision consists of.
+
+use crate::config::IngestConfig;
+use crate::normalise::{Rules, RulesConfig, RulesVersion};
+use crate::schemas::SchemaRule;
+use serde::{Deserialize, Serialize};
+
+/// The settings that all gateways of a cluster share. Missing keys have their default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterRules {
+    /// Rules for normalising events.
+    pub rules: RulesConfig,
+    /// Schemas that events must match.
+    pub schemas: Vec<SchemaRule>,
+}
+
+impl ClusterRules {
+    /// The rules in a gateway's file.
+    pub fn of_file(config: &IngestConfig) -> Self {
+        ClusterRules {
+            rules: config.rules.clone(),
+            schemas: config.schemas.clone(),
+            ..ClusterRules::default()
+        }
+    }
+
+    /// Checks every key and compiles the rules in every version.
+    ///
+    /// # Errors
+    /// The first invalid key, and why it is invalid.
+    pub fn compile(&self) -> Result<[Rules; RulesVersion::ALL.len()], String> {
+        self.schemas.iter().try_for_each(SchemaRule::check)?;
+        let compile = |version| Rules::of_version(self.rules.clone(), version);
+        Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
+    }
+}

@@ -1,0 +1,90 @@
+//! A compiled revision, and the functions by which the rest of the pipeline gets one.
+
+use super::ClusterRules;
+use crate::normalise::{Rules, RulesVersion};
+use crate::pipeline::Ingest;
+use crate::record;
+use crate::schemas::SchemaChecks;
+use crate::store::{Source, Write};
+use crate::topics::NoTopics;
+use std::ops::Deref;
+use std::sync::Arc;
+use strandline_client::{Client, ConsumerRecord};
+use tokio::sync::watch;
+
+/// A compiled revision of the rules.
+pub(crate) struct InForce {
+    /// Number of the revision; 0 while the cluster has no rules.
+    pub(crate) revision: u64,
+    pub(crate) document: ClusterRules,
+    pub(crate) schema_checks: SchemaChecks,
+    /// The rules for normalising, in every version.
+    compiled: [Rules; RulesVersion::ALL.len()],
+}
+
+impl InForce {
+    /// Compiles a document. The error is its first invalid key, and why it is invalid.
+    pub(crate) fn new(revision: u64, document: ClusterRules, client: &Client) -> Result<Arc<Self>, String> {
+        let compiled = document.compile()?;
+        let schema_checks = SchemaChecks::new(&document.schemas, client);
+        Ok(Arc::new(InForce { revision, document, schema_checks, compiled }))
+    }
+
+    /// The rules for normalising, in this version.
+    pub(crate) fn rules_of(&self, version: RulesVersion) -> &Rules {
+        &self.compiled[version as usize]
+    }
+}
+
+/// A revision in the version of the rules that the topics have. It dereferences to the rules for normalising.
+#[derive(Clone)]
+pub(crate) struct ActiveRules {
+    pub(crate) in_force: Arc<InForce>,
+    pub(crate) version: RulesVersion,
+}
+
+impl Deref for ActiveRules {
+    type Target = Rules;
+
+    fn deref(&self) -> &Rules {
+        self.in_force.rules_of(self.version)
+    }
+}
+
+impl Ingest {
+    /// The revision that applies now.
+    ///
+    /// # Errors
+    /// If this gateway cannot be sure that it knows the newest revision.
+    pub(crate) async fn in_force(&self) -> Result<Arc<InForce>, NoTopics> {
+        Ok(self.cluster_rules.borrow().clone())
+    }
+
+    /// Announces each new revision. The first value may be older than the cluster's rules: before acting on it,
+    /// call [`in_force`](Self::in_force).
+    pub(crate) fn watch_rules(&self) -> watch::Receiver<Arc<InForce>> {
+        self.cluster_rules.subscribe()
+    }
+
+    /// The rules for new events. One request uses one such value for everything.
+    ///
+    /// # Errors
+    /// As [`in_force`](Self::in_force), or if the cluster does not say which version it uses.
+    pub(crate) async fn rules(&self) -> Result<ActiveRules, NoTopics> {
+        Ok(ActiveRules { in_force: self.in_force().await?, version: self.topics.version().await? })
+    }
+
+    /// Converts records of the event topics to writes for the store, one for each. A record of another program is
+    /// normalised with the revision that belongs to its source and offset, so every caller gets the same write for
+    /// it at any time.
+    ///
+    /// # Errors
+    /// If such a record is among them and the rules cannot be read to their end.
+    pub(crate) async fn writes_of(
+        &self,
+        records: &[(Source, &ConsumerRecord)],
+    ) -> Result<Vec<Write>, NoTopics> {
+        let rules = self.rules().await?;
+        Ok(records.iter().map(|(_, record)| record::read(record, &rules)).collect())
+    }
+}

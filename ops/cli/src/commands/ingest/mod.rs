@@ -1,0 +1,13 @@
+//! `strandline ingest`: the ingest pipeline, with one module for each subcommand.
+
+use crate::cli::Global;
+use crate::exit::Failure;
+use crate::output::Output;
+
+/// Manage the ingest pipeline
+#[derive(Debug, clap::Subcommand)]
+pub enum IngestCommand {}
+
+pub async fn run(command: IngestCommand, global: &Global, out: Output) -> Result<(), Failure> {
+    match command {}
+}
