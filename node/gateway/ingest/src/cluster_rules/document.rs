@@ -1,8 +1,11 @@
 //! The document that a revision consists of.
 
+use crate::archive::RetentionRules;
 use crate::config::IngestConfig;
 use crate::normalise::{Rules, RulesConfig, RulesVersion};
 use crate::schemas::SchemaRule;
+use crate::tenant::TenantRules;
+use crate::webhooks::WebhookRule;
 use serde::{Deserialize, Serialize};
 
 /// The settings that all gateways of a cluster share. Missing keys have their default.
@@ -13,6 +16,12 @@ pub struct ClusterRules {
     pub rules: RulesConfig,
     /// Schemas that events must match.
     pub schemas: Vec<SchemaRule>,
+    /// How events get their tenant, and the quotas of tenants.
+    pub tenants: TenantRules,
+    /// Receivers that are told about rejected and failed events.
+    pub webhooks: Vec<WebhookRule>,
+    /// How long stores keep the details of events.
+    pub retention: RetentionRules,
 }
 
 impl ClusterRules {
@@ -31,6 +40,9 @@ impl ClusterRules {
     /// The first invalid key, and why it is invalid.
     pub fn compile(&self) -> Result<[Rules; RulesVersion::ALL.len()], String> {
         self.schemas.iter().try_for_each(SchemaRule::check)?;
+        self.tenants.check()?;
+        WebhookRule::check_all(&self.webhooks)?;
+        self.retention.check()?;
         let compile = |version| Rules::of_version(self.rules.clone(), version);
         Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
     }
