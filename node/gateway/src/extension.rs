@@ -4,6 +4,7 @@
 //! handlers take [`extract`](crate::http::extract)'s requests, answer with a
 //! [`Problem`](crate::http::problem::Problem) on errors, and may use the functions of this module.
 
+pub use crate::http::access::{Requester, for_caller};
 pub use crate::http::idempotency::once_per_key;
 pub use crate::http::nesting::is_readable;
 pub use crate::metrics::Latency;
@@ -80,6 +81,8 @@ pub struct RoutePolicy {
 /// An operation on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
+    /// A login, where the cluster demands one. The handler checks the rest with [`Requester`].
+    LoggedIn,
     /// On the cluster.
     Cluster(AclOperation),
     /// On the topic with this name.

@@ -266,7 +266,7 @@ where
     let handled = handle(uri, request);
     let work =
         async move { handled.await.map(|(status, Json(answer))| CachedResponse::new(status, &answer)) };
-    once(app.idempotency.clone(), key, digest, work).await.into_response()
+    once(app.idempotency.clone(), key, digest, access::for_caller(work)).await.into_response()
 }
 
 /// Waits for the outcome of the first request.

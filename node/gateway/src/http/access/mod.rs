@@ -14,10 +14,13 @@ mod codecs;
 mod demands;
 mod login;
 mod origin;
+mod requester;
 mod rules;
 
 pub(crate) use codecs::codec;
 pub(crate) use login::routes;
+pub use requester::Requester;
+pub(crate) use requester::until_refused;
 
 use super::admission::Peer;
 use super::problem::{self, Problem};
@@ -100,6 +103,8 @@ struct Caller {
 
 tokio::task_local! {
     static CALLER: Caller;
+    /// Set instead of `CALLER` where the cluster checks nobody.
+    static UNCHECKED: ();
 }
 
 impl Access {
@@ -133,7 +138,7 @@ impl Access {
 /// Checks login and rights before a handler runs.
 pub(super) async fn checked(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
     if app.access.demands.is_open() {
-        return next.run(request).await;
+        return UNCHECKED.scope((), next.run(request)).await;
     }
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
     let rule = rules::find(request.method(), route.as_deref(), &app.host);
@@ -141,7 +146,9 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         return next.run(request).await;
     }
     let demands = match app.access.demands.get().await {
-        Some(demands) if demands == Demands::default() => return next.run(request).await,
+        Some(demands) if demands == Demands::default() => {
+            return UNCHECKED.scope((), next.run(request)).await;
+        }
         Some(demands) => demands,
         // The page itself has no data, and shows that the cluster does not answer.
         None if rule == Rule::Page => return next.run(request).await,
@@ -377,35 +384,14 @@ fn fingerprint<const N: usize>(parts: [&str; N]) -> Fingerprint {
 }
 
 /// Lets `work` act for the present caller, including in its own task.
-pub(crate) fn for_caller<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
+pub fn for_caller<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
     let caller = CALLER.try_with(Clone::clone).ok();
+    let is_unchecked = UNCHECKED.try_with(|()| ()).is_ok();
     async move {
         match caller {
             Some(caller) => CALLER.scope(caller, work).await,
+            None if is_unchecked => UNCHECKED.scope((), work).await,
             None => work.await,
-        }
-    }
-}
-
-/// Completes when the caller has logged out, or may no longer do this on the cluster. `headers` are those of
-/// its request.
-pub(crate) fn until_refused(
-    app: AppState,
-    headers: HeaderMap,
-    operation: AclOperation,
-) -> impl Future<Output = ()> {
-    let caller = CALLER.try_with(Clone::clone).ok();
-    async move {
-        let Some(mut caller) = caller else { return app.access.demands.demanded().await };
-        loop {
-            tokio::time::sleep(RECHECK).await;
-            caller.authorization = authorization(&caller.app, &headers);
-            let problem = caller.check(vec![on_cluster(operation)]).await.err();
-            // A cluster that does not answer refuses nobody.
-            let refusals = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
-            if problem.is_some_and(|problem| refusals.contains(&problem.status())) {
-                return;
-            }
         }
     }
 }

@@ -86,6 +86,7 @@ pub(super) fn find(method: &Method, route: Option<&str>, host: &Host) -> Rule {
         // The nodes check the caller's rights to subjects (`super::schemas`).
         None if registry::has_route(route) => Rule::LoggedIn,
         None => match host.policy(method, route).map(|policy| policy.right) {
+            Some(Right::LoggedIn) => Rule::LoggedIn,
             Some(Right::Cluster(operation)) => Rule::Cluster(operation),
             Some(Right::Topic(operation, topic)) => Rule::Topic(operation, topic),
             None => Rule::Cluster(Alter),

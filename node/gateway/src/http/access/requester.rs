@@ -1,0 +1,110 @@
+//! The caller of a request, for the handlers of extensions that decide about rights themselves.
+
+use super::{CALLER, Caller, RECHECK, UNCHECKED, Verdict, authorization, fingerprint, on_cluster};
+use crate::app::AppState;
+use crate::extension::Right;
+use crate::http::problem::Problem;
+use axum::http::{HeaderMap, StatusCode};
+use std::fmt;
+use strandline_client::{AccessQuestion, AclResource};
+use tokio::time::Instant;
+
+/// The caller of a request. Where the cluster checks nobody, it has every right and no name.
+#[derive(Clone)]
+pub struct Requester(Option<Caller>);
+
+impl fmt::Debug for Requester {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Requester").field(&self.user()).finish()
+    }
+}
+
+impl Requester {
+    /// The caller of the request that this task answers.
+    ///
+    /// # Errors
+    /// In a task that a handler has spawned without [`for_caller`](super::for_caller). Its caller is unknown, and
+    /// must not be mistaken for one who needs no rights.
+    pub fn current() -> Result<Requester, Problem> {
+        match CALLER.try_with(Clone::clone) {
+            Ok(caller) => Ok(Requester(Some(caller))),
+            Err(_) if UNCHECKED.try_with(|()| ()).is_ok() => Ok(Requester(None)),
+            Err(_) => Err(Problem::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "unexpected",
+                "the caller of the request is unknown",
+            )),
+        }
+    }
+
+    /// The name of the user, without `User:`; `None` if the caller has not logged in. It is the name in access
+    /// rules, whether a password or a token has proved it.
+    pub fn user(&self) -> Option<&str> {
+        let user = self.0.as_ref()?.principal.strip_prefix("User:")?;
+        (!user.is_empty() && user != "ANONYMOUS").then_some(user)
+    }
+
+    /// Whether the caller has a right. Nothing is refused by the answer, so it is not in the audit log.
+    ///
+    /// # Errors
+    /// If the login is no longer valid, or the cluster does not answer.
+    pub async fn has(&self, right: Right) -> Result<bool, Problem> {
+        let (Some(caller), Some(question)) = (&self.0, question(right)) else { return Ok(true) };
+        // Kept apart from the answers of `require`, which must reach the audit log.
+        let key = fingerprint([&*caller.authorization, &caller.host, &format!("{question:?}"), "quiet"]);
+        let now = Instant::now();
+        if let Some(verdict) = caller.app.access.remembered(&key, now) {
+            return Ok(verdict.allowed);
+        }
+        let (principal, allowed) = caller.ask(&[question], true).await?;
+        let allowed = allowed == [true];
+        caller.app.access.remember(key, now, Verdict { principal, allowed });
+        Ok(allowed)
+    }
+
+    /// Checks a right, as the policy of a route does.
+    ///
+    /// # Errors
+    /// 401 or 403 if the caller is refused; others if the cluster does not answer.
+    pub async fn require(&self, right: Right) -> Result<(), Problem> {
+        match &self.0 {
+            Some(caller) => caller.check(question(right).into_iter().collect()).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Completes when the caller has logged out or has lost the right. `headers` are those of its request.
+    pub async fn until_refused(self, app: AppState, headers: HeaderMap, right: Right) {
+        let Some(mut caller) = self.0 else { return app.access.demands.demanded().await };
+        loop {
+            tokio::time::sleep(RECHECK).await;
+            caller.authorization = authorization(&caller.app, &headers);
+            let problem = caller.check(question(right).into_iter().collect()).await.err();
+            // A cluster that does not answer refuses nobody.
+            let refusals = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
+            if problem.is_some_and(|problem| refusals.contains(&problem.status())) {
+                return;
+            }
+        }
+    }
+}
+
+/// Completes when the caller has logged out, or may no longer do this on the cluster. `headers` are those of
+/// its request.
+pub(crate) fn until_refused(
+    app: AppState,
+    headers: HeaderMap,
+    operation: strandline_client::AclOperation,
+) -> impl Future<Output = ()> {
+    Requester(CALLER.try_with(Clone::clone).ok()).until_refused(app, headers, Right::Cluster(operation))
+}
+
+fn question(right: Right) -> Option<AccessQuestion> {
+    match right {
+        Right::LoggedIn => None,
+        Right::Cluster(operation) => Some(on_cluster(operation)),
+        Right::Topic(operation, name) => {
+            Some(AccessQuestion { operation, resource: AclResource::Topic, name: name.to_owned() })
+        }
+    }
+}
