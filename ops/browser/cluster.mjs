@@ -3,10 +3,10 @@
 // With `--secure` the certificates are of an authority that neither Node nor the browser knows.
 
 import { spawn } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, extname, join } from "node:path";
 
 async function freePort(from) {
   for (let port = from; ; port += 20) {
@@ -52,6 +52,20 @@ export async function start(binary, flags = []) {
       rmSync(directory, { recursive: true, force: true });
     },
   };
+}
+
+/// Makes the pages of a browser context use the build of the dashboard in `$DASHBOARD_DIST`, if that is set, in place
+/// of the one in the program. The gateway still serves the document, with its login and its security policy.
+export async function serveBuild(context) {
+  const dist = process.env.DASHBOARD_DIST;
+  if (!dist) return;
+  const entries = readFileSync(join(dist, "index.html"), "utf8").match(/index-[\w-]+\.(js|css)/g);
+  await context.route("**/assets/*", (route) => {
+    const asked = basename(new URL(route.request().url()).pathname);
+    const name = asked.startsWith("index-") ? entries.find((entry) => extname(entry) === extname(asked)) : asked;
+    const path = join(dist, "assets", name);
+    return existsSync(path) ? route.fulfill({ path }) : route.fallback();
+  });
 }
 
 /// Sends a JSON request and returns the JSON of the response.

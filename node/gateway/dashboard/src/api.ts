@@ -39,15 +39,16 @@ export async function request<T>(path: string, init: RequestInit = {}): Promise<
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
   const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;
   let response: Response;
+  let text: string;
   try {
     response = await fetch(path, { ...init, signal });
+    text = await response.text();
   } catch (error) {
     if (init.signal?.aborted) throw error;
     const message = timeout.aborted ? `no answer within ${TIMEOUT_MS / 1000} s` : "the gateway does not answer";
     throw new Problem(0, message, "Check that the node that serves this page is running. The other nodes serve the same dashboard.");
   }
   if (response.status === 401) logIn();
-  const text = await response.text();
   let document: unknown;
   try {
     document = text === "" ? null : JSON.parse(text, keepLongNumbers);
