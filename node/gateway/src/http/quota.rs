@@ -2,7 +2,8 @@
 //! gateway reports what it has transferred for a caller, and starts the next request when the cluster allows
 //! it. The request waits before it has an effect, and holds no memory meanwhile.
 //!
-//! Bytes are those of the bodies: of written events in requests, and of read ones in answers.
+//! Bytes are those of the bodies: of written events in requests, and of read ones in answers. In an answer that
+//! is a stream, each piece waits as a request does.
 
 use super::access;
 use crate::app::{AppState, Host};
@@ -12,6 +13,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::Response;
+use futures::StreamExt;
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -105,13 +107,15 @@ pub(super) async fn throttled(State(quotas): State<Arc<Quotas>>, request: Reques
     let traffic = route.and_then(|route| traffic(request.method(), route.as_str(), &quotas.app.host));
     let Some(traffic) = traffic.filter(|_| !principal.is_empty()) else { return next.run(request).await };
     let owner = (principal, traffic);
-    if !quotas.begin(&owner).await {
-        return next.run(request).await;
-    }
+    let has_quota = quotas.begin(&owner).await;
     let received = Arc::new(AtomicU64::new(0));
-    let response = next.run(counted(request, &received)).await;
+    let response = next.run(if has_quota { counted(request, &received) } else { request }).await;
+    // A quota may be set while a stream runs, so every stream is paced.
+    if traffic == Traffic::Consumed && response.body().size_hint().exact().is_none() {
+        return response.map(|body| paced(body, quotas, owner));
+    }
     // A refused request has moved no events.
-    if response.status().is_success() {
+    if has_quota && response.status().is_success() {
         quotas.count(
             &owner,
             match traffic {
@@ -121,6 +125,19 @@ pub(super) async fn throttled(State(quotas): State<Arc<Quotas>>, request: Reques
         );
     }
     response
+}
+
+/// Holds back and counts each piece of an answer.
+fn paced(body: Body, quotas: Arc<Quotas>, owner: Owner) -> Body {
+    Body::from_stream(body.into_data_stream().then(move |piece| {
+        let (quotas, owner) = (quotas.clone(), owner.clone());
+        async move {
+            if quotas.begin(&owner).await {
+                quotas.count(&owner, piece.as_ref().map_or(0, |bytes| bytes.len() as u64));
+            }
+            piece
+        }
+    }))
 }
 
 /// Counts the bytes of a request's body.
