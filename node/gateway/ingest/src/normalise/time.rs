@@ -402,6 +402,18 @@ pub fn bound(text: &str) -> Result<(i64, i64), String> {
     Ok((ms, ms + if is_day { DAY_MS } else { 1 }))
 }
 
+/// Whether a time that [`bound`] accepts has no offset and is no Unix time, so that it was read as UTC by default.
+pub fn is_local_time(text: &str) -> bool {
+    let text = text.trim();
+    if is_number(text) {
+        return text
+            .split('.')
+            .next()
+            .is_some_and(|whole| whole.parse::<u64>().is_ok() && calendar(whole, "").is_some());
+    }
+    text.parse::<Timestamp>().is_err() && split_offset(text).is_ok_and(|(civil, _)| civil == text)
+}
+
 /// Like [`bound`], without the reason of a failure.
 pub fn parse_bound(text: &str) -> Option<(i64, i64)> {
     bound(text).ok()
