@@ -150,7 +150,8 @@ fn lists_are_limited_before_they_are_answered() {
         assert_eq!(client.metadata(named("", 2 << 20)).await.unwrap_err().code(), Code::OutOfRange);
 
         let partitions = vec![ListOffsetsPartition::default(); TOO_MANY];
-        let refused = client.list_offsets(ListOffsetsRequest { partitions }).await.unwrap_err();
+        let refused =
+            client.list_offsets(ListOffsetsRequest { partitions, with_sizes: false }).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
 
         let topics = vec![TopicPartitions { topic_id, partitions: vec![0; TOO_MANY] }];

@@ -221,6 +221,19 @@ impl Admin {
         partitions: Vec<TopicPartition>,
         to: OffsetSpec,
     ) -> Result<BTreeMap<TopicPartition, i64>> {
+        let offsets = self.reset_targets(&partitions, to).await?;
+        let commits =
+            offsets.iter().map(|(tp, offset)| (tp.clone(), OffsetAndMetadata::new(*offset))).collect();
+        self.set_group_offsets(group, commits).await?;
+        Ok(offsets)
+    }
+
+    /// Returns the offsets that [`reset_group_partitions`](Self::reset_group_partitions) would commit now.
+    pub async fn reset_targets(
+        &self,
+        partitions: &[TopicPartition],
+        to: OffsetSpec,
+    ) -> Result<BTreeMap<TopicPartition, i64>> {
         let all = |spec| partitions.iter().map(move |tp| (tp.clone(), spec)).collect::<Vec<_>>();
         let found = self.list_offsets(all(to)).await?;
         let ends = self.list_offsets(all(OffsetSpec::Latest)).await?;
@@ -229,15 +242,12 @@ impl Admin {
             _ => BTreeMap::new(),
         };
         let mut offsets = BTreeMap::new();
-        for tp in &partitions {
+        for tp in partitions {
             let end = ends[tp].offset.unwrap_or(0);
             let start = starts.get(tp).and_then(|l| l.offset).unwrap_or(0);
             // There is no record at or after the timestamp, so the group has nothing left to read.
             offsets.insert(tp.clone(), found[tp].offset.unwrap_or(end).clamp(start, end.max(start)));
         }
-        let commits =
-            offsets.iter().map(|(tp, offset)| (tp.clone(), OffsetAndMetadata::new(*offset))).collect();
-        self.set_group_offsets(group, commits).await?;
         Ok(offsets)
     }
 

@@ -78,6 +78,28 @@ impl Admin {
         topics: &[TopicDescription],
         within: Duration,
     ) -> BTreeMap<TopicPartition, i64> {
+        self.ask_leaders(brokers, topics, within, false, |found| Some(found.offset)).await
+    }
+
+    /// Like [`high_watermarks`](Self::high_watermarks), for the bytes that each partition takes on its leader's disk.
+    /// Needs `Describe` on the cluster. Partitions whose leader runs an older release are left out.
+    pub async fn log_sizes(
+        &self,
+        brokers: &[Broker],
+        topics: &[TopicDescription],
+        within: Duration,
+    ) -> BTreeMap<TopicPartition, u64> {
+        self.ask_leaders(brokers, topics, within, true, |found| found.size_bytes).await
+    }
+
+    async fn ask_leaders<T>(
+        &self,
+        brokers: &[Broker],
+        topics: &[TopicDescription],
+        within: Duration,
+        with_sizes: bool,
+        value: fn(&v1::ListOffsetsResult) -> Option<T>,
+    ) -> BTreeMap<TopicPartition, T> {
         use futures::stream::StreamExt;
         let mut names = BTreeMap::new();
         let mut wanted: BTreeMap<u64, Vec<v1::ListOffsetsPartition>> = BTreeMap::new();
@@ -102,7 +124,7 @@ impl Admin {
                 let mut results = Vec::with_capacity(partitions.len());
                 let Ok(wire) = self.client.inner.wire(&address) else { return results };
                 for some in partitions.chunks(PARTITIONS_A_REQUEST) {
-                    let request = v1::ListOffsetsRequest { partitions: some.to_vec() };
+                    let request = v1::ListOffsetsRequest { partitions: some.to_vec(), with_sizes };
                     let mut wire = wire.clone();
                     match tokio::time::timeout(within, wire.list_offsets(request)).await {
                         Ok(Ok(answer)) => results.extend(answer.into_inner().partitions),
@@ -117,7 +139,7 @@ impl Admin {
         let found = answers.into_iter().flatten().filter(|found| found.error.is_none() && found.offset >= 0);
         let named = found.filter_map(|found| {
             let topic = names.get(&id_from(&found.topic_id)?)?.clone();
-            Some((TopicPartition { topic, partition: found.partition }, found.offset))
+            Some((TopicPartition { topic, partition: found.partition }, value(&found)?))
         });
         named.collect()
     }

@@ -397,7 +397,9 @@ impl crate::inner::Inner {
                         timestamp_ms: spec.wire(),
                     };
                     Box::pin(async move {
-                        wire.list_offsets(v1::ListOffsetsRequest { partitions: vec![partition] }).await
+                        let request =
+                            v1::ListOffsetsRequest { partitions: vec![partition], with_sizes: false };
+                        wire.list_offsets(request).await
                     })
                 },
             )

@@ -20,6 +20,7 @@ pub use login::LoginLayer;
 pub use operations::OperationsFront;
 pub use registry::RegistryFront;
 
+use crate::access::Resource;
 use crate::config::ValueSource;
 use crate::context::Context;
 use crate::controller::NewTopic;
@@ -123,6 +124,7 @@ impl Strandline for GrpcFront {
     async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> Answer<ListOffsetsResponse> {
         let (caller, request) = split(request);
         check_listed(request.partitions.len(), "partitions").map_err(invalid)?;
+        let with_sizes = request.with_sizes && caller.sees(AclOperation::Describe, Resource::Cluster);
         let mut partitions = Vec::with_capacity(request.partitions.len());
         for wanted in request.partitions {
             let found = async {
@@ -134,6 +136,7 @@ impl Strandline for GrpcFront {
                     offset: found.offset.map_or(-1, Offset::get),
                     timestamp_ms: found.timestamp_ms,
                     leader_epoch: found.leader_epoch.0,
+                    size_bytes: with_sizes.then(|| found.partition.size_and_lag().0),
                     ..Default::default()
                 })
             };
