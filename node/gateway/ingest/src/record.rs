@@ -178,6 +178,7 @@ pub(super) fn read(record: &ConsumerRecord, rules: &Rules) -> Write {
     Write {
         offset: record.offset,
         id,
+        tenant: Default::default(),
         received_ms: record.timestamp_ms,
         redriven: header(&record.headers, REDRIVE).is_some(),
         undated,

@@ -239,6 +239,7 @@ impl Ingest {
             // An event without a time and an id is a new one each time.
             let event = found[*at].1.as_ref().ok().filter(|event| event.has_time || event.is_undated)?;
             Some(EventLookup {
+                tenant: Default::default(),
                 id: found[*at].0,
                 time_ms: (!event.is_undated).then_some(event.event.time_ms),
             })

@@ -208,12 +208,12 @@ impl Ingest {
             {
                 let dated = sent.found.as_ref().ok().filter(|found| !found.is_undated);
                 let time_ms = dated.map(|found| found.event.time_ms);
-                sought.insert(sent.id, EventLookup { id: sent.id, time_ms });
+                sought.insert(sent.id, EventLookup { tenant: Default::default(), id: sent.id, time_ms });
             }
         }
         let rows = match self.stage() {
             Stage::Open(store) if !sought.is_empty() => {
-                store.get(sought.values().copied().collect()).await.unwrap_or_default()
+                store.get(sought.values().cloned().collect()).await.unwrap_or_default()
             }
             _ => BTreeMap::new(),
         };
@@ -240,7 +240,9 @@ impl Sent<Delivery> {
         };
         let event = StoredEvent {
             id: self.id,
+            tenant: Default::default(),
             status: Status::Processed,
+            expired: false,
             client: Some(event.client),
             metric: Some(event.metric),
             amount: Some(event.amount),

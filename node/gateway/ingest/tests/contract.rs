@@ -43,8 +43,11 @@ pub async fn counts_once(place: &Location) {
     assert_eq!(store.offsets().await.unwrap(), BTreeMap::from([(source(3), 20)]));
     assert_eq!(all(&store).await.count, 3);
     let id = event("b", "m", "4", 7).id();
-    let none = EventLookup { id: EventId::of(b"none"), time_ms: None };
-    let row = &store.get(vec![EventLookup { id, time_ms: Some(7) }, none]).await.unwrap()[&id];
+    let none = EventLookup { tenant: Default::default(), id: EventId::of(b"none"), time_ms: None };
+    let row = &store
+        .get(vec![EventLookup { tenant: Default::default(), id, time_ms: Some(7) }, none])
+        .await
+        .unwrap()[&id];
     assert_eq!((row.topic.as_str(), row.partition, row.offset), ("ingest.events", 3, 14));
     assert_eq!((row.time_ms, row.received_ms, row.status), (7, 1014, Status::Processed));
 }
@@ -58,7 +61,8 @@ async fn undated(place: &Location) {
     store.apply(batch(0, 0, 2, vec![arrived(0, 5), arrived(1, 6)])).await.unwrap();
     assert_eq!(store.apply(batch(0, 2, 3, vec![arrived(2, 900)])).await.unwrap(), [(source(0), 2)]);
     assert_eq!(all(&store).await.count, 1);
-    let row = &store.get(vec![EventLookup { id, time_ms: None }]).await.unwrap()[&id];
+    let row =
+        &store.get(vec![EventLookup { tenant: Default::default(), id, time_ms: None }]).await.unwrap()[&id];
     assert_eq!((row.time_ms, row.offset), (5, 0));
 }
 
@@ -142,7 +146,7 @@ async fn refused(place: &Location) {
     let again = Write { received_ms: 5000, offset: 2, ..rejected.clone() };
     assert_eq!(store.apply(batch(0, 2, 3, vec![again])).await.unwrap(), [(source(0), 2)]);
     assert_eq!(store.totals().await.unwrap(), Totals { rejected: 1, failed: 1, duplicates: 1, processed: 0 });
-    let sought = EventLookup { id: rejected.id, time_ms: None };
+    let sought = EventLookup { tenant: Default::default(), id: rejected.id, time_ms: None };
     assert_eq!(store.get(vec![sought]).await.unwrap()[&rejected.id].offset, 0);
 }
 

@@ -16,6 +16,7 @@ pub fn event(client: &str, metric: &str, amount: &str, time_ms: i64) -> Event {
 pub fn write(offset: i64, event: Event) -> Write {
     let id = event.id();
     Write {
+        tenant: Default::default(),
         offset,
         id,
         received_ms: 1000 + offset,
@@ -32,7 +33,7 @@ pub fn failed(offset: i64, event: Event) -> Write {
 }
 
 pub fn sought(event: &Event) -> EventLookup {
-    EventLookup { id: event.id(), time_ms: Some(event.time_ms) }
+    EventLookup { tenant: Default::default(), id: event.id(), time_ms: Some(event.time_ms) }
 }
 
 pub fn source(partition: i32) -> Source {

@@ -48,6 +48,7 @@ pub async fn model(place: &Location) {
             rng.random_bool(0.5).then(|| format!("{letter}{}", rng.random_range(0..of)))
         };
         let query = AggregateQuery {
+            tenant: Default::default(),
             client: pick(&mut rng, 'c', 5),
             metric: pick(&mut rng, 'm', 4),
             from_ms: edge(&mut rng),
@@ -92,6 +93,8 @@ pub async fn model(place: &Location) {
 
         let (limit, skip) = (rng.random_range(0..30), rng.random_range(0..20));
         let filter = EventFilter {
+            tenant: Default::default(),
+            before: None,
             client: query.client.clone(),
             status: rng.random_bool(0.5).then_some(Status::Processed),
             from_ms: query.from_ms,

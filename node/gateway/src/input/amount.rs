@@ -127,6 +127,17 @@ impl Amount {
         is_number(text).then(|| BigDecimal::from_str(text).ok()).flatten().map(Amount::from)
     }
 
+    /// The amount of `units` times 10⁻¹⁸.
+    pub fn from_units(units: i128) -> Self {
+        Amount(Form::Small(units))
+    }
+
+    /// The amount in units of 10⁻¹⁸; `None` if it does not fit. The amount of an event always fits.
+    pub fn units(&self) -> Option<i128> {
+        let Form::Small(units) = self.0 else { return None };
+        Some(units)
+    }
+
     /// Adds exactly.
     pub fn add(&mut self, other: &Amount) {
         if let (Form::Small(this), Form::Small(other)) = (&self.0, &other.0)

@@ -78,6 +78,7 @@ async fn fill(store: &dyn Store, events: i64) -> Result<(), Failure> {
             let (id, received_ms) = (event.id(), event.time_ms);
             Write {
                 offset,
+                tenant: Default::default(),
                 id,
                 received_ms,
                 redriven: false,
@@ -120,8 +121,15 @@ async fn ask(store: &dyn Store) -> Result<(), Failure> {
         let (mut took, mut groups) = (Vec::with_capacity(TIMES), 0);
         for _ in 0..TIMES {
             let (from_ms, to_ms) = longest.map_or((None, None), |days| range(days * 24 * 3_600_000));
-            let query =
-                AggregateQuery { client: of.clone(), metric: None, from_ms, to_ms, by_client, by_metric };
+            let query = AggregateQuery {
+                tenant: Default::default(),
+                client: of.clone(),
+                metric: None,
+                from_ms,
+                to_ms,
+                by_client,
+                by_metric,
+            };
             let asked = Instant::now();
             groups = store.aggregate(query).await?.len();
             took.push(asked.elapsed());

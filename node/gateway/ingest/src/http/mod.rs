@@ -53,6 +53,7 @@ const fn policy(
 /// Problem types of these routes with status and meaning, for the documentation page.
 pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("too-many-events", "413: the request has too many events; split it"),
+    ("details-expired", "422: the period cuts a minute whose events have expired; use whole minutes"),
     ("too-many-groups", "422: the answer would be too large; restrict the period, client or metric"),
     ("event-rejected", "422: the event cannot be normalised; it is kept for audit"),
     ("no-ingestion", "503: this gateway has no event store (ingest.store)"),
@@ -144,6 +145,14 @@ fn of_store(error: StoreError) -> Problem {
         StoreError::TooManyGroups => {
             Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "too-many-groups", error.to_string())
                 .hint("restrict clientId, metric, startDate or endDate, or group by fewer fields")
+        }
+        StoreError::TooManyPoints => {
+            Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "too-many-groups", error.to_string())
+                .hint("use a longer interval or a shorter period, or ask for the top groups only")
+        }
+        StoreError::Expired { .. } => {
+            Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "details-expired", error.to_string())
+                .hint("use dates, or a startDate such as 10:30:00Z with an endDate such as 10:44:59.999Z")
         }
         StoreError::Unavailable(_)
         | StoreError::OutOfOrder(_)

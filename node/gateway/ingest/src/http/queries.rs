@@ -59,6 +59,8 @@ pub(super) async fn events(
     };
     let (from_ms, to_ms) = parameters.range()?;
     let filter = EventFilter {
+        tenant: Default::default(),
+        before: None,
         client: parameters.text("clientId")?,
         status,
         from_ms,
@@ -140,6 +142,7 @@ pub(super) async fn aggregations(
     };
     let (from_ms, to_ms) = parameters.range()?;
     let query = AggregateQuery {
+        tenant: Default::default(),
         client: parameters.text("clientId")?,
         metric: parameters.text("metric")?,
         from_ms,

@@ -127,6 +127,7 @@ fn work(count: i64) -> Work {
         Write {
             offset,
             id: event.id(),
+            tenant: Default::default(),
             received_ms: 0,
             redriven: false,
             undated: false,

@@ -14,18 +14,24 @@
 mod bucket;
 mod plan;
 mod postgres;
+mod query;
 mod rows;
+mod sketch;
 mod sqlite;
 mod time_range;
 
 use super::normalise::{Amount, Event, EventId};
+use super::tenant::Tenant;
 use async_trait::async_trait;
 pub use bucket::Bucket;
 pub use postgres::PostgresStore;
+pub use query::*;
 use rows::unexpected;
+pub use sketch::Sketch;
 pub use sqlite::SqliteStore;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -161,6 +167,8 @@ pub struct Write {
     pub offset: i64,
     /// Identity of the event.
     pub id: EventId,
+    /// Owner of the event.
+    pub tenant: Tenant,
     /// Time at which the record was appended, in milliseconds since the Unix epoch.
     pub received_ms: i64,
     /// Whether the event was redriven from the dead-letter topic. Only then can it change from *failed* to
@@ -219,6 +227,18 @@ pub enum StoreError {
     /// The answer would have more than [`MAX_GROUPS`] groups.
     #[error("the answer has more than {MAX_GROUPS} groups")]
     TooManyGroups,
+    /// The answer would have more than [`MAX_POINTS`] points.
+    #[error("the answer has more than {MAX_POINTS} points (groups times intervals)")]
+    TooManyPoints,
+    /// An edge of a range cuts a minute whose events have expired, so only whole minutes can be aggregated.
+    #[error(
+        "the range cuts the minute from {}, whose details have expired; begin and end it at whole minutes",
+        super::normalise::format_time(*minute_ms)
+    )]
+    Expired {
+        /// Start of the minute, in milliseconds since the Unix epoch.
+        minute_ms: i64,
+    },
     /// A batch begins after the store's next offset: records in between are missing.
     #[error("the next offset of partition {} in the store is {next}; the records in between are missing", of.partition)]
     Behind {
@@ -227,100 +247,6 @@ pub enum StoreError {
         /// The store's next offset, at which to continue reading.
         next: i64,
     },
-}
-
-/// Maximum number of groups in one answer, which bounds its memory.
-pub const MAX_GROUPS: usize = 20_000;
-
-/// An event as queries return it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredEvent {
-    /// Identity.
-    pub id: EventId,
-    /// Outcome.
-    pub status: Status,
-    /// Client, if known.
-    pub client: Option<String>,
-    /// Metric, unless rejected.
-    pub metric: Option<String>,
-    /// Amount, unless rejected.
-    pub amount: Option<Amount>,
-    /// Time of the event, or of its arrival if it was rejected, in milliseconds since the Unix epoch.
-    pub time_ms: i64,
-    /// Time at which it was appended to the log, in milliseconds since the Unix epoch.
-    pub received_ms: i64,
-    /// Reason of a rejection or failure.
-    pub reason: Option<String>,
-    /// Number of attempts, if it failed.
-    pub attempts: Option<u32>,
-    /// The event as it was sent, unless it was processed.
-    pub original: Option<String>,
-    /// Topic of the first record of this event.
-    pub topic: String,
-    /// Its partition.
-    pub partition: i32,
-    /// Its offset.
-    pub offset: i64,
-}
-
-/// Key for looking up an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EventLookup {
-    /// Identity.
-    pub id: EventId,
-    /// Time of the event, which is part of its identity; `None` for a rejected event, and for one whose identity
-    /// does not depend on the time.
-    pub time_ms: Option<i64>,
-}
-
-/// Filter for a list of events.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EventFilter {
-    /// Only events of this client.
-    pub client: Option<String>,
-    /// Only events with this status.
-    pub status: Option<Status>,
-    /// Start of the time range, inclusive.
-    pub from_ms: Option<i64>,
-    /// End of the time range, exclusive.
-    pub to_ms: Option<i64>,
-    /// Maximum number of events.
-    pub limit: u32,
-    /// Number of events to skip.
-    pub skip: u32,
-}
-
-/// An aggregation query.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AggregateQuery {
-    /// Only events of this client.
-    pub client: Option<String>,
-    /// Only events with this metric.
-    pub metric: Option<String>,
-    /// Start of the time range, inclusive.
-    pub from_ms: Option<i64>,
-    /// End of the time range, exclusive.
-    pub to_ms: Option<i64>,
-    /// One group for each client.
-    pub by_client: bool,
-    /// One group for each metric.
-    pub by_metric: bool,
-}
-
-/// Client and metric of a group, each `None` unless the query groups by it.
-pub type GroupKey = (Option<String>, Option<String>);
-
-/// Numbers of events by outcome.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// Counted.
-    pub processed: u64,
-    /// Rejected.
-    pub rejected: u64,
-    /// Failed, and not redriven successfully since.
-    pub failed: u64,
-    /// Records of events that the store already had.
-    pub duplicates: u64,
 }
 
 impl fmt::Display for Source {
@@ -368,6 +294,33 @@ pub trait Store: Send + Sync + 'static {
     /// Aggregates processed events.
     async fn aggregate(&self, query: AggregateQuery) -> Result<BTreeMap<GroupKey, Bucket>, StoreError>;
 
-    /// Numbers of events by outcome.
+    /// Aggregates processed events by interval. Returns the groups that have events: with `top` the largest
+    /// first, otherwise (and among equals) in the order of their keys.
+    async fn series(&self, _query: SeriesQuery) -> Result<Vec<Series>, StoreError> {
+        Err(unexpected("a call"))
+    }
+
+    /// Numbers of events by outcome, of all tenants together.
     async fn totals(&self) -> Result<Totals, StoreError>;
+
+    /// Numbers of events by tenant and outcome: all, or those that arrived in the minutes that `arrival_ms`
+    /// overlaps. A redriven event counts in the minute of its first arrival. Tenants without events are missing.
+    async fn tenant_totals(
+        &self,
+        _arrival_ms: Option<Range<i64>>,
+    ) -> Result<BTreeMap<Tenant, Totals>, StoreError> {
+        Err(unexpected("a call"))
+    }
+
+    /// Drops the details of a bounded number of events, and returns whether to call again. Aggregates, totals
+    /// and identities remain, so an event that is sent again is still a duplicate.
+    async fn expire(&self, _expiry: Expiry) -> Result<bool, StoreError> {
+        Err(unexpected("a call"))
+    }
+
+    /// Brings back the details of expired events without counting them, and returns their number. Other
+    /// writes are ignored, and so are the sources and offsets of the batches.
+    async fn restore(&self, _batches: Arc<[Batch]>) -> Result<u64, StoreError> {
+        Err(unexpected("a call"))
+    }
 }

@@ -75,6 +75,8 @@ pub(super) fn bucket(row: &impl Row, at: usize) -> Result<Bucket, StoreError> {
 pub(super) fn event(row: &impl Row) -> Result<StoredEvent, StoreError> {
     Ok(StoredEvent {
         id: event_id(&row.column::<Vec<u8>>(0)?)?,
+        tenant: Tenant::default(),
+        expired: false,
         status: Status::from_number(row.column(1)?)?,
         client: row.column(2)?,
         metric: row.column(3)?,

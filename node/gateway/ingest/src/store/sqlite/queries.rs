@@ -54,7 +54,7 @@ pub(super) fn get(
         "{select} WHERE e.id = ?1 AND e.time_ms = (SELECT time_ms FROM undated WHERE id = ?1)"
     ))?;
     let mut found = BTreeMap::new();
-    for EventLookup { id, time_ms } in events {
+    for EventLookup { id, time_ms, .. } in events {
         let mut rows = match time_ms {
             Some(time_ms) => by_time.query(params![time_ms, id.bytes().as_slice()])?,
             None => refused.query([id.bytes().as_slice()])?,
