@@ -2,16 +2,20 @@
 //!
 //! ```text
 //!  ingest.events    key: event id (64 hex digits)
-//!                   value: {"amount","client","metric","timestamp","original"}
+//!                   value: {"amount","client","metric","timestamp","original"}; [TENANT, {…}] unless that is `default`
 //!                   headers: ID (not if redriven), ingest-redrive (number of redrives), ingest-simulate-failure,
 //!                            ingest-undated (if the id does not depend on the time)
-//!  ingest.rejected  key: SHA-256 of the value
+//!  ingest.rejected  key: SHA-256 of the value, within the tenant
 //!                   value: the event as it was sent
-//!                   headers: ID, ingest-reason, ingest-client
+//!                   headers: ID, ingest-reason, ingest-client, ingest-tenant
 //!  ingest.dlq       key: event id, or ID#n after the n-th redrive
 //!                   value: as in ingest.events; none if the dead letter was redriven
-//!                   headers: ID (the key), ingest-error, ingest-attempts, ingest-origin (TOPIC-PARTITION@OFFSET)
+//!                   headers: ID (the key), ingest-error, ingest-attempts, ingest-origin (TOPIC-PARTITION@OFFSET),
+//!                            ingest-tenant
 //! ```
+//!
+//! The event of a tenant is in an array because gateways that know no tenants reject that. They would count an object
+//! with one more member. Records of the default tenant have no header `ingest-tenant`.
 //!
 //! By the header ID the broker recognises duplicates (`dedup.key` of the topics). Its name tells the
 //! [version](RulesVersion::header) of the rules: `ingest-id`, `ingest-id-2`.
@@ -25,10 +29,11 @@
 //! that other programs write to `ingest.events` are normalised when they are read.
 
 use super::normalise::{
-    Amount, Event, EventId, Normalised, Reason, Rejection, Rules, RulesVersion, parse_bound,
+    Amount, Event, EventId, Normalised, Reason, Rejection, Rules, RulesVersion, Sender, parse_bound,
 };
 use super::schemas::Rejected;
 use super::store::{Source, Verdict, Write};
+use super::tenant::Tenant;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -47,6 +52,8 @@ const SIMULATE_FAILURE: &str = "ingest-simulate-failure";
 const UNDATED: &str = "ingest-undated";
 const REASON: &str = "ingest-reason";
 const CLIENT: &str = "ingest-client";
+/// Header with the tenant of a record whose value does not have it.
+pub const TENANT: &str = "ingest-tenant";
 /// Header of a dead letter: the last error.
 pub const ERROR: &str = "ingest-error";
 /// Header of a dead letter: the number of attempts.
@@ -70,7 +77,7 @@ struct Value<'a> {
     original: &'a RawValue,
 }
 
-fn value_of(event: &Event, original: &RawValue) -> Vec<u8> {
+fn value_of(tenant: &Tenant, event: &Event, original: &RawValue) -> Vec<u8> {
     let value = Value {
         amount: event.amount.to_string().into(),
         client: event.client.as_str().into(),
@@ -78,22 +85,33 @@ fn value_of(event: &Event, original: &RawValue) -> Vec<u8> {
         timestamp: super::normalise::format_time(event.time_ms).into(),
         original,
     };
-    serde_json::to_vec(&value).expect("strings are JSON")
+    let text =
+        if tenant.is_default() { serde_json::to_vec(&value) } else { serde_json::to_vec(&(tenant, value)) };
+    text.expect("strings are JSON")
+}
+
+fn with_tenant(record: Record, tenant: &Tenant) -> Record {
+    if tenant.is_default() { record } else { record.header(TENANT, tenant.to_string()) }
+}
+
+/// The tenant in the header of a record, or why it is invalid.
+fn tenant_in(headers: &[Header]) -> Result<Option<Tenant>, String> {
+    header(headers, TENANT).map(|name| Tenant::parse(&name)).transpose()
 }
 
 /// A value that yields the same event when it is redriven. A record of another program may have no time but
 /// its own timestamp, and would become a different event.
-pub(super) fn lasting_value(value: &Bytes, event: &Event) -> Bytes {
+pub(super) fn lasting_value(value: &Bytes, tenant: &Tenant, event: &Event) -> Bytes {
     let Ok(text) = std::str::from_utf8(value) else { return value.clone() };
     match serde_json::from_str::<&RawValue>(text) {
-        Ok(original) if own(text).is_none() => value_of(event, original).into(),
+        Ok(original) if own(text).is_none() => value_of(tenant, event, original).into(),
         _ => value.clone(),
     }
 }
 
 /// The record of an accepted event.
 pub(super) fn accepted(found: &Normalised, original: &RawValue, version: RulesVersion) -> Record {
-    let value = value_of(&found.event, original);
+    let value = value_of(&found.tenant, &found.event, original);
     let id = found.id().to_string();
     let record = Record::to(EVENTS).key(id.clone()).value(value).header(version.header(), id);
     if found.is_undated { record.header(UNDATED, "true") } else { record }
@@ -105,9 +123,15 @@ pub(super) fn with_simulated_failure(record: Record) -> Record {
 }
 
 /// The record of a rejected event.
-pub(super) fn rejected(original: &str, id: EventId, rejection: &Rejected, version: RulesVersion) -> Record {
+pub(super) fn rejected(
+    tenant: &Tenant,
+    original: &str,
+    id: EventId,
+    rejection: &Rejected,
+    version: RulesVersion,
+) -> Record {
     let (reason, client) = (rejection.to_string(), rejection.client());
-    let record = Record::to(REJECTED)
+    let record = with_tenant(Record::to(REJECTED), tenant)
         .key(id.to_string())
         .value(original.to_owned())
         .header(version.header(), id.to_string())
@@ -126,77 +150,99 @@ pub(super) fn simulates_failure(headers: &[Header]) -> bool {
 /// Converts a record of [`EVENTS`] or [`REJECTED`] to a write for the store.
 pub(super) fn read(record: &ConsumerRecord, rules: &Rules) -> Write {
     let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
-    let reason = header(&record.headers, REASON);
+    let redriven = header(&record.headers, REDRIVE).is_some();
     let mut undated = header(&record.headers, UNDATED).is_some();
-    let (id, verdict, original) = if &*record.topic == REJECTED {
-        let reason = reason.unwrap_or_else(|| "rejected".into());
-        let client = header(&record.headers, CLIENT);
-        (EventId::of(value.as_bytes()), Verdict::Rejected { client, reason }, value.into_owned())
+    // If a gateway wrote the record, its key is the event's id, which may depend on more than the value.
+    let id_in_key = || EventId::parse(std::str::from_utf8(record.key.as_deref()?).ok()?);
+    let (tenant, id, verdict, original) = if &*record.topic == REJECTED {
+        let tenant = tenant_in(&record.headers).ok().flatten().unwrap_or_default();
+        let reason = header(&record.headers, REASON).unwrap_or_else(|| "rejected".into());
+        let verdict = Verdict::Rejected { client: header(&record.headers, CLIENT), reason };
+        let id = EventId::of(value.as_bytes()).within(&tenant);
+        (tenant, id, verdict, &*value)
+    } else if let Some((tenant, event, original)) = own(&value) {
+        let tenant = tenant.or_else(|| tenant_in(&record.headers).ok()?).unwrap_or_default();
+        let id = id_in_key().unwrap_or_else(|| event.id().within(&tenant));
+        (tenant, id, Verdict::Processed(event), original)
     } else {
-        // Invalid UTF-8 loses characters when it is decoded, and two names could become one.
-        let is_damaged = matches!(value, Cow::Owned(_));
-        let still_readable = |found: Normalised| {
-            let names = [
-                (Reason::InvalidClient, Some(&found.event.client)),
-                (Reason::InvalidMetric, Some(&found.event.metric)),
-                (Reason::InvalidId, found.own_id.as_ref()),
-            ];
-            let is_lost = |name: &String| is_damaged && name.contains(char::REPLACEMENT_CHARACTER);
-            let damaged = names.into_iter().find(|(_, name)| name.is_some_and(is_lost));
-            match damaged.map(|(reason, _)| reason) {
-                Some(reason) => Err(Rejection {
-                    reason,
-                    detail: "the event is not UTF-8; save the text as UTF-8".into(),
-                    client: None,
-                }),
-                None => Ok(found),
-            }
-        };
-        // If a gateway wrote the record, its key is the event's id, which may depend on more than the value.
-        let id_in_key = || EventId::parse(std::str::from_utf8(record.key.as_deref()?).ok()?);
-        let found = match own(&value) {
-            Some((event, original)) => {
-                Ok((id_in_key().unwrap_or_else(|| event.id()), event, original.to_owned()))
-            }
-            None => rules.identify(&value, record.timestamp_ms).and_then(still_readable).map(|found| {
-                let found = found.or_named(|| format!("{}@{}", record.partition, record.offset));
+        match foreign(record, &value, matches!(value, Cow::Owned(_)), rules) {
+            (tenant, Ok(found)) => {
                 undated = found.is_undated;
-                let known = header(&record.headers, REDRIVE).and_then(|_| id_in_key());
-                (known.unwrap_or_else(|| found.id()), found.event, value.clone().into_owned())
-            }),
-        };
-        match found {
-            Ok((id, event, original)) => (id, Verdict::Processed(event), original),
-            Err(rejection) => {
+                let id = redriven.then(id_in_key).flatten().unwrap_or_else(|| found.id());
+                (tenant, id, Verdict::Processed(found.event), &*value)
+            }
+            (tenant, Err(rejection)) => {
                 let reason = without_nul(&rejection.to_string());
-                let verdict = Verdict::Rejected { reason, client: rejection.client };
-                let id = EventId::of(record.value.as_deref().unwrap_or_default());
-                (id, verdict, value.into_owned())
+                let id = EventId::of(record.value.as_deref().unwrap_or_default()).within(&tenant);
+                (tenant, id, Verdict::Rejected { reason, client: rejection.client }, &*value)
             }
         }
     };
     Write {
+        tenant,
         offset: record.offset,
         id,
-        tenant: Default::default(),
         received_ms: record.timestamp_ms,
-        redriven: header(&record.headers, REDRIVE).is_some(),
+        redriven,
         undated,
         verdict,
-        original: Some(without_nul(&original)),
+        original: Some(without_nul(original)),
     }
 }
 
-/// Parses a value that [`accepted`] wrote, into the event and its original text.
-fn own(value: &str) -> Option<(Event, &str)> {
-    let value: Value<'_> = serde_json::from_str(value).ok()?;
+/// Normalises the `value` of a record that another program wrote. `is_damaged` is true if it was not UTF-8.
+fn foreign(
+    record: &ConsumerRecord,
+    value: &str,
+    is_damaged: bool,
+    rules: &Rules,
+) -> (Tenant, Result<Normalised, Rejection>) {
+    // Invalid UTF-8 loses characters when it is decoded, and two names could become one.
+    let still_readable = |found: Normalised| {
+        let names = [
+            (Reason::InvalidClient, Some(&found.event.client)),
+            (Reason::InvalidMetric, Some(&found.event.metric)),
+            (Reason::InvalidId, found.own_id.as_ref()),
+        ];
+        let is_lost = |name: &String| is_damaged && name.contains(char::REPLACEMENT_CHARACTER);
+        let damaged = names.into_iter().find(|(_, name)| name.is_some_and(is_lost));
+        match damaged.map(|(reason, _)| reason) {
+            Some(reason) => Err(Rejection {
+                reason,
+                detail: "the event is not UTF-8; save the text as UTF-8".into(),
+                client: None,
+            }),
+            None => Ok(found.or_named(|| format!("{}@{}", record.partition, record.offset))),
+        }
+    };
+    let found = rules.identify(value, record.timestamp_ms).and_then(still_readable);
+    match tenant_in(&record.headers) {
+        Err(why) => {
+            let detail = format!("the header {TENANT}: {why}");
+            (Tenant::default(), Err(Rejection { reason: Reason::InvalidTenant, detail, client: None }))
+        }
+        // The event keeps its tenant, whatever the rules have become since it failed.
+        Ok(tenant) if header(&record.headers, REDRIVE).is_some() => (tenant.unwrap_or_default(), found),
+        Ok(tenant) => {
+            let sender = Sender { may_name_tenant: tenant.is_none(), tenant: tenant.unwrap_or_default() };
+            rules.with_owner(value, &sender, found)
+        }
+    }
+}
+
+/// Parses a value that [`accepted`] wrote, into its tenant if it has one, the event and its original text.
+fn own(value: &str) -> Option<(Option<Tenant>, Event, &str)> {
+    let (tenant, value): (Option<Tenant>, Value<'_>) = match value.starts_with("[\"") {
+        true => serde_json::from_str(value).ok()?,
+        false => (None, serde_json::from_str(value).ok()?),
+    };
     let amount = Amount::from_event(&value.amount).ok()?;
     let (time_ms, _) = parse_bound(&value.timestamp)?;
     let (client, metric) = (value.client.into_owned(), value.metric.into_owned());
     let event = Event { client, metric, amount, time_ms };
     // The same limits as in the rules, so that no store has to cope with other names.
     let usable = |name: &str| !name.is_empty() && name.len() <= 1024 && !name.chars().any(char::is_control);
-    (usable(&event.client) && usable(&event.metric)).then(|| (event, value.original.get()))
+    (usable(&event.client) && usable(&event.metric)).then(|| (tenant, event, value.original.get()))
 }
 
 pub(super) fn header(headers: &[Header], name: &str) -> Option<String> {
@@ -219,6 +265,8 @@ pub(super) fn redrives(headers: &[Header]) -> u32 {
 /// An event that the store rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
+    /// The owner of the event.
+    pub tenant: Tenant,
     /// Id of the event.
     pub id: EventId,
     /// Number of earlier redrives.
@@ -244,7 +292,7 @@ impl DeadLetter {
 
     /// The record for the dead-letter topic.
     pub(super) fn record(&self, version: RulesVersion) -> Record {
-        Record::to(DEAD_LETTERS)
+        with_tenant(Record::to(DEAD_LETTERS), &self.tenant)
             .key(self.key())
             .value(self.value.clone())
             .header(version.header(), self.key())
@@ -257,6 +305,7 @@ impl DeadLetter {
     pub fn read(record: &ConsumerRecord) -> Option<DeadLetter> {
         let (id, redrives) = parse_key(record.key.as_deref()?)?;
         Some(DeadLetter {
+            tenant: tenant_in(&record.headers).ok()?.unwrap_or_default(),
             id,
             redrives,
             value: record.value.clone()?,
@@ -269,7 +318,7 @@ impl DeadLetter {
     /// The record that redrives the event. It has the event's key, so it follows the failed record in the
     /// same partition.
     pub fn again(&self) -> Record {
-        Record::to(EVENTS)
+        with_tenant(Record::to(EVENTS), &self.tenant)
             .key(self.id.to_string())
             .value(self.value.clone())
             .header(REDRIVE, (self.redrives + 1).to_string())
@@ -318,16 +367,51 @@ mod tests {
         let raw = Bytes::from_static(br#"{ "client": "a", "amount": 7 }"#);
         let first = read(&record(raw.clone(), 1_000), &rules);
         let Verdict::Processed(event) = &first.verdict else { panic!("{first:?}") };
-        let letter = lasting_value(&raw, event);
+        let letter = lasting_value(&raw, &first.tenant, event);
         let key = Some(first.id.to_string().into());
         let again = read(&ConsumerRecord { key, offset: 7, ..record(letter.clone(), 9_000_000) }, &rules);
         assert_eq!((again.id, &again.verdict, &again.original), (first.id, &first.verdict, &first.original));
-        assert_eq!(lasting_value(&letter, event), letter);
+        assert_eq!(lasting_value(&letter, &first.tenant, event), letter);
         assert_ne!(
             read(&record(raw, 9_000_000), &rules).id,
             first.id,
             "the id of the raw record depends on its time"
         );
+    }
+
+    #[test]
+    fn a_foreign_record_keeps_its_tenant_through_a_dead_letter_and_a_change_of_the_rules() {
+        let plain = Rules::compile(RulesConfig::default()).unwrap();
+        let rules = plain.clone().with_tenant_field(Some("org".into()));
+        for raw in [&br#"{"org":"acme","amount":7}"#[..], b"{\"org\":\"acme\",\"note\":\"caf\xe9\"}"] {
+            let raw = Bytes::from_static(raw);
+            let first = read(&record(raw.clone(), 1_000), &rules);
+            let Verdict::Processed(event) = &first.verdict else { panic!("{first:?}") };
+            assert_eq!(first.tenant.as_str(), "acme");
+            assert_ne!(first.id, read(&record(raw.clone(), 1_000), &plain).id);
+            let again = ConsumerRecord {
+                key: Some(first.id.to_string().into()),
+                headers: [(REDRIVE, "1"), (TENANT, "acme")]
+                    .map(|(key, value)| Header::new(key, Some(Bytes::from(value))))
+                    .into(),
+                ..record(lasting_value(&raw, &first.tenant, event), 9_000)
+            };
+            let again = read(&again, &plain);
+            assert_eq!((again.tenant, again.id), (first.tenant, first.id));
+        }
+    }
+
+    #[test]
+    fn a_gateway_without_tenants_rejects_the_event_of_a_tenant() {
+        let rules = Rules::compile(RulesConfig::default()).unwrap();
+        let original = RawValue::from_string(r#"{"amount":7,"ts":0}"#.into()).unwrap();
+        let event = rules.identify(original.get(), 0).unwrap().event;
+        let acme = Tenant::parse("acme").unwrap();
+        let value = String::from_utf8(value_of(&acme, &event, &original)).unwrap();
+        assert!(serde_json::from_str::<Value<'_>>(&value).is_err());
+        assert_eq!(rules.identify(&value, 0).unwrap_err().reason, Reason::NotAnObject);
+        let write = read(&record(value.into(), 0), &rules);
+        assert_eq!((write.id, write.tenant), (event.id().within(&acme), acme));
     }
 
     #[test]

@@ -239,7 +239,7 @@ impl Ingest {
             // An event without a time and an id is a new one each time.
             let event = found[*at].1.as_ref().ok().filter(|event| event.has_time || event.is_undated)?;
             Some(EventLookup {
-                tenant: Default::default(),
+                tenant: event.tenant.clone(),
                 id: found[*at].0,
                 time_ms: (!event.is_undated).then_some(event.event.time_ms),
             })
@@ -256,8 +256,9 @@ impl Ingest {
             if !accepted.contains(&found[at].0) {
                 let client = found[at].1.as_ref().ok().map(|found| found.event.client.clone());
                 let rejection = Rejected::BySchema { detail, client };
+                let id = EventId::of(rejected_text(texts[at].get(), &rejection).as_bytes());
                 found[at] =
-                    (EventId::of(rejected_text(texts[at].get(), &rejection).as_bytes()), Err(rejection));
+                    (found[at].1.as_ref().map_or(id, |found| id.within(&found.tenant)), Err(rejection));
             }
         }
         Ok(())

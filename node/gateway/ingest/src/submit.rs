@@ -11,11 +11,12 @@
 //! the position that the store has for the event. If the broker itself refuses a second record with the same
 //! key, the delivery already says so.
 
-use super::normalise::{EventId, Normalised};
+use super::normalise::{EventId, Normalised, Sender};
 use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
 use super::schemas::{Found, Rejected, Unchecked, rejected_text};
 use super::store::{EventLookup, Source, Status, StoredEvent};
+use super::tenant::Tenant;
 use super::topics::NoTopics;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
@@ -57,6 +58,7 @@ pub(super) enum NotSubmitted {
 
 /// A normalised event and the result of writing it.
 struct Sent<T> {
+    tenant: Tenant,
     id: EventId,
     found: Result<Normalised, Rejected>,
     written: Result<T, Error>,
@@ -65,6 +67,8 @@ struct Sent<T> {
 /// How to submit the events of a request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options {
+    /// The tenant for which the events are sent.
+    pub(super) sender: Sender,
     /// Simulates a failure of the store for these events.
     pub(super) simulate_failure: bool,
     /// Waits for the store to process the events, up to the configured time.
@@ -91,31 +95,39 @@ impl Ingest {
         let now_ms = self.client.now_ms();
         // Distinguishes events without a time that arrive in the same millisecond.
         let request = LazyCell::new(|| self.client.fork_seed());
-        let mut found: Vec<Found> = events
+        let (tenants, mut found): (Vec<Tenant>, Vec<Found>) = events
             .iter()
             .enumerate()
             .map(|(at, original)| {
                 let delivery = options.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"));
-                match rules.identify_delivered(original.get(), now_ms, delivery) {
+                let found = rules.identify_delivered(original.get(), now_ms, delivery);
+                let (tenant, found) = rules.with_owner(original.get(), &options.sender, found);
+                let found = match found {
                     Ok(found) => {
                         let found = found.or_named(|| format!("{:016x}-{at}", *request));
                         (found.id(), Ok(found))
                     }
-                    Err(rejection) => {
-                        (EventId::of(original.get().as_bytes()), Err(Rejected::ByRules(rejection)))
-                    }
-                }
+                    Err(rejection) => (
+                        EventId::of(original.get().as_bytes()).within(&tenant),
+                        Err(Rejected::ByRules(rejection)),
+                    ),
+                };
+                (tenant, found)
             })
-            .collect();
+            .unzip();
         self.check_schemas(&rules.in_force.schema_checks, events, &mut found).await?;
         let record = |at: usize| match &found[at] {
             (_, Ok(found)) => {
                 let record = record::accepted(found, events[at], rules.version());
                 if options.simulate_failure { record::with_simulated_failure(record) } else { record }
             }
-            (id, Err(rejection)) => {
-                record::rejected(&rejected_text(events[at].get(), rejection), *id, rejection, rules.version())
-            }
+            (id, Err(rejection)) => record::rejected(
+                &tenants[at],
+                &rejected_text(events[at].get(), rejection),
+                *id,
+                rejection,
+                rules.version(),
+            ),
         };
         let mut written = self.write((0..events.len()).map(record)).await?;
         let gone = |at: &usize| written[*at].as_ref().is_err_and(is_gone);
@@ -131,7 +143,8 @@ impl Ingest {
         let written: Vec<Sent<Delivery>> = found
             .into_iter()
             .zip(written)
-            .map(|((id, found), written)| Sent { id, found, written })
+            .zip(&tenants)
+            .map(|(((id, found), written), tenant)| Sent { tenant: tenant.clone(), id, found, written })
             .collect();
         let resent = written
             .iter()
@@ -208,7 +221,7 @@ impl Ingest {
             {
                 let dated = sent.found.as_ref().ok().filter(|found| !found.is_undated);
                 let time_ms = dated.map(|found| found.event.time_ms);
-                sought.insert(sent.id, EventLookup { tenant: Default::default(), id: sent.id, time_ms });
+                sought.insert(sent.id, EventLookup { tenant: sent.tenant.clone(), id: sent.id, time_ms });
             }
         }
         let rows = match self.stage() {
@@ -239,8 +252,8 @@ impl Sent<Delivery> {
             (found, written) => return Sent { found, written, ..self }.accepted(),
         };
         let event = StoredEvent {
+            tenant: self.tenant,
             id: self.id,
-            tenant: Default::default(),
             status: Status::Processed,
             expired: false,
             client: Some(event.client),

@@ -43,7 +43,10 @@ impl ClusterRules {
         self.tenants.check()?;
         WebhookRule::check_all(&self.webhooks)?;
         self.retention.check()?;
-        let compile = |version| Rules::of_version(self.rules.clone(), version);
+        let compile = |version| {
+            Rules::of_version(self.rules.clone(), version)
+                .map(|rules| rules.with_tenant_field(self.tenants.field.clone()))
+        };
         Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
     }
 }

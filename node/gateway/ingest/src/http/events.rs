@@ -194,7 +194,12 @@ async fn ingest_and_wait(
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, ingest.config.max_events, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
-    let options = Options { simulate_failure, wait: true, delivery: delivery(&request, rules) };
+    let options = Options {
+        sender: Default::default(),
+        simulate_failure,
+        wait: true,
+        delivery: delivery(&request, rules),
+    };
     let submitted = ingest.submit(&events, options).await?;
     let hint = hints::of(&events, &submitted, rules.version(), rules.in_force.rules_of(RulesVersion::LATEST));
     let error = submitted.iter().find_map(|one| match &one.outcome {
@@ -287,7 +292,12 @@ async fn register_one(
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, 1, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
-    let options = Options { simulate_failure, wait: false, delivery: delivery(&request, rules) };
+    let options = Options {
+        sender: Default::default(),
+        simulate_failure,
+        wait: false,
+        delivery: delivery(&request, rules),
+    };
     let Some(one) = ingest.submit(&events, options).await?.pop() else {
         return Err(no_events());
     };

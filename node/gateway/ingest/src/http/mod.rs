@@ -4,6 +4,7 @@ mod events;
 mod hints;
 mod parameters;
 mod queries;
+mod scope;
 mod status;
 
 use super::pipeline::{Ingest, Stage};
@@ -55,6 +56,8 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("too-many-events", "413: the request has too many events; split it"),
     ("details-expired", "422: the period cuts a minute whose events have expired; use whole minutes"),
     ("too-many-groups", "422: the answer would be too large; restrict the period, client or metric"),
+    ("no-tenant", "403: the caller may use its own tenant's events, and the rules give it no tenant"),
+    ("other-tenant", "403: the caller has named a tenant that is not its own"),
     ("event-rejected", "422: the event cannot be normalised; it is kept for audit"),
     ("no-ingestion", "503: this gateway has no event store (ingest.store)"),
     ("schema-unavailable", "503: a schema that events must match cannot be read; nothing was written"),

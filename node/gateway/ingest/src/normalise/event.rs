@@ -10,9 +10,12 @@
 //! the point. The [`EventId`] is the SHA-256 of these bytes; two events with the same id are the same event.
 //! If an event has its own id that distinguishes it, that becomes another member `"id"` after the
 //! client. An event with such an id and without a time has no `"timestamp"`.
+//!
+//! That is the id in the default tenant. [`EventId::within`] derives the id in any other tenant from it.
 
 use super::Amount;
 use super::time::format_time;
+use crate::tenant::Tenant;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use std::fmt;
@@ -33,6 +36,8 @@ pub struct Event {
 /// An event with everything that determines its identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Normalised {
+    /// The owner of the event.
+    pub tenant: Tenant,
     /// The event.
     pub event: Event,
     /// Distinguishes the event from otherwise equal ones: an id from its sender, or one that the gateway
@@ -54,9 +59,10 @@ impl Normalised {
         self
     }
 
-    /// SHA-256 of the canonical form.
+    /// SHA-256 of the canonical form, within the tenant.
     pub fn id(&self) -> EventId {
         EventId::of(self.event.canonical_with(self.own_id.as_deref(), !self.is_undated).as_bytes())
+            .within(&self.tenant)
     }
 }
 
@@ -103,6 +109,23 @@ impl EventId {
     /// SHA-256 of these bytes.
     pub fn of(bytes: &[u8]) -> Self {
         EventId(Sha256::digest(bytes).into())
+    }
+
+    /// The id in `tenant` of the event that has this id in the default tenant: the SHA-256 of the byte 255, the
+    /// tenant's name and this id. No UTF-8 text has that byte, so no text that a sender chooses has the same digest.
+    #[must_use]
+    pub fn within(self, tenant: &Tenant) -> Self {
+        if tenant.is_default() {
+            return self;
+        }
+        EventId(
+            Sha256::new()
+                .chain_update([255])
+                .chain_update(tenant.as_str())
+                .chain_update(self.0)
+                .finalize()
+                .into(),
+        )
     }
 
     /// Parses the 64 hexadecimal digits of the [`Display`](fmt::Display) form, in either case.

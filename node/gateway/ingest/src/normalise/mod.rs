@@ -15,6 +15,7 @@ mod fields;
 mod name;
 mod nested;
 mod own_id;
+mod owner;
 mod rules;
 mod rules_config;
 mod time;
@@ -22,6 +23,7 @@ mod version;
 
 pub use event::{Event, EventId, Normalised};
 pub(crate) use name::composed;
+pub use owner::Sender;
 pub use rules::Rules;
 pub use rules_config::RulesConfig;
 pub use strandline_gateway::input::Amount;
@@ -57,6 +59,8 @@ pub enum Reason {
     InvalidTime,
     /// The event's own id is not a valid name.
     InvalidId,
+    /// The event names a tenant that is invalid, or not that of its sender.
+    InvalidTenant,
 }
 
 impl Reason {
@@ -75,6 +79,7 @@ impl Reason {
             Reason::MissingTime => "missing_time",
             Reason::InvalidTime => "invalid_time",
             Reason::InvalidId => "invalid_id",
+            Reason::InvalidTenant => "invalid_tenant",
         }
     }
 }

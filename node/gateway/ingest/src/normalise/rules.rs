@@ -28,6 +28,8 @@ pub struct Rules {
     default_amount: Option<Amount>,
     /// The configured formats, and the variants that they imply.
     time_formats: Vec<String>,
+    /// The field that names the tenant of an event.
+    pub(super) tenant_field: Option<String>,
 }
 
 impl Rules {
@@ -87,7 +89,7 @@ impl Rules {
             time_formats.extend(time::compile_format(format).map_err(bad)?);
         }
         let id_names = IdNames::new(&names.id_fields);
-        Ok(Rules { version, config, names, id_names, default_amount, time_formats })
+        Ok(Rules { version, config, names, id_names, default_amount, time_formats, tenant_field: None })
     }
 
     /// The version of these rules.
@@ -111,7 +113,7 @@ impl Rules {
             &self.names.time_fields,
             &self.names.id_fields,
         ];
-        lists.into_iter().flatten().any(|known| is_alike(known, name))
+        lists.into_iter().flatten().chain(&self.tenant_field).any(|known| is_alike(known, name))
     }
 
     /// Whether a field with this name may be the amount.
@@ -212,7 +214,7 @@ impl Rules {
             None => event.default_amount().map_err(of_client)?,
         };
         let event = Event { client, metric, amount, time_ms: time_ms.unwrap_or(arrival_ms) };
-        Ok(Normalised { event, own_id, has_time, is_undated })
+        Ok(Normalised { tenant: Default::default(), event, own_id, has_time, is_undated })
     }
 }
 

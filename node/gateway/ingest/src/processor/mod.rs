@@ -255,9 +255,12 @@ impl Processor {
         let mut failed = batch.clone();
         if let Verdict::Processed(event) = &write.verdict {
             let letter = DeadLetter {
+                tenant: write.tenant.clone(),
                 id: write.id,
                 redrives: extra.map_or(0, |extra| extra.redrives),
-                value: extra.map(|extra| lasting_value(&extra.value, event)).unwrap_or_default(),
+                value: extra
+                    .map(|extra| lasting_value(&extra.value, &write.tenant, event))
+                    .unwrap_or_default(),
                 error: error.clone(),
                 attempts,
                 origin: origin(&batch.topic, batch.source, write.offset),

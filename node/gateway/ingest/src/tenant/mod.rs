@@ -10,6 +10,9 @@ use std::fmt;
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
+/// The name of a topic that need not exist. A right to it is a right to the events of the caller's own tenant.
+pub const OWN_EVENTS: &str = "ingest.tenant";
+
 /// Name of the tenant that owns all events that have no other.
 const DEFAULT: &str = "default";
 
