@@ -81,6 +81,7 @@ impl Documentation {
     fn json(&self) -> &Bytes {
         self.json.get_or_init(|| {
             let mut api = Api::openapi();
+            super::admin::document(&mut api);
             super::registry::document(&mut api);
             self.extensions.iter().for_each(|extension| api.merge(extension.openapi()));
             add_problem_responses(&mut api);

@@ -1,6 +1,7 @@
 //! The HTTP routes, and what they share.
 
 pub(crate) mod access;
+mod admin;
 pub mod admission;
 pub(crate) mod cloudevents;
 mod consume;
@@ -24,6 +25,8 @@ pub(crate) mod registry;
 mod topics;
 mod typed;
 mod values;
+
+pub use admin::AccessRule;
 
 use crate::app::AppState;
 use axum::Router;
@@ -62,6 +65,7 @@ pub fn routes(app: AppState) -> Router {
         .route("/", get(registry::root))
         .route("/assets/{file}", get(dashboard::asset))
         .merge(docs::routes(app.host.extensions.clone()))
+        .merge(admin::routes())
         .merge(registry::routes())
         .merge(extensions.fold(Router::new(), Router::merge))
         .merge(access::routes())

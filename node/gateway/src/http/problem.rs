@@ -300,6 +300,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ),
     ("method-not-allowed", "405: the path supports other methods"),
     ("topic-exists", "409: a topic of this name exists already"),
+    ("rejected", "409: the cluster refuses the change, such as a user that exists; `detail` says why"),
     ("group-not-empty", "409: the group has members; stop them first"),
     (
         "log-truncated",

@@ -43,7 +43,7 @@ pub(super) struct Quotas {
 }
 
 /// The traffic that counts for a quota: events, and not the administration around them.
-fn traffic(method: &Method, route: &str, host: &Host) -> Option<Traffic> {
+pub(super) fn traffic(method: &Method, route: &str, host: &Host) -> Option<Traffic> {
     match (method.as_str(), route) {
         ("POST", "/produce" | "/v1/topics/{topic}/records") => Some(Traffic::Produced),
         (

@@ -138,7 +138,7 @@ impl Access {
 /// Checks login and rights before a handler runs.
 pub(super) async fn checked(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
     if app.access.demands.is_open() {
-        return UNCHECKED.scope((), next.run(request)).await;
+        return unchecked(&app, request, next).await;
     }
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
     let rule = rules::find(request.method(), route.as_deref(), &app.host);
@@ -146,9 +146,7 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         return next.run(request).await;
     }
     let demands = match app.access.demands.get().await {
-        Some(demands) if demands == Demands::default() => {
-            return UNCHECKED.scope((), next.run(request)).await;
-        }
+        Some(demands) if demands == Demands::default() => return unchecked(&app, request, next).await,
         Some(demands) => demands,
         // The page itself has no data, and shows that the cluster does not answer.
         None if rule == Rule::Page => return next.run(request).await,
@@ -156,6 +154,11 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
     };
     if app.access.sessions.find(request.headers()).is_some()
         && let Err(problem) = origin::check(request.method(), request.headers())
+    {
+        return refused(problem, request.uri().path(), request.headers());
+    }
+    if !demands.login
+        && let Err(problem) = check_origin_without_login(&app, &request)
     {
         return refused(problem, request.uri().path(), request.headers());
     }
@@ -188,6 +191,20 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         Err(problem) => return refused(problem, path, headers),
     }
     CALLER.scope(caller, next.run(request)).await
+}
+
+/// Serves a request in a cluster without logins and access rules.
+async fn unchecked(app: &App, request: Request, next: Next) -> Response {
+    if let Err(problem) = check_origin_without_login(app, &request) {
+        return refused(problem, request.uri().path(), request.headers());
+    }
+    UNCHECKED.scope((), next.run(request)).await
+}
+
+fn check_origin_without_login(app: &App, request: &Request) -> Result<(), Problem> {
+    let Some(route) = request.extensions().get::<MatchedPath>() else { return Ok(()) };
+    let is_for_applications = || rules::is_for_applications(request.method(), route.as_str(), &app.host);
+    origin::check_without_login(request.method(), request.headers(), is_for_applications)
 }
 
 fn unknown_demands() -> Problem {
@@ -453,6 +470,31 @@ pub(crate) async fn require_on_cluster_or(
         false => AccessQuestion { operation, resource, name: name.to_owned() },
     };
     caller.check(vec![question]).await.map(|_| ())
+}
+
+/// Checks that the caller may change users and access rules. The audit log gets a line for each of the `changes`.
+pub(super) async fn alter_cluster(changes: impl IntoIterator<Item = String>) -> Result<(), Problem> {
+    let Ok(caller) = CALLER.try_with(Clone::clone) else { return Ok(()) };
+    let ask = |name| AccessQuestion { name, ..on_cluster(AclOperation::Alter) };
+    let questions = changes.into_iter().map(ask).collect();
+    caller.check(questions).await.map(drop)
+}
+
+/// Keeps the questions to which the caller has the right. Nothing is audited.
+pub(super) async fn allowed(questions: Vec<AccessQuestion>) -> Result<Vec<AccessQuestion>, Problem> {
+    let Ok(caller) = CALLER.try_with(Clone::clone) else { return Ok(questions) };
+    let (_, allowed) = caller.ask(&questions, true).await?;
+    Ok(questions.into_iter().zip(allowed).filter_map(|(question, is)| is.then_some(question)).collect())
+}
+
+/// Whether the caller has this right on the cluster. Nothing is audited.
+pub(super) async fn sees_cluster(operation: AclOperation) -> Result<bool, Problem> {
+    Ok(!allowed(vec![on_cluster(operation)]).await?.is_empty())
+}
+
+/// The cluster's demands when the request began.
+pub(super) fn demands() -> Demands {
+    CALLER.try_with(|caller| caller.demands).unwrap_or_default()
 }
 
 /// Keeps the things whose names the caller may see.

@@ -1,22 +1,70 @@
 //! Writes that a browser sends with the cookie of a session, without its user's intention, because a page of
 //! somebody else asks it to. `SameSite` does not stop pages at another port of the same host, nor those of another
-//! host in the same domain.
+//! host in the same domain. Where callers need no login, such a page needs no cookie either.
 
 use crate::http::problem::Problem;
-use axum::http::header::{AUTHORIZATION, ORIGIN};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, ORIGIN};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+
+const PROXY: &str = "a proxy in front of the gateway must pass on the browser's Host with its port, as Host or X-Forwarded-Host";
 
 /// Refuses a write that only the cookie authorises, unless it comes from a page of this gateway.
 pub(super) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
-    let reads = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
     // A page of another origin cannot set this header without this gateway's consent.
-    if reads || headers.contains_key(AUTHORIZATION) || is_own_page(headers) {
+    if reads(method) || headers.contains_key(AUTHORIZATION) || is_own_page(headers) {
         return Ok(());
     }
     let detail = "the session of a browser may write only from the pages of this gateway";
-    let hint = "a program sends its login in the header Authorization; a proxy in front of the gateway must pass on \
-                the browser's Host with its port, as Host or X-Forwarded-Host";
+    let hint = format!("a program sends its login in the header Authorization; {PROXY}");
     Err(Problem::new(StatusCode::FORBIDDEN, "cross-site", detail).hint(hint))
+}
+
+/// Refuses a write of a foreign page in a cluster whose callers need no login. Other pages of the same site, and those
+/// that a proxy admits with CORS, may use the routes for applications.
+pub(super) fn check_without_login(
+    method: &Method,
+    headers: &HeaderMap,
+    is_for_applications: impl FnOnce() -> bool,
+) -> Result<(), Problem> {
+    if reads(method) || is_own_page(headers) {
+        return Ok(());
+    }
+    let allowed = match is_for_applications() {
+        true => needs_preflight(method, headers) || is_same_site(headers),
+        // The header alone proves nothing: browsers repeat a password that a proxy has asked for.
+        false => needs_preflight(method, headers) && headers.contains_key(AUTHORIZATION),
+    };
+    if allowed {
+        return Ok(());
+    }
+    let detail = "a browser may make this change only from the pages of this gateway";
+    Err(Problem::new(StatusCode::FORBIDDEN, "cross-site", detail).hint(PROXY))
+}
+
+fn reads(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+}
+
+/// Whether a browser sends this request to another origin only after a CORS preflight, which the gateway never grants.
+/// The Fetch standard exempts a POST with the media type of a form, or with none.
+fn needs_preflight(method: &Method, headers: &HeaderMap) -> bool {
+    let text = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    // Browsers differ about a list of types, so each item counts.
+    let mut kinds = text.split(',').map(|item| item.split(';').next().unwrap_or_default().trim());
+    let of_forms = ["", "text/plain", "application/x-www-form-urlencoded", "multipart/form-data"];
+    *method != Method::POST || !kinds.any(|kind| of_forms.iter().any(|form| form.eq_ignore_ascii_case(kind)))
+}
+
+/// Without the browser's word, only another port of the same host is known to be of the same site.
+fn is_same_site(headers: &HeaderMap) -> bool {
+    if let Some(site) = headers.get("sec-fetch-site") {
+        return site == "same-site";
+    }
+    let host_in = |name| {
+        let uri: Uri = headers.get(name)?.to_str().ok()?.parse().ok()?;
+        uri.host().map(str::to_ascii_lowercase)
+    };
+    host_in(ORIGIN).is_some_and(|origin| Some(origin) == host_in(HOST))
 }
 
 fn is_own_page(headers: &HeaderMap) -> bool {
@@ -41,17 +89,41 @@ fn is_own_page(headers: &HeaderMap) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::http::header::HOST;
+
+    fn headers(all: &[(&'static str, &'static str)]) -> HeaderMap {
+        let all = all.iter().chain(&[("host", "node-1:8080")]);
+        all.map(|(name, value)| (axum::http::HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .collect()
+    }
+
+    #[test]
+    fn without_logins_a_foreign_page_changes_nothing() {
+        // Whether an application's route and an administrator's are allowed.
+        let allows = |method: Method, all: &[(&'static str, &'static str)]| {
+            [true, false].map(|is| check_without_login(&method, &headers(all), || is).is_ok())
+        };
+        let (foreign, json) = (("origin", "http://wiki.example"), ("content-type", "application/json"));
+        let login = ("authorization", "Basic YTpi");
+        assert_eq!(allows(Method::POST, &[]), [true; 2], "curl");
+        assert_eq!(allows(Method::POST, &[("origin", "http://node-1:8080")]), [true; 2]);
+        assert_eq!(allows(Method::GET, &[foreign]), [true; 2]);
+        assert_eq!(allows(Method::POST, &[foreign]), [false; 2]);
+        assert_eq!(allows(Method::POST, &[("origin", "null")]), [false; 2]);
+        for kind in ["TEXT/plain ; a=application/json", "multipart/form-data", "application/json, text/plain"]
+        {
+            assert_eq!(allows(Method::POST, &[foreign, login, ("content-type", kind)]), [false; 2], "{kind}");
+        }
+        assert_eq!(allows(Method::POST, &[("origin", "http://node-1:3000")]), [true, false]);
+        assert_eq!(allows(Method::POST, &[foreign, ("sec-fetch-site", "same-site")]), [true, false]);
+        assert_eq!(allows(Method::POST, &[foreign, json]), [true, false], "a proxy has allowed it");
+        assert_eq!(allows(Method::DELETE, &[foreign]), [true, false]);
+        assert_eq!(allows(Method::POST, &[foreign, json, login]), [true; 2]);
+    }
 
     #[test]
     fn a_session_writes_only_from_the_pages_of_its_gateway() {
-        let allows = |method: Method, headers: &[(&'static str, &'static str)]| {
-            let headers = headers.iter().map(|(name, value)| {
-                (name.parse::<axum::http::HeaderName>().unwrap(), HeaderValue::from_static(value))
-            });
-            let host = (HOST, HeaderValue::from_static("node-1:8080"));
-            check(&method, &headers.chain([host]).collect()).is_ok()
-        };
+        let allows =
+            |method: Method, all: &[(&'static str, &'static str)]| check(&method, &headers(all)).is_ok();
         let post = |headers: &[(&'static str, &'static str)]| allows(Method::POST, headers);
         assert!(post(&[]), "curl sends neither header");
         assert!(post(&[("sec-fetch-site", "same-origin"), ("origin", "https://node-1:8080")]));

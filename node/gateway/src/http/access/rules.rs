@@ -3,10 +3,12 @@
 
 use crate::app::Host;
 use crate::extension::Right;
-use crate::http::registry;
+use crate::http::{quota, registry};
 use axum::extract::RawPathParams;
 use axum::http::{Method, Uri};
-use strandline_client::AclOperation::{self, Alter, Delete, Describe, Read, Write};
+use strandline_client::AclOperation::{
+    self, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
+};
 use strandline_client::{AccessQuestion, AclResource};
 
 /// Right that a route demands of its caller.
@@ -58,11 +60,16 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("POST",   "/v1/topics/{topic}/records",                     Rule::Topics(Write)),
     ("GET",    "/v1/topics/{topic}/records",                     Rule::Topics(Read)),
     ("GET",    "/v1/topics/{topic}/offsets",                     Rule::Topics(Describe)),
+    ("GET",    "/v1/topics/{topic}/usage",                       Rule::Topics(Describe)),
+    ("GET",    "/v1/topics/{topic}/configs",                     Rule::Topics(DescribeConfigs)),
+    ("POST",   "/v1/topics/{topic}/configs",                     Rule::Topics(AlterConfigs)),
+    ("POST",   "/v1/topics/{topic}/partitions",                  Rule::Topics(Alter)),
     ("GET",    "/v1/groups",                                     Rule::LoggedIn),
     ("GET",    "/v1/groups/{group}",                             Rule::Group(Describe, Describe)),
     ("DELETE", "/v1/groups/{group}",                             Rule::Group(Delete, Describe)),
     ("GET",    "/v1/groups/{group}/offsets",                     Rule::Group(Describe, Describe)),
     ("PUT",    "/v1/groups/{group}/offsets",                     Rule::Group(Read, Read)),
+    ("POST",   "/v1/groups/{group}/reset",                       Rule::Group(Read, Read)),
     ("GET",    "/v1/groups/{group}/lag",                         Rule::Group(Describe, Describe)),
     ("POST",   "/v1/groups/{group}/consumers",                   Rule::Group(Read, Read)),
     ("DELETE", "/v1/groups/{group}/consumers/{consumer}",        Rule::Group(Read, Read)),
@@ -74,6 +81,14 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("GET",    "/v1/cluster/groups",                             Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/figures",                            Rule::Cluster(Describe)),
     ("GET",    "/v1/live",                                       Rule::Cluster(Describe)),
+    ("GET",    "/v1/me",                                         Rule::LoggedIn),
+    ("GET",    "/v1/users",                                      Rule::Cluster(Describe)),
+    ("POST",   "/v1/users",                                      Rule::Cluster(Alter)),
+    ("DELETE", "/v1/users/{user}",                               Rule::Cluster(Alter)),
+    ("PUT",    "/v1/users/{user}/password",                      Rule::Cluster(Alter)),
+    ("GET",    "/v1/acls",                                       Rule::Cluster(Describe)),
+    ("POST",   "/v1/acls",                                       Rule::Cluster(Alter)),
+    ("POST",   "/v1/acls/remove",                                Rule::Cluster(Alter)),
 ];
 
 /// Returns the rule of a route. One that neither the table nor an extension has is only for administrators.
@@ -92,6 +107,13 @@ pub(super) fn find(method: &Method, route: Option<&str>, host: &Host) -> Rule {
             None => Rule::Cluster(Alter),
         },
     }
+}
+
+/// Whether a route is one that applications use for their records and schemas, and not for administration.
+pub(super) fn is_for_applications(method: &Method, route: &str, host: &Host) -> bool {
+    quota::traffic(method, route, host).is_some()
+        || route.starts_with("/v1/groups/{group}/consumers")
+        || registry::has_route(route)
 }
 
 /// The questions that are known before the handler runs.

@@ -359,7 +359,7 @@ fn show(mut rules: Rules, out: Output) -> Result<(), Failure> {
             let user = rule.principal.strip_prefix("User:").unwrap_or(&rule.principal);
             [
                 user.to_owned(),
-                rule.permission.to_owned(),
+                rule.permission.clone(),
                 rule.operation.clone(),
                 rule.resource.clone(),
                 rule.pattern(),

@@ -1,8 +1,8 @@
 //! Rules and filters of both kinds: the SDK has separate types and calls for subjects of the schema registry.
 
 use crate::exit::Failure;
-use serde::Serialize;
-use strandline_client::{AclFilter, AclResource, AclRule, Admin, Error, SubjectRule, SubjectRuleFilter};
+use strandline_client::{AclFilter, AclRule, Admin, Error, SubjectRule, SubjectRuleFilter};
+pub use strandline_gateway::http::AccessRule as Row;
 
 #[derive(Debug, Default)]
 pub struct Rules {
@@ -16,28 +16,6 @@ pub struct Filters {
     pub subjects: Vec<SubjectRuleFilter>,
 }
 
-/// A rule of either kind, as it is shown.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Row {
-    pub principal: String,
-    pub host: String,
-    pub permission: &'static str,
-    pub operation: String,
-    pub resource: String,
-    pub name: String,
-    pub prefixed: bool,
-}
-
-impl Row {
-    /// Returns the name as the user writes it, or `-` for the cluster.
-    pub fn pattern(&self) -> String {
-        match self.resource == AclResource::Cluster.to_string() {
-            true => "-".to_owned(),
-            false => format!("{}{}", self.name, if self.prefixed { "*" } else { "" }),
-        }
-    }
-}
-
 impl Rules {
     pub fn is_empty(&self) -> bool {
         self.general.is_empty() && self.subjects.is_empty()
@@ -45,18 +23,8 @@ impl Rules {
 
     /// Returns the rules in their order, those for subjects last.
     pub fn rows(self) -> Vec<Row> {
-        let permission = |allow| if allow { "allow" } else { "deny" };
-        let general = self.general.into_iter().map(|rule| {
-            let AclRule { resource, name, prefixed, principal, host, operation, allow } = rule;
-            let (operation, resource) = (operation.to_string(), resource.to_string());
-            Row { principal, host, permission: permission(allow), operation, resource, name, prefixed }
-        });
-        let subjects = self.subjects.into_iter().map(|rule| {
-            let SubjectRule { name, prefixed, principal, host, operation, allow, .. } = rule;
-            let (operation, resource) = (operation.to_string(), "subject".to_owned());
-            Row { principal, host, permission: permission(allow), operation, resource, name, prefixed }
-        });
-        general.chain(subjects).collect()
+        let general = self.general.into_iter().map(Row::from);
+        general.chain(self.subjects.into_iter().map(Row::from)).collect()
     }
 
     /// Returns filters that select exactly these rules.
