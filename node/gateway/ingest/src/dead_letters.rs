@@ -9,7 +9,10 @@
 //! letters, the topic is read a second time if open letters were left out and there is room for them
 //! afterwards.
 
+use super::normalise::EventId;
 use super::record::{DEAD_LETTERS, DeadLetter};
+use super::tenant::Tenant;
+use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
@@ -20,6 +23,9 @@ use tokio::time::Instant;
 
 /// Maximum number of letters in memory. Open letters take precedence over redriven ones.
 pub const MAX_LETTERS: usize = 10_000;
+
+/// Maximum size of the events in memory. One event may exceed it.
+const MAX_BYTES: usize = 64 << 20;
 
 /// Maximum number of marks in memory. Beyond that, some redriven letters may be shown as open.
 const MAX_MARKS: usize = 1_000_000;
@@ -40,13 +46,25 @@ pub struct FoundLetter {
     pub redriven: bool,
 }
 
-/// The dead letters of the topic.
+/// The letters to read. By default, all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// Only those of this tenant.
+    pub tenant: Option<Tenant>,
+    /// Only those of this event.
+    pub event: Option<EventId>,
+}
+
+/// The selected dead letters of the topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Letters {
     /// Letters by key, at most [`MAX_LETTERS`].
     pub found: BTreeMap<String, FoundLetter>,
     /// Whether there are more open letters.
     pub more: bool,
+    selection: Selection,
+    /// Size of the values in `found`.
+    bytes: usize,
     /// Digests of the keys of redriven letters.
     done: BTreeSet<u64>,
     /// Keys of the redriven letters in `found`.
@@ -63,6 +81,9 @@ fn digest(key: &str) -> u64 {
 impl Letters {
     fn add(&mut self, record: &ConsumerRecord) {
         let Some(key) = record.key.as_deref().and_then(|key| std::str::from_utf8(key).ok()) else { return };
+        if self.selection.event.is_some_and(|event| key.get(..64).and_then(EventId::parse) != Some(event)) {
+            return;
+        }
         match DeadLetter::read(record) {
             None if record.value.is_none() => {
                 // The mark may precede records of other gateways, and applies to them as well.
@@ -77,22 +98,26 @@ impl Letters {
             None => {
                 tracing::warn!(partition = %record.topic_partition(), record.offset, "skipping a record that is not a dead letter")
             }
+            Some(letter) if self.selection.tenant.as_ref().is_some_and(|tenant| *tenant != letter.tenant) => {
+            }
             Some(letter) => self.add_letter(key, letter, record.timestamp_ms),
         }
     }
 
-    fn add_letter(&mut self, key: &str, letter: DeadLetter, failed_ms: i64) {
+    fn add_letter(&mut self, key: &str, mut letter: DeadLetter, failed_ms: i64) {
         if let Some(found) = self.found.get_mut(key) {
             found.records += 1;
             return;
         }
         let redriven = self.done.contains(&digest(key));
-        if self.found.len() >= MAX_LETTERS {
+        while self.found.len() >= MAX_LETTERS || self.bytes >= MAX_BYTES {
             if redriven {
                 return;
             }
             match self.redriven.pop_first() {
-                Some(other) => drop(self.found.remove(&other)),
+                Some(other) => {
+                    self.bytes -= self.found.remove(&other).map_or(0, |found| found.letter.value.len())
+                }
                 None => {
                     self.more = true;
                     return;
@@ -102,6 +127,9 @@ impl Letters {
         if redriven {
             self.redriven.insert(key.to_owned());
         }
+        // The value shares its memory with the records that were fetched with it.
+        letter.value = Bytes::copy_from_slice(&letter.value);
+        self.bytes += letter.value.len();
         self.found.insert(key.to_owned(), FoundLetter { letter, failed_ms, records: 1, redriven });
     }
 
@@ -112,7 +140,7 @@ impl Letters {
 
     /// Initial state for reading the topic again.
     fn for_second_pass(self) -> Letters {
-        Letters { done: self.done, ..Letters::default() }
+        Letters { selection: self.selection, done: self.done, ..Letters::default() }
     }
 }
 
@@ -120,9 +148,13 @@ impl Letters {
 ///
 /// # Errors
 /// If the cluster cannot be reached. A topic that does not exist has no letters.
-pub async fn read_letters(client: &Client, patience: Duration) -> Result<Letters, Error> {
+pub async fn read_letters(
+    client: &Client,
+    selection: Selection,
+    patience: Duration,
+) -> Result<Letters, Error> {
     let deadline = Instant::now() + patience;
-    let mut letters = Letters::default();
+    let mut letters = Letters { selection, ..Letters::default() };
     let admin = client.admin();
     let topic = match admin.describe_topic(DEAD_LETTERS).await {
         Ok(topic) => topic,
@@ -190,10 +222,8 @@ pub async fn redrive(client: &Client, letters: &[&DeadLetter]) -> Result<(), Err
 
 #[cfg(test)]
 mod tests {
-    use super::super::normalise::EventId;
-    use super::super::record::{ATTEMPTS, ERROR, ORIGIN};
+    use super::super::record::{ATTEMPTS, ERROR, ORIGIN, TENANT};
     use super::*;
-    use bytes::Bytes;
     use strandline_client::Header;
 
     fn record(offset: i64, key: &str, value: Option<&'static str>) -> ConsumerRecord {
@@ -235,6 +265,19 @@ mod tests {
         assert_eq!(shown(&again), (1, false, 104, 1));
         let letter = &letters.found[&again].letter;
         assert_eq!((letter.key(), letter.attempts, letter.origin.as_str()), (again, 5, "ingest.events-1@7"));
+    }
+
+    #[test]
+    fn the_letters_of_other_tenants_take_no_room() {
+        let selection = Selection { tenant: Some("acme".parse().unwrap()), event: None };
+        let mut letters = Letters { selection, ..Letters::default() };
+        for number in 0..=MAX_LETTERS {
+            letters.add(&record(0, &EventId::of(&number.to_le_bytes()).to_string(), Some("v")));
+        }
+        let mut own = record(0, &EventId::of(b"own").to_string(), Some("v"));
+        own.headers.push(Header::new(TENANT, Some(Bytes::from("acme"))));
+        letters.add(&own);
+        assert_eq!((letters.found.len(), letters.more), (1, false));
     }
 
     #[test]

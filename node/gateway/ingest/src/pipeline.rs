@@ -18,6 +18,7 @@ use super::progress::Progress;
 use super::reader::Reader;
 use super::record::{DeadLetter, EVENTS, REJECTED};
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
+use super::tenant::Quotas;
 use super::topics::{NoTopics, TOPICS, TopicManager, Topics};
 use async_trait::async_trait;
 use futures::FutureExt;
@@ -28,7 +29,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use strandline_client::backoff::Backoff;
 use strandline_client::{AutoOffsetReset, Client, Consumer, Error, ErrorCode, Producer, TopicPartition};
@@ -66,8 +66,7 @@ pub(super) struct Ingest {
     pub(super) health: Arc<Health>,
     /// Time from the arrival of events until they are durable in the log.
     pub(super) enqueued: Latency,
-    /// Number of events that were not written because the log already had a record of them.
-    pub(super) resent: AtomicU64,
+    pub(super) quotas: Quotas,
     location: StoreLocation,
     stage: Mutex<Stage>,
     producer: Mutex<Option<Producer>>,
@@ -111,7 +110,7 @@ impl Ingest {
             progress: Progress::default(),
             health: Arc::default(),
             enqueued: Latency::default(),
-            resent: AtomicU64::new(0),
+            quotas: Quotas::default(),
             location,
             stage: Mutex::new(Stage::Starting),
             producer: Mutex::new(None),

@@ -290,6 +290,12 @@ impl DeadLetter {
         }
     }
 
+    /// The event as it was sent.
+    pub fn original(&self) -> String {
+        let value = String::from_utf8_lossy(&self.value);
+        own(&value).map_or(&*value, |(.., original)| original).to_owned()
+    }
+
     /// The record for the dead-letter topic.
     pub(super) fn record(&self, version: RulesVersion) -> Record {
         with_tenant(Record::to(DEAD_LETTERS), &self.tenant)

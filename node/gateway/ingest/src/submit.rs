@@ -16,12 +16,11 @@ use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
 use super::schemas::{Found, Rejected, Unchecked, rejected_text};
 use super::store::{EventLookup, Source, Status, StoredEvent};
-use super::tenant::Tenant;
+use super::tenant::{Refusal, Tenant};
 use super::topics::NoTopics;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use strandline_client::{Delivery, DeliveryHandle, Error, Record};
 use tokio::time::Instant;
 
@@ -54,6 +53,8 @@ pub(super) enum NotSubmitted {
     Cluster(#[from] Error),
     #[error(transparent)]
     Unchecked(#[from] Unchecked),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }
 
 /// A normalised event and the result of writing it.
@@ -81,7 +82,7 @@ impl Ingest {
     /// Writes events.
     ///
     /// # Errors
-    /// If the topics or the schemas are not available. Nothing was written.
+    /// If the topics or the schemas are not available, or a tenant is at its limit. Nothing was written.
     pub(super) async fn submit(
         &self,
         events: &[&RawValue],
@@ -116,6 +117,9 @@ impl Ingest {
             })
             .unzip();
         self.check_schemas(&rules.in_force.schema_checks, events, &mut found).await?;
+        let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
+        let admitted_ms = self.client.now_ms();
+        self.quotas.admit(&rules.in_force.document.tenants, &tenants, store.as_deref(), admitted_ms).await?;
         let record = |at: usize| match &found[at] {
             (_, Ok(found)) => {
                 let record = record::accepted(found, events[at], rules.version());
@@ -146,10 +150,17 @@ impl Ingest {
             .zip(&tenants)
             .map(|(((id, found), written), tenant)| Sent { tenant: tenant.clone(), id, found, written })
             .collect();
-        let resent = written
-            .iter()
-            .filter(|sent| sent.written.as_ref().is_ok_and(|written| written.key_deduplicated()));
-        self.resent.fetch_add(resent.count() as u64, Ordering::Relaxed);
+        for sent in &written {
+            match &sent.written {
+                Ok(delivery) if delivery.key_deduplicated() => {
+                    self.quotas.refund(&sent.tenant, admitted_ms, true)
+                }
+                Err(error) if !error.may_have_happened() => {
+                    self.quotas.refund(&sent.tenant, admitted_ms, false)
+                }
+                _ => {}
+            }
+        }
         if written.iter().all(|sent| sent.written.is_ok()) {
             self.enqueued.record(arrived.elapsed());
         }

@@ -243,10 +243,11 @@ pub(crate) async fn once(
     })
 }
 
-/// Answers a request with `handle`, once per `Idempotency-Key` if it has one. Each path has its own keys. A retry
-/// must have the same query, body and CloudEvent identity.
+/// Answers a request with `handle`, once per `Idempotency-Key` if it has one. Each path has its own keys, and
+/// so has each `owner`, such as a tenant. A retry must have the same query, body and CloudEvent identity.
 pub async fn once_per_key<T: Serialize, F>(
     app: &App,
+    owner: &str,
     uri: Uri,
     request: WriteRequest,
     handle: impl FnOnce(Uri, WriteRequest) -> F,
@@ -257,7 +258,9 @@ where
     let key = match key_of(&request.headers) {
         Err(problem) => return problem.into_response(),
         Ok(None) => return handle(uri, request).await.into_response(),
-        Ok(Some(key)) => Key { caller: access::principal(), scope: uri.path().into(), key },
+        Ok(Some(key)) => {
+            Key { caller: access::principal(), scope: format!("{} {owner}", uri.path()).into(), key }
+        }
     };
     let of_event =
         ["ce-source", "ce-id"].map(|name| request.headers.get(name).map_or(&b""[..], HeaderValue::as_bytes));

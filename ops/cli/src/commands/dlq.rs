@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use strandline_client::Client;
-use strandline_ingest::dead_letters::{FoundLetter, Letters, MAX_LETTERS, read_letters, redrive};
+use strandline_ingest::dead_letters::{FoundLetter, Letters, MAX_LETTERS, Selection, read_letters, redrive};
 use strandline_ingest::record::DeadLetter;
+use strandline_ingest::tenant::Tenant;
 
 /// List, show and redrive dead letters of the ingest pipeline
 #[derive(Debug, clap::Subcommand)]
@@ -24,12 +25,16 @@ Examples:
         /// Include events that have been redriven
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        of: Owner,
     },
     /// Show one dead letter with its event
     #[command(after_help = "Example:\n    strandline dlq show 16c655b6e2e3")]
     Show {
         /// Key of the dead letter, or the beginning of it
         key: String,
+        #[command(flatten)]
+        of: Owner,
     },
     /// Send failed events through the pipeline again
     #[command(after_help = "\
@@ -46,24 +51,36 @@ all letters takes longer than --timeout, --all fails after it has redriven those
         /// Redrive every event that has not been redriven
         #[arg(long, conflicts_with = "keys")]
         all: bool,
+        #[command(flatten)]
+        of: Owner,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Owner {
+    /// Only the dead letters of this tenant
+    #[arg(long, value_name = "NAME", value_parser = Tenant::parse)]
+    tenant: Option<Tenant>,
 }
 
 pub async fn run(command: DlqCommand, global: &Global, out: Output) -> Result<(), Failure> {
     let client = connect(global).await?;
+    let (DlqCommand::List { of, .. } | DlqCommand::Show { of, .. } | DlqCommand::Redrive { of, .. }) =
+        &command;
+    let selection = Selection { tenant: of.tenant.clone(), event: None };
     if let DlqCommand::Redrive { all: true, .. } = command {
-        return redrive_all(&client, global.timeout, out).await;
+        return redrive_all(&client, &selection, global.timeout, out).await;
     }
-    let letters = read_letters(&client, global.timeout).await?;
+    let letters = read_letters(&client, selection, global.timeout).await?;
     if letters.more {
         out.remark(&format!(
-            "the list is incomplete: reading stops after {MAX_LETTERS} dead letters or {:?}",
+            "the list is incomplete: reading stops after {MAX_LETTERS} dead letters, 64 MiB or {:?}",
             global.timeout
         ));
     }
     match command {
-        DlqCommand::List { all } => list(&letters, all, out),
-        DlqCommand::Show { key } => show(find(&letters, &key)?, out),
+        DlqCommand::List { all, .. } => list(&letters, all, out),
+        DlqCommand::Show { key, .. } => show(find(&letters, &key)?, out),
         DlqCommand::Redrive { keys, .. } => {
             let chosen = keys.iter().map(|key| find(&letters, key).map(|found| &found.letter));
             let chosen: Vec<&DeadLetter> = chosen.collect::<Result<_, _>>()?;
@@ -74,10 +91,15 @@ pub async fn run(command: DlqCommand, global: &Global, out: Output) -> Result<()
 }
 
 /// Redrives in rounds, because one read returns a limited number of letters.
-async fn redrive_all(client: &Client, patience: Duration, out: Output) -> Result<(), Failure> {
+async fn redrive_all(
+    client: &Client,
+    selection: &Selection,
+    patience: Duration,
+    out: Output,
+) -> Result<(), Failure> {
     let (mut keys, mut events) = (Vec::new(), BTreeSet::new());
     loop {
-        let letters = read_letters(client, patience).await?;
+        let letters = read_letters(client, selection.clone(), patience).await?;
         // An event that fails again has a new letter. Redriving that one, too, might never end.
         let is_left = |found: &&FoundLetter| !found.redriven && !events.contains(&found.letter.id);
         let chosen: Vec<_> = letters.found.values().filter(is_left).map(|found| &found.letter).collect();
@@ -109,6 +131,7 @@ fn document(found: &FoundLetter) -> Value {
     json!({
         "key": letter.key(),
         "id": letter.id,
+        "tenant": letter.tenant,
         "redrives": letter.redrives,
         "redriven": found.redriven,
         "failed_ms": found.failed_ms,
@@ -141,19 +164,31 @@ fn list(letters: &Letters, all: bool, out: Output) -> Result<(), Failure> {
                 if found.redriven { "redriven".to_owned() } else { letter.error.clone() },
             ]
         });
-        table(["key", "failed", "attempts", "origin", "error"], rows)
+        if chosen.iter().all(|found| found.letter.tenant.is_default()) {
+            return table(["key", "failed", "attempts", "origin", "error"], rows);
+        }
+        let rows = rows.zip(&chosen).map(|([key, failed, attempts, origin, error], found)| {
+            [key, found.letter.tenant.to_string(), failed, attempts, origin, error]
+        });
+        table(["key", "tenant", "failed", "attempts", "origin", "error"], rows)
     })
 }
 
 fn show(found: &FoundLetter, out: Output) -> Result<(), Failure> {
     let letter = &found.letter;
     let text = String::from_utf8_lossy(&letter.value);
-    let event: Value = serde_json::from_str(&text).unwrap_or_else(|_| Value::String(text.into_owned()));
+    let event = match serde_json::from_str(&text) {
+        // The record of a tenant is an array of its name and the event.
+        Ok(Value::Array(mut parts)) if parts.len() == 2 => parts.swap_remove(1),
+        Ok(event) => event,
+        Err(_) => Value::String(text.into_owned()),
+    };
     let mut whole = document(found);
     whole["event"] = event.clone();
     out.show(&whole, || {
         facts([
             ("key", letter.key()),
+            ("tenant", letter.tenant.to_string()),
             ("failed", time_of_ms(found.failed_ms)),
             ("attempts", letter.attempts.to_string()),
             ("origin", letter.origin.clone()),

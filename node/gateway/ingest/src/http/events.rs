@@ -1,8 +1,9 @@
 //! `POST /api/events` and `POST /register_event`.
 
 use super::parameters::Parameters;
+use super::scope::{Scope, scope};
 use super::{Mounted, hints, pipeline};
-use crate::normalise::{Rules, RulesVersion, format_time};
+use crate::normalise::{Rules, RulesVersion, Sender, format_time};
 use crate::otlp;
 use crate::pipeline::Ingest;
 use crate::store::{Status, StoredEvent};
@@ -10,14 +11,14 @@ use crate::submit::{Options, Outcome, Submitted};
 use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
-use strandline_client::Error;
+use strandline_client::{AclOperation, Error};
 use strandline_gateway::AppState;
 use strandline_gateway::extension::{is_readable, once_per_key};
 use strandline_gateway::http::extract::WriteRequest;
@@ -31,6 +32,9 @@ use utoipa::ToSchema;
 #[serde(rename_all = "camelCase")]
 pub(super) struct EventDocument {
     id: String,
+    /// Absent for the tenant `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<String>,
     /// `processed`, `rejected` or `failed`.
     #[schema(value_type = String)]
     status: &'static str,
@@ -49,22 +53,27 @@ pub(super) struct EventDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     original: Option<Box<RawValue>>,
-    topic: String,
-    partition: i32,
-    offset: i64,
+    /// Topic of the event's first record. Only operators get the position.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offset: Option<i64>,
 }
 
-impl From<StoredEvent> for EventDocument {
-    fn from(event: StoredEvent) -> Self {
-        let original = event.original.map(|text| {
-            let json =
-                RawValue::from_string(text.clone()).ok().filter(|json| is_readable(json.get().as_bytes()));
-            json.unwrap_or_else(|| {
-                serde_json::value::to_raw_value(&text).expect("text is JSON when it is quoted")
-            })
-        });
+/// The text as JSON, or as a string if common parsers would reject the JSON.
+pub(super) fn json_or_text(text: String) -> Box<RawValue> {
+    let json = RawValue::from_string(text.clone()).ok().filter(|json| is_readable(json.get().as_bytes()));
+    json.unwrap_or_else(|| serde_json::value::to_raw_value(&text).expect("text is JSON when it is quoted"))
+}
+
+impl EventDocument {
+    /// The event as a caller in `scope` may see it.
+    pub(super) fn new(event: StoredEvent, scope: &Scope) -> Self {
         EventDocument {
             id: event.id.to_string(),
+            tenant: (!event.tenant.is_default()).then(|| event.tenant.to_string()),
             status: event.status.name(),
             client_id: event.client,
             metric: event.metric,
@@ -73,10 +82,10 @@ impl From<StoredEvent> for EventDocument {
             received_at: format_time(event.received_ms),
             reason: event.reason,
             attempts: event.attempts,
-            original,
-            topic: event.topic,
-            partition: event.partition,
-            offset: event.offset,
+            original: event.original.map(json_or_text),
+            topic: scope.is_operator.then_some(event.topic),
+            partition: scope.is_operator.then_some(event.partition),
+            offset: scope.is_operator.then_some(event.offset),
         }
     }
 }
@@ -124,7 +133,7 @@ fn is_zero(count: &usize) -> bool {
     *count == 0
 }
 
-fn document(index: usize, submitted: Submitted) -> ResultDocument {
+fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument {
     let Submitted { id, rejection, outcome } = submitted;
     let of = |status| ResultDocument {
         index,
@@ -139,7 +148,7 @@ fn document(index: usize, submitted: Submitted) -> ResultDocument {
         Outcome::Settled { event, duplicate } => {
             let settled = of(event.status.name());
             let (is_duplicate, reason) = (Some(duplicate), event.reason.clone());
-            ResultDocument { is_duplicate, reason, event: Some((*event).into()), ..settled }
+            ResultDocument { is_duplicate, reason, event: Some(EventDocument::new(*event, scope)), ..settled }
         }
         // A rejection is final even before the store has the event, and so is a duplicate that the broker
         // recognised.
@@ -165,6 +174,7 @@ fn document(index: usize, submitted: Submitted) -> ResultDocument {
     path = "/api/events",
     tag = "ingest",
     params(
+        ("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own, or for operators the one that each event names"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for these events; only in development mode"),
         ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)
     ),
@@ -180,26 +190,28 @@ pub(super) async fn post(
     uri: Uri,
     request: WriteRequest,
 ) -> Response {
-    once_per_key(&app, uri, request, |uri, request| ingest_and_wait(mounted, uri, request)).await
+    let submission = match Submission::check(&mounted, &uri).await {
+        Ok(submission) => submission,
+        Err(problem) => return problem.into_response(),
+    };
+    let tenant = submission.scope.tenant.clone();
+    once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
+        ingest_and_wait(mounted, submission, request)
+    })
+    .await
 }
 
 async fn ingest_and_wait(
     mounted: Mounted,
-    uri: Uri,
+    Submission { scope, sender, simulate_failure }: Submission,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let ingest = pipeline(&mounted)?;
-    let simulate_failure = simulate_failure(ingest, &uri)?;
     let rules = &ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, ingest.config.max_events, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
-    let options = Options {
-        sender: Default::default(),
-        simulate_failure,
-        wait: true,
-        delivery: delivery(&request, rules),
-    };
+    let options = Options { sender, simulate_failure, wait: true, delivery: delivery(&request, rules) };
     let submitted = ingest.submit(&events, options).await?;
     let hint = hints::of(&events, &submitted, rules.version(), rules.in_force.rules_of(RulesVersion::LATEST));
     let error = submitted.iter().find_map(|one| match &one.outcome {
@@ -208,7 +220,7 @@ async fn ingest_and_wait(
     });
     let any_written = submitted.iter().any(|one| !matches!(one.outcome, Outcome::Unwritten(_)));
     let results: Vec<_> =
-        submitted.into_iter().enumerate().map(|(index, one)| document(index, one)).collect();
+        submitted.into_iter().enumerate().map(|(index, one)| document(index, one, &scope)).collect();
     if let Some(error) = error {
         return Err(partly_written(error, any_written, &results));
     }
@@ -252,6 +264,15 @@ pub(super) struct Registered {
     id: String,
     #[schema(value_type = String)]
     status: &'static str,
+    /// Only for operators.
+    #[serde(flatten)]
+    position: Option<Position>,
+}
+
+/// The place of a record in the log.
+#[derive(Serialize, ToSchema)]
+#[schema(as = IngestPosition)]
+struct Position {
     topic: String,
     partition: i32,
     offset: Option<i64>,
@@ -263,6 +284,7 @@ pub(super) struct Registered {
     path = "/register_event",
     tag = "ingest",
     params(
+        ("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own, or for operators the one that each event names"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for this event; only in development mode"),
         ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)
     ),
@@ -278,26 +300,26 @@ pub(super) async fn register(
     uri: Uri,
     request: WriteRequest,
 ) -> Response {
-    once_per_key(&app, uri, request, |uri, request| register_one(mounted, uri, request)).await
+    let submission = match Submission::check(&mounted, &uri).await {
+        Ok(submission) => submission,
+        Err(problem) => return problem.into_response(),
+    };
+    let tenant = submission.scope.tenant.clone();
+    once_per_key(&app, tenant.as_str(), uri, request, |_, request| register_one(mounted, submission, request))
+        .await
 }
 
 async fn register_one(
     mounted: Mounted,
-    uri: Uri,
+    Submission { scope, sender, simulate_failure }: Submission,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Registered>), Problem> {
     let ingest = pipeline(&mounted)?;
-    let simulate_failure = simulate_failure(ingest, &uri)?;
     let rules = &ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, 1, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
-    let options = Options {
-        sender: Default::default(),
-        simulate_failure,
-        wait: false,
-        delivery: delivery(&request, rules),
-    };
+    let options = Options { sender, simulate_failure, wait: false, delivery: delivery(&request, rules) };
     let Some(one) = ingest.submit(&events, options).await?.pop() else {
         return Err(no_events());
     };
@@ -320,11 +342,32 @@ async fn register_one(
             (event.status.name(), event.topic, event.partition, Some(event.offset))
         }
     };
-    Ok((StatusCode::ACCEPTED, Json(Registered { id: id.to_string(), status, topic, partition, offset })))
+    let position = scope.is_operator.then_some(Position { topic, partition, offset });
+    Ok((StatusCode::ACCEPTED, Json(Registered { id: id.to_string(), status, position })))
 }
 
-fn simulate_failure(ingest: &Ingest, uri: &Uri) -> Result<bool, Problem> {
-    let asked = Parameters::parse(uri, &["simulateFailure"])?.flag("simulateFailure")?;
+/// The parameters of a request that sends events.
+struct Submission {
+    scope: Scope,
+    sender: Sender,
+    simulate_failure: bool,
+}
+
+impl Submission {
+    /// Checks the caller's right. That must happen before it gets the answer to an earlier request.
+    async fn check(mounted: &Mounted, uri: &Uri) -> Result<Submission, Problem> {
+        let ingest = pipeline(mounted)?;
+        let parameters = Parameters::parse(uri, &["simulateFailure", "tenant"])?;
+        let requested = parameters.text("tenant")?;
+        let scope = scope(ingest, AclOperation::Write, requested.as_deref()).await?;
+        let may_name_tenant = scope.is_operator && requested.is_none();
+        let sender = Sender { tenant: scope.tenant.clone(), may_name_tenant };
+        Ok(Submission { scope, sender, simulate_failure: simulate_failure(ingest, &parameters)? })
+    }
+}
+
+fn simulate_failure(ingest: &Ingest, parameters: &Parameters) -> Result<bool, Problem> {
+    let asked = parameters.flag("simulateFailure")?;
     if asked && !ingest.config.development {
         return Err(Problem::new(
             StatusCode::FORBIDDEN,

@@ -1,11 +1,13 @@
 //! The routes of the pipeline. `ops/docs/ingest.md` documents the formats with examples.
 
+mod dead_letters;
 mod events;
 mod hints;
 mod parameters;
 mod queries;
 mod scope;
 mod status;
+mod tenants;
 
 use super::pipeline::{Ingest, Stage};
 use super::record::EVENTS;
@@ -18,7 +20,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::AclOperation::{self, Read, Write};
+use strandline_client::AclOperation::{self, Read};
 use strandline_gateway::AppState;
 use strandline_gateway::extension::{Right, RoutePolicy, Traffic};
 use strandline_gateway::http::problem::Problem;
@@ -29,19 +31,35 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
     Router::new()
         .route("/api/events", post(events::post).get(queries::events))
         .route("/api/aggregations", get(queries::aggregations))
+        .route("/api/tenants", get(tenants::list))
+        .route("/api/dead-letters", get(dead_letters::list))
+        .route("/api/dead-letters/redrive", post(dead_letters::redrive_all))
+        .route("/api/dead-letters/{id}", get(dead_letters::show))
+        .route("/api/dead-letters/{id}/redrive", post(dead_letters::redrive_one))
         .route("/register_event", post(events::register))
         .route("/get_status", get(status::get))
         .route_layer(Extension(ingest))
 }
 
 pub(super) const POLICIES: &[RoutePolicy] = &[
-    policy("POST", "/api/events", Write, Some(Traffic::Produced)),
-    policy("GET", "/api/events", Read, Some(Traffic::Consumed)),
-    policy("GET", "/api/aggregations", Read, None),
-    policy("POST", "/register_event", Write, Some(Traffic::Produced)),
-    policy("GET", "/get_status", Read, None),
+    scoped("POST", "/api/events", Some(Traffic::Produced)),
+    scoped("GET", "/api/events", Some(Traffic::Consumed)),
+    scoped("GET", "/api/aggregations", None),
+    policy("GET", "/api/tenants", Read, None),
+    scoped("GET", "/api/dead-letters", Some(Traffic::Consumed)),
+    scoped("POST", "/api/dead-letters/redrive", None),
+    scoped("GET", "/api/dead-letters/{id}", Some(Traffic::Consumed)),
+    scoped("POST", "/api/dead-letters/{id}/redrive", None),
+    scoped("POST", "/register_event", Some(Traffic::Produced)),
+    scoped("GET", "/get_status", None),
 ];
 
+/// The policy of a route that calls [`scope::scope`].
+const fn scoped(method: &'static str, path: &'static str, traffic: Option<Traffic>) -> RoutePolicy {
+    RoutePolicy { method, path, right: Right::LoggedIn, traffic }
+}
+
+/// The policy of a route for operators.
 const fn policy(
     method: &'static str,
     path: &'static str,
@@ -58,6 +76,10 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("too-many-groups", "422: the answer would be too large; restrict the period, client or metric"),
     ("no-tenant", "403: the caller may use its own tenant's events, and the rules give it no tenant"),
     ("other-tenant", "403: the caller has named a tenant that is not its own"),
+    ("too-many-tenants", "403: the events belong to a new tenant, and the rules allow no more (tenants.max)"),
+    ("tenant-quota", "429: the tenant has used its events for this minute or day; nothing was written"),
+    ("no-such-dead-letter", "404: the tenant has no dead letter of this event"),
+    ("dead-letters-busy", "503: the dead letters could not be read in time"),
     ("event-rejected", "422: the event cannot be normalised; it is kept for audit"),
     ("no-ingestion", "503: this gateway has no event store (ingest.store)"),
     ("schema-unavailable", "503: a schema that events must match cannot be read; nothing was written"),
@@ -66,7 +88,18 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
 
 /// OpenAPI description of these routes.
 #[derive(OpenApi)]
-#[openapi(paths(events::post, queries::events, queries::aggregations, events::register, status::get))]
+#[openapi(paths(
+    events::post,
+    queries::events,
+    queries::aggregations,
+    tenants::list,
+    dead_letters::list,
+    dead_letters::show,
+    dead_letters::redrive_one,
+    dead_letters::redrive_all,
+    events::register,
+    status::get
+))]
 pub(super) struct Api;
 
 /// Extractor of the pipeline, which is absent if ingestion is disabled.
@@ -102,9 +135,8 @@ async fn complete_store(ingest: &Ingest) -> Result<Option<Arc<dyn Store>>, Probl
     }
     match ingest.progress.missing_records() {
         0 => Ok(Some(store)),
-        missing => Err(unavailable(format!(
-            "the store is being rebuilt from the log; {missing} records are missing"
-        ))),
+        // The number of missing records would tell a tenant about the events of others.
+        _ => Err(unavailable("the store is being rebuilt from the log".into())),
     }
 }
 
@@ -133,6 +165,7 @@ impl From<NotSubmitted> for Problem {
         match error {
             NotSubmitted::Topics(error) => error.into(),
             NotSubmitted::Cluster(error) => error.into(),
+            NotSubmitted::Refused(refusal) => refusal.into(),
             NotSubmitted::Unchecked(error @ Unchecked::Store(_)) => unavailable(error.to_string()),
             NotSubmitted::Unchecked(error @ Unchecked::Schema { .. }) => {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "schema-unavailable", error.to_string())

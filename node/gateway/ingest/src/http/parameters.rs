@@ -10,8 +10,15 @@ pub(super) struct Parameters(BTreeMap<String, String>);
 
 impl Parameters {
     pub(super) fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
-        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
-            .map_err(|error| Problem::invalid(format!("the query cannot be read: {error}")))?;
+        Self::of(pairs(uri)?, known)
+    }
+
+    /// The only parameter of a route that has always ignored its query.
+    pub(super) fn ignoring_others(uri: &Uri, known: &str) -> Result<Self, Problem> {
+        Self::of(pairs(uri)?.into_iter().filter(|(name, _)| name == known).collect(), &[known])
+    }
+
+    fn of(pairs: Vec<(String, String)>, known: &[&str]) -> Result<Self, Problem> {
         let mut values = BTreeMap::new();
         for (name, value) in pairs {
             if !known.contains(&name.as_str()) {
@@ -70,4 +77,9 @@ impl Parameters {
         }
         Ok((from, to))
     }
+}
+
+fn pairs(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
+    let pairs = Query::try_from_uri(uri).map(|Query(pairs)| pairs);
+    pairs.map_err(|error| Problem::invalid(format!("the query cannot be read: {error}")))
 }

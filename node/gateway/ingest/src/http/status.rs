@@ -1,13 +1,17 @@
 //! `GET /get_status`: health, nodes, partitions, counts and lag.
 
+use super::parameters::Parameters;
+use super::scope::scope;
 use super::{Mounted, pipeline};
 use crate::normalise::RulesVersion;
 use crate::pipeline::{Stage, outdated};
-use crate::store::Totals;
+use crate::store::{Store, StoreError, Totals};
+use crate::tenant::Tenant;
 use axum::Json;
+use axum::http::Uri;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use strandline_client::AclOperation;
 use strandline_gateway::http::extract::ReadRequest;
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
@@ -21,6 +25,9 @@ pub(super) struct Answer {
     #[schema(value_type = String)]
     status: &'static str,
     store: StoreDocument,
+    /// The tenant that `counts` are about; absent if they are about all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<String>,
     /// `null` if the store does not answer.
     counts: Option<Counts>,
     /// Number of records that the store has not processed yet; `null` if it is unknown for a partition.
@@ -52,12 +59,19 @@ struct StoreDocument {
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = IngestCounts)]
-struct Counts {
+pub(super) struct Counts {
     processed: u64,
     rejected: u64,
     failed: u64,
     /// Duplicates: those that this gateway has recognised since its start, and those that the store found.
     duplicates: u64,
+}
+
+impl Counts {
+    /// `resent` is the number of duplicates that this gateway has recognised.
+    pub(super) fn new(Totals { processed, rejected, failed, duplicates }: Totals, resent: u64) -> Counts {
+        Counts { processed, rejected, failed, duplicates: duplicates + resent }
+    }
 }
 
 #[derive(Serialize, ToSchema)]
@@ -87,15 +101,20 @@ struct Partition {
 
 /// Show the state of the ingest pipeline
 ///
-/// The status code is 200 even if the pipeline is degraded; see `status`.
+/// The status code is 200 even if the pipeline is degraded; see `status`. Only operators get lag, nodes and
+/// partitions.
 #[utoipa::path(
     get,
     path = "/get_status",
     tag = "ingest",
+    params(("tenant" = Option<String>, Query, description = "The tenant to count; by default the caller's own, or for operators all")),
     responses((status = 200, description = "Health, nodes, partitions, counts and lag", body = Answer))
 )]
-pub(super) async fn get(mounted: Mounted, _: ReadRequest) -> Result<Json<Answer>, Problem> {
+pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<Answer>, Problem> {
     let ingest = pipeline(&mounted)?;
+    let requested = Parameters::ignoring_others(&uri, "tenant")?.text("tenant")?;
+    let scope = scope(ingest, AclOperation::Read, requested.as_deref()).await?;
+    let tenant = (requested.is_some() || !scope.is_operator).then_some(&scope.tenant);
     let admin = ingest.client.admin();
     let cluster = admin.cluster_status().await?;
     let mut nodes: Vec<Node> = cluster
@@ -124,7 +143,7 @@ pub(super) async fn get(mounted: Mounted, _: ReadRequest) -> Result<Json<Answer>
         }
         Stage::Open(open) => {
             store.shared = open.shared();
-            match (open.totals().await, open.offsets().await) {
+            match (totals(&*open, tenant).await, open.offsets().await) {
                 (Ok(totals), Ok(known)) => (counts, offsets) = (Some(totals), Some(known)),
                 (Err(error), _) | (_, Err(error)) => {
                     (counts, offsets) = (None, None);
@@ -172,12 +191,37 @@ pub(super) async fn get(mounted: Mounted, _: ReadRequest) -> Result<Json<Answer>
     };
     let lag = partitions.iter().map(|partition| partition.lag).sum::<Option<i64>>();
     let lag = lag.filter(|_| missing_topics.is_empty());
-    let counts = counts.map(|Totals { processed, rejected, failed, duplicates }| {
-        let duplicates = duplicates + ingest.resent.load(Ordering::Relaxed);
-        Counts { processed, rejected, failed, duplicates }
-    });
+    let counts = counts.map(|totals| Counts::new(totals, ingest.quotas.resent(tenant)));
     let version = ingest.topics.version().await?;
     let hint = (version < RulesVersion::LATEST).then(|| outdated(version));
     let rules_version = version.number();
-    Ok(Json(Answer { status, store, counts, lag, nodes, partitions, missing_topics, rules_version, hint }))
+    let tenant = tenant.map(Tenant::to_string);
+    let answer =
+        Answer { status, store, tenant, counts, lag, nodes, partitions, missing_topics, rules_version, hint };
+    Ok(Json(if scope.is_operator { answer } else { answer.for_tenant() }))
+}
+
+impl Answer {
+    /// Leaves out what all tenants share. Offsets and lag would count the events of others, and an error of the store
+    /// may quote one.
+    fn for_tenant(self) -> Answer {
+        let error = self.store.error.map(|_| "the store has a problem; operators can see which".to_owned());
+        Answer {
+            store: StoreDocument { error, ..self.store },
+            lag: None,
+            nodes: Vec::new(),
+            partitions: Vec::new(),
+            missing_topics: Vec::new(),
+            hint: None,
+            ..self
+        }
+    }
+}
+
+/// The totals of one tenant, or of all.
+async fn totals(store: &dyn Store, tenant: Option<&Tenant>) -> Result<Totals, StoreError> {
+    match tenant {
+        Some(tenant) => Ok(store.tenant_totals(None).await?.remove(tenant).unwrap_or_default()),
+        None => store.totals().await,
+    }
 }

@@ -1,8 +1,12 @@
 //! Tenants: the owners of events. Lists, aggregates, dead letters and quotas are each tenant's own.
 //! `ops/docs/ingest-tenants.md` describes them for users.
 
+mod ledger;
+mod quotas;
 mod rules;
 
+pub(crate) use ledger::{Period, Refusal};
+pub(crate) use quotas::{Quotas, arrivals};
 pub use rules::{Quota, TenantRule, TenantRules};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
