@@ -4,6 +4,7 @@
 //! handlers take [`extract`](crate::http::extract)'s requests, answer with a
 //! [`Problem`](crate::http::problem::Problem) on errors, and may use the functions of this module.
 
+pub use crate::draft::Draft;
 pub use crate::http::access::{Requester, for_caller};
 pub use crate::http::idempotency::once_per_key;
 pub use crate::http::nesting::is_readable;
@@ -11,6 +12,7 @@ pub use crate::metrics::Latency;
 pub use crate::schema_work::run as run_schema_work;
 
 use crate::app::AppState;
+use crate::http::problem::Problem;
 use axum::Router;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -34,6 +36,12 @@ pub trait GatewayExtension: Debug + Send + Sync {
 
     /// Problem types that only these routes answer with, each with its status and meaning, for `/docs`.
     fn problems(&self) -> &'static [(&'static str, &'static str)];
+
+    /// Checks the records that a request asks to write, in the task of the request. Returns those that must not be
+    /// written, by their index, each with the reason. After an error, none is written.
+    fn screen<'a>(&'a self, _records: &'a [Draft]) -> BoxFuture<'a, Result<Rejections, Problem>> {
+        Box::pin(async { Ok(Rejections::new()) })
+    }
 
     /// Runs background work until `stop`. That comes after the gateway's last answer, so requests may wait for
     /// this work.
@@ -60,6 +68,9 @@ pub trait GatewayExtension: Debug + Send + Sync {
         None
     }
 }
+
+/// The records of a request that are rejected, by their index.
+pub type Rejections = BTreeMap<usize, Problem>;
 
 /// Next offsets by topic id and partition.
 pub type NextOffsets = BTreeMap<([u8; 16], i32), i64>;

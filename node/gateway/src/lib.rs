@@ -17,6 +17,7 @@
 
 mod app;
 mod config;
+mod draft;
 pub mod extension;
 pub mod http;
 pub mod input;

@@ -29,6 +29,7 @@ use utoipa::openapi::{Content, Ref, ResponseBuilder};
         produce::produce,
         consume::consume,
         produce::produce_to,
+        produce::export_logs,
         consume::consume_from,
         topics::list,
         topics::create,

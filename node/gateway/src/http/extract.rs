@@ -1,5 +1,7 @@
 //! Extractors of the handlers: admitted requests, and parameters. Their errors are problem documents.
 
+pub use super::upload::Upload;
+
 use super::admission::{Class, Permit, too_large};
 use super::cloudevents::{self, Mode};
 use super::problem::Problem;
@@ -46,7 +48,7 @@ impl FromRequest<AppState> for WriteRequest {
     }
 }
 
-/// Refuses compressed bodies: the gateway does not decompress, and would report them as damaged JSON.
+/// Refuses compressed bodies, which would be reported as damaged JSON. Only an [`Upload`] may be compressed.
 fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     match headers.get(CONTENT_ENCODING) {
         Some(encoding) if !encoding.as_bytes().eq_ignore_ascii_case(b"identity") => {

@@ -15,6 +15,7 @@ mod health;
 pub(crate) mod idempotency;
 pub(crate) mod instances;
 mod live;
+pub mod logs;
 mod metrics;
 pub(crate) mod nesting;
 pub mod problem;
@@ -22,8 +23,10 @@ mod produce;
 mod quota;
 pub(crate) mod readiness;
 pub(crate) mod registry;
+mod sender_id;
 mod topics;
 mod typed;
+mod upload;
 mod values;
 
 pub use admin::AccessRule;
@@ -44,6 +47,7 @@ pub fn routes(app: AppState) -> Router {
         .route("/v1/topics", get(topics::list).post(topics::create))
         .route("/v1/topics/{topic}", get(topics::describe).delete(topics::delete))
         .route("/v1/topics/{topic}/records", post(produce::produce_to).get(consume::consume_from))
+        .route("/v1/topics/{topic}/v1/logs", post(produce::export_logs))
         .route("/v1/topics/{topic}/offsets", get(topics::offsets))
         .route("/v1/groups", get(groups::list))
         .route("/v1/groups/{group}", get(groups::describe).delete(groups::delete))

@@ -2,22 +2,27 @@
 //! records are on disk on every in-sync replica.
 //!
 //! ```text
-//! body ─▶ events (JSON, NDJSON, CSV, CloudEvents), or bare values ─▶ topics, partitions exist? ─▶ encoded ─▶ shared producer ─▶ 200, or a problem
+//! body ─▶ events (JSON, NDJSON, CSV, CloudEvents), or bare values ─▶ topics, partitions exist? ─▶ encoded ─▶ screened ─▶ shared producer ─▶ 200, or a problem
 //! ```
 //!
 //! If any event of a request is invalid, the whole request is refused before anything is written. Later
-//! failures affect single records; the answer is then a problem whose `results` has the outcome of each
-//! record.
+//! failures, and rejections by an extension, affect single records; the answer is then a problem whose `results`
+//! has the outcome of each record.
 
 use super::access;
 use super::cloudevents::{self, essence};
 use super::event::{self, Event, EventBody};
-use super::extract::{PathParams, QueryParams, WriteRequest, text_of};
+use super::extract::{PathParams, QueryParams, Upload, WriteRequest, text_of};
 use super::idempotency::{CachedResponse, Key, Outcome, digest_of, key_of, once};
+use super::logs::{LogsExported, require_json};
 use super::problem::Problem;
+use super::sender_id;
 use super::typed::{self, Unencoded};
 use super::values::{self, Values};
 use crate::app::{App, AppState, check_topic_name};
+use crate::draft::Draft;
+use crate::extension::Rejections;
+use crate::input::otlp;
 use crate::private_producers::checks_schema_ids;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -43,6 +48,9 @@ pub(crate) struct ProduceParams {
     #[serde(default)]
     #[param(inline)]
     body: Content,
+    /// Name of the sheet, if the body is a workbook with several.
+    #[allow(dead_code, reason = "`Upload` reads it")]
+    sheet: Option<String>,
 }
 
 /// Query parameters of `POST /v1/topics/{topic}/records`.
@@ -53,6 +61,9 @@ pub(crate) struct RecordsParams {
     #[serde(default)]
     #[param(inline)]
     body: Content,
+    /// Name of the sheet, if the body is a workbook with several.
+    #[allow(dead_code, reason = "`Upload` reads it")]
+    sheet: Option<String>,
 }
 
 /// Meaning of a body.
@@ -64,6 +75,9 @@ pub(crate) enum Content {
     Events,
     /// Any JSON or text: each value, or each line, is stored as the value of a record.
     Value,
+    /// An export of OpenTelemetry logs: each log record is stored as the value of a record.
+    #[serde(skip)]
+    Logs,
 }
 
 /// The topic of a request, and how to read its body.
@@ -112,7 +126,7 @@ pub(crate) struct BatchProduceResult {
     path = "/produce",
     tag = "events",
     params(ProduceParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)),
-    request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
+    request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (Vec<u8> = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"), (Vec<u8> = "application/gzip"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
     responses(
         (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult)
     )
@@ -120,7 +134,7 @@ pub(crate) struct BatchProduceResult {
 pub(crate) async fn produce(
     State(app): State<AppState>,
     QueryParams(params): QueryParams<ProduceParams>,
-    request: WriteRequest,
+    Upload(request): Upload,
 ) -> Response {
     let topic = match params.topic {
         Some(topic) => topic.into(),
@@ -137,7 +151,7 @@ pub(crate) async fn produce(
     path = "/v1/topics/{topic}/records",
     tag = "events",
     params(("topic" = String, Path, description = "Name of the topic"), RecordsParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)),
-    request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
+    request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (Vec<u8> = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"), (Vec<u8> = "application/gzip"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
     responses(
         (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult)
     )
@@ -146,9 +160,29 @@ pub(crate) async fn produce_to(
     State(app): State<AppState>,
     PathParams(topic): PathParams<String>,
     QueryParams(params): QueryParams<RecordsParams>,
-    request: WriteRequest,
+    Upload(request): Upload,
 ) -> Response {
     answer(app, Target { topic: topic.into(), is_fixed: true, content: params.body }, request).await
+}
+
+/// Write logs of OpenTelemetry to a topic
+///
+/// OTLP/HTTP with JSON. Each log record becomes a record, together with its resource and scope. Give the exporter
+/// the address without `/v1/logs`.
+#[utoipa::path(
+    post,
+    path = "/v1/topics/{topic}/v1/logs",
+    tag = "events",
+    params(("topic" = String, Path, description = "Name of the topic")),
+    request_body(content = serde_json::Value, description = "An export with `resourceLogs`"),
+    responses((status = 200, description = "Each log record was written, or was rejected by a schema", body = LogsExported))
+)]
+pub(crate) async fn export_logs(
+    State(app): State<AppState>,
+    PathParams(topic): PathParams<String>,
+    Upload(request): Upload,
+) -> Response {
+    answer(app, Target { topic: topic.into(), is_fixed: true, content: Content::Logs }, request).await
 }
 
 async fn answer(app: AppState, target: Target, request: WriteRequest) -> Response {
@@ -175,34 +209,48 @@ async fn answer(app: AppState, target: Target, request: WriteRequest) -> Respons
 }
 
 async fn carry_out(app: &App, target: &Target, request: &WriteRequest) -> Outcome {
-    let Parsed { records, single, partitions, unencoded } = parse(target, &request.headers, &request.body)?;
+    let Parsed { mut records, single, partitions, unencoded } =
+        parse(target, &request.headers, &request.body)?;
     let topic = &target.topic;
     // Consecutive records nearly always have the same topic, which is then looked up once.
-    let (mut looked, mut is_checked) = (None, false);
+    let (mut looked, mut is_checked, mut wants_ids) = (None, false, false);
     for record in &records {
-        if looked != Some(record.topic()) {
-            let found = app.topic(record.topic()).await?;
-            if let Some(partition) = partitions.get(record.topic()) {
+        if looked != Some(&record.topic) {
+            let found = app.topic(&record.topic).await?;
+            if let Some(partition) = partitions.get(&record.topic) {
                 check_partition(app, &found, *partition).await?;
             }
             is_checked |= checks_schema_ids(&found);
-            looked = Some(record.topic());
+            wants_ids |= sender_id::is_wanted(&found);
+            looked = Some(&record.topic);
         }
     }
+    // Events of this API name their headers themselves.
+    if wants_ids && (target.content != Content::Events || cloudevents::mode(&request.headers) != Ok(None)) {
+        sender_id::assign(&request.headers, &request.body, &mut records);
+    }
     let records = typed::encode(app, records, unencoded, single).await?;
+    let mut rejections = Rejections::new();
+    for extension in &app.host.extensions {
+        rejections.append(&mut extension.screen(&records).await?);
+    }
     if single {
+        if let Some((_, rejection)) = rejections.pop_first() {
+            return Err(rejection);
+        }
         let record =
             records.into_iter().next().ok_or_else(|| Problem::invalid("the body contains no event"))?;
-        let written = write_one(app, record).await?.map_err(|error| failed(app, topic, error))?;
+        let written = write_one(app, record.into()).await?.map_err(|error| failed(app, topic, error))?;
         app.meters.wrote(1);
         return Ok(CachedResponse::new(StatusCode::OK, &ProduceResult::from(written)));
     }
     match is_checked {
         true => {
-            let write = |producer| async move { write_all(app, &producer, topic, records).await };
+            let write =
+                |producer| async move { write_all(app, &producer, target, records, rejections).await };
             app.private_producers.lend(write).await?
         }
-        false => write_all(app, &app.producer, topic, records).await,
+        false => write_all(app, &app.producer, target, records, rejections).await,
     }
 }
 
@@ -232,7 +280,7 @@ async fn check_partition(app: &App, topic: &TopicDescription, partition: i32) ->
 
 /// The records of a request.
 struct Parsed {
-    records: Vec<Record>,
+    records: Vec<Draft>,
     /// The request has a single event, which is answered without `results`.
     single: bool,
     /// The highest partition that events name, by topic.
@@ -252,8 +300,15 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
     };
     if target.content == Content::Value {
         let Values { values, is_single } = values::split(headers, &text_of(headers, body)?).map_err(wrong)?;
-        let records = values.into_iter().map(|value| Record::to(topic.clone()).value(value));
+        let records = values.into_iter().map(|value| Draft::to(topic.clone()).value(value));
         return Ok(Parsed { records: records.collect(), single: is_single, partitions, unencoded });
+    }
+    if target.content == Content::Logs {
+        require_json(headers)?;
+        let logs = log_records(&text_of(headers, body)?)
+            .map_err(|why| Problem::invalid(why).hint("nothing was written"))?;
+        let records = logs.into_iter().map(|log| Draft::to(topic.clone()).value(log));
+        return Ok(Parsed { records: records.collect(), single: false, partitions, unencoded });
     }
     let mode = cloudevents::mode(headers)
         .map_err(|why| Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", why))?;
@@ -307,45 +362,79 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
     Ok(Parsed { records, single, partitions, unencoded })
 }
 
-/// Sends all records, then waits for all of them. Succeeds only if every record was written.
-async fn write_all(app: &App, producer: &Producer, topic: &Arc<str>, records: Vec<Record>) -> Outcome {
-    let mut sent = Vec::with_capacity(records.len());
-    for record in records {
-        sent.push(producer.send(record).await);
+/// The log records of an export, as JSON.
+fn log_records(body: &[u8]) -> Result<Vec<String>, String> {
+    let text = String::from_utf8_lossy(body);
+    match otlp::split(text.trim(), event::MAX_EVENTS + 1, &mut { otlp::MAX_SPLIT_BYTES })? {
+        Some(logs) if logs.len() <= event::MAX_EVENTS => {
+            Ok(logs.iter().map(|log| log.get().to_owned()).collect())
+        }
+        Some(_) => Err(format!(
+            "an export can contain at most {} log records; send smaller batches",
+            event::MAX_EVENTS
+        )),
+        None if otlp::is_empty(&text) => Ok(Vec::new()),
+        None => {
+            Err("expected an export of OpenTelemetry logs, which begins with \"resourceLogs\"".to_owned())
+        }
     }
-    let mut results = Vec::with_capacity(sent.len());
-    for sent in sent {
-        results.push(match sent {
-            Ok(handle) => handle.await,
-            Err(error) => Err(error),
+}
+
+/// Sends all records that are not rejected, then waits for all of them. Succeeds only if every record was written,
+/// or, for an export of logs, written or rejected.
+async fn write_all(
+    app: &App,
+    producer: &Producer,
+    target: &Target,
+    records: Vec<Draft>,
+    mut rejections: Rejections,
+) -> Outcome {
+    let (count, reasons) = (records.len(), rejections.values().map(Problem::message).collect::<Vec<_>>());
+    let mut sent = Vec::with_capacity(count);
+    for (index, record) in records.into_iter().enumerate() {
+        sent.push(match rejections.remove(&index) {
+            Some(rejection) => Err(rejection),
+            None => Ok(producer.send(record.into()).await),
         });
     }
-    app.meters.wrote(results.iter().filter(|result| result.is_ok()).count());
-    if results.iter().all(Result::is_ok) {
-        let results = results.into_iter().flatten().map(ProduceResult::from).collect();
-        return Ok(CachedResponse::new(StatusCode::OK, &BatchProduceResult { results }));
+    let (mut results, mut first_failure) = (Vec::with_capacity(count), None);
+    for sent in sent {
+        let written = match sent {
+            Ok(Ok(handle)) => handle.await,
+            Ok(Err(error)) => Err(error),
+            Err(rejection) => {
+                results.push(Err(rejection.may_have_happened(false)));
+                continue;
+            }
+        };
+        results.push(written.map(ProduceResult::from).map_err(|error| {
+            let in_doubt = error.may_have_happened();
+            let problem = failed(app, &target.topic, error).may_have_happened(in_doubt);
+            first_failure.get_or_insert(problem.status());
+            problem
+        }));
     }
     let written = results.iter().filter(|result| result.is_ok()).count();
-    let doubt = results.iter().any(|result| result.as_ref().map_or_else(Error::may_have_happened, |_| true));
-    let mut first = None;
+    app.meters.wrote(written);
+    if target.content == Content::Logs && first_failure.is_none() {
+        return Ok(CachedResponse::new(StatusCode::OK, &LogsExported::rejecting(reasons.into_iter())));
+    }
+    if written == count {
+        let results = results.into_iter().flatten().collect();
+        return Ok(CachedResponse::new(StatusCode::OK, &BatchProduceResult { results }));
+    }
+    let doubt = results.iter().any(|result| result.as_ref().map_or_else(Problem::is_in_doubt, |_| true));
     let all: Vec<Value> = results
         .into_iter()
         .map(|result| match result {
-            Ok(delivery) => serde_json::to_value(ProduceResult::from(delivery)).unwrap_or_default(),
-            Err(error) => {
-                let in_doubt = error.may_have_happened();
-                let problem = failed(app, topic, error).may_have_happened(in_doubt);
-                let value = serde_json::json!({ "problem": problem.to_value() });
-                first.get_or_insert(problem);
-                value
-            }
+            Ok(written) => serde_json::to_value(written).unwrap_or_default(),
+            Err(problem) => serde_json::json!({ "problem": problem.to_value() }),
         })
         .collect();
-    let first = first.unwrap_or_else(|| Problem::invalid("nothing failed"));
-    let detail = format!("{written} of {} records were written; see results", all.len());
+    let detail = format!("{written} of {count} records were written; see results");
     // `may_have_happened` is set for every status: with an Idempotency-Key it decides whether a retry is
     // carried out.
-    Err(Problem::new(first.status(), "partly-written", detail)
+    Err(Problem::new(first_failure.unwrap_or(StatusCode::UNPROCESSABLE_ENTITY), "partly-written", detail)
         .hint(
             "resend the events whose problem has may_have_happened = false, as its hint says, with a new \
              Idempotency-Key",

@@ -45,7 +45,9 @@ pub(super) struct Quotas {
 /// The traffic that counts for a quota: events, and not the administration around them.
 pub(super) fn traffic(method: &Method, route: &str, host: &Host) -> Option<Traffic> {
     match (method.as_str(), route) {
-        ("POST", "/produce" | "/v1/topics/{topic}/records") => Some(Traffic::Produced),
+        ("POST", "/produce" | "/v1/topics/{topic}/records" | "/v1/topics/{topic}/v1/logs") => {
+            Some(Traffic::Produced)
+        }
         (
             "GET",
             "/consume" | "/v1/topics/{topic}/records" | "/v1/groups/{group}/consumers/{consumer}/records",

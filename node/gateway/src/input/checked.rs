@@ -4,7 +4,10 @@ use std::io::{self, ErrorKind, Read};
 
 /// Formats that people send in place of text, by their first bytes.
 const FORMATS: [(&[u8], &str); 10] = [
-    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "an Excel workbook (.xls); save it as CSV"),
+    (
+        b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1",
+        "an old Excel workbook (.xls) or one with a password; save it as .xlsx without a password, or as CSV",
+    ),
     (b"\x1f\x8b", "compressed with gzip; decompress it first (gunzip)"),
     (b"\x28\xb5\x2f\xfd", "compressed with Zstandard; decompress it first (unzstd)"),
     (b"\xfd7zXZ\0", "compressed with xz; decompress it first (unxz)"),
@@ -31,6 +34,9 @@ pub(super) fn not_text(bytes: &[u8]) -> Option<String> {
                 () => "a ZIP archive; extract the file from it first",
             }
         }
+        _ if matches!(bytes.get(257..263), Some(b"ustar\0" | b"ustar ")) && bytes[99] == 0 => {
+            "a tar archive; extract the file from it first"
+        }
         _ => FORMATS.iter().find(|(first, _)| bytes.starts_with(first))?.1,
     };
     Some(format!("this is not text but {what}"))
@@ -56,7 +62,7 @@ pub struct CheckedReader<R> {
 }
 
 /// Bytes that tell formats apart.
-const HEAD_BYTES: usize = 128;
+const HEAD_BYTES: usize = 263;
 
 impl<R: Read> CheckedReader<R> {
     /// `advice` completes the sentence "save the text as UTF-8, or".

@@ -1,6 +1,7 @@
 //! Finds the header of a CSV table, and the separator that divides it best.
 
 use super::trimmed;
+use super::workbook::NUMBER_MARK;
 use csv::{ReaderBuilder, StringRecord};
 use std::cmp::{Ordering, Reverse};
 
@@ -78,7 +79,8 @@ pub(super) enum Head {
 }
 
 pub(super) fn look_at(head: &[u8], separators: &[u8], is_field: &impl Fn(&str) -> bool) -> Head {
-    let fields = |row: &StringRecord| match row.iter().any(|cell| cell.trim().parse::<f64>().is_ok()) {
+    let is_number = |cell: &str| cell.trim().trim_start_matches(NUMBER_MARK).parse::<f64>().is_ok();
+    let fields = |row: &StringRecord| match row.iter().any(is_number) {
         true => 0,
         false => row.iter().map(trimmed).filter(|cell| !cell.is_empty() && is_field(cell)).count(),
     };

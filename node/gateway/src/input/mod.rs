@@ -2,7 +2,8 @@
 //! sent. Pure.
 //!
 //! ```text
-//!  bytes ─► text (byte order marks, UTF-16, declared encodings)
+//!  bytes ─► unpacked (gzip; a sheet of a workbook as CSV)
+//!        ─► text (byte order marks, UTF-16, declared encodings)
 //!        ─► events as JSON (one, an array, JSON Lines, CSV rows)
 //!        ─► amounts (exact decimals, with a decimal point or comma)
 //! ```
@@ -11,12 +12,17 @@ mod amount;
 mod checked;
 mod decimals;
 mod header;
+pub mod otlp;
+mod packed;
 mod rows;
 mod text;
+mod workbook;
 
 pub use amount::{Amount, digits_before_exponent, is_number, without_separators};
 pub use checked::CheckedReader;
 pub use decimals::{DecimalSign, Decimals};
 pub use encoding_rs::Encoding;
+pub(crate) use packed::decompress;
+pub use packed::{Opened, Unpacked, Unreadable, is_packed, open, unpack};
 pub use rows::Rows;
 pub use text::{DecodingReader, decode, encoding, is_invisible, trimmed};

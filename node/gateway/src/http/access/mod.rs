@@ -21,6 +21,7 @@ pub(crate) use codecs::codec;
 pub(crate) use login::routes;
 pub use requester::Requester;
 pub(crate) use requester::until_refused;
+pub(super) use rules::in_query;
 
 use super::admission::Peer;
 use super::problem::{self, Problem};

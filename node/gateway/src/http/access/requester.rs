@@ -73,6 +73,20 @@ impl Requester {
         }
     }
 
+    /// Like [`require`](Self::require), for a topic whose name is not known beforehand.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn require_on_topic(
+        &self,
+        operation: strandline_client::AclOperation,
+        topic: &str,
+    ) -> Result<(), Problem> {
+        let Some(caller) = &self.0 else { return Ok(()) };
+        let question = AccessQuestion { operation, resource: AclResource::Topic, name: topic.to_owned() };
+        caller.check(vec![question]).await.map(drop)
+    }
+
     /// Completes when the caller has logged out or has lost the right. `headers` are those of its request.
     pub async fn until_refused(self, app: AppState, headers: HeaderMap, right: Right) {
         let Some(mut caller) = self.0 else { return app.access.demands.demanded().await };

@@ -58,6 +58,7 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("GET",    "/v1/topics/{topic}",                             Rule::Topics(Describe)),
     ("DELETE", "/v1/topics/{topic}",                             Rule::Topics(Delete)),
     ("POST",   "/v1/topics/{topic}/records",                     Rule::Topics(Write)),
+    ("POST",   "/v1/topics/{topic}/v1/logs",                     Rule::Topics(Write)),
     ("GET",    "/v1/topics/{topic}/records",                     Rule::Topics(Read)),
     ("GET",    "/v1/topics/{topic}/offsets",                     Rule::Topics(Describe)),
     ("GET",    "/v1/topics/{topic}/usage",                       Rule::Topics(Describe)),
@@ -135,7 +136,7 @@ pub(super) fn questions(rule: Rule, uri: &Uri, path: &RawPathParams) -> Vec<Acce
 }
 
 /// The first value of a query parameter, decoded.
-pub(super) fn in_query(uri: &Uri, name: &str) -> Option<String> {
+pub(crate) fn in_query(uri: &Uri, name: &str) -> Option<String> {
     let axum::extract::Query(all) = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(uri).ok()?;
     all.into_iter().find(|(key, _)| key == name).map(|(_, value)| value)
 }

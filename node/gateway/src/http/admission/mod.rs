@@ -102,7 +102,7 @@ pub(crate) enum Class {
 #[derive(Debug)]
 pub struct Permit {
     _slot: AdjustablePermit,
-    _bytes: Option<OwnedSemaphorePermit>,
+    bytes: Option<OwnedSemaphorePermit>,
 }
 
 impl Admission {
@@ -172,7 +172,23 @@ impl Admission {
             }
             Err(_) => return Err(too_large(self.max_body_bytes)),
         };
-        Ok(Permit { _slot: slot, _bytes: bytes })
+        Ok(Permit { _slot: slot, bytes })
+    }
+
+    /// Lets an admitted request hold `bytes` of memory in all.
+    ///
+    /// # Errors
+    /// 429 with the time to wait.
+    pub(crate) fn grow(&self, permit: &mut Permit, bytes: usize) -> Result<(), Problem> {
+        let held = permit.bytes.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let more = u32::try_from(bytes.saturating_sub(held)).map_err(|_| too_large(self.max_body_bytes))?;
+        let more =
+            self.bytes.clone().try_acquire_many_owned(more).map_err(|_| self.too_many(Refusal::Bytes))?;
+        match &mut permit.bytes {
+            Some(held) => held.merge(more),
+            none => *none = Some(more),
+        }
+        Ok(())
     }
 
     fn too_many(&self, refusal: Refusal) -> Problem {

@@ -10,6 +10,7 @@
 //! The attribute `partitionkey`, an extension that both bindings define, becomes the key of the record.
 
 use super::event::MAX_EVENTS;
+use crate::draft::Draft;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use bytes::Bytes;
@@ -19,7 +20,6 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
-use strandline_client::Record;
 
 const STRUCTURED: &str = "application/cloudevents+json";
 const BATCH: &str = "application/cloudevents-batch+json";
@@ -141,7 +141,7 @@ pub(crate) fn records(
     headers: &HeaderMap,
     body: &Bytes,
     topic: &Arc<str>,
-) -> Result<Vec<Record>, String> {
+) -> Result<Vec<Draft>, String> {
     match mode {
         Mode::Binary => Ok(vec![binary(headers, body, topic)?]),
         Mode::Structured => {
@@ -159,14 +159,14 @@ pub(crate) fn records(
     }
 }
 
-fn structured(raw: &RawValue, body: &Bytes, topic: &Arc<str>) -> Result<Record, String> {
+fn structured(raw: &RawValue, body: &Bytes, topic: &Arc<str>) -> Result<Draft, String> {
     if !raw.get().starts_with('{') {
         return Err("a CloudEvent must be a JSON object".to_owned());
     }
     let attributes: Attributes<'_> = serde_json::from_str(raw.get()).map_err(|error| error.to_string())?;
     attributes.check()?;
     let _: Members = serde_json::from_str(raw.get()).map_err(|error| error.to_string())?;
-    let record = Record::to(topic.clone())
+    let record = Draft::to(topic.clone())
         .value(body.slice_ref(raw.get().as_bytes()))
         .header("content-type", Bytes::from_static(STRUCTURED.as_bytes()));
     Ok(match attributes.partitionkey {
@@ -175,8 +175,8 @@ fn structured(raw: &RawValue, body: &Bytes, topic: &Arc<str>) -> Result<Record, 
     })
 }
 
-fn binary(headers: &HeaderMap, body: &Bytes, topic: &Arc<str>) -> Result<Record, String> {
-    let mut record = Record::to(topic.clone()).value(body.clone());
+fn binary(headers: &HeaderMap, body: &Bytes, topic: &Arc<str>) -> Result<Draft, String> {
+    let mut record = Draft::to(topic.clone()).value(body.clone());
     for (name, value) in attributes(headers)? {
         if name == "partitionkey" {
             record = record.key(value.clone());
@@ -241,7 +241,7 @@ pub(crate) fn to_structured(headers: &HeaderMap, text: &str) -> Result<String, S
 
 /// Decodes a header value as the HTTP binding defines it: `%xx` is a byte of UTF-8, and a value in double
 /// quotes is unquoted.
-fn percent_decode(value: &str) -> Result<String, String> {
+pub(super) fn percent_decode(value: &str) -> Result<String, String> {
     let quoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let value = quoted.unwrap_or(value).as_bytes();
     let mut bytes = Vec::with_capacity(value.len());

@@ -13,6 +13,7 @@
 //! With `keySchema` or `valueSchema`, the part is any JSON, which [`super::typed`] encodes.
 
 use super::typed::{self, SchemaChoice, Unencoded};
+use crate::draft::Draft;
 use crate::input::Rows;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -25,8 +26,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use strandline_client::Header;
 use strandline_client::schemas::codec::Part;
-use strandline_client::{Header, Record};
 use utoipa::ToSchema;
 
 /// Maximum number of events in one request.
@@ -284,8 +285,8 @@ impl Event<'_> {
     ///
     /// # Errors
     /// The error in the event.
-    pub(crate) fn record(self, topic: &Arc<str>, body: &Bytes) -> Result<Record, String> {
-        let mut record = Record::to(topic.clone());
+    pub(crate) fn record(self, topic: &Arc<str>, body: &Bytes) -> Result<Draft, String> {
+        let mut record = Draft::to(topic.clone());
         if let Some(partition) = self.partition {
             if partition < 0 {
                 return Err(format!("\"partition\" is {partition}; it must not be negative"));
@@ -305,7 +306,7 @@ impl Event<'_> {
         if let Some(value) = value(raw, self.value_encoding, body)? {
             record = record.value(value);
         }
-        Ok(self.headers.0.into_iter().fold(record, Record::with_header))
+        Ok(self.headers.0.into_iter().fold(record, Draft::with_header))
     }
 }
 

@@ -7,7 +7,7 @@ fn topic() -> Arc<str> {
     "t".into()
 }
 
-fn records(body: &str) -> Result<Vec<Record>, String> {
+fn records(body: &str) -> Result<Vec<Draft>, String> {
     let body = Bytes::copy_from_slice(body.as_bytes());
     let events = match parse(&body, false)? {
         EventBody::One(event) => vec![event],
@@ -35,15 +35,15 @@ fn consumed(key: Option<&[u8]>, value: Option<&[u8]>, headers: &[(&str, Option<&
 }
 
 /// The record that has to be sent to read this one.
-fn sent(read: &ConsumerRecord) -> Record {
-    let mut record = Record::to(topic()).timestamp_ms(read.timestamp_ms);
+fn sent(read: &ConsumerRecord) -> Draft {
+    let mut record = Draft::to(topic()).timestamp_ms(read.timestamp_ms);
     if let Some(key) = &read.key {
         record = record.key(key.clone());
     }
     if let Some(value) = &read.value {
         record = record.value(value.clone());
     }
-    read.headers.iter().cloned().fold(record, Record::with_header)
+    read.headers.iter().cloned().fold(record, Draft::with_header)
 }
 
 fn shown(record: &ConsumerRecord) -> String {
@@ -119,7 +119,7 @@ fn headers_can_be_repeated_null_or_binary() {
 fn numbers_and_booleans_as_keys_are_stored_as_text() {
     for (key, text) in [("17", "17"), ("true", "true"), ("\"x\\ty\"", "x\ty")] {
         let posted = records(&format!(r#"{{"key":{key},"value":1}}"#)).unwrap();
-        assert_eq!(posted, [Record::to("t").key(text).value("1")]);
+        assert_eq!(posted, [Draft::to("t").key(text).value("1")]);
     }
 }
 
@@ -142,19 +142,19 @@ fn csv_columns_are_event_fields_or_members_of_the_value() {
     let made = |table: &str, is_table| {
         of_table(table.as_bytes(), is_table).map(|text| records(std::str::from_utf8(&text).unwrap()))
     };
-    let one = Record::to("t").key("k").value("a, b").partition(2).timestamp_ms(5);
+    let one = Draft::to("t").key("k").value("a, b").partition(2).timestamp_ms(5);
     let table = "key;value;partition;timestamp\r\nk;a, b;2;5\r\n;;;\r\n";
     assert_eq!(made(table, false), Ok(Ok(vec![one])));
     // Spaces after a comma, and capital letters.
-    let one = Record::to("t").key("k").value("a");
+    let one = Draft::to("t").key("k").value("a");
     assert_eq!(made("Key, Value\nk,a\n", false), Ok(Ok(vec![one])));
-    let row = Record::to("t").value(r#"{"Timestamp":"5","Value":"7"}"#);
+    let row = Draft::to("t").value(r#"{"Timestamp":"5","Value":"7"}"#);
     assert_eq!(made("Timestamp,Value\n5,7\n", true), Ok(Ok(vec![row])), "a declared table keeps its columns");
     assert!(made("Name,Value\nk,a\n", false).unwrap_err().contains("text/csv"));
     let table = "value,valueEncoding\nAAE=,base64\n\"{\"\"a\"\":1}\",json\nx,\n";
-    let encoded = [&b"\0\x01"[..], br#"{"a":1}"#, b"x"].map(|value| Record::to("t").value(value));
+    let encoded = [&b"\0\x01"[..], br#"{"a":1}"#, b"x"].map(|value| Draft::to("t").value(value));
     assert_eq!(made(table, false), Ok(Ok(encoded.to_vec())));
-    let row = Record::to("t").value(r#"{"name":"x","n":"1"}"#);
+    let row = Draft::to("t").value(r#"{"name":"x","n":"1"}"#);
     assert_eq!(made("name,n\nx,1\n", true), Ok(Ok(vec![row])));
     assert!(made("name,n\nx,1\n", false).unwrap_err().contains("or CSV with a header"));
 }

@@ -3,13 +3,13 @@
 use super::choice::{Lookup, SchemaChoice};
 use super::{Turns, asking, header_name, member};
 use crate::app::App;
+use crate::draft::Draft;
 use crate::http::access;
 use crate::http::problem::Problem;
 use crate::schema_work;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use strandline_client::Record;
 use strandline_client::schemas::codec::{Codec, CodecError, Part, ResolvedSchema, SchemaType};
 use strandline_schema::payload;
 use tokio::time::Instant;
@@ -50,10 +50,10 @@ impl Unencoded {
 /// if the cluster fails. Nothing was written.
 pub(crate) async fn encode(
     app: &App,
-    records: Vec<Record>,
+    records: Vec<Draft>,
     parts: Vec<(usize, Unencoded)>,
     single: bool,
-) -> Result<Vec<Record>, Problem> {
+) -> Result<Vec<Draft>, Problem> {
     if parts.is_empty() {
         return Ok(records);
     }
@@ -87,12 +87,7 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    async fn add(
-        &mut self,
-        record: Record,
-        part: Unencoded,
-        index: Option<usize>,
-    ) -> Result<Record, Problem> {
+    async fn add(&mut self, record: Draft, part: Unencoded, index: Option<usize>) -> Result<Draft, Problem> {
         self.turns.share().await;
         if Instant::now() >= self.deadline {
             return Err(self.timed_out());
@@ -103,6 +98,7 @@ impl Encoder<'_> {
             format!("{event}\"{}{suffix}\"", member(part))
         };
         let schema = self.schema(&lookup, || place("Schema")).await?;
+        let decoded = Some(json.clone());
         let json = String::from_utf8_lossy(&json);
         let encoding = schema_work::run(async { schema.encode(&json, message.as_deref()) });
         let encoded = tokio::time::timeout_at(self.deadline, encoding).await.map_err(|_| self.timed_out())?;
@@ -129,7 +125,7 @@ impl Encoder<'_> {
         };
         Ok(match part {
             Part::Key => record.key(bytes),
-            Part::Value => record.value(bytes),
+            Part::Value => Draft { decoded, ..record.value(bytes) },
         })
     }
 

@@ -82,6 +82,11 @@ struct LogEvent<'a> {
     log: &'a RawValue,
 }
 
+/// Whether the text is an export without any member, which the standard allows.
+pub fn is_empty(text: &str) -> bool {
+    text.bytes().filter(|byte| !byte.is_ascii_whitespace()).eq(*b"{}")
+}
+
 /// The events of an export, at most `most` of them; `None` if the text is another event. Their bytes are taken
 /// from `room`.
 ///

@@ -10,7 +10,8 @@ use super::decimals::{DecimalSign, Decimals, Evidence, with_comma};
 use super::header::{
     Head, SEPARATORS, ambiguous, cells, excerpt, look_at, named_separator, no_header, not_a_header,
 };
-use super::{Amount, trimmed};
+use super::workbook::NUMBER_MARK;
+use super::{Amount, is_number, trimmed};
 use csv::{ReaderBuilder, StringRecord};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -60,6 +61,20 @@ struct Column {
     sum: Option<Amount>,
     /// Whether the column has amounts, which share one decimal sign.
     is_amount: bool,
+    /// Whether the current cell is a number of a workbook, which has a decimal point in any table.
+    has_point: bool,
+}
+
+impl Column {
+    /// Whether the current cell is read with the decimal sign of the table.
+    fn follows_sign(&self) -> bool {
+        self.is_amount && !self.has_point
+    }
+}
+
+/// The number in a cell that a workbook had as a number with a fraction.
+fn marked_number(cell: &str) -> Option<&str> {
+    cell.strip_prefix(NUMBER_MARK).filter(|rest| is_number(rest))
 }
 
 impl<R> std::fmt::Debug for Rows<R> {
@@ -116,7 +131,8 @@ impl<R: BufRead> Rows<R> {
         if row.iter().next_back().is_some_and(|name| name.ends_with('\u{ffff}')) {
             return Err("a quote in the header is not closed".into());
         }
-        let names: Vec<String> = row.iter().map(|name| trimmed(name).to_owned()).collect();
+        let names: Vec<String> =
+            row.iter().map(|name| trimmed(marked_number(name).unwrap_or(name)).to_owned()).collect();
         for (at, name) in names.iter().enumerate() {
             if name.len() > MAX_NAME_BYTES {
                 return Err(format!("the name of column {} is longer than {MAX_NAME_BYTES} bytes", at + 1));
@@ -131,7 +147,7 @@ impl<R: BufRead> Rows<R> {
                 excerpt(names[0].as_bytes())
             ));
         }
-        let column = Column { has_gap: false, sum: Some(Amount::zero()), is_amount: false };
+        let column = Column { has_gap: false, sum: Some(Amount::zero()), is_amount: false, has_point: false };
         let columns = vec![column; names.len()];
         Ok(Rows {
             rows,
@@ -202,6 +218,7 @@ impl<R: BufRead> Rows<R> {
             if cells(&self.row) == 0 {
                 continue;
             }
+            self.take_marks();
             let (found, expected) = (self.row.len(), self.names.len());
             // Spreadsheets may append separators after the last column.
             let is_too_long = self.row.iter().skip(expected).any(|cell| !cell.is_empty());
@@ -227,12 +244,23 @@ impl<R: BufRead> Rows<R> {
                 row: &self.row,
                 columns: &self.columns,
                 has_commas: self.has_commas(),
+                is_comma_configured: self.decimals == Decimals::Configured,
             };
             let event = serde_json::to_string(&event).map_err(|error| error.to_string())?;
             self.room = self.room.checked_sub(event.len() as u64).ok_or(
                 "the rows are too large as JSON, which repeats the column names; send fewer at once",
             )?;
             return Ok(Some(event));
+        }
+    }
+
+    /// Notes which cells of the row are numbers of a workbook, and removes their marks.
+    fn take_marks(&mut self) {
+        for (cell, column) in self.row.iter().zip(&mut self.columns) {
+            column.has_point = marked_number(cell).is_some();
+        }
+        if self.columns.iter().any(|column| column.has_point) {
+            self.row = self.row.iter().map(|cell| marked_number(cell).unwrap_or(cell)).collect();
         }
     }
 
@@ -270,7 +298,7 @@ impl<R: BufRead> Rows<R> {
 
     /// Finds the decimal sign of the amounts, and refuses different ones.
     fn check_decimals(&mut self) -> Result<(), String> {
-        for (cell, _) in self.row.iter().zip(&self.columns).filter(|(_, column)| column.is_amount) {
+        for (cell, _) in self.row.iter().zip(&self.columns).filter(|(_, column)| column.follows_sign()) {
             let sign = match Evidence::of(cell) {
                 Evidence::Sign(sign) => sign,
                 Evidence::Ambiguous if self.sign.is_none() && self.ambiguous.is_none() => {
@@ -307,7 +335,7 @@ impl<R: BufRead> Rows<R> {
 
     /// Refuses a table with decimal points if a decimal comma would silently give one of its amounts another value.
     fn check_configured_comma(&mut self) -> Result<(), String> {
-        for (cell, _) in self.row.iter().zip(&self.columns).filter(|(_, column)| column.is_amount) {
+        for (cell, _) in self.row.iter().zip(&self.columns).filter(|(_, column)| column.follows_sign()) {
             match Evidence::of(cell) {
                 Evidence::Sign(sign @ DecimalSign::Point) if self.sign.is_none() => {
                     self.sign = Some((sign, self.line(), cell.to_owned()));
@@ -348,7 +376,7 @@ impl<R: BufRead> Rows<R> {
                 column.has_gap = true;
                 continue;
             }
-            let number = column.sum.as_ref().and_then(|_| match has_commas && column.is_amount {
+            let number = column.sum.as_ref().and_then(|_| match has_commas && column.follows_sign() {
                 true => with_comma(cell),
                 false => Amount::from_cell(cell),
             });
@@ -380,6 +408,8 @@ struct Event<'a> {
     columns: &'a [Column],
     /// Whether amounts have a decimal comma. They become JSON numbers, which have a point.
     has_commas: bool,
+    /// Whether the rules read amounts in text with a decimal comma.
+    is_comma_configured: bool,
 }
 
 impl Serialize for Event<'_> {
@@ -389,7 +419,11 @@ impl Serialize for Event<'_> {
             if name.is_empty() || cell.is_empty() {
                 continue;
             }
-            let amount = if self.has_commas && column.is_amount { with_comma(cell) } else { None };
+            let amount = match (column.is_amount, column.has_point) {
+                (true, true) if self.has_commas || self.is_comma_configured => Amount::from_event(cell).ok(),
+                (true, false) if self.has_commas => with_comma(cell),
+                _ => None,
+            };
             match amount {
                 Some(amount) => map.serialize_entry(name, &amount)?,
                 None => map.serialize_entry(name, cell)?,
@@ -400,172 +434,4 @@ impl Serialize for Event<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn events(text: &str) -> Result<Vec<String>, String> {
-        let known = ["client", "amount", "date"];
-        let mut rows = Rows::open(text.as_bytes(), |name| known.contains(&name.to_lowercase().as_str()))?;
-        std::iter::from_fn(|| rows.next_event().transpose()).collect()
-    }
-
-    #[test]
-    fn separators_and_surrounding_rows_do_not_change_the_events() {
-        let expected =
-            [r#"{"client":"a, b","amount":"1"}"#, r#"{"client":"c","amount":"2","date":"2024-01-15"}"#];
-        for text in [
-            "client,amount,date\n\"a, b\",1,\nc,2,2024-01-15\n",
-            "client;amount;date\r\na, b;1;\r\nc;2;2024-01-15",
-            "client\tamount\tdate\na, b\t1\t\nc\t2\t2024-01-15\n",
-            // A title, empty rows, separators after the last column, and an index without a name.
-            "\nSales of January\n\n;client;amount;date;;\n0;a, b;1;;;\n;;;;;\n1;c;2;2024-01-15;;\n;;;;;\n",
-            "sep=;\nclient;amount;date\na, b;1;\nc;2;2024-01-15\n",
-            "\"sep=|\"\r\nclient|amount|date\r\na, b|1|\r\nc|2|2024-01-15\r\n",
-        ] {
-            assert_eq!(events(text).as_deref(), Ok(&expected.map(str::to_owned)[..]), "{text}");
-        }
-        assert_eq!(events("client,amount\rx,1\r"), Ok(vec![r#"{"client":"x","amount":"1"}"#.to_owned()]));
-        assert_eq!(events("Client\nx\n"), Ok(vec![r#"{"Client":"x"}"#.to_owned()]));
-        assert_eq!(events("client,amount\n"), Ok(vec![]));
-    }
-
-    #[test]
-    fn a_value_in_a_column_without_a_name_is_refused_unless_it_numbers_the_rows() {
-        for (text, why) in [
-            ("client,type,,date\nU1,buy,12.50,2024-08-01\n", "line 2 has the value \"12.50\" in column 3"),
-            (",type,amount\nU1,buy,1\n", "line 2 has the value \"U1\" in column 1"),
-            (",client\n1001,a\n", "\"1001\" in column 1"),
-            (",client\n0,a\n1,b\n1,c\n", "line 4 has the value \"1\" in column 1"),
-        ] {
-            let found = events(text).expect_err(text);
-            assert!(found.contains(why), "{text}: {found}");
-        }
-        assert_eq!(events(",client\n0,a\n1,b\n5,c\n").unwrap().len(), 3);
-        let sorted = |text: &'static str| {
-            let rows = Rows::open(text.as_bytes(), |_| true).unwrap();
-            rows.with_amounts(|name| name == "amount", Decimals::Known(None)).decimal_sign()
-        };
-        assert_eq!(sorted(",client,amount\n7,a,1\n3,b,2\n"), Ok(None));
-        assert!(sorted(",client,date\n7,a,1\n3,b,2\n").is_err(), "they may be the amounts");
-        assert!(sorted(",client,amount\nx,a,1\n").is_err());
-        // Any name is known, so that a title with separators looks like a header.
-        let title = "Sales of January,,\nclient,type,amount\nAnn,buy,12.50\n";
-        let mut rows = Rows::open(title.as_bytes(), |_| true).unwrap();
-        let found = rows.next_event().unwrap_err();
-        assert!(found.contains("line 2") && found.contains("the lines above the header"), "{found}");
-    }
-
-    #[test]
-    fn amounts_have_the_decimal_sign_that_the_table_shows() {
-        let open = |text: &'static str, decimals| {
-            Rows::open(text.as_bytes(), |name| name == "amount")
-                .unwrap()
-                .with_amounts(|name| name == "amount", decimals)
-        };
-        let all = |mut rows: Rows<&'static [u8]>| -> Result<Vec<String>, String> {
-            std::iter::from_fn(|| rows.next_event().transpose()).collect()
-        };
-        let twice =
-            |text| all(open(text, Decimals::Known(open(text, Decimals::Known(None)).decimal_sign()?)));
-        assert_eq!(
-            twice("amount;note\n1.200;1,5\n12,50;\n3;\n").unwrap(),
-            [r#"{"amount":1200,"note":"1,5"}"#, r#"{"amount":12.5}"#, r#"{"amount":3}"#]
-        );
-        assert_eq!(
-            twice("amount\n1.200\n12.50\n").unwrap(),
-            [r#"{"amount":"1.200"}"#, r#"{"amount":"12.50"}"#]
-        );
-        let mixed = twice("amount;note\n12,50;\n12.50;\n").unwrap_err();
-        assert!(
-            mixed.contains("line 3: 12.50 has a decimal point, but 12,50 in line 2 has a decimal comma"),
-            "{mixed}"
-        );
-        let configured = |text| all(open(text, Decimals::Configured));
-        assert_eq!(configured("amount;note\n1.200;\n12,50;\n").unwrap().len(), 2);
-        let points = configured("amount;note\n1.200;\n12.50;\n").unwrap_err();
-        assert!(points.contains("line 3: 12.50 has a decimal point, but 1.200 in line 2"), "{points}");
-        let once = |text| all(open(text, Decimals::Unknown));
-        assert_eq!(
-            once("amount;note\n12,50;\n1.200;\n").unwrap(),
-            [r#"{"amount":12.5}"#, r#"{"amount":1200}"#]
-        );
-        let late = once("amount;note\n1.200;\n12,50;\n").unwrap_err();
-        assert!(late.contains("line 3") && late.contains("1.200 in line 2"), "{late}");
-    }
-
-    #[test]
-    fn the_separator_follows_from_the_whole_header() {
-        // Any name is known, as in a body that is declared as CSV.
-        let first = |text: &str| {
-            Rows::open(text.as_bytes(), |_| true)
-                .and_then(|mut rows| Ok(rows.next_event()?.unwrap_or_default()))
-        };
-        for (text, event) in [
-            ("\"Client\nID\";type;amount\na;b;1\n", r#"{"Client\nID":"a","type":"b","amount":"1"}"#),
-            ("type;\"Client\n\nID\"\nb;a\n", r#"{"type":"b","Client\n\nID":"a"}"#),
-            ("client;id\na;1\n", r#"{"client":"a","id":"1"}"#),
-            ("name,\"a;b;c\"\nx,1\n", r#"{"name":"x","a;b;c":"1"}"#),
-            ("sep=,\nname,a;b\nx,1\n", r#"{"name":"x","a;b":"1"}"#),
-            ("size 15\";n\nx;1\n", r#"{"size 15\"":"x","n":"1"}"#),
-        ] {
-            assert_eq!(first(text).as_deref(), Ok(event), "{text}");
-        }
-        for (text, why) in [
-            ("name,a;b\nx,1\n", "can be divided in several ways"),
-            ("name,\"a\nx,1\n", "a quote in the header is not closed"),
-        ] {
-            let found = first(text).expect_err(text);
-            assert!(found.contains(why), "{text}: {found}");
-        }
-        // A name that only looks known if two columns are taken for one.
-        let is_field = |name: &str| name.replace(';', "") == "clientid" || name == "client";
-        assert_eq!(Rows::open("client;id\n".as_bytes(), is_field).unwrap().names(), ["client", "id"]);
-    }
-
-    #[test]
-    fn a_total_without_a_mark_is_refused_and_an_incomplete_event_is_not() {
-        for (rows, is_total) in [
-            ("a;12,50;1\nb;3;1\n;15,50;2\n", true),
-            ("a;1.5;\nb;2;\n;3.5;\n", true),
-            ("a;1;\nb;2;\n;4;\n", false),
-            ("a;1;\n;1;\n", false),
-            ("a;0;\nb;0;\n;0;\n", false),
-            ("a;1;x\nb;2;\nc;3;\n", false),
-            (";1;\n;2;\n;3;\n", false),
-        ] {
-            let found = events(&format!("client;amount;date\n{rows}"));
-            match is_total {
-                true => assert!(found.unwrap_err().contains("line 4 looks like a total"), "{rows}"),
-                false => assert!(found.is_ok(), "{rows}: {found:?}"),
-            }
-        }
-    }
-
-    #[test]
-    fn rows_that_do_not_match_the_header_are_refused_with_their_line() {
-        for (text, why) in [
-            ("client,amount,date\n\na,1,50,2024-01-15\n", "line 3 has 4 cells, but the header has 3"),
-            ("client,amount,date\na,1,2024-01-15\nb,1", "line 3 has 2 cells"),
-            ("client,amount,date\r\n\r\na,1,2024-01-15\r\nb,1\r\n", "line 4 has 2 cells"),
-            ("Sales\n\nclient,\"amount\n(EUR)\",date\na,1\n", "line 5 has 2 cells"),
-            ("client,amount,client\na,1,b\n", "two columns are named \"client\""),
-            ("a,1,2024-01-15\nb,2,2024-01-16\n", "\"a,1,2024-01-15\" contains no known field"),
-            ("client,1,2024-01-15\n", "no known field"),
-            ("hello\n", "or CSV with a header"),
-            ("client,amount,date\na,1,2024-01-15\nTotal:,1,\n", "line 3 looks like a total"),
-            ("client,amount,date\na,1,\"2024-01-15\nb,2,2024-01-16\n", "a quote that opens in line 2"),
-        ] {
-            let found = events(text).expect_err(text);
-            assert!(found.contains(why), "{text}: {found}");
-        }
-        let long = format!("client,{}\na,b\n", "x".repeat(300));
-        assert!(events(&long).unwrap_err().contains("column 2 is longer"));
-        assert!(events(&"x".repeat(100_000)).unwrap_err().contains("or CSV with a header"));
-        let names: Vec<String> = (0..100).map(|at| format!("{at:x>200}")).collect();
-        let table =
-            format!("client,{}\n{}", names.join(","), format!("{}\n", ["a"; 101].join(",")).repeat(1_000));
-        let mut rows = Rows::open(table.as_bytes(), |name| name == "client").unwrap().bounded(table.len());
-        let refused = std::iter::from_fn(|| rows.next_event().transpose()).find_map(Result::err);
-        assert!(refused.is_some_and(|why| why.contains("send fewer at once")));
-    }
-}
+mod tests;

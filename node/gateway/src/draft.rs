@@ -1,0 +1,75 @@
+//! A record that a request asks to write. Unlike the SDK's [`Record`] it can be read, so that extensions can check it.
+
+use bytes::Bytes;
+use std::sync::Arc;
+use strandline_client::{Header, Record};
+
+/// A record before it is handed to a producer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Draft {
+    /// Name of the topic.
+    pub topic: Arc<str>,
+    /// The partition, unless the producer chooses it.
+    pub partition: Option<i32>,
+    /// The key.
+    pub key: Option<Bytes>,
+    /// The value; `None` is a tombstone.
+    pub value: Option<Bytes>,
+    /// The JSON from which the value was encoded with a schema of the registry.
+    pub decoded: Option<Bytes>,
+    /// The headers.
+    pub headers: Vec<Header>,
+    /// Milliseconds since the Unix epoch, unless the time of sending counts.
+    pub timestamp_ms: Option<i64>,
+}
+
+impl Draft {
+    pub(crate) fn to(topic: impl Into<Arc<str>>) -> Self {
+        let topic = topic.into();
+        Draft {
+            topic,
+            partition: None,
+            key: None,
+            value: None,
+            decoded: None,
+            headers: Vec::new(),
+            timestamp_ms: None,
+        }
+    }
+
+    pub(crate) fn key(self, key: impl Into<Bytes>) -> Self {
+        Draft { key: Some(key.into()), ..self }
+    }
+
+    pub(crate) fn value(self, value: impl Into<Bytes>) -> Self {
+        Draft { value: Some(value.into()), ..self }
+    }
+
+    pub(crate) fn header(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        self.with_header(Header::new(key, Some(value.into())))
+    }
+
+    pub(crate) fn with_header(mut self, header: Header) -> Self {
+        self.headers.push(header);
+        self
+    }
+
+    pub(crate) fn partition(self, partition: i32) -> Self {
+        Draft { partition: Some(partition), ..self }
+    }
+
+    pub(crate) fn timestamp_ms(self, timestamp_ms: i64) -> Self {
+        Draft { timestamp_ms: Some(timestamp_ms), ..self }
+    }
+}
+
+impl From<Draft> for Record {
+    fn from(draft: Draft) -> Record {
+        let record = Record::to(draft.topic);
+        let record = draft.partition.into_iter().fold(record, Record::partition);
+        let record = draft.key.into_iter().fold(record, |record, key| record.key(key));
+        let record = draft.value.into_iter().fold(record, |record, value| record.value(value));
+        let record = draft.timestamp_ms.into_iter().fold(record, Record::timestamp_ms);
+        draft.headers.into_iter().fold(record, Record::with_header)
+    }
+}
