@@ -32,6 +32,7 @@ use strandline_kafka::requests::{create_topic, fetch, metadata_of, produce, text
 use strandline_kafka::sasl::Login;
 use strandline_record::{BatchBuilder, Compression};
 
+mod administration;
 mod http_rights;
 
 /// Longer than any Kafka request takes.
@@ -259,30 +260,60 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
     use Operation::*;
     let topic = format!("/v1/topics/{TOPIC}");
     let group = format!("/v1/groups/{GROUP}");
-    let (method, path, body) = match operation {
+    let nobody = format!("/v1/users/{NOTHING}");
+    let rule = r#"{"rules":[{"principal":"User:nobody","permission":"allow","operation":"read","resource":"group",
+                            "name":"nothing-of-this-name"}]}"#;
+    let first = match operation {
         Produce => ("POST", format!("{topic}/records"), r#"{"value":"x"}"#),
         Fetch => ("GET", format!("{topic}/records?partition=0&offset=0"), ""),
         ListOffsets => ("GET", format!("{topic}/offsets"), ""),
-        DescribeTopic => ("GET", topic, ""),
+        DescribeTopic => ("GET", topic.clone(), ""),
         // More replicas than there are nodes, so that nothing is created.
         CreateTopic => {
             ("POST", "/v1/topics".to_owned(), r#"{"name":"nothing-of-this-name","replicationFactor":9}"#)
         }
         DeleteTopic => ("DELETE", format!("/v1/topics/{NOTHING}"), ""),
-        DescribeGroup => ("GET", group, ""),
+        DescribeGroup => ("GET", group.clone(), ""),
         DeleteGroup => ("DELETE", format!("/v1/groups/{NOTHING}"), ""),
         CommitOffsets => {
             ("PUT", format!("{group}/offsets"), r#"{"offsets":[{"topic":"table","partition":0,"offset":0}]}"#)
         }
         NodeFigures => ("GET", "/v1/cluster/figures".to_owned(), ""),
+        AddPartitions => ("POST", format!("{topic}/partitions"), r#"{"partitions":1}"#),
+        AlterTopicConfigs => ("POST", format!("{topic}/configs"), r#"{"set":{"retention.ms":"86400000"}}"#),
+        DescribeTopicConfigs => ("GET", format!("{topic}/configs"), ""),
+        ListUsers => ("GET", "/v1/users".to_owned(), ""),
+        AlterUsers => ("PUT", format!("{nobody}/password"), r#"{"password":"x"}"#),
+        ListAcls => ("GET", "/v1/acls".to_owned(), ""),
+        AlterAcls => ("POST", "/v1/acls".to_owned(), rule),
         _ => return Outcome::Absent,
     };
-    let answer = http_at(gateway, user, password, method, &path, body);
-    match answer.status {
-        403 => Outcome::Denied,
-        401 => panic!("{user}: {method} {path}: {answer:?}"),
-        _ => Outcome::Served,
+    // Other routes that need the same right.
+    let others = match operation {
+        ListOffsets => vec![("GET", format!("{topic}/usage"), "")],
+        CommitOffsets => vec![("POST", format!("{group}/reset"), r#"{"topic":"table","to":"earliest"}"#)],
+        AlterUsers => {
+            vec![
+                ("POST", "/v1/users".to_owned(), r#"{"name":"no:user","password":"x"}"#),
+                ("DELETE", nobody, ""),
+            ]
+        }
+        AlterAcls => vec![("POST", "/v1/acls/remove".to_owned(), rule)],
+        _ => Vec::new(),
+    };
+    let attempt = |(method, path, body): &(&str, String, &str)| {
+        let answer = http_at(gateway, user, password, method, path, body);
+        match answer.status {
+            403 => Outcome::Denied,
+            401 => panic!("{user}: {method} {path}: {answer:?}"),
+            _ => Outcome::Served,
+        }
+    };
+    let outcome = attempt(&first);
+    for other in others {
+        assert_eq!(attempt(&other), outcome, "{user}: {other:?} differs from {first:?}");
     }
+    outcome
 }
 
 /// Sends an HTTP request to the node as this user.
