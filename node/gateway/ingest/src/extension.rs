@@ -54,6 +54,13 @@ impl GatewayExtension for IngestExtension {
         })
     }
 
+    fn close(&self) -> BoxFuture<'_, ()> {
+        if let Some(ingest) = &self.0 {
+            ingest.streams.closing.cancel();
+        }
+        Box::pin(async {})
+    }
+
     fn gather(&self, page: &mut Page) {
         if let Some(ingest) = &self.0 {
             metrics::gather(ingest, page);

@@ -14,6 +14,7 @@
 //! failed.
 #![warn(missing_docs)]
 
+mod analytics;
 pub mod archive;
 pub mod cluster_rules;
 mod config;
@@ -29,6 +30,7 @@ mod reader;
 pub mod record;
 mod schemas;
 pub mod store;
+mod stream;
 mod submit;
 pub mod tenant;
 mod topics;

@@ -36,10 +36,11 @@ const OFFSET: Metric = Metric::gauge(
     &["topic", "partition"],
     "Next offset that this gateway writes to the store; the distance to the high watermark is the lag",
 );
+const STREAMS: Metric = Metric::gauge("strandline_ingest_streams", &[], "Open streams of processed events");
 
 /// All metrics of the pipeline, in the order of the documentation page.
 pub const METRICS: &[&Metric] =
-    &[&EVENTS, &DEAD_LETTERS, &STORE_ERRORS, &STORE_WRITE, &STORE_UP, &ENQUEUE, &OFFSET];
+    &[&EVENTS, &DEAD_LETTERS, &STORE_ERRORS, &STORE_WRITE, &STORE_UP, &ENQUEUE, &OFFSET, &STREAMS];
 
 pub(crate) fn gather(ingest: &Ingest, page: &mut Page) {
     let counts = &ingest.health.counts;
@@ -54,6 +55,7 @@ pub(crate) fn gather(ingest: &Ingest, page: &mut Page) {
     if let Some(up) = ingest.store_is_up() {
         page.add(&STORE_UP, &[], up);
     }
+    page.add(&STREAMS, &[], ingest.streams.count());
     page.add(&ENQUEUE, &[], ingest.enqueued.reading());
     for ((topic, partition), next) in &*counts.offsets.lock() {
         page.family(&OFFSET).add(Labels::new(&[topic, partition]), *next);

@@ -67,6 +67,7 @@ pub(super) struct Ingest {
     /// Time from the arrival of events until they are durable in the log.
     pub(super) enqueued: Latency,
     pub(super) quotas: Quotas,
+    pub(super) streams: Arc<crate::stream::Streams>,
     location: StoreLocation,
     stage: Mutex<Stage>,
     producer: Mutex<Option<Producer>>,
@@ -112,6 +113,7 @@ impl Ingest {
             enqueued: Latency::default(),
             quotas: Quotas::default(),
             location,
+            streams: Arc::default(),
             stage: Mutex::new(Stage::Starting),
             producer: Mutex::new(None),
         }))

@@ -1,5 +1,6 @@
 //! The routes of the pipeline. `ops/docs/ingest.md` documents the formats with examples.
 
+mod aggregations;
 mod dead_letters;
 mod events;
 mod hints;
@@ -7,6 +8,7 @@ mod parameters;
 mod queries;
 mod scope;
 mod status;
+mod stream;
 mod tenants;
 
 use super::pipeline::{Ingest, Stage};
@@ -30,7 +32,8 @@ use utoipa::OpenApi;
 pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
     Router::new()
         .route("/api/events", post(events::post).get(queries::events))
-        .route("/api/aggregations", get(queries::aggregations))
+        .route("/api/aggregations", get(aggregations::aggregations))
+        .route("/api/events/stream", get(stream::follow))
         .route("/api/tenants", get(tenants::list))
         .route("/api/dead-letters", get(dead_letters::list))
         .route("/api/dead-letters/redrive", post(dead_letters::redrive_all))
@@ -44,6 +47,7 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
 pub(super) const POLICIES: &[RoutePolicy] = &[
     scoped("POST", "/api/events", Some(Traffic::Produced)),
     scoped("GET", "/api/events", Some(Traffic::Consumed)),
+    scoped("GET", "/api/events/stream", Some(Traffic::Consumed)),
     scoped("GET", "/api/aggregations", None),
     policy("GET", "/api/tenants", Read, None),
     scoped("GET", "/api/dead-letters", Some(Traffic::Consumed)),
@@ -74,6 +78,8 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("too-many-events", "413: the request has too many events; split it"),
     ("details-expired", "422: the period cuts a minute whose events have expired; use whole minutes"),
     ("too-many-groups", "422: the answer would be too large; restrict the period, client or metric"),
+    ("too-many-points", "422: the series would be too long; `interval` names an interval that fits"),
+    ("too-many-streams", "429: the gateway or the tenant has the maximum number of event streams"),
     ("no-tenant", "403: the caller may use its own tenant's events, and the rules give it no tenant"),
     ("other-tenant", "403: the caller has named a tenant that is not its own"),
     ("too-many-tenants", "403: the events belong to a new tenant, and the rules allow no more (tenants.max)"),
@@ -91,7 +97,8 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
 #[openapi(paths(
     events::post,
     queries::events,
-    queries::aggregations,
+    stream::follow,
+    aggregations::aggregations,
     tenants::list,
     dead_letters::list,
     dead_letters::show,

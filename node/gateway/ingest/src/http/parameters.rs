@@ -63,6 +63,14 @@ impl Parameters {
     /// The time range from `startDate` to `endDate`, as an inclusive start and an exclusive end. `endDate`
     /// covers its whole day, or its millisecond if it has a time of day.
     pub(super) fn range(&self) -> Result<(Option<i64>, Option<i64>), Problem> {
+        self.range_with(bound)
+    }
+
+    /// Like [`range`](Self::range), with another function in place of [`bound`].
+    pub(super) fn range_with(
+        &self,
+        bound: impl Fn(&str) -> Result<(i64, i64), String>,
+    ) -> Result<(Option<i64>, Option<i64>), Problem> {
         let end = |name: &str| match self.0.get(name) {
             None => Ok(None),
             Some(text) => bound(text).map(Some).map_err(|why| {

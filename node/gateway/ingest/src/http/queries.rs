@@ -1,12 +1,12 @@
-//! `GET /api/events` and `GET /api/aggregations`.
+//! `GET /api/events`.
 
 use super::events::EventDocument;
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
 use super::{Mounted, complete_store, of_store, pipeline};
-use crate::normalise::{Amount, EventId};
+use crate::normalise::EventId;
 use crate::pipeline::Ingest;
-use crate::store::{AggregateQuery, Bucket, EventFilter, Status};
+use crate::store::{EventFilter, Status};
 use axum::Json;
 use axum::http::Uri;
 use serde::Serialize;
@@ -108,103 +108,4 @@ pub(super) async fn page(
     found.truncate(limit);
     let next = found.last().filter(|_| has_more).map(|last| format!("{}_{}", last.time_ms, last.id));
     Ok((found.into_iter().map(|event| EventDocument::new(event, scope)).collect(), next))
-}
-
-/// Aggregate of the processed events of one group.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Aggregation)]
-#[serde(rename_all = "camelCase")]
-struct Group {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    client_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    metric: Option<String>,
-    count: u64,
-    #[schema(value_type = f64)]
-    sum: Amount,
-    #[schema(value_type = Option<f64>)]
-    mean: Option<Amount>,
-    #[schema(value_type = Option<f64>)]
-    min: Option<Amount>,
-    #[schema(value_type = Option<f64>)]
-    max: Option<Amount>,
-}
-
-/// Aggregates of processed events.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Aggregations)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct SumsAnswer {
-    #[schema(value_type = String)]
-    group_by: &'static str,
-    aggregations: Vec<Group>,
-}
-
-/// Aggregate processed events
-#[utoipa::path(
-    get,
-    path = "/api/aggregations",
-    tag = "ingest",
-    params(
-        ("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own"),
-        ("clientId" = Option<String>, Query, description = "Only events of this client"),
-        ("metric" = Option<String>, Query, description = "Only events with this metric"),
-        ("startDate" = Option<String>, Query, description = "Start of the period: a date or a time, inclusive"),
-        ("endDate" = Option<String>, Query, description = "End of the period: a date or a time, inclusive"),
-        ("groupBy" = Option<String>, Query, description = "`none`, `clientId`, `metric` or `both`"),
-    ),
-    responses(
-        (status = 200, description = "Count, sum, mean, minimum and maximum of each group", body = SumsAnswer)
-    )
-)]
-pub(super) async fn aggregations(
-    mounted: Mounted,
-    uri: Uri,
-    _: ReadRequest,
-) -> Result<Json<SumsAnswer>, Problem> {
-    let known = ["clientId", "metric", "startDate", "endDate", "groupBy", "tenant"];
-    let parameters = Parameters::parse(&uri, &known)?;
-    let ingest = pipeline(&mounted)?;
-    let scope = scope(ingest, Read, parameters.text("tenant")?.as_deref()).await?;
-    let (group_by, by_client, by_metric) = match parameters.text("groupBy")?.as_deref() {
-        None | Some("none") => ("none", false, false),
-        Some("clientId") => ("clientId", true, false),
-        Some("metric") => ("metric", false, true),
-        Some("both") => ("both", true, true),
-        Some(other) => {
-            return Err(Problem::invalid(format!("events cannot be grouped by {other:?}"))
-                .hint("groupBy must be none, clientId, metric or both"));
-        }
-    };
-    let (from_ms, to_ms) = parameters.range()?;
-    let query = AggregateQuery {
-        tenant: scope.tenant,
-        client: parameters.text("clientId")?,
-        metric: parameters.text("metric")?,
-        from_ms,
-        to_ms,
-        by_client,
-        by_metric,
-    };
-    let mut groups = match complete_store(ingest).await? {
-        Some(store) => store.aggregate(query).await.map_err(of_store)?,
-        None => Default::default(),
-    };
-    if !by_client && !by_metric {
-        // Without grouping there is always one group, even if it is empty.
-        groups.entry((None, None)).or_insert_with(Bucket::default);
-    }
-    let aggregations = groups
-        .into_iter()
-        .map(|((client_id, metric), bucket)| Group {
-            client_id,
-            metric,
-            count: bucket.count,
-            mean: bucket.sum.mean(bucket.count),
-            sum: bucket.sum,
-            min: bucket.min,
-            max: bucket.max,
-        })
-        .collect();
-    Ok(Json(SumsAnswer { group_by, aggregations }))
 }

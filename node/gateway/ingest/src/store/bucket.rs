@@ -29,7 +29,7 @@ impl Bucket {
     }
 
     /// Merges another aggregate into this one. The order of merges does not matter.
-    pub(super) fn merge(&mut self, other: &Bucket) {
+    pub(crate) fn merge(&mut self, other: &Bucket) {
         self.count += other.count;
         self.sum.add(&other.sum);
         if let Some(least) = &other.min

@@ -1,0 +1,174 @@
+use super::*;
+use crate::normalise::{Amount, Event, EventId, bound};
+use crate::store::{Batch, Rank, Source, SqliteStore, Verdict, Write};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Client, amount and time. In Berlin, 31 March had 23 hours.
+const EVENTS: [(&str, &str, &str); 7] = [
+    ("old", "100", "2024-03-28T12:00Z"),
+    ("=cmd", "1", "2024-03-29T12:00Z"),
+    ("=cmd", "-2.5", "2024-03-30T23:00Z"),
+    ("=cmd", "-0.5", "2024-03-31T21:59Z"),
+    ("big", "1000", "2024-03-31T12:00Z"),
+    ("small", "3", "2024-03-31T22:00Z"),
+    ("small", "5", "2024-04-03T08:00Z"),
+];
+
+struct Fixture {
+    store: SqliteStore,
+    _directory: tempfile::TempDir,
+}
+
+impl Fixture {
+    async fn new() -> Fixture {
+        let directory = tempfile::tempdir().unwrap();
+        let store =
+            SqliteStore::open_aside(directory.path().join("store"), Duration::from_secs(60)).await.unwrap();
+        let write = |(offset, (client, amount, time)): (i64, (&str, &str, &str))| {
+            let (amount, time_ms) = (Amount::from_event(amount).unwrap(), bound(time).unwrap().0);
+            Write {
+                offset,
+                id: EventId::of(time.as_bytes()),
+                tenant: Default::default(),
+                received_ms: time_ms,
+                redriven: false,
+                undated: false,
+                verdict: Verdict::Processed(Event {
+                    client: client.into(),
+                    metric: "m".into(),
+                    amount,
+                    time_ms,
+                }),
+                original: None,
+            }
+        };
+        let source = Source { topic_id: [1; 16], partition: 0 };
+        let writes = (0..).zip(EVENTS).map(write).collect();
+        let batch = Batch { source, topic: "t".into(), from: 0, next: EVENTS.len() as i64, epoch: 0, writes };
+        store.apply([batch].into()).await.unwrap();
+        Fixture { store, _directory: directory }
+    }
+
+    async fn json(&self, question: &Question) -> Value {
+        let report = question.answer(Some(&self.store)).await.unwrap();
+        serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap()
+    }
+}
+
+fn in_berlin(interval: Option<Interval>, first: &str, last: &str) -> Question {
+    let zone = Zone::parse("Europe/Berlin").unwrap();
+    let (from_ms, to_ms) = (zone.bound(first).ok().map(|day| day.0), zone.bound(last).ok().map(|day| day.1));
+    Question { from_ms, to_ms, spacing: interval.map(Spacing::Fixed), zone, ..Question::default() }
+}
+
+fn column(list: &Value, pointer: &str) -> Value {
+    list.as_array().unwrap().iter().map(|item| item.pointer(pointer).unwrap().clone()).collect()
+}
+
+#[tokio::test]
+async fn a_plain_question_has_the_members_of_earlier_releases_only() {
+    let report = Question::default().answer(None).await.unwrap();
+    assert_eq!(
+        serde_json::to_string(&report).unwrap(),
+        r#"{"groupBy":"none","aggregations":[{"count":0,"sum":0,"mean":null,"min":null,"max":null}]}"#
+    );
+}
+
+#[tokio::test]
+async fn open_ends_take_the_range_of_the_data_and_empty_intervals_are_present() {
+    let fixture = Fixture::new().await;
+    let mut question = in_berlin(Some(Interval::Day), "", "");
+    question.query.distinct_clients = true;
+    let answer = fixture.json(&question).await;
+    let period =
+        json!({ "startDate": "2024-03-28T00:00:00.000+01:00", "endDate": "2024-04-03T23:59:59.999+02:00" });
+    assert_eq!(answer["period"], period);
+    let group = &answer["aggregations"][0];
+    assert_eq!(column(&group["points"], "/count"), json!([1, 1, 0, 3, 1, 0, 1]));
+    assert_eq!(column(&group["points"], "/distinctClients"), json!([1, 1, 0, 2, 1, 0, 1]));
+    assert_eq!((&group["count"], &group["distinctClients"]), (&json!(7), &json!(4)));
+
+    question.query.client = Some("big".into());
+    question.spacing = Some(Spacing::Automatic);
+    let answer = fixture.json(&question).await;
+    assert_eq!(answer["interval"], "minute");
+    assert_eq!(
+        column(&answer["aggregations"][0]["points"], "/start"),
+        json!(["2024-03-31T14:00:00.000+02:00"])
+    );
+    question.query.client = Some("nobody".into());
+    question.compare = true;
+    let answer = fixture.json(&question).await;
+    assert_eq!((answer.get("period"), &answer["aggregations"][0]["points"]), (None, &json!([])));
+}
+
+#[tokio::test]
+async fn the_top_groups_are_compared_with_their_own_past() {
+    let fixture = Fixture::new().await;
+    for interval in [None, Some(Interval::Day)] {
+        let mut question = Question { compare: true, ..in_berlin(interval, "2024-03-31", "2024-04-02") };
+        question.query.by_client = true;
+        for (top, clients, before) in [
+            (Some((1, Rank::Count)), json!(["=cmd"]), json!([1])),
+            (Some((2, Rank::Sum)), json!(["big", "small"]), json!([0, 0])),
+            (None, json!(["=cmd", "big", "old", "small"]), json!([1, 0, 100, 0])),
+        ] {
+            question.query.top = top;
+            let answer = fixture.json(&question).await;
+            assert_eq!(answer["previousPeriod"]["startDate"], "2024-03-28T00:00:00.000+01:00");
+            assert_eq!(column(&answer["aggregations"], "/clientId"), clients);
+            assert_eq!(column(&answer["aggregations"], "/previous/sum"), before);
+        }
+    }
+}
+
+#[tokio::test]
+async fn percentiles_keep_their_stated_error() {
+    let mut question = Question { percentiles: vec![0.0, 50.0, 100.0], ..Question::default() };
+    question.query.percentiles = true;
+    let answer = Fixture::new().await.json(&question).await;
+    for (name, exact) in [("p0", -2.5), ("p50", 3.0), ("p100", 1000.0)] {
+        let found = answer["aggregations"][0]["percentiles"][name].as_f64().unwrap();
+        assert!(
+            (found / exact - 1.0).abs() <= answer["percentileError"].as_f64().unwrap(),
+            "{name}: {found}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn too_many_points_are_refused_with_an_interval_that_fits() {
+    let fixture = Fixture::new().await;
+    for (first, last, expected) in [
+        ("", "", Some(Interval::Hour)),
+        ("2024-01-01", "2024-12-31", Some(Interval::Day)),
+        ("1970-01-01", "", Some(Interval::Month)),
+        ("", "9999-12-31", None),
+    ] {
+        let refusal = in_berlin(Some(Interval::Minute), first, last).answer(Some(&fixture.store)).await;
+        assert!(
+            matches!(refusal, Err(Unanswered::TooManyPoints { fitting, .. }) if fitting == expected),
+            "{first}"
+        );
+    }
+    let week = 0..7 * 86_400_000;
+    let refusal = Question::default().too_many(Interval::Hour, &week, 500);
+    assert!(matches!(refusal, Unanswered::TooManyPoints { fitting: Some(Interval::Day), .. }));
+}
+
+#[tokio::test]
+async fn csv_has_local_times_and_negative_amounts_stay_numbers() {
+    let mut question =
+        Question { compare: true, ..in_berlin(Some(Interval::Day), "2024-03-31", "2024-04-01") };
+    (question.query.by_client, question.query.top) = (true, Some((1, Rank::Count)));
+    let report = question.answer(Some(&Fixture::new().await.store)).await.unwrap();
+    assert_eq!(
+        report.to_csv(&question, Dialect::DecimalPoint),
+        "\u{feff}clientId,start,offset,count,sum,mean,min,max,\
+         previousStart,previousOffset,previousCount,previousSum,previousMean,previousMin,previousMax\r\n\
+         \"'=cmd\",2024-03-31 00:00:00,UTC+01:00,2,-3,-1.5,-2.5,-0.5,2024-03-29 00:00:00,UTC+01:00,1,1,1,1,1\r\n\
+         \"'=cmd\",2024-04-01 00:00:00,UTC+02:00,0,0,,,,2024-03-30 00:00:00,UTC+01:00,0,0,,,\r\n"
+    );
+    assert!(report.to_csv(&question, Dialect::DecimalComma).contains(";2;-3;-1,5;-2,5;-0,5;"));
+}
