@@ -56,6 +56,9 @@ pub struct IngestConfig {
     pub rules: RulesConfig,
     /// Schemas of the registry that events must match.
     pub schemas: Vec<SchemaRule>,
+    /// Whether the file has `rules` or `schemas`, even if they are the defaults. Only such a file is imported.
+    #[serde(skip)]
+    pub has_rules: bool,
     /// Number of partitions of the ingest topics when they are created.
     pub partitions: i32,
     /// Number of attempts to write an event to the store before it counts as failed.
@@ -84,6 +87,7 @@ impl Default for IngestConfig {
             store: None,
             rules: RulesConfig::default(),
             schemas: Vec::new(),
+            has_rules: false,
             partitions: 6,
             attempts: 5,
             retry_backoff_ms: 50,
@@ -113,7 +117,10 @@ impl IngestConfig {
         // The text may begin with a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let document: Document = toml::from_str(text).map_err(|error| error.to_string())?;
-        match document.ingest {
+        let tables: toml::Table = toml::from_str(text).map_err(|error| error.to_string())?;
+        let has = |key: &str| tables.get("ingest").is_some_and(|ingest| ingest.get(key).is_some());
+        let has_rules = has("rules") || has("schemas");
+        match document.ingest.map(|config| IngestConfig { has_rules, ..config }) {
             None if !document.others.is_empty() => {
                 let found: Vec<&str> = document.others.keys().map(String::as_str).collect();
                 Err(format!(

@@ -10,7 +10,7 @@
 //! gateway. Reading starts at the offsets in the store. For shared stores the offsets are also committed to
 //! the group, after the store's transaction, so that tools can show the lag.
 
-use super::cluster_rules::{ClusterRules, InForce};
+use super::cluster_rules::Follower;
 use super::config::{IngestConfig, StoreLocation};
 use super::normalise::RulesVersion;
 use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
@@ -59,7 +59,7 @@ pub(super) enum Stage {
 /// The ingest pipeline of one gateway.
 pub(super) struct Ingest {
     pub(super) config: IngestConfig,
-    pub(super) cluster_rules: tokio::sync::watch::Sender<Arc<InForce>>,
+    pub(super) cluster_rules: Follower,
     pub(super) client: Client,
     pub(super) topics: TopicManager,
     pub(super) progress: Progress,
@@ -100,11 +100,7 @@ impl Ingest {
     ) -> Result<Arc<Ingest>, String> {
         config.compile()?;
         Ok(Arc::new(Ingest {
-            cluster_rules: tokio::sync::watch::Sender::new(InForce::new(
-                0,
-                ClusterRules::of_file(&config),
-                &client,
-            )?),
+            cluster_rules: Follower::new(&config, &client)?,
             topics: TopicManager::new(client.clone(), config.partitions),
             config,
             client,
@@ -149,8 +145,17 @@ impl Ingest {
         Ok(slot.insert(producer).clone())
     }
 
-    /// Runs the pipeline until `stop`, and restarts it after errors.
+    /// Follows the rules of the cluster and runs the pipeline until `stop`.
     pub(super) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        tokio::select! {
+            biased;
+            never = self.cluster_rules.run() => never,
+            () = self.process(stop) => {}
+        }
+    }
+
+    /// Processes records until `stop`, and starts again after errors.
+    async fn process(self: &Arc<Self>, stop: CancellationToken) {
         let mut rng = StdRng::seed_from_u64(self.client.fork_seed());
         let retry = RetryPolicy { attempts: 1, first: RETRY_INTERVAL / 4, longest: 4 * RETRY_INTERVAL };
         let mut backoff = Backoff::new(retry.into());

@@ -17,6 +17,8 @@
 //! The event of a tenant is in an array because gateways that know no tenants reject that. They would count an object
 //! with one more member. Records of the default tenant have no header `ingest-tenant`.
 //!
+//! If the cluster has rules, gateways add the header `ingest-revision` with the revision that they have used.
+//!
 //! By the header ID the broker recognises duplicates (`dedup.key` of the topics). Its name tells the
 //! [version](RulesVersion::header) of the rules: `ingest-id`, `ingest-id-2`.
 //!
@@ -149,6 +151,11 @@ pub(super) fn simulates_failure(headers: &[Header]) -> bool {
 
 /// Converts a record of [`EVENTS`] or [`REJECTED`] to a write for the store.
 pub(super) fn read(record: &ConsumerRecord, rules: &Rules) -> Write {
+    read_with(record, Some(rules)).expect("the rules are given")
+}
+
+/// Like [`read`]. Only a record of another program needs rules; without them, the result is `None`.
+pub(super) fn read_with(record: &ConsumerRecord, rules: Option<&Rules>) -> Option<Write> {
     let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
     let redriven = header(&record.headers, REDRIVE).is_some();
     let mut undated = header(&record.headers, UNDATED).is_some();
@@ -165,7 +172,7 @@ pub(super) fn read(record: &ConsumerRecord, rules: &Rules) -> Write {
         let id = id_in_key().unwrap_or_else(|| event.id().within(&tenant));
         (tenant, id, Verdict::Processed(event), original)
     } else {
-        match foreign(record, &value, matches!(value, Cow::Owned(_)), rules) {
+        match foreign(record, &value, matches!(value, Cow::Owned(_)), rules?) {
             (tenant, Ok(found)) => {
                 undated = found.is_undated;
                 let id = redriven.then(id_in_key).flatten().unwrap_or_else(|| found.id());
@@ -178,7 +185,7 @@ pub(super) fn read(record: &ConsumerRecord, rules: &Rules) -> Write {
             }
         }
     };
-    Write {
+    Some(Write {
         tenant,
         offset: record.offset,
         id,
@@ -187,7 +194,7 @@ pub(super) fn read(record: &ConsumerRecord, rules: &Rules) -> Write {
         undated,
         verdict,
         original: Some(without_nul(original)),
-    }
+    })
 }
 
 /// Normalises the `value` of a record that another program wrote. `is_damaged` is true if it was not UTF-8.

@@ -113,7 +113,7 @@ impl SchemaChecks {
     }
 
     /// Returns the events that do not match a schema, by index, each with its first mismatch.
-    async fn mismatches(
+    pub(super) async fn mismatches(
         &self,
         texts: &[&RawValue],
         found: &[Found],

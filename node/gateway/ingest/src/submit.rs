@@ -11,7 +11,7 @@
 //! the position that the store has for the event. If the broker itself refuses a second record with the same
 //! key, the delivery already says so.
 
-use super::normalise::{EventId, Normalised, Sender};
+use super::normalise::{EventId, Normalised, Rules, Sender};
 use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
 use super::schemas::{Found, Rejected, Unchecked, rejected_text};
@@ -78,6 +78,28 @@ pub(super) struct Options {
     pub(super) delivery: Option<String>,
 }
 
+/// Normalises an event that arrives at `arrival_ms`, and finds its tenant and identity. `delivery` is the id of a
+/// webhook's delivery. `name` distinguishes an event that has neither a time nor an id.
+pub(super) fn identify(
+    rules: &Rules,
+    text: &str,
+    arrival_ms: i64,
+    sender: &Sender,
+    delivery: Option<String>,
+    name: impl FnOnce() -> String,
+) -> (Tenant, Found) {
+    let (tenant, found) =
+        rules.with_owner(text, sender, rules.identify_delivered(text, arrival_ms, delivery));
+    let found = match found {
+        Ok(found) => {
+            let found = found.or_named(name);
+            (found.id(), Ok(found))
+        }
+        Err(rejection) => (EventId::of(text.as_bytes()).within(&tenant), Err(Rejected::ByRules(rejection))),
+    };
+    (tenant, found)
+}
+
 impl Ingest {
     /// Writes events.
     ///
@@ -101,19 +123,8 @@ impl Ingest {
             .enumerate()
             .map(|(at, original)| {
                 let delivery = options.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"));
-                let found = rules.identify_delivered(original.get(), now_ms, delivery);
-                let (tenant, found) = rules.with_owner(original.get(), &options.sender, found);
-                let found = match found {
-                    Ok(found) => {
-                        let found = found.or_named(|| format!("{:016x}-{at}", *request));
-                        (found.id(), Ok(found))
-                    }
-                    Err(rejection) => (
-                        EventId::of(original.get().as_bytes()).within(&tenant),
-                        Err(Rejected::ByRules(rejection)),
-                    ),
-                };
-                (tenant, found)
+                let name = || format!("{:016x}-{at}", *request);
+                identify(&rules, original.get(), now_ms, &options.sender, delivery, name)
             })
             .unzip();
         self.check_schemas(&rules.in_force.schema_checks, events, &mut found).await?;
@@ -133,6 +144,7 @@ impl Ingest {
                 rules.version(),
             ),
         };
+        let record = |at: usize| rules.stamp(record(at));
         let mut written = self.write((0..events.len()).map(record)).await?;
         let gone = |at: &usize| written[*at].as_ref().is_err_and(is_gone);
         let gone: Vec<usize> = (0..events.len()).filter(gone).collect();

@@ -2,6 +2,7 @@
 //! the stores are built from them. Their `dedup.key` also says which version of the rules the installation uses
 //! ([`RulesVersion`]).
 
+use super::cluster_rules::RulesError;
 use super::normalise::RulesVersion;
 use super::record::{DEAD_LETTERS, EVENTS, REJECTED};
 use super::store::Source;
@@ -22,7 +23,7 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(2);
 const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const TOPICS: [&str; 3] = [EVENTS, REJECTED, DEAD_LETTERS];
 /// Configuration that disables retention, whatever the defaults of the nodes are.
-const KEEP: [(&str, &str); 2] = [("retention.ms", "-1"), ("retention.bytes", "-1")];
+pub(super) const KEEP: [(&str, &str); 2] = [("retention.ms", "-1"), ("retention.bytes", "-1")];
 const DEDUP_KEY: &str = "dedup.key";
 
 /// Why the topics are not available.
@@ -37,6 +38,9 @@ pub(super) enum NoTopics {
     /// The topics belong to a later release.
     #[error("{0}")]
     Later(String),
+    /// The rules of the cluster are not known.
+    #[error(transparent)]
+    Rules(#[from] RulesError),
 }
 
 /// Descriptions of the topics that the pipeline reads.

@@ -15,10 +15,12 @@ pub struct ClusterRules {
     /// Rules for normalising events.
     pub rules: RulesConfig,
     /// Schemas that events must match.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schemas: Vec<SchemaRule>,
     /// How events get their tenant, and the quotas of tenants.
     pub tenants: TenantRules,
     /// Receivers that are told about rejected and failed events.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookRule>,
     /// How long stores keep the details of events.
     pub retention: RetentionRules,
@@ -32,6 +34,18 @@ impl ClusterRules {
             schemas: config.schemas.clone(),
             ..ClusterRules::default()
         }
+    }
+
+    /// The document for editing: TOML, or JSON if a schema has a value that TOML lacks, such as `null`.
+    pub fn to_text(&self) -> String {
+        let toml = toml::to_string(self)
+            .ok()
+            .filter(|text| toml::from_str::<Self>(text).is_ok_and(|read| read == *self));
+        toml.unwrap_or_else(|| format!("{:#}\n", self.to_json()))
+    }
+
+    pub(super) fn to_json(&self) -> serde_json::Value {
+        serde_json::to_value(self).expect("all keys are strings")
     }
 
     /// Checks every key and compiles the rules in every version.
@@ -48,5 +62,19 @@ impl ClusterRules {
                 .map(|rules| rules.with_tenant_field(self.tenants.field.clone()))
         };
         Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
+    }
+}
+
+/// The parts of the rules that a gateway's file can have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct FileRules {
+    pub(super) rules: RulesConfig,
+    pub(super) schemas: Vec<SchemaRule>,
+}
+
+impl FileRules {
+    pub(super) fn of(document: &ClusterRules) -> Self {
+        FileRules { rules: document.rules.clone(), schemas: document.schemas.clone() }
     }
 }

@@ -1,6 +1,6 @@
 //! A compiled revision, and the functions by which the rest of the pipeline gets one.
 
-use super::ClusterRules;
+use super::{ClusterRules, History};
 use crate::normalise::{Rules, RulesVersion};
 use crate::pipeline::Ingest;
 use crate::record;
@@ -57,7 +57,7 @@ impl Ingest {
     /// # Errors
     /// If this gateway cannot be sure that it knows the newest revision.
     pub(crate) async fn in_force(&self) -> Result<Arc<InForce>, NoTopics> {
-        Ok(self.cluster_rules.borrow().clone())
+        Ok(self.cluster_rules.in_force().await?)
     }
 
     /// Announces each new revision. The first value may be older than the cluster's rules: before acting on it,
@@ -84,7 +84,27 @@ impl Ingest {
         &self,
         records: &[(Source, &ConsumerRecord)],
     ) -> Result<Vec<Write>, NoTopics> {
-        let rules = self.rules().await?;
-        Ok(records.iter().map(|(_, record)| record::read(record, &rules)).collect())
+        let mut writes = Vec::with_capacity(records.len());
+        // The rules are needed from the first record of another program on.
+        let mut settled: Option<(Arc<History>, RulesVersion)> = None;
+        let mut last: Option<Arc<InForce>> = None;
+        for (source, record) in records {
+            if let Some(write) = record::read_with(record, None) {
+                writes.push(write);
+                continue;
+            }
+            let (history, version) = match settled.take() {
+                Some(known) => known,
+                None => (self.cluster_rules.settled().await?, self.topics.version().await?),
+            };
+            let number = history.revision_at(*source, record.offset, record.timestamp_ms);
+            let in_force = match last.take().filter(|last| last.revision == number) {
+                Some(last) => last,
+                None => self.cluster_rules.compile(&history, number).await?,
+            };
+            writes.push(record::read(record, in_force.rules_of(version)));
+            (settled, last) = (Some((history, version)), Some(in_force));
+        }
+        Ok(writes)
     }
 }

@@ -6,11 +6,13 @@ mod events;
 mod hints;
 mod parameters;
 mod queries;
+mod rules;
 mod scope;
 mod status;
 mod stream;
 mod tenants;
 
+use super::cluster_rules::RULES;
 use super::pipeline::{Ingest, Stage};
 use super::record::EVENTS;
 use super::schemas::Unchecked;
@@ -39,6 +41,10 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
         .route("/api/dead-letters/redrive", post(dead_letters::redrive_all))
         .route("/api/dead-letters/{id}", get(dead_letters::show))
         .route("/api/dead-letters/{id}/redrive", post(dead_letters::redrive_one))
+        .route("/api/rules", get(rules::current).post(rules::change))
+        .route("/api/rules/history", get(rules::history))
+        .route("/api/rules/history/{revision}", get(rules::revision))
+        .route("/api/rules/dry-run", post(rules::try_out))
         .route("/register_event", post(events::register))
         .route("/get_status", get(status::get))
         .route_layer(Extension(ingest))
@@ -54,6 +60,11 @@ pub(super) const POLICIES: &[RoutePolicy] = &[
     scoped("POST", "/api/dead-letters/redrive", None),
     scoped("GET", "/api/dead-letters/{id}", Some(Traffic::Consumed)),
     scoped("POST", "/api/dead-letters/{id}/redrive", None),
+    on_rules("GET", "/api/rules", Read),
+    on_rules("POST", "/api/rules", AclOperation::Write),
+    on_rules("GET", "/api/rules/history", Read),
+    on_rules("GET", "/api/rules/history/{revision}", Read),
+    on_rules("POST", "/api/rules/dry-run", Read),
     scoped("POST", "/register_event", Some(Traffic::Produced)),
     scoped("GET", "/get_status", None),
 ];
@@ -61,6 +72,11 @@ pub(super) const POLICIES: &[RoutePolicy] = &[
 /// The policy of a route that calls [`scope::scope`].
 const fn scoped(method: &'static str, path: &'static str, traffic: Option<Traffic>) -> RoutePolicy {
     RoutePolicy { method, path, right: Right::LoggedIn, traffic }
+}
+
+/// The policy of a route about the rules.
+const fn on_rules(method: &'static str, path: &'static str, operation: AclOperation) -> RoutePolicy {
+    RoutePolicy { method, path, right: Right::Topic(operation, RULES), traffic: None }
 }
 
 /// The policy of a route for operators.
@@ -87,6 +103,10 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("no-such-dead-letter", "404: the tenant has no dead letter of this event"),
     ("dead-letters-busy", "503: the dead letters could not be read in time"),
     ("event-rejected", "422: the event cannot be normalised; it is kept for audit"),
+    ("unknown-revision", "404: the rules have no revision with this number"),
+    ("rules-changed", "409: the change of the rules is not based on the newest revision"),
+    ("invalid-rules", "422: the new rules are invalid; nothing was changed"),
+    ("rules-unavailable", "503: the gateway cannot be sure of the current rules; nothing was written"),
     ("no-ingestion", "503: this gateway has no event store (ingest.store)"),
     ("schema-unavailable", "503: a schema that events must match cannot be read; nothing was written"),
     ("store-unavailable", "503: the event store is unavailable; accepted events are safe in the log"),
@@ -104,6 +124,11 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     dead_letters::show,
     dead_letters::redrive_one,
     dead_letters::redrive_all,
+    rules::current,
+    rules::change,
+    rules::history,
+    rules::revision,
+    rules::try_out,
     events::register,
     status::get
 ))]
@@ -157,6 +182,7 @@ impl From<NoTopics> for Problem {
     fn from(error: NoTopics) -> Problem {
         match error {
             NoTopics::Cluster(error) => error.into(),
+            NoTopics::Rules(error) => error.into(),
             NoTopics::NotSeen => {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-not-ready", error.to_string())
                     .hint("try again in a moment")

@@ -3,8 +3,10 @@
 use super::parameters::Parameters;
 use super::scope::scope;
 use super::{Mounted, pipeline};
+use crate::cluster_rules::RulesState;
 use crate::normalise::RulesVersion;
 use crate::pipeline::{Stage, outdated};
+use crate::record::EVENTS;
 use crate::store::{Store, StoreError, Totals};
 use crate::tenant::Tenant;
 use axum::Json;
@@ -12,6 +14,7 @@ use axum::http::Uri;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use strandline_client::AclOperation;
+use strandline_gateway::extension::{Requester, Right};
 use strandline_gateway::http::extract::ReadRequest;
 use strandline_gateway::http::problem::Problem;
 use utoipa::ToSchema;
@@ -40,6 +43,9 @@ pub(super) struct Answer {
     missing_topics: Vec<&'static str>,
     /// Version of the rules that find client, metric, amount, time and identity of an event.
     rules_version: u32,
+    /// The revision of the rules that this gateway uses. Only operators get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<RulesState>,
     /// How to use the latest version of the rules, if the topics have an earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
@@ -113,7 +119,11 @@ struct Partition {
 pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<Answer>, Problem> {
     let ingest = pipeline(&mounted)?;
     let requested = Parameters::ignoring_others(&uri, "tenant")?.text("tenant")?;
-    let scope = scope(ingest, AclOperation::Read, requested.as_deref()).await?;
+    // An operator who names a tenant needs no rules, and so can see why they are unavailable.
+    let is_operator = Requester::current()?.has(Right::Topic(AclOperation::Read, EVENTS)).await?;
+    let default = Tenant::default();
+    let named = requested.as_deref().or(is_operator.then(|| default.as_str()));
+    let scope = scope(ingest, AclOperation::Read, named).await?;
     let tenant = (requested.is_some() || !scope.is_operator).then_some(&scope.tenant);
     let admin = ingest.client.admin();
     let cluster = admin.cluster_status().await?;
@@ -179,7 +189,9 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
             });
         }
     }
+    let rules = ingest.cluster_rules.state();
     let well = store.error.is_none()
+        && rules.error.is_none()
         && missing_topics.is_empty()
         && cluster.confirmed
         && nodes.iter().all(|node| node.state == "serving")
@@ -196,8 +208,19 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
     let hint = (version < RulesVersion::LATEST).then(|| outdated(version));
     let rules_version = version.number();
     let tenant = tenant.map(Tenant::to_string);
-    let answer =
-        Answer { status, store, tenant, counts, lag, nodes, partitions, missing_topics, rules_version, hint };
+    let answer = Answer {
+        status,
+        store,
+        tenant,
+        counts,
+        lag,
+        nodes,
+        partitions,
+        missing_topics,
+        rules_version,
+        rules: Some(rules),
+        hint,
+    };
     Ok(Json(if scope.is_operator { answer } else { answer.for_tenant() }))
 }
 
@@ -212,6 +235,7 @@ impl Answer {
             nodes: Vec::new(),
             partitions: Vec::new(),
             missing_topics: Vec::new(),
+            rules: None,
             hint: None,
             ..self
         }

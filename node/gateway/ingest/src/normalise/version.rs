@@ -6,6 +6,7 @@
 //! gateways write the identity, and each version has its own header. New topics get the latest version.
 
 use std::fmt;
+use strandline_client::TopicDescription;
 
 /// A version of the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,6 +51,17 @@ impl RulesVersion {
                 Self::LATEST
             )),
             _ => Ok(found),
+        }
+    }
+
+    /// Finds the version by the topic `ingest.events` alone, for programs other than gateways.
+    ///
+    /// # Errors
+    /// As [`find`](Self::find).
+    pub fn of_events(topic: &TopicDescription) -> Result<Self, String> {
+        match topic.configs.get("dedup.key") {
+            Some(key) => Ok(Self::find(key)?.unwrap_or(RulesVersion::V1)),
+            None => Ok(Self::LATEST),
         }
     }
 

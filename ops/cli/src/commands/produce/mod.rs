@@ -31,14 +31,17 @@ use lines::{Block, Splitter};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{DeliveryHandle, Error, ErrorKind, Producer, Record};
+use strandline_client::{Client, DeliveryHandle, Error, ErrorKind, Producer, Record, TopicDescription};
 use strandline_gateway::input::{DecodingReader, Encoding};
-use strandline_ingest::normalise::{Rules, RulesConfig, RulesVersion};
+use strandline_ingest::cluster_rules::{RulesError, RulesTopic};
+use strandline_ingest::normalise::{Rules, RulesVersion};
 use strandline_ingest::record::EVENTS;
 use tally::{Counts, Tally};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+/// Timeout for reading the rules of the ingest pipeline.
+const RULES_WITHIN: Duration = Duration::from_secs(5);
 /// Blocks read ahead of the producer.
 const BLOCKS_AHEAD: usize = 4;
 /// Time to wait for records in flight after an interruption.
@@ -144,17 +147,7 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         }
         Input::Events => {
             let columns = match is_pipeline {
-                true => {
-                    // As the gateways find it.
-                    let version = match topic.configs.get("dedup.key") {
-                        Some(key) => {
-                            RulesVersion::find(key).map_err(Failure::usage)?.unwrap_or(RulesVersion::V1)
-                        }
-                        None => RulesVersion::LATEST,
-                    };
-                    let rules = Rules::of_version(RulesConfig::default(), version).map_err(Failure::usage)?;
-                    Columns::Of(Arc::new(rules))
-                }
+                true => Columns::Of(Arc::new(pipeline_rules(&client, &topic, out).await?)),
                 // Only for the pipeline's topic it is known which columns a table may have.
                 false => Columns::Any,
             };
@@ -342,4 +335,24 @@ fn summary(counts: &Counts, elapsed: Duration, stopped: Option<Stop>, out: Outpu
     };
     // A single unknown outcome decides the exit code, however many lines certainly failed.
     Err(if unknown > 0 { failure.with_exit(Exit::OutcomeUnknown) } else { failure })
+}
+
+/// The rules by which the columns and amounts of a table are read. If the cluster's rules cannot be read, they are the
+/// defaults: the right to write events is enough to produce them.
+async fn pipeline_rules(client: &Client, events: &TopicDescription, out: Output) -> Result<Rules, Failure> {
+    let mut topic = RulesTopic::new(client.clone());
+    let read = tokio::time::timeout(RULES_WITHIN, topic.catch_up()).await;
+    let late = |_| Err(RulesError::Unavailable(format!("no answer within {RULES_WITHIN:?}")));
+    let revision = match read.unwrap_or_else(late) {
+        Ok(()) => topic.history().newest(),
+        Err(RulesError::Cluster(error)) if error.is_access_denied() => 0,
+        Err(error) => {
+            out.remark(&format!(
+                "tables are read with the default rules, because those of the cluster are unknown: {error}"
+            ));
+            0
+        }
+    };
+    let version = RulesVersion::of_events(events).map_err(Failure::usage)?;
+    Rules::of_version(topic.history().document(revision).rules, version).map_err(Failure::usage)
 }
