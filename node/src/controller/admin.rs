@@ -152,10 +152,8 @@ impl Controller {
         image.topic_by_name(name).ok_or_else(|| ServeError::UnknownTopic(name.to_owned()))
     }
 
-    pub async fn delete_topic(&self, name: &str) -> Result<(), ServeError> {
-        self.context.metadata.linearize().await?;
-        let image = self.context.image();
-        let id = self.topic(&image, name)?.id;
+    /// Deletes exactly this topic, not one that has taken its name meanwhile.
+    pub async fn delete_topic(&self, id: TopicId) -> Result<(), ServeError> {
         self.propose_and_wait(Command::DeleteTopic { id }).await
     }
 

@@ -91,7 +91,7 @@ impl Caller {
             }
             TopicRef::Id(id) => image.topics.get(&id).ok_or(ServeError::UnknownPartition)?,
         };
-        self.service.controller.delete_topic(&topic.name).await.map(|()| topic.clone())
+        self.service.controller.delete_topic(topic.id).await.map(|()| topic.clone())
     }
 
     /// Raises the number of partitions to `total`. `chosen` holds the replicas of each new one.
