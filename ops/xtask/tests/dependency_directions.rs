@@ -114,6 +114,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             "storage/src/disk/real.rs",
             "raft/src/state_store/sled_store.rs",
             "node/gateway/ingest/src/store/sqlite/worker.rs",
+            "node/gateway/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),
@@ -123,6 +124,7 @@ const SEAMS: &[(&str, &[&str])] = &[
         &[
             "storage/src/worker.rs",
             "node/gateway/ingest/src/store/sqlite/worker.rs",
+            "node/gateway/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),

@@ -79,6 +79,8 @@ pub struct IngestConfig {
     /// Enables development mode, which allows `?simulateFailure=true` and the demonstration. Not for
     /// production.
     pub development: bool,
+    /// Place and format of the archive. Without one, this gateway drops nothing.
+    pub archive: Option<crate::archive::ArchiveConfig>,
 }
 
 impl Default for IngestConfig {
@@ -97,6 +99,7 @@ impl Default for IngestConfig {
             max_events: 10_000,
             group: "strandline-ingest".into(),
             development: false,
+            archive: None,
         }
     }
 }
@@ -152,6 +155,7 @@ impl IngestConfig {
         {
             return Err(format!("ingest.{key} = {value} must be from {from} to {to}"));
         }
+        self.archive.iter().try_for_each(|archive| archive.check())?;
         if self.group.is_empty() {
             return Err("ingest.group must not be empty".into());
         }

@@ -49,6 +49,8 @@ impl GatewayExtension for IngestExtension {
     fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if let Some(ingest) = self.0.clone() {
+                // It ends with `stop`, and has nothing to finish.
+                tokio::spawn(crate::archive::task::run(ingest.clone(), stop.clone()));
                 ingest.run(stop).await;
             }
         })

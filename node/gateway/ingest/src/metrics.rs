@@ -1,6 +1,7 @@
 //! Metrics of the pipeline. Label values are outcomes and the pipeline's own partitions, so the number of time series
 //! is bounded.
 
+use crate::archive::metrics as archive;
 use crate::pipeline::Ingest;
 use strandline_metrics::{Labels, Metric, Page};
 
@@ -39,8 +40,20 @@ const OFFSET: Metric = Metric::gauge(
 const STREAMS: Metric = Metric::gauge("strandline_ingest_streams", &[], "Open streams of processed events");
 
 /// All metrics of the pipeline, in the order of the documentation page.
-pub const METRICS: &[&Metric] =
-    &[&EVENTS, &DEAD_LETTERS, &STORE_ERRORS, &STORE_WRITE, &STORE_UP, &ENQUEUE, &OFFSET, &STREAMS];
+pub const METRICS: &[&Metric] = &[
+    &EVENTS,
+    &DEAD_LETTERS,
+    &STORE_ERRORS,
+    &STORE_WRITE,
+    &STORE_UP,
+    &ENQUEUE,
+    &OFFSET,
+    &STREAMS,
+    &archive::UP,
+    &archive::FAILURES,
+    &archive::RECORDS,
+    &archive::BYTES,
+];
 
 pub(crate) fn gather(ingest: &Ingest, page: &mut Page) {
     let counts = &ingest.health.counts;
@@ -56,6 +69,7 @@ pub(crate) fn gather(ingest: &Ingest, page: &mut Page) {
         page.add(&STORE_UP, &[], up);
     }
     page.add(&STREAMS, &[], ingest.streams.count());
+    archive::gather(&ingest.archive, page);
     page.add(&ENQUEUE, &[], ingest.enqueued.reading());
     for ((topic, partition), next) in &*counts.offsets.lock() {
         page.family(&OFFSET).add(Labels::new(&[topic, partition]), *next);

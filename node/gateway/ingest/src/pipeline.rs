@@ -10,6 +10,7 @@
 //! gateway. Reading starts at the offsets in the store. For shared stores the offsets are also committed to
 //! the group, after the store's transaction, so that tools can show the lag.
 
+use super::archive::{Archive, rebuild};
 use super::cluster_rules::Follower;
 use super::config::{IngestConfig, StoreLocation};
 use super::normalise::RulesVersion;
@@ -63,6 +64,7 @@ pub(super) struct Ingest {
     pub(super) client: Client,
     pub(super) topics: TopicManager,
     pub(super) progress: Progress,
+    pub(super) archive: Archive,
     pub(super) health: Arc<Health>,
     /// Time from the arrival of events until they are durable in the log.
     pub(super) enqueued: Latency,
@@ -101,6 +103,7 @@ impl Ingest {
         config.compile()?;
         Ok(Arc::new(Ingest {
             cluster_rules: Follower::new(&config, &client)?,
+            archive: Archive::new(config.archive.as_ref(), client.clone())?,
             topics: TopicManager::new(client.clone(), config.partitions),
             config,
             client,
@@ -234,6 +237,13 @@ impl Ingest {
             },
         };
         let offsets = store.offsets().await.map_err(|error| error.to_string())?;
+        if let Err(error) = rebuild::examine(self, &topics, &offsets).await {
+            let error = format!("cannot find out what is archived: {error}");
+            if !matches!(self.stage(), Stage::Open(_)) {
+                *self.stage.lock() = Stage::Opening(error.clone());
+            }
+            return Err(error);
+        }
         self.progress.advance(offsets);
         *self.stage.lock() = Stage::Open(store.clone());
         tokio::select! {
@@ -250,18 +260,24 @@ impl Ingest {
         stop: &CancellationToken,
     ) -> Result<(), String> {
         let sources: BTreeMap<TopicPartition, Source> = topics.partitions().collect();
-        let consumer = self.consumer(&sources, store.shared()).map_err(|error| error.to_string())?;
         let retry = RetryPolicy {
             attempts: self.config.attempts,
             first: Duration::from_millis(self.config.retry_backoff_ms),
             longest: Duration::from_millis(self.config.retry_backoff_max_ms),
         };
         let seed = self.client.fork_seed();
+        let mut processor = Processor::new(store.clone(), self.clone(), retry, self.health.clone(), seed);
+        // Before joining the group, so that a gateway that cannot read the archive holds no partitions.
+        match stop.run_until_cancelled(rebuild::replay(self, &*store, &mut processor)).await {
+            Some(replayed) => replayed?,
+            None => return Ok(()),
+        }
+        let consumer = self.consumer(&sources, store.shared()).map_err(|error| error.to_string())?;
         let mut reader = Reader {
             topics: &self.topics,
             ingest: self,
             progress: &self.progress,
-            processor: Processor::new(store.clone(), self.clone(), retry, self.health.clone(), seed),
+            processor,
             next: BTreeMap::new(),
             membership: None,
             store,

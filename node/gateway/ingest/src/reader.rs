@@ -5,10 +5,10 @@
 //! older copy. Duplicate events are recognised, so reading a record again counts nothing twice: in doubt, the
 //! reader goes back.
 
+use super::archive::rebuild;
 use super::pipeline::Ingest;
 use super::processor::{Extra, Processor, Work};
 use super::progress::Progress;
-use super::record;
 use super::store::{Batch, Position, Source, Store};
 use super::topics::{Shape, TopicManager};
 use bytes::Bytes;
@@ -49,7 +49,8 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Processes records until the topics or their partition counts change, which is not an error.
+    /// Processes records until the topics or their partition counts change, or the store needs records from the
+    /// archive. Neither is an error.
     pub(super) async fn run(&mut self, shape: Shape) -> Result<(), String> {
         let mut next_check = Instant::now() + CHECK_INTERVAL;
         loop {
@@ -62,6 +63,12 @@ impl Reader<'_> {
             }
             let mut work = self.work(&records).await?;
             self.skip_gaps(&mut work);
+            if self.lacks_archived(&work).await? {
+                tracing::info!(
+                    "the ingest store lacks records that only the archive has; reading them there"
+                );
+                return Ok(());
+            }
             if !work.batches.is_empty() {
                 self.write(work).await?;
             }
@@ -80,6 +87,15 @@ impl Reader<'_> {
                 }
             }
         }
+    }
+
+    /// Whether the store needs records from the archive before `work` may be written.
+    async fn lacks_archived(&self, work: &Work) -> Result<bool, String> {
+        let mut lacks = false;
+        for batch in &work.batches {
+            lacks |= rebuild::is_archived(self.ingest, batch).await.map_err(|error| error.to_string())?;
+        }
+        Ok(lacks || self.ingest.archive.needs_replay(self.progress))
     }
 
     /// Waits so that the next transaction has more records.
@@ -264,14 +280,7 @@ impl Reader<'_> {
             });
             (batch.next, batch.epoch) = (record.offset + 1, record.leader_epoch);
             batch.writes.push(write);
-            let extra = Extra {
-                value: record.value.clone().unwrap_or_default(),
-                redrives: record::redrives(&record.headers),
-                // The gateway that accepted the flag was in development mode. All gateways obey it, otherwise
-                // their stores would differ.
-                fails: record::simulates_failure(&record.headers),
-            };
-            extras.insert((source, record.offset), extra);
+            extras.insert((source, record.offset), Extra::of(record));
         }
         Ok(Work { batches: batches.into_values().collect(), extras })
     }

@@ -1,6 +1,7 @@
 //! The routes of the pipeline. `ops/docs/ingest.md` documents the formats with examples.
 
 mod aggregations;
+mod archive;
 mod dead_letters;
 mod events;
 mod hints;
@@ -45,6 +46,10 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
         .route("/api/rules/history", get(rules::history))
         .route("/api/rules/history/{revision}", get(rules::revision))
         .route("/api/rules/dry-run", post(rules::try_out))
+        .route("/api/archive", get(archive::status))
+        .route("/api/archive/files", get(archive::files))
+        .route("/api/archive/events", get(archive::events))
+        .route("/api/archive/restores", post(archive::restore))
         .route("/register_event", post(events::register))
         .route("/get_status", get(status::get))
         .route_layer(Extension(ingest))
@@ -65,6 +70,10 @@ pub(super) const POLICIES: &[RoutePolicy] = &[
     on_rules("GET", "/api/rules/history", Read),
     on_rules("GET", "/api/rules/history/{revision}", Read),
     on_rules("POST", "/api/rules/dry-run", Read),
+    scoped("GET", "/api/archive", None),
+    scoped("GET", "/api/archive/files", None),
+    scoped("GET", "/api/archive/events", Some(Traffic::Consumed)),
+    scoped("POST", "/api/archive/restores", None),
     scoped("POST", "/register_event", Some(Traffic::Produced)),
     scoped("GET", "/get_status", None),
 ];
@@ -107,6 +116,9 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("rules-changed", "409: the change of the rules is not based on the newest revision"),
     ("invalid-rules", "422: the new rules are invalid; nothing was changed"),
     ("rules-unavailable", "503: the gateway cannot be sure of the current rules; nothing was written"),
+    ("not-archived", "404: the tenant has no such archived file, or no archived events"),
+    ("restore-refused", "422: the restore would last too long, or the tenant has too many"),
+    ("archive-unavailable", "503: this gateway cannot read the archive, or is busy with downloads"),
     ("no-ingestion", "503: this gateway has no event store (ingest.store)"),
     ("schema-unavailable", "503: a schema that events must match cannot be read; nothing was written"),
     ("store-unavailable", "503: the event store is unavailable; accepted events are safe in the log"),
@@ -129,6 +141,10 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     rules::history,
     rules::revision,
     rules::try_out,
+    archive::status,
+    archive::files,
+    archive::events,
+    archive::restore,
     events::register,
     status::get
 ))]
@@ -157,6 +173,9 @@ async fn complete_store(ingest: &Ingest) -> Result<Option<Arc<dyn Store>>, Probl
     };
     if store.shared() {
         ingest.progress.refresh(&*store).await.map_err(of_store)?;
+    }
+    if let Some(why) = ingest.archive.incomplete(&ingest.progress) {
+        return Err(unavailable(why.into()));
     }
     if ingest.progress.missing_records() > 0
         && let Some(topics) = ingest.topics.get().await?

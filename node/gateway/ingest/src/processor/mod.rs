@@ -63,6 +63,18 @@ pub(super) struct Extra {
     pub(super) fails: bool,
 }
 
+impl Extra {
+    pub(super) fn of(record: &strandline_client::ConsumerRecord) -> Extra {
+        Extra {
+            value: record.value.clone().unwrap_or_default(),
+            redrives: super::record::redrives(&record.headers),
+            // The gateway that accepted the flag was in development mode. All gateways obey it, otherwise
+            // their stores would differ.
+            fails: super::record::simulates_failure(&record.headers),
+        }
+    }
+}
+
 /// State of the processor that the rest of the gateway can see.
 #[derive(Debug, Default)]
 pub(crate) struct Health {

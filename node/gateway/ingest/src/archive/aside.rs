@@ -1,0 +1,23 @@
+//! Runs compression and checksums on threads of their own: a node shares the runtime's workers with replication.
+
+use super::ArchiveError;
+use tokio::sync::{Semaphore, oneshot};
+
+/// Number of such threads in the process. Further callers wait in order.
+const MAX_THREADS: usize = 2;
+
+/// Runs `job` on a new thread and returns its result.
+pub(super) async fn aside<T: Send + 'static>(
+    job: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
+) -> Result<T, ArchiveError> {
+    static TURNS: Semaphore = Semaphore::const_new(MAX_THREADS);
+    let turn = TURNS.acquire().await.expect("the semaphore is never closed");
+    let (answer, answered) = oneshot::channel();
+    let work = move || {
+        let _ = answer.send(job());
+        drop(turn);
+    };
+    let thread = std::thread::Builder::new().name("ingest-archive".into()).spawn(work);
+    thread.map_err(|error| ArchiveError::Unavailable(format!("cannot start a thread: {error}")))?;
+    answered.await.map_err(|_| ArchiveError::Unavailable("the work on an archived file panicked".into()))?
+}

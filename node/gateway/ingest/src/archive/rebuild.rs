@@ -1,0 +1,184 @@
+//! Fills a store from the archive where the log no longer has the records.
+//!
+//! A consumer skips deleted records silently. So the reader has every gap in its offsets examined ([`is_archived`]),
+//! and restarts if records are missing. Before it reads the log again, [`replay`] closes the gap or fails.
+
+use super::copy::{Log, SLICE, writes_of};
+use super::{Archive, ArchiveError};
+use crate::pipeline::Ingest;
+use crate::processor::{Extra, Processor, Work};
+use crate::progress::Progress;
+use crate::store::{Batch, Source, Store};
+use crate::topics::Topics;
+use std::collections::BTreeMap;
+use strandline_client::{ErrorCode, TopicPartition};
+
+/// What the store needs of the archived records.
+#[derive(Debug, Default)]
+pub(super) struct Needs {
+    sources: BTreeMap<Source, Need>,
+    /// Why the last replay has failed.
+    error: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Need {
+    /// Below this offset only the archive has the records.
+    replay: i64,
+    /// Below this offset the store is incomplete.
+    complete: i64,
+}
+
+impl Archive {
+    /// Whether the store is below one of the offsets that `needed` selects.
+    fn is_behind(&self, progress: &Progress, needed: fn(&Need) -> i64) -> bool {
+        let needs = self.needs.lock();
+        if needs.sources.is_empty() {
+            return false;
+        }
+        let known = progress.known();
+        let next = |source: &Source| known.get(&(source.topic_id, source.partition)).copied().unwrap_or(0);
+        needs.sources.iter().any(|(source, need)| next(source) < needed(need))
+    }
+
+    /// Whether the store lacks records that only the archive has.
+    pub(crate) fn needs_replay(&self, progress: &Progress) -> bool {
+        self.is_behind(progress, |need| need.replay)
+    }
+
+    /// Says why the store must not answer queries, if it lacks archived records.
+    pub(crate) fn incomplete(&self, progress: &Progress) -> Option<&'static str> {
+        self.is_behind(progress, |need| need.complete.max(need.replay)).then(|| {
+            match self.needs.lock().error {
+                Some(_) => {
+                    "the store lacks archived events and cannot read them: the archive is missing or damaged"
+                }
+                None => "the store is being rebuilt from the archive and the log",
+            }
+        })
+    }
+}
+
+/// Reads the ledger. A gateway whose user may not do so goes on as long as nothing speaks of an archive.
+async fn read_ledger(ingest: &Ingest, confirmed: bool) -> Result<(), ArchiveError> {
+    let archive = &ingest.archive;
+    let read =
+        if confirmed { archive.ledger.sync_confirmed().await } else { archive.ledger.sync().await.map(drop) };
+    if let Err(ArchiveError::Cluster(error)) = &read
+        && error.code() == Some(ErrorCode::AccessDenied)
+        && archive.files.is_none()
+        && ingest.in_force().await?.document.retention.shortest().ms().is_none()
+    {
+        return Ok(());
+    }
+    read
+}
+
+/// Notes what a store with these next offsets lacks, before it answers queries. The archive also has the records of
+/// topics that were deleted since.
+pub(crate) async fn examine(
+    ingest: &Ingest,
+    topics: &Topics,
+    offsets: &BTreeMap<Source, i64>,
+) -> Result<(), ArchiveError> {
+    read_ledger(ingest, false).await?;
+    let archived: BTreeMap<Source, i64> = (ingest.archive.ledger)
+        .with(|catalog| catalog.sources.keys().map(|source| (*source, catalog.archived(*source))).collect());
+    let current = topics.shape().0.map(|(id, _)| id);
+    let mut needs = ingest.archive.needs.lock();
+    let before = std::mem::take(&mut needs.sources);
+    for (source, archived) in archived {
+        let mut need = before.get(&source).copied().unwrap_or_default();
+        if !current.contains(&source.topic_id) {
+            need.replay = archived;
+        } else if offsets.get(&source).is_none_or(|next| *next == 0) {
+            need.complete = archived;
+        }
+        let need = Need { replay: need.replay.min(archived), complete: need.complete.min(archived) };
+        needs.sources.insert(source, need);
+    }
+    Ok(())
+}
+
+/// Whether a batch may lack records because they were archived and deleted from the log. If so, they are noted for
+/// [`replay`], and the batch must not be written.
+pub(crate) async fn is_archived(ingest: &Ingest, batch: &Batch) -> Result<bool, ArchiveError> {
+    let (archive, source) = (&ingest.archive, batch.source);
+    if batch.next - batch.from == batch.writes.len() as i64 {
+        return Ok(false);
+    }
+    let partition = TopicPartition::new(batch.topic.clone(), source.partition);
+    let start = Log { client: &ingest.client, partition, source }.start().await?;
+    if start <= batch.from {
+        return Ok(false);
+    }
+    read_ledger(ingest, true).await?;
+    let archived = || archive.ledger.with(|catalog| catalog.archived(source));
+    while let Some(files) = &archive.files
+        && archived() < start
+        && archive.adopt(files, source).await?
+    {}
+    let end = archived().min(start);
+    if end > batch.from {
+        archive.needs.lock().sources.entry(source).or_default().replay = end;
+    }
+    Ok(end > batch.from)
+}
+
+/// Writes the records that the store needs from the archive.
+pub(crate) async fn replay(
+    ingest: &Ingest,
+    store: &dyn Store,
+    processor: &mut Processor,
+) -> Result<(), String> {
+    let replayed = replay_all(ingest, store, processor).await;
+    let replayed = replayed.map_err(|error| format!("cannot rebuild the store from the archive: {error}"));
+    let error = replayed.clone().err();
+    let before = std::mem::replace(&mut ingest.archive.needs.lock().error, error.clone());
+    if before.is_some() || error.is_some() {
+        *ingest.health.error.lock() = error;
+    }
+    replayed
+}
+
+async fn replay_all(
+    ingest: &Ingest,
+    store: &dyn Store,
+    processor: &mut Processor,
+) -> Result<(), ArchiveError> {
+    let archive = &ingest.archive;
+    let needs = archive.needs.lock().sources.clone();
+    if needs.values().all(|need| need.replay == 0) {
+        return Ok(());
+    }
+    loop {
+        // Other gateways may fill a shared store meanwhile.
+        let offsets = store.offsets().await?;
+        ingest.progress.advance(offsets.clone());
+        let behind = needs.iter().filter_map(|(source, need)| {
+            let next = offsets.get(source).copied().unwrap_or(0);
+            let chunk = archive.ledger.with(|catalog| catalog.chunk_at(*source, next));
+            Some((chunk.filter(|_| next < need.replay)?, next))
+        });
+        // The oldest first: of two records of an event without a time, the earlier one gives it its time.
+        let Some((chunk, mut from)) = behind.min_by_key(|(chunk, _)| chunk.archived_ms) else {
+            return Ok(());
+        };
+        let source = chunk.span.source();
+        let mut records = archive.files().await?.records(&chunk).await?;
+        archive.needs.lock().error.take().inspect(|_| *ingest.health.error.lock() = None);
+        records.retain(|record| record.offset >= from);
+        for slice in records.chunks(4 * SLICE) {
+            let last = &slice[slice.len() - 1];
+            let (topic, next, epoch) = (last.topic.clone(), last.offset + 1, last.leader_epoch);
+            let writes = writes_of(ingest, source, slice).await?;
+            let extras = slice.iter().map(|record| ((source, record.offset), Extra::of(record))).collect();
+            let batches = vec![Batch { source, topic, from, next, epoch, writes }];
+            if processor.write(Work { batches, extras }).await.is_err() {
+                // The store was emptied meanwhile.
+                break;
+            }
+            from = next;
+        }
+    }
+}

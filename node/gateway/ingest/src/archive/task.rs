@@ -1,0 +1,251 @@
+//! The background task of a gateway that has an archive. In each round it restores, archives, trims the log, and lets
+//! its store drop details. Every gateway runs it; where two write the same chunk, one of them commits.
+
+use super::ArchiveError;
+use super::catalog::Restore;
+use super::copy::{self, Log, SLICE, Schedule};
+use super::files::Files;
+use super::retention::RetentionRules;
+use super::row::Row;
+use super::trim::{Trimmed, Trimmer};
+use crate::pipeline::{Ingest, Stage};
+use crate::store::{Batch, Expiry, Source, Status, Store, Verdict};
+use futures::FutureExt;
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Interval between looks at the rules and the ledger, and the shortest between two idle rounds.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest interval between two rounds.
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval after which a round that had a problem is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of steps in which a tenant's details are dropped in one round.
+const MAX_EXPIRY_STEPS: usize = 100;
+/// Number of problems that a report lists.
+const MAX_PROBLEMS: usize = 20;
+
+/// Outcome of the last round.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Report {
+    /// What has failed.
+    pub(crate) problems: Vec<String>,
+    /// Why data that is due is kept.
+    pub(crate) notes: Vec<String>,
+    /// Numbers of events of the restores that this gateway has carried out, by their ids.
+    pub(crate) restored: BTreeMap<String, u64>,
+    /// Number of rounds that had a problem.
+    pub(crate) failed_rounds: u64,
+}
+
+/// Runs until `stop`. It may be interrupted anywhere.
+pub(crate) async fn run(ingest: Arc<Ingest>, stop: CancellationToken) {
+    if ingest.archive.files.is_some() {
+        stop.run_until_cancelled(rounds(&ingest)).await;
+    }
+}
+
+async fn rounds(ingest: &Ingest) {
+    let archive = &ingest.archive;
+    let (mut next_round, mut seen) = (Instant::now(), None);
+    loop {
+        tokio::time::sleep_until(next_round.min(Instant::now() + POLL_INTERVAL)).await;
+        let (Stage::Open(store), Ok(rules)) = (ingest.stage(), ingest.in_force().await) else {
+            next_round = Instant::now() + POLL_INTERVAL;
+            continue;
+        };
+        let synced = archive.ledger.sync().await;
+        let retention = &rules.document.retention;
+        let now = Some((rules.revision, archive.ledger.with(|catalog| catalog.restores.last().cloned())));
+        if Instant::now() < next_round && now == seen {
+            continue;
+        }
+        seen = now;
+        let now_ms = ingest.client.now_ms();
+        let mut round =
+            Round { ingest, store, retention, now_ms, problems: Vec::new(), notes: Vec::new(), more: false };
+        let ended = match synced {
+            Ok(_) => AssertUnwindSafe(round.run()).catch_unwind().await,
+            Err(error) => Ok(Err(error)),
+        };
+        match ended {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => round.problems.push(error.to_string()),
+            Err(_) => round.problems.push("internal error: the task of the archive panicked".into()),
+        }
+        next_round = Instant::now() + round.pause();
+        round.publish();
+    }
+}
+
+struct Round<'a> {
+    ingest: &'a Ingest,
+    store: Arc<dyn Store>,
+    retention: &'a RetentionRules,
+    now_ms: i64,
+    problems: Vec<String>,
+    notes: Vec<String>,
+    /// Whether there may be more to do at once.
+    more: bool,
+}
+
+impl Round<'_> {
+    fn pause(&self) -> Duration {
+        let quarter = self.retention.shortest().ms().map(|ms| Duration::from_millis(ms.unsigned_abs() / 4));
+        let longest = if self.problems.is_empty() { MAX_INTERVAL } else { RETRY_INTERVAL };
+        if self.more { Duration::ZERO } else { quarter.unwrap_or(longest).clamp(POLL_INTERVAL, longest) }
+    }
+
+    fn publish(mut self) {
+        self.problems.truncate(MAX_PROBLEMS);
+        self.notes.truncate(MAX_PROBLEMS);
+        self.problems.sort();
+        self.notes.sort();
+        self.ingest.archive.report.send_modify(|report| {
+            for problem in self.problems.iter().filter(|problem| !report.problems.contains(problem)) {
+                tracing::warn!(%problem, "the archive of events has a problem");
+            }
+            report.failed_rounds += u64::from(!self.problems.is_empty());
+            (report.problems, report.notes) = (self.problems, self.notes);
+        });
+    }
+
+    async fn run(&mut self) -> Result<(), ArchiveError> {
+        let archive = &self.ingest.archive;
+        let files = archive.files().await?;
+        let restores = archive.ledger.with(|catalog| catalog.active_restores(self.now_ms));
+        archive.report.send_modify(|report| {
+            report.restored.retain(|id, _| restores.iter().any(|restore| restore.id == *id));
+        });
+        for restore in &restores {
+            if archive.report.borrow().restored.contains_key(&restore.id) {
+                continue;
+            }
+            match self.restore(files, restore).await {
+                Ok(events) => {
+                    archive
+                        .report
+                        .send_modify(|report| _ = report.restored.insert(restore.id.clone(), events));
+                }
+                Err(error) => self.problems.push(format!("restore {}: {error}", restore.id)),
+            }
+        }
+        let Some(period_ms) = self.retention.shortest().ms() else { return Ok(()) };
+        let archived = self.archive_logs(Schedule { now_ms: self.now_ms, period_ms }).await?;
+        self.expire(archived, &restores).await?;
+        files.sweep().await
+    }
+
+    /// Takes one step in every log. Returns the offsets below which the store may drop details.
+    async fn archive_logs(&mut self, schedule: Schedule) -> Result<BTreeMap<Source, i64>, ArchiveError> {
+        let (ingest, archive) = (self.ingest, &self.ingest.archive);
+        let Some(topics) = ingest.topics.get().await? else { return Ok(BTreeMap::new()) };
+        let processed = self.store.offsets().await?;
+        let mut partitions: Vec<_> = topics.partitions().collect();
+        // Gateways that begin in different places rarely write the same chunk.
+        let first = (archive.nonce() % partitions.len().max(1) as u64) as usize;
+        partitions.rotate_left(first);
+        let mut trimmer = Trimmer { archive, retention: self.retention, now_ms: self.now_ms, groups: None };
+        // Sources of deleted topics stay in this.
+        let mut archived: BTreeMap<Source, i64> = archive.ledger.with(|catalog| {
+            catalog.sources.keys().map(|source| (*source, catalog.complete(*source))).collect()
+        });
+        for (partition, source) in partitions {
+            let log = Log { client: &ingest.client, partition, source };
+            let processed = processed.get(&source).copied().unwrap_or(0);
+            if let Err(error) = self.step(&log, processed, schedule, &mut trimmer).await {
+                self.problems.push(format!("{}: {error}", log.partition));
+                archived.remove(&source);
+            }
+        }
+        Ok(archived)
+    }
+
+    async fn step(
+        &mut self,
+        log: &Log<'_>,
+        processed: i64,
+        schedule: Schedule,
+        trimmer: &mut Trimmer<'_>,
+    ) -> Result<(), ArchiveError> {
+        let (ledger, source) = (&self.ingest.archive.ledger, log.source);
+        let start = log.check(ledger.with(|catalog| catalog.last(source)).as_deref()).await?;
+        self.more |= copy::next_chunk(self.ingest, &*self.store, log, (start, processed), schedule).await?;
+        let (complete, archived) =
+            ledger.with(|catalog| (catalog.complete(source), catalog.archived(source)));
+        if complete < archived {
+            self.notes.push(format!(
+                "{}: records from offset {complete} on were deleted before they were archived, so the stores keep \
+                 the details from there on",
+                log.partition
+            ));
+        }
+        match trimmer.step(log, start).await? {
+            Trimmed::Nothing => {}
+            Trimmed::OneChunk => self.more = true,
+            Trimmed::HeldBy(group) => self.notes.push(format!(
+                "{}: the log keeps archived records until the group '{group}' has read them or is deleted",
+                log.partition
+            )),
+        }
+        Ok(())
+    }
+
+    async fn expire(
+        &mut self,
+        archived: BTreeMap<Source, i64>,
+        restores: &[Restore],
+    ) -> Result<(), ArchiveError> {
+        if archived.is_empty() {
+            return Ok(());
+        }
+        for tenant in self.ingest.archive.ledger.with(|catalog| catalog.tenants.clone()) {
+            let Some(period_ms) = self.retention.of(&tenant).ms() else { continue };
+            let except =
+                restores.iter().filter(|restore| restore.tenant == tenant).map(Restore::range).collect();
+            let expiry =
+                Expiry { tenant, before_ms: self.now_ms - period_ms, archived: archived.clone(), except };
+            let mut more = true;
+            for _ in 0..MAX_EXPIRY_STEPS {
+                more = more && self.store.expire(expiry.clone()).await?;
+            }
+            self.more |= more;
+        }
+        Ok(())
+    }
+
+    /// Brings the events of a restore back into the store, and returns their number. It is harmless to repeat.
+    async fn restore(&self, files: &Files, restore: &Restore) -> Result<u64, ArchiveError> {
+        let (range, mut events) = (restore.range(), 0);
+        for chunk in self.ingest.archive.ledger.with(|catalog| catalog.chunks_of(&restore.tenant, &range)) {
+            let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == restore.tenant);
+            let Some(entry) = entry.filter(|file| file.times.overlaps(&range)) else { continue };
+            let mut rows = files.read(entry, Ok).await?;
+            rows.retain(|row| range.contains(&row.event.time_ms));
+            events += rows.iter().filter(|row| Status::parse(&row.event.status).is_some()).count() as u64;
+            let span = &chunk.span;
+            for slice in rows.chunks(SLICE) {
+                let records: Result<Vec<_>, _> = slice.iter().map(Row::to_record).collect();
+                let records = records.map_err(ArchiveError::Damaged)?;
+                let mut writes = copy::writes_of(self.ingest, span.source(), &records).await?;
+                for (write, row) in writes.iter_mut().zip(slice) {
+                    if let (Verdict::Processed(event), Some(error)) = (&write.verdict, &row.event.reason) {
+                        let attempts =
+                            row.event.attempts.and_then(|count| count.try_into().ok()).unwrap_or(0);
+                        write.verdict =
+                            Verdict::Failed { event: event.clone(), error: error.clone(), attempts };
+                    }
+                }
+                let (source, topic) = (span.source(), span.topic.as_str().into());
+                let batch =
+                    Batch { source, topic, from: span.from, next: span.next, epoch: span.epoch, writes };
+                self.store.restore(Arc::new([batch])).await?;
+            }
+        }
+        Ok(events)
+    }
+}

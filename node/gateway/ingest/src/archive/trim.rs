@@ -1,0 +1,70 @@
+//! Deletes the beginning of a log, chunk by chunk, once it is archived and due for every tenant in it.
+
+use super::copy::Log;
+use super::manifest::Chunk;
+use super::retention::RetentionRules;
+use super::{Archive, ArchiveError};
+use std::collections::BTreeMap;
+use strandline_client::{Client, TopicPartition};
+
+/// Whether the periods of all tenants of a chunk have passed.
+pub(super) fn is_due(chunk: &Chunk, retention: &RetentionRules, now_ms: i64) -> bool {
+    let has_passed = |period_ms| chunk.newest_ms < now_ms - period_ms;
+    chunk.tenants.iter().all(|tenant| retention.of(tenant).ms().is_some_and(has_passed))
+}
+
+/// Result of a step.
+pub(super) enum Trimmed {
+    Nothing,
+    OneChunk,
+    /// A consumer group has not read the chunk yet.
+    HeldBy(String),
+}
+
+/// Trims the logs in one round.
+pub(super) struct Trimmer<'a> {
+    pub(super) archive: &'a Archive,
+    pub(super) retention: &'a RetentionRules,
+    pub(super) now_ms: i64,
+    /// Result of [`slowest_groups`], once it was needed.
+    pub(super) groups: Option<BTreeMap<TopicPartition, (i64, String)>>,
+}
+
+impl Trimmer<'_> {
+    /// Deletes the first chunk of a log that begins at `start`, if it is due.
+    pub(super) async fn step(&mut self, log: &Log<'_>, start: i64) -> Result<Trimmed, ArchiveError> {
+        let ledger = &self.archive.ledger;
+        let chunk = ledger.with(|catalog| catalog.chunk_at(log.source, start));
+        let Some(chunk) = chunk.filter(|chunk| is_due(chunk, self.retention, self.now_ms)) else {
+            return Ok(Trimmed::Nothing);
+        };
+        if self.groups.is_none() {
+            self.groups = Some(slowest_groups(log.client).await?);
+        }
+        if let Some((offset, group)) = self.groups.as_ref().and_then(|groups| groups.get(&log.partition))
+            && *offset < chunk.span.next
+        {
+            return Ok(Trimmed::HeldBy(group.clone()));
+        }
+        // The files may have been written long ago, and are about to become the only copy.
+        self.archive.files().await?.verify(&chunk).await?;
+        log.check(ledger.with(|catalog| catalog.last(log.source)).as_deref()).await?;
+        log.client.admin().delete_records(&log.partition, Some(chunk.span.next)).await?;
+        Ok(Trimmed::OneChunk)
+    }
+}
+
+/// The lowest committed offset in each partition, and its group.
+async fn slowest_groups(client: &Client) -> Result<BTreeMap<TopicPartition, (i64, String)>, ArchiveError> {
+    let admin = client.admin();
+    let mut slowest: BTreeMap<TopicPartition, (i64, String)> = BTreeMap::new();
+    for listed in admin.list_groups().await? {
+        for (partition, committed) in admin.group_offsets(&listed.group).await? {
+            let offset = committed.position.offset;
+            if slowest.get(&partition).is_none_or(|(lowest, _)| offset < *lowest) {
+                slowest.insert(partition, (offset, listed.group.clone()));
+            }
+        }
+    }
+    Ok(slowest)
+}
