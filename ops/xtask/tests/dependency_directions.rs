@@ -102,7 +102,14 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("tokio::fs", &[]),
     ("std::net::Tcp", &[]),
     ("std::net::Udp", &[]),
-    ("tokio::net", &["node/src/env/mod.rs", "client/src/connection.rs"]),
+    (
+        "tokio::net",
+        &[
+            "node/src/env/mod.rs",
+            "client/src/connection.rs",
+            "node/gateway/ingest/src/webhooks/sender/mod.rs",
+        ],
+    ),
     ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client.rs"]),
     // Measures syncs. No decision depends on it.
     ("std::time::Instant::now", &["storage/src/disk/real.rs"]),

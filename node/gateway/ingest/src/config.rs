@@ -2,6 +2,7 @@
 
 use super::normalise::{Rules, RulesConfig, RulesVersion};
 use super::schemas::SchemaRule;
+use super::webhooks::WebhooksConfig;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -79,6 +80,8 @@ pub struct IngestConfig {
     /// Enables development mode, which allows `?simulateFailure=true` and the demonstration. Not for
     /// production.
     pub development: bool,
+    /// The addresses that webhooks may call, their secrets, and their retries.
+    pub webhooks: WebhooksConfig,
     /// Place and format of the archive. Without one, this gateway drops nothing.
     pub archive: Option<crate::archive::ArchiveConfig>,
 }
@@ -99,6 +102,7 @@ impl Default for IngestConfig {
             max_events: 10_000,
             group: "strandline-ingest".into(),
             development: false,
+            webhooks: WebhooksConfig::default(),
             archive: None,
         }
     }
@@ -156,6 +160,7 @@ impl IngestConfig {
             return Err(format!("ingest.{key} = {value} must be from {from} to {to}"));
         }
         self.archive.iter().try_for_each(|archive| archive.check())?;
+        self.webhooks.check()?;
         if self.group.is_empty() {
             return Err("ingest.group must not be empty".into());
         }

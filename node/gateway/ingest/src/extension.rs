@@ -11,6 +11,7 @@ use strandline_gateway::AppState;
 use strandline_gateway::extension::{GatewayExtension, Latency, NextOffsets, RoutePolicy};
 use strandline_metrics::Page;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use utoipa::OpenApi;
 
 /// The pipeline and its routes, to be mounted in a gateway ([`strandline_gateway::Host::extensions`]).
@@ -49,9 +50,12 @@ impl GatewayExtension for IngestExtension {
     fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if let Some(ingest) = self.0.clone() {
+                let webhooks =
+                    AbortOnDropHandle::new(tokio::spawn(crate::webhooks::run(ingest.clone(), stop.clone())));
                 // It ends with `stop`, and has nothing to finish.
                 tokio::spawn(crate::archive::task::run(ingest.clone(), stop.clone()));
                 ingest.run(stop).await;
+                let _ = webhooks.await;
             }
         })
     }

@@ -3,6 +3,7 @@
 
 use crate::archive::metrics as archive;
 use crate::pipeline::Ingest;
+use crate::webhooks::metrics as webhooks;
 use strandline_metrics::{Labels, Metric, Page};
 
 const EVENTS: Metric = Metric::counter(
@@ -49,6 +50,9 @@ pub const METRICS: &[&Metric] = &[
     &ENQUEUE,
     &OFFSET,
     &STREAMS,
+    &webhooks::ATTEMPTS,
+    &webhooks::MESSAGES,
+    &webhooks::UP,
     &archive::UP,
     &archive::FAILURES,
     &archive::RECORDS,
@@ -56,6 +60,7 @@ pub const METRICS: &[&Metric] = &[
 ];
 
 pub(crate) fn gather(ingest: &Ingest, page: &mut Page) {
+    ingest.webhooks.gather(page, ingest.client.now_ms());
     let counts = &ingest.health.counts;
     let outcomes =
         [("processed", &counts.processed), ("rejected", &counts.rejected), ("failed", &counts.failed)];

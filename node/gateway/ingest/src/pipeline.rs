@@ -21,6 +21,7 @@ use super::record::{DeadLetter, EVENTS, REJECTED};
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
 use super::tenant::Quotas;
 use super::topics::{NoTopics, TOPICS, TopicManager, Topics};
+use super::webhooks::Webhooks;
 use async_trait::async_trait;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -70,6 +71,7 @@ pub(super) struct Ingest {
     pub(super) enqueued: Latency,
     pub(super) quotas: Quotas,
     pub(super) streams: Arc<crate::stream::Streams>,
+    pub(super) webhooks: Webhooks,
     location: StoreLocation,
     stage: Mutex<Stage>,
     producer: Mutex<Option<Producer>>,
@@ -105,6 +107,7 @@ impl Ingest {
             cluster_rules: Follower::new(&config, &client)?,
             archive: Archive::new(config.archive.as_ref(), client.clone())?,
             topics: TopicManager::new(client.clone(), config.partitions),
+            webhooks: Webhooks::new(client.clone()),
             config,
             client,
             progress: Progress::default(),

@@ -12,6 +12,7 @@ mod scope;
 mod status;
 mod stream;
 mod tenants;
+mod webhooks;
 
 use super::cluster_rules::RULES;
 use super::pipeline::{Ingest, Stage};
@@ -50,6 +51,13 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
         .route("/api/archive/files", get(archive::files))
         .route("/api/archive/events", get(archive::events))
         .route("/api/archive/restores", post(archive::restore))
+        .route("/api/webhooks", get(webhooks::list))
+        .route("/api/webhooks/{name}/messages", get(webhooks::messages))
+        .route("/api/webhooks/{name}/messages/{id}", get(webhooks::message))
+        .route("/api/webhooks/{name}/retry", post(webhooks::retry))
+        .route("/api/webhooks/{name}/discard", post(webhooks::discard))
+        .route("/api/webhooks/{name}/resume", post(webhooks::resume))
+        .route("/api/webhooks/{name}/test", post(webhooks::send_test))
         .route("/register_event", post(events::register))
         .route("/get_status", get(status::get))
         .route_layer(Extension(ingest))
@@ -74,6 +82,13 @@ pub(super) const POLICIES: &[RoutePolicy] = &[
     scoped("GET", "/api/archive/files", None),
     scoped("GET", "/api/archive/events", Some(Traffic::Consumed)),
     scoped("POST", "/api/archive/restores", None),
+    scoped("GET", "/api/webhooks", None),
+    scoped("GET", "/api/webhooks/{name}/messages", None),
+    scoped("GET", "/api/webhooks/{name}/messages/{id}", Some(Traffic::Consumed)),
+    scoped("POST", "/api/webhooks/{name}/retry", None),
+    scoped("POST", "/api/webhooks/{name}/discard", None),
+    scoped("POST", "/api/webhooks/{name}/resume", None),
+    scoped("POST", "/api/webhooks/{name}/test", None),
     scoped("POST", "/register_event", Some(Traffic::Produced)),
     scoped("GET", "/get_status", None),
 ];
@@ -111,6 +126,10 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("tenant-quota", "429: the tenant has used its events for this minute or day; nothing was written"),
     ("no-such-dead-letter", "404: the tenant has no dead letter of this event"),
     ("dead-letters-busy", "503: the dead letters could not be read in time"),
+    ("no-such-webhook", "404: the rules have no such webhook, or it belongs to another tenant"),
+    ("no-such-message", "404: the webhook has no such message; it may have been delivered"),
+    ("shared-webhook", "403: the webhook reports on all tenants, so only an operator may do this"),
+    ("webhook-not-ready", "503: the webhook is not set up yet, or too many of its messages are pending"),
     ("event-rejected", "422: the event cannot be normalised; it is kept for audit"),
     ("unknown-revision", "404: the rules have no revision with this number"),
     ("rules-changed", "409: the change of the rules is not based on the newest revision"),
@@ -145,6 +164,13 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     archive::files,
     archive::events,
     archive::restore,
+    webhooks::list,
+    webhooks::messages,
+    webhooks::message,
+    webhooks::retry,
+    webhooks::discard,
+    webhooks::resume,
+    webhooks::send_test,
     events::register,
     status::get
 ))]

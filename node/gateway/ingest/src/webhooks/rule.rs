@@ -1,5 +1,6 @@
 //! Webhooks as the rules of the cluster state them.
 
+use crate::normalise::EventId;
 use crate::tenant::Tenant;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
@@ -138,7 +139,7 @@ impl WebhookRule {
 
     fn check_keys(&self) -> Result<(), String> {
         self.address()?;
-        if self.secret.starts_with("whsec_") {
+        if self.secret.starts_with(super::signature::PREFIX) {
             return Err("secret must be the name of a secret in the gateway's file, not the secret".into());
         }
         check_name("secret", &self.secret)?;
@@ -171,8 +172,13 @@ impl WebhookRule {
         Ok(url)
     }
 
+    /// SHA-256 of the URL, which identifies the receiver without showing a token.
+    pub(super) fn url_digest(&self) -> String {
+        EventId::of(self.url.as_bytes()).to_string()
+    }
+
     /// Whether the webhook reports events of `tenant`.
-    pub(super) fn covers(&self, tenant: &Tenant) -> bool {
+    pub fn covers(&self, tenant: &Tenant) -> bool {
         self.tenant.as_ref().is_none_or(|own| own == tenant)
     }
 }
@@ -184,4 +190,46 @@ pub(super) fn check_name(key: &str, name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("{key} must have 1 to {MAX_NAME_BYTES} letters, digits, '-' and '_'"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RULE: &str = "name = 'a'\nurl = 'https://hooks.example/'\nsecret = 's'\non = ['threshold']\n\
+                        threshold = { percent = 0.07 }";
+
+    #[test]
+    fn a_rule_keeps_its_share_in_toml_and_json() {
+        let rule: WebhookRule = toml::from_str(RULE).unwrap();
+        rule.check().unwrap();
+        assert_eq!(
+            serde_json::from_str::<WebhookRule>(&serde_json::to_string(&rule).unwrap()).unwrap(),
+            rule
+        );
+        let percent = rule.threshold.as_ref().unwrap().percent;
+        assert!(!percent.is_exceeded_by(7, 10_000) && percent.is_exceeded_by(8, 10_000));
+        assert!(WebhookRule::check_all(&[rule.clone(), rule]).unwrap_err().contains("two webhooks"));
+    }
+
+    #[test]
+    fn invalid_keys_are_named() {
+        for (from, to, says) in [
+            ("'a'", "'a/b'", "webhooks.name must have"),
+            ("https://", "file://", "url must begin with"),
+            ("https://", "https://user:word@", "must not contain a user"),
+            ("'s'", "'whsec_abc'", "not the secret"),
+            ("['threshold']", "[]", "on must list"),
+            ("['threshold']", "['failed']", "has no effect"),
+            ("threshold = { percent = 0.07 }", "", "the table threshold is needed"),
+            ("percent = 0.07", "minutes = 0", "threshold.minutes = 0"),
+            ("0.07", "100", "percent = 100 must be"),
+            ("0.07", "-1", "percent = -1 must be"),
+            ("0.07", "nan", "percent = NaN must be"),
+        ] {
+            let parsed = toml::from_str::<WebhookRule>(&RULE.replace(from, to));
+            let error = parsed.map_err(|error| error.to_string()).and_then(|rule| rule.check()).unwrap_err();
+            assert!(error.contains(says), "{to}: {error}");
+        }
+    }
 }

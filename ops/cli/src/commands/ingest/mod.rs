@@ -1,6 +1,7 @@
 //! `strandline ingest`: the ingest pipeline, with one module for each subcommand.
 
 mod rules;
+mod webhooks;
 
 use crate::cli::Global;
 use crate::exit::Failure;
@@ -11,10 +12,13 @@ use crate::output::Output;
 pub enum IngestCommand {
     #[command(subcommand)]
     Rules(rules::RulesCommand),
+    #[command(subcommand)]
+    Webhooks(webhooks::WebhooksCommand),
 }
 
 pub async fn run(command: IngestCommand, global: &Global, out: Output) -> Result<(), Failure> {
     match command {
+        IngestCommand::Webhooks(command) => webhooks::run(command, global, out).await,
         IngestCommand::Rules(command) => rules::run(command, global, out).await,
     }
 }

@@ -1,0 +1,180 @@
+//! One attempt to deliver a message: the only code of the webhooks that touches the network.
+//!
+//! Invariant: a connection goes to an address that the [allow list](super::guard) has passed. A URL with an IP
+//! address is checked once. A name is resolved here for each connection, and the HTTP client gets only the allowed
+//! addresses. It uses no proxy and follows no redirect.
+
+use super::config::WebhooksConfig;
+use super::guard::AllowList;
+use super::message::cut;
+use super::rule::WebhookRule;
+use super::signature::Signer;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::{Response, StatusCode, Url, redirect};
+use std::error::Error;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Limits for reading the body of an answer, which is only read so that the connection can be used again.
+const MAX_ANSWER_BYTES: usize = 64 << 10;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest `Retry-After` that is obeyed.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
+/// Time for which an unused connection is kept.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest description of a failure, in bytes.
+const MAX_ERROR_BYTES: usize = 200;
+
+/// A function that resolves a name.
+pub(super) type Lookup = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
+
+/// The resolver of the system.
+pub(super) fn system_lookup() -> Lookup {
+    Arc::new(|name| {
+        Box::pin(
+            async move { Ok(tokio::net::lookup_host((name, 0)).await?.map(|socket| socket.ip()).collect()) },
+        )
+    })
+}
+
+/// An attempt that did not end with a status 2xx.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    pub(super) cause: Cause,
+    /// Description for users. It contains neither the URL, which may hold a token, nor the body of the answer.
+    pub(super) error: String,
+    /// The pause that the receiver asked for.
+    pub(super) retry_after: Option<Duration>,
+}
+
+/// The kinds of failure that are handled differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The receiver refused this message, and may accept others.
+    Refused,
+    /// The receiver cannot be reached or is overloaded, so other messages would fail too.
+    Unavailable,
+    /// The receiver wants no more messages (410).
+    Gone,
+}
+
+/// The receiver of one webhook.
+pub(super) struct Sender {
+    http: reqwest::Client,
+    url: Url,
+    signer: Signer,
+    timeout: Duration,
+}
+
+impl Sender {
+    /// Prepares the calls of a webhook. The error says why this gateway's file does not let it make any.
+    pub(super) fn new(rule: &WebhookRule, config: &WebhooksConfig, lookup: Lookup) -> Result<Sender, String> {
+        let (url, allowed) = (rule.address()?, config.allow_list()?);
+        allowed.check_url(&url)?;
+        let signer = config.signer(&rule.secret)?;
+        let timeout = Duration::from_millis(config.timeout_ms);
+        let port = url.port_or_known_default().unwrap_or_default();
+        let builder = reqwest::Client::builder()
+            .dns_resolver(Arc::new(GuardedResolver { allowed: Arc::new(allowed), port, lookup }))
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .timeout(timeout)
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .user_agent(concat!("strandline/", env!("CARGO_PKG_VERSION")));
+        let builder = match url.scheme() {
+            "https" => builder.tls_certs_merge(config.authorities()?),
+            // Plain HTTP must work on a system without certificates.
+            _ => builder.tls_certs_only([]),
+        };
+        let http = builder.build().map_err(|error| format!("cannot set up TLS: {}", root_cause(error)))?;
+        Ok(Sender { http, url, signer, timeout })
+    }
+
+    /// Signs a message and sends it once.
+    pub(super) async fn send(&self, id: &str, body: Bytes, now_ms: i64) -> Result<(), Failure> {
+        let timestamp_s = now_ms.div_euclid(1000);
+        let request = self
+            .http
+            .post(self.url.clone())
+            .header(CONTENT_TYPE, "application/json")
+            .header("webhook-id", id)
+            .header("webhook-timestamp", timestamp_s)
+            .header("webhook-signature", self.signer.sign(id, timestamp_s, &body));
+        let answer = request.body(body).send().await.map_err(|error| {
+            let error = match error.is_timeout() {
+                true => format!("no answer within {:?}", self.timeout),
+                false => root_cause(error),
+            };
+            Failure { cause: Cause::Unavailable, error, retry_after: None }
+        })?;
+        let retry_after = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+        let outcome = judge(answer.status(), retry_after.and_then(|text| pause_in(text, now_ms)));
+        let _ = tokio::time::timeout(ANSWER_TIMEOUT, drain(answer)).await;
+        outcome
+    }
+}
+
+/// Interprets a status as the Standard Webhooks specification recommends.
+fn judge(status: StatusCode, retry_after: Option<Duration>) -> Result<(), Failure> {
+    let (cause, note) = match status.as_u16() {
+        200..300 => return Ok(()),
+        300..400 => (Cause::Refused, "; redirects are not followed, so change the URL"),
+        410 => (Cause::Gone, ""),
+        429 | 502..=504 => (Cause::Unavailable, ""),
+        _ => (Cause::Refused, ""),
+    };
+    Err(Failure { cause, error: format!("the receiver answered {status}{note}"), retry_after })
+}
+
+/// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3).
+fn pause_in(text: &str, now_ms: i64) -> Option<Duration> {
+    let pause = match text.parse::<u64>() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => {
+            let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
+            Duration::from_millis(u64::try_from(date.as_millisecond() - now_ms).ok()?)
+        }
+    };
+    Some(pause.min(MAX_RETRY_AFTER))
+}
+
+async fn drain(mut answer: Response) {
+    let mut bytes = 0;
+    while bytes < MAX_ANSWER_BYTES
+        && let Ok(Some(chunk)) = answer.chunk().await
+    {
+        bytes += chunk.len();
+    }
+}
+
+fn root_cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let mut cause: &dyn Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cut(&cause.to_string(), MAX_ERROR_BYTES).to_owned()
+}
+
+/// Resolves the name of a receiver to those of its addresses that are allowed.
+struct GuardedResolver {
+    allowed: Arc<AllowList>,
+    port: u16,
+    lookup: Lookup,
+}
+
+impl Resolve for GuardedResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let (allowed, port, resolved) =
+            (self.allowed.clone(), self.port, (self.lookup)(name.as_str().into()));
+        Box::pin(async move { Ok(Box::new(allowed.select(&resolved.await?, port)?.into_iter()) as Addrs) })
+    }
+}
+
+#[cfg(test)]
+mod tests;
