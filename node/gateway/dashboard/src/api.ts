@@ -23,6 +23,10 @@ function keepLongNumbers(this: unknown, _key: string, value: unknown, context?: 
   return source.replace(/[^0-9]/g, "").length > 15 ? raw(source) : value;
 }
 
+export function parseJson(text: string): unknown {
+  return JSON.parse(text, keepLongNumbers);
+}
+
 const TIMEOUT_MS = 20_000;
 const RELOADED = "strandline-reloaded";
 const RELOAD_AGAIN_MS = 10_000;
@@ -51,7 +55,7 @@ export async function request<T>(path: string, init: RequestInit = {}): Promise<
   if (response.status === 401) logIn();
   let document: unknown;
   try {
-    document = text === "" ? null : JSON.parse(text, keepLongNumbers);
+    document = text === "" ? null : parseJson(text);
   } catch {
     throw new Problem(response.status, `the response of ${path} is not valid JSON`);
   }

@@ -5,7 +5,9 @@ import { useState, type ReactNode } from "react";
 import { query, useLoad } from "../api";
 import { Boundary } from "../boundary";
 import { Aggregates } from "./ingest_aggregates";
+import { Charts } from "./ingest_charts";
 import { IngestEvents } from "./ingest_events";
+import { LiveEvents } from "./ingest_live";
 import { Submit } from "./ingest_submit";
 import { setParameters, useParameters, type TabProps } from "./ingest_tab";
 import { compact, count } from "../format";
@@ -26,29 +28,35 @@ interface Tab {
 
 const TABS: [Tab, ...Tab[]] = [
   { id: "aggregates", title: "Aggregates", submit: true, show: (props) => <Aggregates {...props} /> },
+  { id: "charts", title: "Charts", show: (props) => <Charts {...props} /> },
+  { id: "live", title: "Live", submit: true, show: (props) => <LiveEvents {...props} /> },
   { id: "processed", title: "Processed", submit: true, show: (props) => <IngestEvents {...props} status="processed" /> },
   { id: "rejected", title: "Rejected", submit: true, show: (props) => <IngestEvents {...props} status="rejected" /> },
   { id: "failed", title: "Dead-lettered", submit: true, show: (props) => <IngestEvents {...props} status="failed" /> },
 ];
 
-const DEFAULT_TENANT = "default";
+interface Tenants {
+  /// The tenant of requests that name none.
+  own: string;
+  tenants: { name: string }[];
+}
 
-/// The names of the tenants, or undefined for a user who is not an operator.
-function useTenants(sent: number): string[] | undefined {
+/// The tenants, or undefined for a user who is not an operator.
+function useTenants(sent: number): Tenants | undefined {
   const [isRefused, setRefused] = useState(false);
-  const { data, problem } = useLoad<{ tenants: { name: string }[] }>(isRefused ? null : "/api/tenants", 10_000, sent);
+  const { data, problem } = useLoad<Tenants>(isRefused ? null : "/api/tenants", 10_000, sent);
   if (problem?.status === 403 && !isRefused) setRefused(true);
-  return data?.tenants.map((tenant) => tenant.name);
+  return data;
 }
 
 /// Shown only if there is something to choose.
-function TenantChoice(props: { tenants: string[]; now: string }) {
-  const names = [...new Set([DEFAULT_TENANT, ...props.tenants, props.now])];
+function TenantChoice({ own, tenants, now = own }: Tenants & { now: string | undefined }) {
+  const names = [...new Set([...tenants.map(({ name }) => name), own, now])];
   if (names.length === 1) return null;
   return (
     <label className="tenant-choice">
       <span className="muted">Tenant</span>
-      <select aria-label="Tenant" value={props.now} onChange={({ target }) => setParameters({ tenant: target.value === DEFAULT_TENANT ? "" : target.value })}>
+      <select aria-label="Tenant" value={now} onChange={({ target }) => setParameters({ tenant: target.value === own ? "" : target.value })}>
         {names.map((name) => <option key={name} value={name}>{name}</option>)}
       </select>
     </label>
@@ -87,7 +95,7 @@ export function IngestPage({ theme }: { theme: TabProps["theme"] }) {
       <Panel
         className="ingest-tabs"
         title={<Tabs label="View" tabs={tabs.map(({ id, title }) => [id, title])} now={tab.id} go={(id) => go(`${link("ingest")}${query({ tab: id, tenant })}`)} />}
-        aside={tenants && <TenantChoice tenants={tenants} now={tenant ?? DEFAULT_TENANT} />}
+        aside={tenants && <TenantChoice {...tenants} now={tenant} />}
       >
         <Boundary key={`${tab.id}/${tenant ?? ""}`}>{tab.show({ tenant, isOperator, sent, theme })}</Boundary>
       </Panel>

@@ -16,13 +16,16 @@ const EMPTY = {
 
 export function IngestEvents(props: TabProps & { status: "processed" | "rejected" | "failed" }) {
   const [filter, setFilter] = useState({ clientId: "", startDate: "", endDate: "" });
-  const [skip, setSkip] = useState(0);
-  const { data, problem } = useLoad<{ events: IngestEvent[] }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, skip })}`, 3_000, props.sent);
+  // The cursors of the pages up to the one that is shown. The first page has none.
+  const [cursors, setCursors] = useState<string[]>([]);
+  const { data, problem } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.at(-1) })}`, 3_000, props.sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => {
-    setSkip(0);
+    setCursors([]);
     setFilter({ ...filter, [name]: event.target.value.trim() });
   };
   const events = data?.events ?? [];
+  // Only operators are told the positions in the log.
+  const hasRecords = events[0]?.topic !== undefined;
   const [title, more] = EMPTY[props.status];
   return (
     <>
@@ -31,8 +34,8 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
         <Field label="From"><input type="date" value={filter.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={filter.endDate} onChange={set("endDate")} /></Field>
         <span className="pager">
-          <button type="button" disabled={skip === 0} onClick={() => setSkip(Math.max(0, skip - LIMIT))}>Newer</button>
-          <button type="button" disabled={events.length < LIMIT} onClick={() => setSkip(skip + LIMIT)}>Older</button>
+          <button type="button" disabled={cursors.length === 0} onClick={() => setCursors(cursors.slice(0, -1))}>Newer</button>
+          <button type="button" disabled={data?.next === undefined} onClick={() => setCursors([...cursors, data?.next ?? ""])}>Older</button>
         </span>
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} retrying={problem.status !== 400} />}
@@ -47,7 +50,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
                 {props.status === "failed" && <th className="num extra">Attempts</th>}
                 {props.status !== "processed" && <th>Reason</th>}
                 {props.status !== "processed" && <th className="extra">Original event</th>}
-                <th className="extra">Record</th>
+                {hasRecords && <th className="extra">Record</th>}
               </tr>
             </thead>
             <tbody>
@@ -59,7 +62,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
                   {props.status === "failed" && <td className="num extra">{event.attempts}</td>}
                   {props.status !== "processed" && <td className="reason">{event.reason}</td>}
                   {props.status !== "processed" && <td className="mono extra clip" title={JSON.stringify(event.original)}>{JSON.stringify(event.original)}</td>}
-                  <td className="extra nowrap"><a href={`${link("topics", event.topic)}?partition=${event.partition}`}>{event.topic}-{event.partition}</a> @{event.offset}</td>
+                  {hasRecords && <td className="extra nowrap"><a href={`${link("topics", event.topic)}?partition=${event.partition}`}>{event.topic}-{event.partition}</a> @{event.offset}</td>}
                 </tr>
               ))}
             </tbody>
