@@ -1,15 +1,20 @@
 // The page frame: navigation, connection status, and the current page.
 
+import { useEffect } from "react";
 import { Boundary } from "./boundary";
+import { AccessPage } from "./pages/access";
 import { ClusterPage } from "./pages/cluster";
 import { GroupsPage } from "./pages/groups";
 import { IngestPage } from "./pages/ingest";
 import { Overview } from "./pages/overview";
 import { SchemasPage } from "./pages/schemas";
 import { TopicsPage } from "./pages/topics";
-import { useLive, type Live } from "./live";
+import { startLive, useLive, type Live } from "./live";
+import { useRights } from "./rights";
 import { link, useRoute } from "./route";
 import { useTheme, type Choice } from "./theme";
+import { Empty, Panel } from "./ui";
+import { useVisiblePages } from "./visible";
 
 const PAGES: [string, string][] = [
   ["", "Overview"],
@@ -18,7 +23,11 @@ const PAGES: [string, string][] = [
   ["groups", "Groups"],
   ["schemas", "Schemas"],
   ["ingest", "Ingest"],
+  ["access", "Access"],
 ];
+
+/// Pages that need the right to describe the cluster.
+const OF_CLUSTER = ["", "cluster", "access"];
 
 const THEMES: Record<Choice, [Choice, string]> = {
   system: ["light", "◐ System"],
@@ -35,7 +44,7 @@ function userName(): string | undefined {
   return name === undefined || name === "" ? undefined : decodeURIComponent(name);
 }
 
-/// Without a login, some clusters serve the page and refuse its data.
+/// Without a login, some clusters serve the page and refuse its data or changes.
 function Session({ refused }: { refused: boolean }) {
   const user = userName();
   if (user === undefined) {
@@ -53,14 +62,17 @@ function Session({ refused }: { refused: boolean }) {
   );
 }
 
+function NotAllowed() {
+  return (
+    <Panel>
+      <Empty title="You may not describe the cluster">
+        This page needs that right. An administrator can allow it: <code>strandline acl add --user NAME --cluster --allow describe</code>
+      </Empty>
+    </Panel>
+  );
+}
+
 function Banner({ live }: { live: Live }) {
-  if (live.status === "refused") {
-    return (
-      <div className="banner bad" role="alert">
-        {live.refusal}. The dashboard needs this right: <code>strandline acl add --user NAME --cluster --allow describe</code>
-      </div>
-    );
-  }
   if (live.status === "lost") {
     return (
       <div className="banner bad" role="alert">
@@ -82,9 +94,15 @@ export function App() {
   const live = useLive();
   const route = useRoute();
   const [choice, choose, theme] = useTheme();
-  const page = route.parts[0] ?? "";
+  const cluster = useRights();
+  const isLimited = cluster.known && !cluster.may("describe");
+  const visible = useVisiblePages(PAGES.map(([path]) => path));
+  const page = route.parts[0] ?? visible?.[0] ?? "";
+  const seesCluster = cluster.may("describe");
+  useEffect(() => void (seesCluster && startLive()), [seesCluster]);
   const [next, themeName] = THEMES[choice];
-  const isEmpty = live.status === "refused" && live.cluster === null;
+  const isRefused = isLimited || (live.status === "refused" && live.cluster === null);
+  const showsCluster = cluster.known && !isRefused;
   const status = { connecting: "Connecting", live: "Live", lost: "Not connected", refused: "Not allowed" }[live.status];
   return (
     <>
@@ -99,30 +117,34 @@ export function App() {
           Strandline
         </a>
         <nav aria-label="Pages">
-          {PAGES.map(([path, title]) => (
+          {PAGES.filter(([path]) => visible?.includes(path)).map(([path, title]) => (
             <a key={path} href={link(path)} aria-current={page === path ? "page" : undefined}>
               {title}
             </a>
           ))}
         </nav>
         <div className="top-end">
-          <span className={`live ${live.status}`} role="status">
-            {status}
-          </span>
+          {!isLimited && (
+            <span className={`live ${live.status}`} role="status">
+              {status}
+            </span>
+          )}
           <button type="button" className="quiet" onClick={() => choose(next)} title="Theme: light, dark or system">
             {themeName}
           </button>
           <a className="quiet docs" href="/docs">
             API
           </a>
-          <Session refused={live.status === "refused"} />
+          <Session refused={isRefused || cluster.me?.rulesApply === true} />
         </div>
       </header>
-      <Banner live={live} />
+      {!isLimited && <Banner live={live} />}
       <main id="main" tabIndex={-1}>
         <Boundary key={route.parts.join("/")}>
-          {page === "" && !isEmpty && <Overview live={live} theme={theme} />}
-          {page === "cluster" && !isEmpty && <ClusterPage live={live} />}
+          {page === "" && showsCluster && <Overview live={live} theme={theme} />}
+          {page === "cluster" && showsCluster && <ClusterPage live={live} />}
+          {page === "access" && showsCluster && <AccessPage />}
+          {OF_CLUSTER.includes(page) && isRefused && visible !== undefined && <NotAllowed />}
           {page === "topics" && <TopicsPage name={route.parts[1]} parameters={route.parameters} />}
           {page === "groups" && <GroupsPage name={route.parts[1]} />}
           {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}

@@ -38,7 +38,15 @@ function newest(events: ClusterEvent[], before: ClusterEvent[]): ClusterEvent[] 
 
 let watchdog: ReturnType<typeof setTimeout> | undefined;
 
-export function connect() {
+let isStarted = false;
+
+/// Opens the stream, once. It needs the right to describe the cluster.
+export function startLive() {
+  if (!isStarted) connect();
+  isStarted = true;
+}
+
+function connect() {
   const source = new EventSource("/v1/live");
   const received = () => {
     clearTimeout(watchdog);

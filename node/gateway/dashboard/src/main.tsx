@@ -3,10 +3,8 @@ import "./style.css";
 import { createRoot } from "react-dom/client";
 import { App } from "./app";
 import { Announcements } from "./forms";
-import { connect } from "./live";
 import { applyTheme } from "./theme";
 
 applyTheme();
-connect();
 const root = document.getElementById("root");
 if (root !== null) createRoot(root).render(<><App /><Announcements /></>);

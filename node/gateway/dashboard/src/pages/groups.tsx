@@ -4,68 +4,97 @@ import { useState } from "react";
 import { query, useLoad } from "../api";
 import { compact, count, dateTime, plural, rate } from "../format";
 import { PagedTable } from "../paged";
+import { useRights } from "../rights";
 import { go, link } from "../route";
 import type { Group, GroupLag, GroupSummary } from "../types";
 import { Badge, Empty, Meter, Panel, Stat, ProblemMessage, groupTone } from "../ui";
+import { VisibleList } from "../visible";
+import { ResetOffsets } from "./group_reset";
 
 const SHOWN = 300;
 
 function List() {
   const [search, setSearch] = useState("");
+  const cluster = useRights();
   return (
     <Panel
       title="Groups"
       aside={<input type="search" placeholder="Search" aria-label="Search groups by name" value={search} onChange={(event) => setSearch(event.target.value)} />}
     >
-      <PagedTable<GroupSummary>
-        label="Groups"
-        path={(page, size) => `/v1/cluster/groups${query({ search, page, size })}`}
-        rows={(answer: { groups: GroupSummary[] }) => answer.groups}
-        rowKey={(group) => group.group}
-        everyMs={2_000}
-        maxRows={18}
-        open={(group) => group.state !== "View" && go(link("groups", group.group))}
-        empty={
-          search === "" ? (
-            <Empty title="No consumer groups yet">
-              A group appears when its first consumer joins: <code>strandline consume events --group mine</code>
-            </Empty>
-          ) : (
-            <Empty title="No matching groups" />
-          )
-        }
-        columns={[
-          {
-            title: "Group",
-            cell: (group) =>
-              group.state === "View" ? (
-                <>{group.group} <span className="muted">offsets kept in the store</span></>
-              ) : (
-                <a href={link("groups", group.group)} tabIndex={-1}>{group.group}</a>
-              ),
-            width: "minmax(8rem, 2fr)",
-          },
-          { title: "State", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
-          { title: "Partitions", cell: (group) => compact(group.partitions), width: "5.5rem", number: true, extra: true },
-          { title: "Read rate", cell: (group) => rate(group.rate), width: "5.5rem", number: true, extra: true },
-          { title: "Lag", cell: (group) => compact(group.lag), width: "5rem", number: true },
-        ]}
-      />
+      {cluster.known && (cluster.may("describe") ? <AllGroups search={search} /> : <OwnGroups search={search} />)}
     </Panel>
+  );
+}
+
+function OwnGroups({ search }: { search: string }) {
+  return (
+    <VisibleList<{ group: string; state: string }>
+      of="groups"
+      label="Groups"
+      search={search}
+      name={(group) => group.group}
+      open={(group) => go(link("groups", group.group))}
+      columns={[
+        { title: "Group", cell: (group) => <a href={link("groups", group.group)} tabIndex={-1}>{group.group}</a>, width: "minmax(8rem, 2fr)" },
+        { title: "State", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
+      ]}
+    />
+  );
+}
+
+function AllGroups({ search }: { search: string }) {
+  return (
+    <PagedTable<GroupSummary>
+      label="Groups"
+      path={(page, size) => `/v1/cluster/groups${query({ search, page, size })}`}
+      rows={(answer: { groups: GroupSummary[] }) => answer.groups}
+      rowKey={(group) => group.group}
+      everyMs={2_000}
+      maxRows={18}
+      open={(group) => group.state !== "View" && go(link("groups", group.group))}
+      empty={
+        search === "" ? (
+          <Empty title="No consumer groups yet">
+            A group appears when its first consumer joins: <code>strandline consume events --group mine</code>
+          </Empty>
+        ) : (
+          <Empty title="No matching groups" />
+        )
+      }
+      columns={[
+        {
+          title: "Group",
+          cell: (group) =>
+            group.state === "View" ? (
+              <>{group.group} <span className="muted">offsets kept in the store</span></>
+            ) : (
+              <a href={link("groups", group.group)} tabIndex={-1}>{group.group}</a>
+            ),
+          width: "minmax(8rem, 2fr)",
+        },
+        { title: "State", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
+        { title: "Partitions", cell: (group) => compact(group.partitions), width: "5.5rem", number: true, extra: true },
+        { title: "Read rate", cell: (group) => rate(group.rate), width: "5.5rem", number: true, extra: true },
+        { title: "Lag", cell: (group) => compact(group.lag), width: "5rem", number: true },
+      ]}
+    />
   );
 }
 
 function Detail({ name }: { name: string }) {
   const path = `/v1/groups/${encodeURIComponent(name)}`;
   const { data: group, problem } = useLoad<Group>(path, 2_000);
-  const { data: lag, problem: lagProblem } = useLoad<GroupLag>(`${path}/lag`, 2_000);
+  const { data: lag, problem: lagProblem, reload } = useLoad<GroupLag>(`${path}/lag`, 2_000);
   const owners = new Map((group?.members ?? []).flatMap((member) => member.partitions.map((p) => [`${p.topic}-${p.partition}`, member.clientId || member.memberId] as const)));
   const most = Math.max(0, ...(lag?.partitions ?? []).map((partition) => partition.lag ?? 0));
   return (
     <>
-      <p className="crumbs">
-        <a href={link("groups")}>Groups</a> / <strong>{name}</strong>
-      </p>
+      <div className="page-head">
+        <p className="crumbs">
+          <a href={link("groups")}>Groups</a> / <strong>{name}</strong>
+        </p>
+        {group !== undefined && <ResetOffsets group={name} members={group.members.length} topics={lag && [...new Set(lag.partitions.map((p) => p.topic))]} changed={reload} />}
+      </div>
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
       <div className="stats">
         <Stat label="State" value={group === undefined ? "–" : <Badge tone={groupTone(group.state)}>{group.state}</Badge>} note={group === undefined ? "" : `generation ${group.generation}`} />
@@ -92,7 +121,7 @@ function Detail({ name }: { name: string }) {
           </ul>
         </Panel>
         <Panel title="Lag by partition">
-          {lagProblem !== undefined && <ProblemMessage problem={lagProblem} retrying />}
+          {lagProblem !== undefined && lagProblem.status !== problem?.status && <ProblemMessage problem={lagProblem} retrying />}
           {lag !== undefined && lag.partitions.length === 0 && <Empty title="No committed offsets">The group has not committed an offset yet.</Empty>}
           {lag !== undefined && lag.partitions.length > 0 && (
             <div className="scroll tall">

@@ -1,0 +1,34 @@
+// The page of users and access rules.
+
+import { useLoad } from "../api";
+import { forgetRights, useRights } from "../rights";
+import { ProblemMessage } from "../ui";
+import { AccessRules, type Rule } from "./access_rules";
+import { Users } from "./access_users";
+import "./changes.css";
+
+const RELOAD_MS = 5_000;
+
+export function AccessPage() {
+  const rights = useRights();
+  const users = useLoad<{ users: { name: string }[] }>("/v1/users", RELOAD_MS);
+  const rules = useLoad<{ rules: Rule[] }>("/v1/acls", RELOAD_MS);
+  const names = users.data?.users.map((user) => user.name);
+  const changed = () => (users.reload(), rules.reload(), forgetRights());
+  const problem = users.problem ?? rules.problem;
+  const { me } = rights;
+  return (
+    <div className="access">
+      <h1 className="sr">Users and access rules</h1>
+      {me !== undefined && !(me.loginRequired && me.rulesApply) && (
+        <p className="notice">
+          {!me.loginRequired && <>Clients need not log in: the nodes run without <code>client.authentication=required</code>. </>}
+          {!me.rulesApply && <>Access rules have no effect: the nodes run without <code>authorizer.enable=true</code>.</>}
+        </p>
+      )}
+      {problem !== undefined && <ProblemMessage problem={problem} retrying />}
+      <Users names={names} rules={rules.data?.rules} rights={rights} changed={changed} />
+      <AccessRules rules={rules.data?.rules} users={names ?? []} rights={rights} changed={changed} />
+    </div>
+  );
+}
