@@ -358,6 +358,7 @@ test("a foreign page changes nothing, neither with a session nor in a cluster wi
       await admin.evaluate(([url, body]) => fetch(url, { method: "POST", mode: "no-cors", credentials: "include", body }).then(() => {}, () => {}), [url, body]);
     }
   }
+  assert.deepEqual(admin.refused, Array(4).fill("/v1/users"));
   assert.ok((await api("GET", "/v1/users")).users.every(({ name }) => name !== "mallory"));
   assert.deepEqual((await call("GET", `${unsecured.http(1)}/v1/users`)).users, []);
 

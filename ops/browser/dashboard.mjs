@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
-import { call, start, traffic } from "./cluster.mjs";
+import { call, serveBuild, start, traffic } from "./cluster.mjs";
+import { launch } from "./page.mjs";
 
 const [binary, shots] = process.argv.slice(2);
 const PATIENCE = 30_000;
@@ -26,8 +26,9 @@ const violations = [];
 before(async () => {
   mkdirSync(shots, { recursive: true });
   cluster = await start(binary);
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
+  browser = await launch();
   context = await browser.newContext({ viewport: { width: 1280, height: 860 }, colorScheme: "light", locale: "en-GB" });
+  await serveBuild(context);
   page = await context.newPage();
   page.setDefaultTimeout(PATIENCE);
   page.on("pageerror", (error) => violations.push(`script: ${error.message}`));

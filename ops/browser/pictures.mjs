@@ -3,8 +3,8 @@
 //   pngquant --ext .png --force 64 ops/docs/images/dashboard-*.png
 
 import { join, resolve } from "node:path";
-import { chromium } from "playwright-core";
 import { call, orderSchemas, start, traffic } from "./cluster.mjs";
+import { launch } from "./page.mjs";
 
 const [binary, images] = process.argv.slice(2).map((path) => resolve(path));
 const TOPIC = "orders";
@@ -16,7 +16,7 @@ const EVENTS = [
 ];
 
 const cluster = await start(binary);
-const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
+const browser = await launch();
 const page = await browser.newPage({ viewport: { width: 1280, height: 860 }, colorScheme: "light", locale: "en-GB" });
 page.setDefaultTimeout(60_000);
 const seconds = (count) => page.waitForTimeout(count * 1000);

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
-import { call, orderSchemas, register, start } from "./cluster.mjs";
+import { call, orderSchemas, register, serveBuild, start } from "./cluster.mjs";
+import { launch } from "./page.mjs";
 
 const [binary, shots] = process.argv.slice(2);
 const PATIENCE = 30_000;
@@ -20,8 +20,9 @@ before(async () => {
   mkdirSync(shots, { recursive: true });
   cluster = await start(binary, ["--nodes", "1"]);
   http = cluster.http(1);
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
+  browser = await launch();
   page = await browser.newPage({ viewport: { width: 1280, height: 860 }, colorScheme: "light", locale: "en-GB" });
+  await serveBuild(page.context());
   page.setDefaultTimeout(PATIENCE);
   page.on("pageerror", (error) => violations.push(`script: ${error.message}`));
   page.on("console", (message) => message.text().includes("Content Security Policy") && violations.push(message.text()));
