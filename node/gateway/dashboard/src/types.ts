@@ -202,9 +202,10 @@ export interface IngestEvent {
   reason?: string;
   attempts?: number;
   original?: unknown;
-  topic: string;
-  partition: number;
-  offset: number;
+  /// Only operators get the position.
+  topic?: string;
+  partition?: number;
+  offset?: number;
 }
 
 export interface IngestResult {
@@ -236,8 +237,24 @@ export interface Aggregation {
   max: number | null;
 }
 
+export interface QuotaUsage {
+  used: number;
+  limit: number | null;
+}
+
+export interface IngestTenants {
+  enabled: boolean;
+  /// The tenant of the user's requests that name none.
+  own: string;
+  total: number;
+  tenants: { name: string; counts: NonNullable<IngestStatus["counts"]>; perMinute: QuotaUsage; perDay: QuotaUsage }[];
+  next?: string;
+}
+
 export interface IngestStatus {
   status: string;
+  /// The tenant that `counts` are about; undefined if they are about all.
+  tenant?: string;
   store: { state: string; shared: boolean; error?: string };
   /// `null` if the store does not answer.
   counts: { processed: number; rejected: number; failed: number; duplicates: number } | null;

@@ -6,13 +6,16 @@ import { query, useLoad } from "../api";
 import { Boundary } from "../boundary";
 import { Aggregates } from "./ingest_aggregates";
 import { Charts } from "./ingest_charts";
+import { DeadLetters } from "./ingest_dead_letters";
 import { IngestEvents } from "./ingest_events";
 import { LiveEvents } from "./ingest_live";
 import { Submit } from "./ingest_submit";
 import { setParameters, useParameters, type TabProps } from "./ingest_tab";
+import { Tenants } from "./ingest_tenants";
 import { compact, count } from "../format";
+import { useRights } from "../rights";
 import { go, link } from "../route";
-import type { IngestStatus } from "../types";
+import type { IngestStatus, IngestTenants } from "../types";
 import { Panel, Stat, Tabs, ProblemMessage } from "../ui";
 
 interface Tab {
@@ -32,7 +35,7 @@ const TABS: [Tab, ...Tab[]] = [
   { id: "live", title: "Live", submit: true, show: (props) => <LiveEvents {...props} /> },
   { id: "processed", title: "Processed", submit: true, show: (props) => <IngestEvents {...props} status="processed" /> },
   { id: "rejected", title: "Rejected", submit: true, show: (props) => <IngestEvents {...props} status="rejected" /> },
-  { id: "failed", title: "Dead-lettered", submit: true, show: (props) => <IngestEvents {...props} status="failed" /> },
+  { id: "failed", title: "Dead letters", submit: true, show: (props) => <DeadLetters {...props} /> },
 ];
 
 interface Tenants {
