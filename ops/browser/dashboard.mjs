@@ -100,9 +100,9 @@ test("events are processed, rejected, recognised as duplicates or dead-lettered,
   await until(() => document.querySelectorAll('table[aria-label="Aggregates"] tbody tr').length === 1);
   await page.getByRole("tab", { name: "Rejected" }).click();
   await page.getByText("is not a number").first().waitFor();
-  await page.getByRole("tab", { name: "Dead-lettered" }).click();
-  await page.waitForSelector('table[aria-label="Events: failed"]');
-  const [failed] = await rows("Events: failed");
+  await page.getByRole("tab", { name: "Dead letters" }).click();
+  await page.waitForSelector('table[aria-label="Dead letters"]');
+  const [failed] = await rows("Dead letters");
   assert.deepEqual(failed.slice(1, 5), ["client_A", "purchase", "7", "5"]);
 });
 

@@ -32,7 +32,7 @@ before(async () => {
   await logIn(operator, cluster.login());
   await operator.getByRole("tab", { name: "Tenants" }).waitFor();
   await post(operator, "/v1/users", { name: ANN.user, password: ANN.password });
-  const allow = (operation) => ({ principal: "User:ann", resource: "topic", name: "ingest.tenant", operation });
+  const allow = (operation) => ({ principal: "User:ann", host: "*", permission: "allow", prefixed: false, resource: "topic", name: "ingest.tenant", operation });
   await post(operator, "/v1/acls", { rules: [allow("read"), allow("write")] });
   const named = { acme: { users: ["ann"], quota: { per_minute: 500, per_day: 1000 } }, globex: { quota: { per_day: 2 } } };
   await post(operator, "/api/rules", { merge: true, document: { tenants: { named } } });

@@ -36,24 +36,11 @@ const TABS: [Tab, ...Tab[]] = [
   { id: "processed", title: "Processed", submit: true, show: (props) => <IngestEvents {...props} status="processed" /> },
   { id: "rejected", title: "Rejected", submit: true, show: (props) => <IngestEvents {...props} status="rejected" /> },
   { id: "failed", title: "Dead letters", submit: true, show: (props) => <DeadLetters {...props} /> },
+  { id: "tenants", title: "Tenants", operators: true, show: (props) => <Tenants {...props} /> },
 ];
 
-interface Tenants {
-  /// The tenant of requests that name none.
-  own: string;
-  tenants: { name: string }[];
-}
-
-/// The tenants, or undefined for a user who is not an operator.
-function useTenants(sent: number): Tenants | undefined {
-  const [isRefused, setRefused] = useState(false);
-  const { data, problem } = useLoad<Tenants>(isRefused ? null : "/api/tenants", 10_000, sent);
-  if (problem?.status === 403 && !isRefused) setRefused(true);
-  return data;
-}
-
 /// Shown only if there is something to choose.
-function TenantChoice({ own, tenants, now = own }: Tenants & { now: string | undefined }) {
+function TenantChoice({ own, tenants, now = own }: IngestTenants & { now: string | undefined }) {
   const names = [...new Set([...tenants.map(({ name }) => name), own, now])];
   if (names.length === 1) return null;
   return (
@@ -69,10 +56,12 @@ function TenantChoice({ own, tenants, now = own }: Tenants & { now: string | und
 export function IngestPage({ theme }: { theme: TabProps["theme"] }) {
   const parameter = useParameters();
   const tenant = parameter("tenant") || undefined;
-  const { data: status, problem, reload } = useLoad<IngestStatus>(`/get_status${query({ tenant })}`, 2_000);
   const [sent, setSent] = useState(0);
-  const tenants = useTenants(sent);
-  const isOperator = tenants !== undefined;
+  const isOperator = useRights("topic", "ingest.events").may("read");
+  const tenants = useLoad<IngestTenants>(isOperator ? "/api/tenants" : null, 10_000, sent).data;
+  // Without a tenant, an operator would get the counts of all, unlike in the tabs.
+  const counted = tenant ?? ((tenants?.total ?? 0) > 1 ? tenants?.own : undefined);
+  const { data: status, problem, reload } = useLoad<IngestStatus>(`/get_status${query({ tenant: counted })}`, 2_000);
   const tab = TABS.find(({ id }) => id === parameter("tab")) ?? TABS[0];
   const tabs = TABS.filter((one) => one.operators !== true || isOperator || one === tab);
   if (problem !== undefined && problem.status === 503 && status === undefined) {
@@ -91,8 +80,9 @@ export function IngestPage({ theme }: { theme: TabProps["theme"] }) {
         <Stat label="Processed" value={count(counts?.processed)} note="each counted once" />
         <Stat label="Duplicates" value={count(counts?.duplicates)} note="repeated events, ignored" />
         <Stat label="Rejected" value={count(counts?.rejected)} tone={(counts?.rejected ?? 0) > 0 ? "warn" : undefined} note="kept for audit" />
-        <Stat label="Failed" value={count(counts?.failed)} tone={(counts?.failed ?? 0) > 0 ? "bad" : undefined} note={<a href={link("topics", "ingest.dlq")}>dead letters</a>} />
-        <Stat label="Store lag" value={compact(status?.lag)} note="records to process" />
+        <Stat label="Failed" value={count(counts?.failed)} tone={(counts?.failed ?? 0) > 0 ? "bad" : undefined} note={<a href={`${link("ingest")}${query({ tab: "failed", tenant })}`}>dead letters</a>} />
+        {isOperator && <Stat label="Store lag" value={compact(status?.lag)} note="records to process" />}
+        {!isOperator && <Stat label="Tenant" value={<span className="name-cell">{status?.tenant ?? "–"}</span>} note="owner of these events" />}
         <Stat label="Store" value={status?.store.state ?? "–"} note={status?.store.error ?? (status?.store.shared === true ? "shared by all gateways" : "private to this gateway")} tone={status?.store.error === undefined ? undefined : "bad"} />
       </div>
       <Panel

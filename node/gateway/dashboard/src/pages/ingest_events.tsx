@@ -3,6 +3,7 @@
 import { useState } from "react";
 import { query, useLoad } from "../api";
 import { link } from "../route";
+import { Pager, useCursors } from "./ingest_pager";
 import type { TabProps } from "./ingest_tab";
 import type { IngestEvent } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
@@ -11,16 +12,14 @@ const LIMIT = 50;
 const EMPTY = {
   processed: ["No processed events", "Submit one below."],
   rejected: ["No rejected events", "Events that cannot be normalised appear here with the reason."],
-  failed: ["No dead letters", "Events that the store repeatedly rejects appear here. Simulate a failure to see one."],
 };
 
-export function IngestEvents(props: TabProps & { status: "processed" | "rejected" | "failed" }) {
+export function IngestEvents(props: TabProps & { status: "processed" | "rejected" }) {
   const [filter, setFilter] = useState({ clientId: "", startDate: "", endDate: "" });
-  // The cursors of the pages up to the one that is shown. The first page has none.
-  const [cursors, setCursors] = useState<string[]>([]);
-  const { data, problem } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.at(-1) })}`, 3_000, props.sent);
+  const cursors = useCursors();
+  const { data, problem } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => {
-    setCursors([]);
+    cursors.restart();
     setFilter({ ...filter, [name]: event.target.value.trim() });
   };
   const events = data?.events ?? [];
@@ -33,10 +32,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
         <Field label="Client"><input value={filter.clientId} onChange={set("clientId")} /></Field>
         <Field label="From"><input type="date" value={filter.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={filter.endDate} onChange={set("endDate")} /></Field>
-        <span className="pager">
-          <button type="button" disabled={cursors.length === 0} onClick={() => setCursors(cursors.slice(0, -1))}>Newer</button>
-          <button type="button" disabled={data?.next === undefined} onClick={() => setCursors([...cursors, data?.next ?? ""])}>Older</button>
-        </span>
+        <Pager cursors={cursors} next={data?.next} />
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} retrying={problem.status !== 400} />}
       {data !== undefined && problem === undefined && events.length === 0 && <Empty title={title ?? ""}>{more}</Empty>}
@@ -47,7 +43,6 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
               <tr>
                 <th>{props.status === "rejected" ? "Received" : "Time"}</th><th>Client</th>
                 {props.status !== "rejected" && <><th>Metric</th><th className="num">Amount</th></>}
-                {props.status === "failed" && <th className="num extra">Attempts</th>}
                 {props.status !== "processed" && <th>Reason</th>}
                 {props.status !== "processed" && <th className="extra">Original event</th>}
                 {hasRecords && <th className="extra">Record</th>}
@@ -59,10 +54,9 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
                   <td className="nowrap">{props.status === "rejected" ? event.receivedAt : event.timestamp}</td>
                   <td>{event.clientId ?? "–"}</td>
                   {props.status !== "rejected" && <><td>{event.metric ?? "–"}</td><td className="num">{event.amount === null ? "–" : JSON.stringify(event.amount)}</td></>}
-                  {props.status === "failed" && <td className="num extra">{event.attempts}</td>}
                   {props.status !== "processed" && <td className="reason">{event.reason}</td>}
                   {props.status !== "processed" && <td className="mono extra clip" title={JSON.stringify(event.original)}>{JSON.stringify(event.original)}</td>}
-                  {hasRecords && <td className="extra nowrap"><a href={`${link("topics", event.topic)}?partition=${event.partition}`}>{event.topic}-{event.partition}</a> @{event.offset}</td>}
+                  {event.topic !== undefined && <td className="extra nowrap"><a href={`${link("topics", event.topic)}?partition=${event.partition}`}>{event.topic}-{event.partition}</a> @{event.offset}</td>}
                 </tr>
               ))}
             </tbody>
