@@ -20,7 +20,7 @@ use super::reader::Reader;
 use super::record::{DeadLetter, EVENTS, REJECTED};
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
 use super::tenant::Quotas;
-use super::topics::{NoTopics, TOPICS, TopicManager, Topics};
+use super::topics::{TOPICS, TopicManager, Topics};
 use super::webhooks::Webhooks;
 use async_trait::async_trait;
 use futures::FutureExt;

@@ -378,3 +378,24 @@ impl Outcome {
 fn no_answer() -> RulesError {
     RulesError::Unavailable(format!("the topic {RULES} does not answer, so the current rules are unknown"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use std::io::ErrorKind;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_gateway_that_is_cut_off_has_rules_only_while_its_lease_holds() {
+        let refuse = Arc::new(|_| async { Err(ErrorKind::ConnectionRefused.into()) }.boxed());
+        let client = Client::builder().bootstrap("node:7070").connector(refuse).build().unwrap();
+        let follower = Follower::new(&IngestConfig::default(), &client).unwrap();
+        assert!(follower.in_force().await.is_err(), "it has never read the topic");
+        follower.outcome.lock().valid_until = Some(Instant::now() + LEASE);
+        assert!(follower.in_force().await.is_ok() && follower.state().error.is_none());
+        tokio::time::advance(LEASE).await;
+        let asked = Instant::now();
+        assert!(follower.in_force().await.is_err() && follower.state().error.is_some());
+        assert!(asked.elapsed() < 2 * SYNC_TIMEOUT);
+    }
+}
