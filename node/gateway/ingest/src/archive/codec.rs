@@ -99,7 +99,7 @@ fn encode_parquet(rows: &[Row]) -> Result<Vec<u8>, Failure> {
     columns.add::<Int64Type>(|row| Some(row.partition))?;
     columns.add::<Int64Type>(|row| Some(row.offset))?;
     columns.text(|row| Some(&row.record))?;
-    columns.group.close()?;
+    { columns }.group.close()?;
     Ok(file.into_inner()?)
 }
 

@@ -115,9 +115,10 @@ impl Row {
         counted: &mut BTreeSet<String>,
     ) -> Row {
         let id = write.id.to_string();
+        // A topic that was created again has the same offsets once more.
         let is_this = |stored: &StoredEvent| {
-            (&*stored.topic, stored.partition, stored.offset)
-                == (&*record.topic, record.partition, record.offset)
+            (&*stored.topic, stored.partition, stored.offset, stored.received_ms)
+                == (&*record.topic, record.partition, record.offset, write.received_ms)
         };
         let status = match stored {
             Some(stored) if is_this(stored) => Some(stored.status),

@@ -209,7 +209,7 @@ fn only_the_record_that_counts_is_processed() {
         metric: None,
         amount: None,
         time_ms: 0,
-        received_ms: 0,
+        received_ms: write.received_ms,
         reason: Some("full".into()),
         attempts: Some(5),
         original: None,

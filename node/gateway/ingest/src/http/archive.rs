@@ -97,6 +97,7 @@ impl RestoreDocument {
 #[utoipa::path(
     get,
     path = "/api/archive",
+    operation_id = "show_archive",
     tag = "ingest",
     params(("tenant" = Option<String>, Query, description = "For operators: the tenant")),
     responses((status = 200, description = "Retention, restores and problems", body = StatusAnswer))
@@ -176,6 +177,7 @@ struct FileDocument {
 #[utoipa::path(
     get,
     path = "/api/archive/files",
+    operation_id = "list_archived_files",
     tag = "ingest",
     params(
         ("tenant" = Option<String>, Query, description = "For operators: the tenant"),
@@ -224,6 +226,7 @@ impl AsRef<[u8]> for Download {
 #[utoipa::path(
     get,
     path = "/api/archive/events",
+    operation_id = "download_archived_events",
     tag = "ingest",
     params(
         ("file" = String, Query, description = "`id` of the file"),
@@ -256,6 +259,7 @@ pub(super) async fn events(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result
 #[utoipa::path(
     post,
     path = "/api/archive/restores",
+    operation_id = "restore_archived_events",
     tag = "ingest",
     params(
         ("tenant" = Option<String>, Query, description = "For operators: the tenant"),
