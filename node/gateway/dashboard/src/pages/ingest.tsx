@@ -5,6 +5,7 @@ import { useState, type ReactNode } from "react";
 import { query, useLoad } from "../api";
 import { Boundary } from "../boundary";
 import { Aggregates } from "./ingest_aggregates";
+import { IngestArchive } from "./ingest_archive";
 import { Charts } from "./ingest_charts";
 import { DeadLetters } from "./ingest_dead_letters";
 import { IngestEvents } from "./ingest_events";
@@ -36,6 +37,7 @@ const TABS: [Tab, ...Tab[]] = [
   { id: "processed", title: "Processed", submit: true, show: (props) => <IngestEvents {...props} status="processed" /> },
   { id: "rejected", title: "Rejected", submit: true, show: (props) => <IngestEvents {...props} status="rejected" /> },
   { id: "failed", title: "Dead letters", submit: true, show: (props) => <DeadLetters {...props} /> },
+  { id: "archive", title: "Archive", show: (props) => <IngestArchive {...props} /> },
   { id: "tenants", title: "Tenants", operators: true, show: (props) => <Tenants {...props} /> },
 ];
 

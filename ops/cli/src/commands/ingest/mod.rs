@@ -1,5 +1,6 @@
 //! `strandline ingest`: the ingest pipeline, with one module for each subcommand.
 
+mod archive;
 mod rules;
 mod webhooks;
 
@@ -13,11 +14,14 @@ pub enum IngestCommand {
     #[command(subcommand)]
     Rules(rules::RulesCommand),
     #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
+    #[command(subcommand)]
     Webhooks(webhooks::WebhooksCommand),
 }
 
 pub async fn run(command: IngestCommand, global: &Global, out: Output) -> Result<(), Failure> {
     match command {
+        IngestCommand::Archive(command) => archive::run(command, global, out).await,
         IngestCommand::Webhooks(command) => webhooks::run(command, global, out).await,
         IngestCommand::Rules(command) => rules::run(command, global, out).await,
     }
