@@ -16,6 +16,7 @@ mod gateway_data;
 mod gateway_schemas;
 mod identity;
 mod ingest;
+mod ingest_analytics;
 mod ingest_archive;
 mod ingest_rules;
 mod ingest_schemas;
