@@ -1,8 +1,6 @@
-//! The rules of the cluster with real processes: changes, records of other programs, files, a deleted topic, and rights.
+//! The rules of the cluster with real processes: changes, records of other programs, files, and a deleted topic.
 
-use crate::access::{ADMIN_PASSWORD, Secured};
 use crate::common::{Gateway, Single, assert_says, http, wait_for};
-use base64::Engine;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,18 +9,18 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Writes a file and returns its path.
-fn file(directory: &Path, name: &str, text: &str) -> String {
+pub fn file(directory: &Path, name: &str, text: &str) -> String {
     let path = directory.join(name);
     std::fs::write(&path, text).unwrap();
     path.display().to_string()
 }
 
 /// An event without a client, so that its client shows which rules have read it.
-fn event(number: u32) -> String {
+pub fn event(number: u32) -> String {
     json!({"metric": "m", "amount": number, "ts": 1_700_000_000}).to_string()
 }
 
-fn naming(client: &str) -> Value {
+pub fn naming(client: &str) -> Value {
     json!({"rules": {"default_client": client}})
 }
 
@@ -200,66 +198,4 @@ fn a_file_is_imported_once_and_the_rules_outlast_their_topic() {
     wait_for_refusal(&late, "the cluster had rules");
     cli.ok(&["ingest", "rules", "set", &file(node.dir.path(), "again", &naming("a").to_string())]);
     assert_eq!(client_at(&late, 128), "a");
-}
-
-#[test]
-fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
-    let cluster = Secured::start();
-    let allow = |user: &str, topic: &str, operations: &str| {
-        cluster.admin(&["acl", "add", "--user", user, "--topic", topic, "--allow", operations]);
-    };
-    let ask = |address: &str, login: &str, method: &str, path: &str, body: &str| {
-        let header =
-            format!("authorization: Basic {}", base64::engine::general_purpose::STANDARD.encode(login));
-        http::request(address, method, path, &[header.as_str()], body)
-    };
-    let directory = cluster.directory.path();
-    ["viewer", "operator", "editor", "web"].into_iter().for_each(|user| cluster.add_user(user, "x"));
-    allow("viewer", "ingest.rules", "read");
-    allow("operator", "ingest.events", "read,write");
-    allow("editor", "ingest.rules", "read,write");
-    allow("editor", "ingest.events", "read");
-    let change = json!({"merge": true, "document": naming("cluster")}).to_string();
-    for (method, path, body, allowed) in [
-        ("GET", "/api/rules", "", &["viewer", "editor"][..]),
-        ("GET", "/api/rules/history", "", &["viewer", "editor"]),
-        ("GET", "/api/rules/history/0", "", &["viewer", "editor"]),
-        ("POST", "/api/rules/dry-run", change.as_str(), &["editor"]),
-        ("POST", "/api/rules", change.as_str(), &["editor"]),
-    ] {
-        assert_eq!(http::request(&cluster.http(), method, path, &[], body).status, 401, "{method} {path}");
-        for user in ["viewer", "operator", "editor"] {
-            let answer = ask(&cluster.http(), &format!("{user}:x"), method, path, body);
-            assert_eq!(
-                answer.status,
-                if allowed.contains(&user) { 200 } else { 403 },
-                "{user} {method} {path}: {answer:?}"
-            );
-        }
-    }
-    assert_says(&cluster.ok_as("viewer", "x", &["ingest", "rules", "history"]), &["editor"]);
-    cluster.refuses("viewer", "x", &["ingest", "rules", "revert", "0"], 6, &["ingest.rules"]);
-    cluster.refuses("operator", "x", &["ingest", "rules", "show"], 6, &["ingest.rules"]);
-
-    // The user of this gateway has the rights that an older release needed.
-    cluster.admin(&["acl", "add", "--user", "web", "--cluster", "--allow", "cluster-action,describe"]);
-    ["ingest.events", "ingest.rejected", "ingest.dlq"]
-        .into_iter()
-        .for_each(|topic| allow("web", topic, "all"));
-    let (password, rules) = (
-        file(directory, "web", "x"),
-        file(directory, "ingest.toml", "ingest.rules.default_client = \"file\""),
-    );
-    let flags = ["--user", "web", "--password-file", &password, "--ingest-config", &rules];
-    let gateway = Gateway::start_with(&cluster.bootstrap(), &flags);
-    let admin = format!("admin:{ADMIN_PASSWORD}");
-    let is_read_as = |number: u32, client: &str| {
-        let answer = ask(&gateway.address, &admin, "POST", "/api/events", &event(number)).json();
-        answer["results"][0]["event"]["clientId"] == client
-    };
-    wait_for("the gateway to use its file", LIMIT, || is_read_as(1, "file"));
-    let status = ask(&gateway.address, &admin, "GET", "/get_status", "").expect(200);
-    assert_says(status["rules"]["warning"].as_str().unwrap(), &["acl add", "--topic ingest.rules"]);
-    allow("web", "ingest.rules", "read");
-    wait_for("the gateway to use the cluster's rules", LIMIT, || is_read_as(2, "cluster"));
 }

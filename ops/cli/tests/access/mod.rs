@@ -9,6 +9,7 @@ use strandline_client::{Client, ClientBuilder, Credentials, ErrorCode, ErrorKind
 mod decoding;
 mod doors;
 mod gateways;
+mod ingest_rules;
 mod quotas;
 mod table;
 mod tokens;
