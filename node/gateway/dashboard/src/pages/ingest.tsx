@@ -10,6 +10,7 @@ import { Charts } from "./ingest_charts";
 import { DeadLetters } from "./ingest_dead_letters";
 import { IngestEvents } from "./ingest_events";
 import { LiveEvents } from "./ingest_live";
+import { Rules } from "./ingest_rules";
 import { Submit } from "./ingest_submit";
 import { setParameters, useParameters, type TabProps } from "./ingest_tab";
 import { Tenants } from "./ingest_tenants";
@@ -38,6 +39,7 @@ const TABS: [Tab, ...Tab[]] = [
   { id: "rejected", title: "Rejected", submit: true, show: (props) => <IngestEvents {...props} status="rejected" /> },
   { id: "failed", title: "Dead letters", submit: true, show: (props) => <DeadLetters {...props} /> },
   { id: "archive", title: "Archive", show: (props) => <IngestArchive {...props} /> },
+  { id: "rules", title: "Rules", operators: true, show: () => <Rules /> },
   { id: "tenants", title: "Tenants", operators: true, show: (props) => <Tenants {...props} /> },
 ];
 
