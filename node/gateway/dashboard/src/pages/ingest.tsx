@@ -67,7 +67,8 @@ export function IngestPage({ theme }: { theme: TabProps["theme"] }) {
   const counted = tenant ?? ((tenants?.total ?? 0) > 1 ? tenants?.own : undefined);
   const { data: status, problem, reload } = useLoad<IngestStatus>(`/get_status${query({ tenant: counted })}`, 2_000);
   const tab = TABS.find(({ id }) => id === parameter("tab")) ?? TABS[0];
-  const tabs = TABS.filter((one) => one.operators !== true || isOperator || one === tab);
+  const seesRules = useRights("topic", "ingest.rules").may("read");
+  const tabs = TABS.filter((one) => one.operators !== true || isOperator || one === tab || (one.id === "rules" && seesRules));
   if (problem !== undefined && problem.status === 503 && status === undefined) {
     return (
       <Panel title="Ingest">

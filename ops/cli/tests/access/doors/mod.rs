@@ -328,7 +328,14 @@ pub fn http_as(
     http_at(&cluster.http(), user, password, method, path, body)
 }
 
-fn http_at(gateway: &str, user: &str, password: &str, method: &str, path: &str, body: &str) -> http::Answer {
+pub fn http_at(
+    gateway: &str,
+    user: &str,
+    password: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> http::Answer {
     let login = format!("authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")));
     let headers = [login.as_str(), "content-type: application/json"];
     http::request(gateway, method, path, &headers, body)
