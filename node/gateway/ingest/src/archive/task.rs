@@ -149,7 +149,7 @@ impl Round<'_> {
         // Gateways that begin in different places rarely write the same chunk.
         let first = (archive.nonce() % partitions.len().max(1) as u64) as usize;
         partitions.rotate_left(first);
-        let mut trimmer = Trimmer { archive, retention: self.retention, now_ms: self.now_ms, groups: None };
+        let mut trimmer = Trimmer { ingest, retention: self.retention, now_ms: self.now_ms, groups: None };
         // Sources of deleted topics stay in this.
         let mut archived: BTreeMap<Source, i64> = archive.ledger.with(|catalog| {
             catalog.sources.keys().map(|source| (*source, catalog.complete(*source))).collect()
@@ -187,8 +187,8 @@ impl Round<'_> {
         match trimmer.step(log, start).await? {
             Trimmed::Nothing => {}
             Trimmed::OneChunk => self.more = true,
-            Trimmed::HeldBy(group) => self.notes.push(format!(
-                "{}: the log keeps archived records until the group '{group}' has read them or is deleted",
+            Trimmed::HeldBy(reader) => self.notes.push(format!(
+                "{}: the log keeps archived records until {reader} has read them or is deleted",
                 log.partition
             )),
         }

@@ -1,9 +1,11 @@
 //! Deletes the beginning of a log, chunk by chunk, once it is archived and due for every tenant in it.
 
+use super::ArchiveError;
 use super::copy::Log;
 use super::manifest::Chunk;
 use super::retention::RetentionRules;
-use super::{Archive, ArchiveError};
+use crate::pipeline::Ingest;
+use crate::webhooks;
 use std::collections::BTreeMap;
 use strandline_client::{Client, TopicPartition};
 
@@ -17,13 +19,13 @@ pub(super) fn is_due(chunk: &Chunk, retention: &RetentionRules, now_ms: i64) -> 
 pub(super) enum Trimmed {
     Nothing,
     OneChunk,
-    /// A consumer group has not read the chunk yet.
+    /// This reader has not read the chunk yet.
     HeldBy(String),
 }
 
 /// Trims the logs in one round.
 pub(super) struct Trimmer<'a> {
-    pub(super) archive: &'a Archive,
+    pub(super) ingest: &'a Ingest,
     pub(super) retention: &'a RetentionRules,
     pub(super) now_ms: i64,
     /// Result of [`slowest_groups`], once it was needed.
@@ -33,24 +35,35 @@ pub(super) struct Trimmer<'a> {
 impl Trimmer<'_> {
     /// Deletes the first chunk of a log that begins at `start`, if it is due.
     pub(super) async fn step(&mut self, log: &Log<'_>, start: i64) -> Result<Trimmed, ArchiveError> {
-        let ledger = &self.archive.ledger;
+        let ledger = &self.ingest.archive.ledger;
         let chunk = ledger.with(|catalog| catalog.chunk_at(log.source, start));
         let Some(chunk) = chunk.filter(|chunk| is_due(chunk, self.retention, self.now_ms)) else {
             return Ok(Trimmed::Nothing);
         };
-        if self.groups.is_none() {
-            self.groups = Some(slowest_groups(log.client).await?);
-        }
-        if let Some((offset, group)) = self.groups.as_ref().and_then(|groups| groups.get(&log.partition))
-            && *offset < chunk.span.next
-        {
-            return Ok(Trimmed::HeldBy(group.clone()));
+        if let Some(reader) = self.reader_before(log, chunk.span.next).await? {
+            return Ok(Trimmed::HeldBy(reader));
         }
         // The files may have been written long ago, and are about to become the only copy.
-        self.archive.files().await?.verify(&chunk).await?;
+        self.ingest.archive.files().await?.verify(&chunk).await?;
         log.check(ledger.with(|catalog| catalog.last(log.source)).as_deref()).await?;
         log.client.admin().delete_records(&log.partition, Some(chunk.span.next)).await?;
         Ok(Trimmed::OneChunk)
+    }
+
+    /// Names a consumer group or a webhook that has not read the log up to `end`.
+    async fn reader_before(&mut self, log: &Log<'_>, end: i64) -> Result<Option<String>, ArchiveError> {
+        let groups = match &mut self.groups {
+            Some(groups) => groups,
+            unknown => unknown.insert(slowest_groups(log.client).await?),
+        };
+        if let Some((_, group)) = groups.get(&log.partition).filter(|(offset, _)| *offset < end) {
+            return Ok(Some(format!("the group '{group}'")));
+        }
+        let rules = self.ingest.in_force().await?;
+        let topic = log.client.topic(&log.partition.topic).await?;
+        let unread =
+            webhooks::unread(self.ingest, &rules.document.webhooks, &topic, log.source.partition).await?;
+        Ok(unread.iter().find(|(offset, _)| *offset < end).map(|(_, name)| format!("the webhook '{name}'")))
     }
 }
 

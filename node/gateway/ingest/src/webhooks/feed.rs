@@ -49,6 +49,28 @@ fn topics_of(rule: &WebhookRule) -> Vec<&'static str> {
         .collect()
 }
 
+/// The offset from which each webhook still needs a partition, with its name. One that has not begun needs all of it.
+pub(crate) async fn unread(
+    ingest: &Ingest,
+    rules: &[WebhookRule],
+    topic: &TopicDescription,
+    partition: i32,
+) -> Result<Vec<(i64, String)>, Error> {
+    let mut unread = Vec::new();
+    for rule in rules.iter().filter(|rule| topics_of(rule).any(|name| *name == *topic.name)) {
+        if unread.is_empty() {
+            ingest.webhooks.outbox.refresh().await?;
+        }
+        let offset = ingest.webhooks.outbox.inspect(&rule.name, |state| {
+            let cursor = state.progress.as_ref()?.cursors.get(&*topic.name)?;
+            let offset = cursor.offsets.get(usize::try_from(partition).ok()?)?;
+            (cursor.topic_id == topic.id.0.to_string()).then_some(*offset)
+        });
+        unread.push((offset.unwrap_or(0), rule.name.clone()));
+    }
+    Ok(unread)
+}
+
 impl<'a> Feed<'a> {
     /// Continues at the `saved` cursors. A topic without one is read from `since_ms` on.
     pub(super) async fn open(

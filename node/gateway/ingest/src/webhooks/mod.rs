@@ -28,6 +28,7 @@ mod threshold;
 pub use config::{Secrets, WebhooksConfig};
 pub use outbox::{MessageDocument, MessageState, Outbox, Selection, TOPIC, WebhookDocument, WebhookStatus};
 pub use rule::{Measure, Percent, Threshold, Trigger, WebhookRule};
+pub(crate) use feed::unread;
 pub(crate) use supervisor::run;
 
 use parking_lot::Mutex;
