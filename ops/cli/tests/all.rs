@@ -20,6 +20,7 @@ mod ingest_analytics;
 mod ingest_archive;
 mod ingest_rules;
 mod ingest_schemas;
+mod ingest_tenants;
 mod load;
 mod main_job;
 mod membership;

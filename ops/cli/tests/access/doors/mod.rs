@@ -34,6 +34,7 @@ use strandline_record::{BatchBuilder, Compression};
 
 mod administration;
 mod http_rights;
+mod ingest;
 
 /// Longer than any Kafka request takes.
 pub const DEADLINE: Duration = Duration::from_secs(30);
