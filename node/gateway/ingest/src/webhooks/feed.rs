@@ -57,12 +57,12 @@ pub(crate) async fn unread(
     partition: i32,
 ) -> Result<Vec<(i64, String)>, Error> {
     let mut unread = Vec::new();
-    for rule in rules.iter().filter(|rule| topics_of(rule).any(|name| *name == *topic.name)) {
+    for rule in rules.iter().filter(|rule| topics_of(rule).contains(&&*topic.name)) {
         if unread.is_empty() {
             ingest.webhooks.outbox.refresh().await?;
         }
         let offset = ingest.webhooks.outbox.inspect(&rule.name, |state| {
-            let cursor = state.progress.as_ref()?.cursors.get(&*topic.name)?;
+            let cursor = state.own_progress()?.cursors.get(&*topic.name)?;
             let offset = cursor.offsets.get(usize::try_from(partition).ok()?)?;
             (cursor.topic_id == topic.id.0.to_string()).then_some(*offset)
         });
