@@ -85,14 +85,14 @@ function Summary({ status }: { status: Status }) {
   const isIgnored = state === "off" && status.retention !== "forever";
   return (
     <>
-      <div className="stats inset">
+      <div className="stats archive-stats">
         <Stat label="Details are kept" value={inWords(status.retention)} note="aggregates for ever" />
         <Stat label="Archive" value={STATES[state]} note={archive?.location ?? undefined} tone={state === "failing" ? "bad" : isIgnored ? "warn" : undefined} />
         {archive !== undefined && <Stat label="Archived records" value={count(archive.records)} note="of all tenants" />}
         {archive !== undefined && <Stat label="Size" value={bytes(archive.bytes)} note={plural(archive.files, "file")} />}
       </div>
       {status.reasons.length > 0 && (state !== "off" || isIgnored) && (
-        <div className={state === "failing" ? "trouble bad" : "trouble unknown"} role="status">
+        <div className={state === "failing" ? "trouble" : "trouble unknown"} role="status">
           {status.reasons.map((reason) => <div key={reason}>{reason}</div>)}
         </div>
       )}
