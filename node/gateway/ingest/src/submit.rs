@@ -129,8 +129,8 @@ impl Ingest {
             .unzip();
         self.check_schemas(&rules.in_force.schema_checks, events, &mut found).await?;
         let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
-        let admitted_ms = self.client.now_ms();
-        self.quotas.admit(&rules.in_force.document.tenants, &tenants, store.as_deref(), admitted_ms).await?;
+        let (limits, clock) = (&rules.in_force.document.tenants, || self.client.now_ms());
+        let admitted_ms = self.quotas.admit(limits, &tenants, store.as_deref(), clock).await?;
         let record = |at: usize| match &found[at] {
             (_, Ok(found)) => {
                 let record = record::accepted(found, events[at], rules.version());

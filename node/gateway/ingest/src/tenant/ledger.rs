@@ -71,6 +71,13 @@ struct Account {
 }
 
 impl Account {
+    /// Forgets counts of the future, which there are after the clock was set back.
+    fn rewind(&mut self, now_ms: i64) {
+        for window in self.windows.iter_mut().filter(|window| window.start_ms > now_ms) {
+            *window = Window::default();
+        }
+    }
+
     /// The count of the period around `time_ms`; `None` if that period is over.
     fn used(&mut self, period: Period, time_ms: i64) -> Option<&mut u64> {
         let (window, start_ms) = (&mut self.windows[period as usize], period.around(time_ms).start);
@@ -108,6 +115,9 @@ impl Ledger {
                 if tenants > rules.max_tenants() && !rules.named.contains_key(tenant) {
                     return Err(Refusal::TooManyTenants { tenant: tenant.clone(), max: rules.max_tenants() });
                 }
+            }
+            if let Some(account) = self.0.get_mut(tenant) {
+                account.rewind(now_ms);
             }
             let quota = rules.quota_of(tenant);
             // The day comes first, because its wait is the longer one.
@@ -195,6 +205,9 @@ mod tests {
         admit(&[("b", 5)], 60_000).unwrap();
         assert_eq!(wait_s(admit(&[("b", 1)], 120_000)), 86_400 - 120);
         admit(&[("b", 10)], 86_400_000).unwrap();
+        // The clock is set back.
+        admit(&[("b", 10)], 0).unwrap();
+        assert_eq!(wait_s(admit(&[("b", 1)], 0)), 60);
     }
 
     #[test]

@@ -39,14 +39,15 @@ struct EarlierToday {
 }
 
 impl Quotas {
-    /// Counts one event for each element of `tenants`, or none. `store` is `None` while it is not open.
+    /// Counts one event for each element of `tenants`, or none, and returns the time at which they count. `store` is
+    /// `None` while it is not open. `clock` tells the milliseconds since the Unix epoch.
     pub(crate) async fn admit(
         &self,
         rules: &TenantRules,
         tenants: &[Tenant],
         store: Option<&dyn Store>,
-        now_ms: i64,
-    ) -> Result<(), Refusal> {
+        clock: impl Fn() -> i64,
+    ) -> Result<i64, Refusal> {
         let mut request = Counts::new();
         for run in tenants.chunk_by(|one, next| one == next) {
             *request.entry(run[0].clone()).or_default() += run.len() as u64;
@@ -56,10 +57,13 @@ impl Quotas {
                 self.refresh_tenants(store).await;
             }
             if request.keys().any(|tenant| !rules.quota_of(tenant).is_unlimited()) {
-                self.refresh_usage(store, now_ms).await;
+                self.refresh_usage(store, clock()).await;
             }
         }
-        self.ledger.lock().admit(rules, &request, now_ms)
+        let mut ledger = self.ledger.lock();
+        // Read under the lock, so that requests are counted in the order of their times.
+        let now_ms = clock();
+        ledger.admit(rules, &request, now_ms).map(|()| now_ms)
     }
 
     /// Takes back an event that was admitted at `admitted_ms` and not written. `is_resent` is true if the log had it.
