@@ -208,17 +208,18 @@ impl App {
     }
 }
 
-/// Checks a topic name with Kafka's rules: letters, digits, `.`, `_` and `-`.
+/// Whether a topic may have this name, by Kafka's rules: letters, digits, `.`, `_` and `-`.
+pub fn is_topic_name(name: &str) -> bool {
+    let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
+    (1..=MAX_TOPIC_NAME).contains(&name.len()) && !matches!(name, "." | "..") && name.bytes().all(allowed)
+}
+
+/// Checks a topic name.
 ///
 /// # Errors
 /// 400 if the name is invalid.
 pub(crate) fn check_topic_name(name: &str) -> Result<(), Problem> {
-    let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
-    if name.is_empty()
-        || name.len() > MAX_TOPIC_NAME
-        || matches!(name, "." | "..")
-        || !name.bytes().all(allowed)
-    {
+    if !is_topic_name(name) {
         let detail = format!("invalid topic name {name:?}");
         return Err(Problem::new(StatusCode::BAD_REQUEST, "invalid-topic", detail)
             .hint("use 1 to 249 letters, digits, '.', '_' and '-'"));

@@ -4,6 +4,7 @@
 //! handlers take [`extract`](crate::http::extract)'s requests, answer with a
 //! [`Problem`](crate::http::problem::Problem) on errors, and may use the functions of this module.
 
+pub use crate::app::is_topic_name;
 pub use crate::draft::Draft;
 pub use crate::http::access::{Requester, for_caller};
 pub use crate::http::idempotency::once_per_key;

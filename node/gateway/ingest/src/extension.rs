@@ -8,7 +8,8 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use strandline_client::Client;
 use strandline_gateway::AppState;
-use strandline_gateway::extension::{GatewayExtension, Latency, NextOffsets, RoutePolicy};
+use strandline_gateway::extension::{Draft, GatewayExtension, Latency, NextOffsets, Rejections, RoutePolicy};
+use strandline_gateway::http::problem::Problem;
 use strandline_metrics::Page;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -45,6 +46,13 @@ impl GatewayExtension for IngestExtension {
 
     fn problems(&self) -> &'static [(&'static str, &'static str)] {
         http::PROBLEMS
+    }
+
+    fn screen<'a>(&'a self, records: &'a [Draft]) -> BoxFuture<'a, Result<Rejections, Problem>> {
+        Box::pin(async move {
+            let Some(ingest) = &self.0 else { return Ok(Rejections::new()) };
+            ingest.screen(records).await
+        })
     }
 
     fn run(self: Arc<Self>, stop: CancellationToken) -> BoxFuture<'static, ()> {

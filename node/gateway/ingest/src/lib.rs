@@ -28,6 +28,7 @@ mod processor;
 mod progress;
 mod reader;
 pub mod record;
+pub mod resubmit;
 mod schemas;
 pub mod store;
 mod stream;

@@ -18,6 +18,7 @@ use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
 use super::progress::Progress;
 use super::reader::Reader;
 use super::record::{DeadLetter, EVENTS, REJECTED};
+use super::resubmit::Marks;
 use super::store::{PostgresStore, Source, SqliteStore, Store, StoreError};
 use super::tenant::Quotas;
 use super::topics::{TOPICS, TopicManager, Topics};
@@ -70,6 +71,7 @@ pub(super) struct Ingest {
     /// Time from the arrival of events until they are durable in the log.
     pub(super) enqueued: Latency,
     pub(super) quotas: Quotas,
+    pub(super) marks: Marks,
     pub(super) streams: Arc<crate::stream::Streams>,
     pub(super) webhooks: Webhooks,
     location: StoreLocation,
@@ -114,6 +116,7 @@ impl Ingest {
             health: Arc::default(),
             enqueued: Latency::default(),
             quotas: Quotas::default(),
+            marks: Marks::default(),
             location,
             streams: Arc::default(),
             stage: Mutex::new(Stage::Starting),

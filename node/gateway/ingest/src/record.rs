@@ -7,7 +7,7 @@
 //!                            ingest-undated (if the id does not depend on the time)
 //!  ingest.rejected  key: SHA-256 of the value, within the tenant
 //!                   value: the event as it was sent
-//!                   headers: ID, ingest-reason, ingest-client, ingest-tenant
+//!                   headers: ID, ingest-reason, ingest-client, ingest-tenant, ingest-delivery
 //!  ingest.dlq       key: event id, or ID#n after the n-th redrive
 //!                   value: as in ingest.events; none if the dead letter was redriven
 //!                   headers: ID (the key), ingest-error, ingest-attempts, ingest-origin (TOPIC-PARTITION@OFFSET),
@@ -52,7 +52,9 @@ pub const DEAD_LETTERS: &str = "ingest.dlq";
 const REDRIVE: &str = "ingest-redrive";
 const SIMULATE_FAILURE: &str = "ingest-simulate-failure";
 const UNDATED: &str = "ingest-undated";
-const REASON: &str = "ingest-reason";
+pub(super) const REASON: &str = "ingest-reason";
+/// Header of a rejected event: the id of its delivery, which is part of its identity if it is resubmitted.
+pub(super) const DELIVERY: &str = "ingest-delivery";
 const CLIENT: &str = "ingest-client";
 /// Header with the tenant of a record whose value does not have it.
 pub const TENANT: &str = "ingest-tenant";
@@ -219,7 +221,7 @@ fn foreign(
                 detail: "the event is not UTF-8; save the text as UTF-8".into(),
                 client: None,
             }),
-            None => Ok(found.or_named(|| format!("{}@{}", record.partition, record.offset))),
+            None => Ok(found.or_named(|| name_of_foreign(record))),
         }
     };
     let found = rules.identify(value, record.timestamp_ms).and_then(still_readable);
@@ -235,6 +237,11 @@ fn foreign(
             rules.with_owner(value, &sender, found)
         }
     }
+}
+
+/// The name that tells a record of another program from equal ones, if it has neither a time nor an id.
+pub(super) fn name_of_foreign(record: &ConsumerRecord) -> String {
+    format!("{}@{}", record.partition, record.offset)
 }
 
 /// Parses a value that [`accepted`] wrote, into its tenant if it has one, the event and its original text.

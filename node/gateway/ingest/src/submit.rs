@@ -118,13 +118,13 @@ impl Ingest {
         let now_ms = self.client.now_ms();
         // Distinguishes events without a time that arrive in the same millisecond.
         let request = LazyCell::new(|| self.client.fork_seed());
+        let delivery = |at: usize| options.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"));
         let (tenants, mut found): (Vec<Tenant>, Vec<Found>) = events
             .iter()
             .enumerate()
             .map(|(at, original)| {
-                let delivery = options.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"));
                 let name = || format!("{:016x}-{at}", *request);
-                identify(&rules, original.get(), now_ms, &options.sender, delivery, name)
+                identify(&rules, original.get(), now_ms, &options.sender, delivery(at), name)
             })
             .unzip();
         self.check_schemas(&rules.in_force.schema_checks, events, &mut found).await?;
@@ -136,13 +136,13 @@ impl Ingest {
                 let record = record::accepted(found, events[at], rules.version());
                 if options.simulate_failure { record::with_simulated_failure(record) } else { record }
             }
-            (id, Err(rejection)) => record::rejected(
-                &tenants[at],
-                &rejected_text(events[at].get(), rejection),
-                *id,
-                rejection,
-                rules.version(),
-            ),
+            (id, Err(rejection)) => {
+                let text = rejected_text(events[at].get(), rejection);
+                let record = record::rejected(&tenants[at], &text, *id, rejection, rules.version());
+                delivery(at)
+                    .into_iter()
+                    .fold(record, |record, delivery| record.header(record::DELIVERY, delivery))
+            }
         };
         let record = |at: usize| rules.stamp(record(at));
         let mut written = self.write((0..events.len()).map(record)).await?;
@@ -185,7 +185,7 @@ impl Ingest {
     }
 
     /// Sends all records, then waits for the results.
-    async fn write(
+    pub(super) async fn write(
         &self,
         records: impl ExactSizeIterator<Item = Record>,
     ) -> Result<Vec<Result<Delivery, Error>>, Error> {

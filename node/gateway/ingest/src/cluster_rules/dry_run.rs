@@ -8,7 +8,7 @@ use super::topic::{RulesError, describe};
 use super::{Change, ClusterRules, InForce, changes};
 use crate::normalise::{EventId, Normalised, Rules, RulesVersion, Sender, format_time};
 use crate::record::{EVENTS, REJECTED};
-use crate::schemas::Found;
+use crate::schemas::{Found, RECORD_MISMATCH};
 use crate::store::{Verdict, Write};
 use crate::submit::identify;
 use crate::tenant::Tenant;
@@ -101,6 +101,8 @@ pub async fn run(client: &Client, current: ClusterRules, new: ClusterRules) -> R
         }
         events.extend(sample.into_events());
     }
+    // Rejected records of other topics are no events.
+    events.retain(|event| !matches!(&event.verdict, Verdict::Rejected { reason, .. } if reason.starts_with(RECORD_MISMATCH)));
     report.compare(&events, &current, &new, version).await?;
     Ok(report)
 }

@@ -153,6 +153,12 @@ impl Follower {
         Ok(self.current.borrow().clone())
     }
 
+    /// The revision of the last sync, even if its lease has ended; `None` before the first, or if it is known to be wrong.
+    pub(crate) fn last_known(&self) -> Option<Arc<InForce>> {
+        let has_synced = self.outcome.lock().valid_until.is_some();
+        has_synced.then(|| self.current.borrow().clone())
+    }
+
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<InForce>> {
         self.current.subscribe()
     }

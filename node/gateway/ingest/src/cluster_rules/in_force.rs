@@ -26,7 +26,7 @@ impl InForce {
     /// Compiles a document. The error is its first invalid key, and why it is invalid.
     pub(crate) fn new(revision: u64, document: ClusterRules, client: &Client) -> Result<Arc<Self>, String> {
         let compiled = document.compile()?;
-        let schema_checks = SchemaChecks::new(&document.schemas, client);
+        let schema_checks = SchemaChecks::new(&document.schemas, client)?;
         Ok(Arc::new(InForce { revision, document, schema_checks, compiled }))
     }
 

@@ -21,7 +21,8 @@ use std::fmt;
 use strandline_client::{AclOperation, Error};
 use strandline_gateway::AppState;
 use strandline_gateway::extension::{is_readable, once_per_key};
-use strandline_gateway::http::extract::WriteRequest;
+use strandline_gateway::http::extract::{Upload, WriteRequest};
+use strandline_gateway::http::logs::{LogsExported, require_json};
 use strandline_gateway::http::problem::Problem;
 use strandline_gateway::input::{Decimals, Rows};
 use utoipa::ToSchema;
@@ -53,6 +54,9 @@ pub(super) struct EventDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     original: Option<Box<RawValue>>,
+    /// True if the event was rejected, and has been resubmitted since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) resubmitted: bool,
     /// Topic of the event's first record. Only operators get the position.
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
@@ -83,6 +87,7 @@ impl EventDocument {
             reason: event.reason,
             attempts: event.attempts,
             original: event.original.map(json_or_text),
+            resubmitted: false,
             topic: scope.is_operator.then_some(event.topic),
             partition: scope.is_operator.then_some(event.partition),
             offset: scope.is_operator.then_some(event.offset),
@@ -165,9 +170,9 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
     }
 }
 
-/// Ingest events of any shape: one, an array, JSON Lines, or CSV with a header
+/// Ingest events of any shape: one, an array, JSON Lines, CSV with a header, or a workbook
 ///
-/// Returns the outcome of each event. The status is 200 if all outcomes are known, and 202 if some events are
+/// The body may be compressed with gzip. Returns the outcome of each event. The status is 200 if all outcomes are known, and 202 if some events are
 /// durable but still being processed.
 #[utoipa::path(
     post,
@@ -175,10 +180,11 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
     tag = "ingest",
     params(
         ("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own, or for operators the one that each event names"),
+        ("sheet" = Option<String>, Query, description = "Name of the sheet, if the body is a workbook with several"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for these events; only in development mode"),
         ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)
     ),
-    request_body(content((serde_json::Value = "application/json"), (String = "application/x-ndjson"), (String = "text/csv")), description = "One JSON object, an array of them, JSON Lines, or CSV with a header"),
+    request_body(content((serde_json::Value = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (Vec<u8> = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"), (Vec<u8> = "application/gzip")), description = "One JSON object, an array of them, JSON Lines, CSV with a header, or a workbook"),
     responses(
         (status = 200, description = "The outcome of each event", body = Answer),
         (status = 202, description = "All events are durable; some are still being processed", body = Answer)
@@ -188,7 +194,7 @@ pub(super) async fn post(
     State(app): State<AppState>,
     mounted: Mounted,
     uri: Uri,
-    request: WriteRequest,
+    Upload(request): Upload,
 ) -> Response {
     let submission = match Submission::check(&mounted, &uri).await {
         Ok(submission) => submission,
@@ -230,6 +236,42 @@ async fn ingest_and_wait(
     let failed = results.len() - processed - pending;
     let status = if pending == 0 { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok((status, Json(Answer { success: failed == 0, processed, duplicates, failed, pending, hint, results })))
+}
+
+/// Ingest logs of OpenTelemetry
+///
+/// OTLP/HTTP with JSON. The events are those that `POST /api/events` makes of the same body. Give the exporter the
+/// address without `/v1/logs`.
+#[utoipa::path(
+    post,
+    path = "/v1/logs",
+    operation_id = "ingest_logs",
+    tag = "ingest",
+    params(("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own")),
+    request_body(content = serde_json::Value, description = "An export with `resourceLogs`"),
+    responses((status = 200, description = "All log records are durable, as events or as rejected events", body = LogsExported))
+)]
+pub(super) async fn export_logs(
+    mounted: Mounted,
+    uri: Uri,
+    Upload(request): Upload,
+) -> Result<Json<LogsExported>, Problem> {
+    let submission = Submission::check(&mounted, &uri).await?;
+    require_json(&request.headers)?;
+    let text = request.text()?;
+    let text = String::from_utf8_lossy(&text);
+    match otlp::split(text.trim(), 1, &mut { otlp::MAX_SPLIT_BYTES }).map_err(Problem::invalid)? {
+        Some(first) if !first.is_empty() => {}
+        None if !otlp::is_empty(&text) => {
+            return Err(Problem::invalid(
+                "expected an export of OpenTelemetry logs, which begins with \"resourceLogs\"",
+            ));
+        }
+        _ => return Ok(Json(LogsExported::default())),
+    }
+    let (_, Json(answer)) = ingest_and_wait(mounted, submission, request).await?;
+    let rejected = answer.results.into_iter().filter(|result| result.status == Status::Rejected.name());
+    Ok(Json(LogsExported::rejecting(rejected.filter_map(|result| result.reason))))
 }
 
 /// The body as text. Since version 2 of the rules, a CloudEvent in binary mode becomes a structured one.
@@ -298,7 +340,7 @@ pub(super) async fn register(
     State(app): State<AppState>,
     mounted: Mounted,
     uri: Uri,
-    request: WriteRequest,
+    Upload(request): Upload,
 ) -> Response {
     let submission = match Submission::check(&mounted, &uri).await {
         Ok(submission) => submission,
@@ -357,7 +399,7 @@ impl Submission {
     /// Checks the caller's right. That must happen before it gets the answer to an earlier request.
     async fn check(mounted: &Mounted, uri: &Uri) -> Result<Submission, Problem> {
         let ingest = pipeline(mounted)?;
-        let parameters = Parameters::parse(uri, &["simulateFailure", "tenant"])?;
+        let parameters = Parameters::parse(uri, &["simulateFailure", "tenant", "sheet"])?;
         let requested = parameters.text("tenant")?;
         let scope = scope(ingest, AclOperation::Write, requested.as_deref()).await?;
         let may_name_tenant = scope.is_operator && requested.is_none();

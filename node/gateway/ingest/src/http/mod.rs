@@ -7,6 +7,7 @@ mod events;
 mod hints;
 mod parameters;
 mod queries;
+mod resubmit;
 mod rules;
 mod scope;
 mod status;
@@ -37,6 +38,8 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
     Router::new()
         .route("/api/events", post(events::post).get(queries::events))
         .route("/api/aggregations", get(aggregations::aggregations))
+        .route("/api/events/resubmit", post(resubmit::resubmit))
+        .route("/v1/logs", post(events::export_logs))
         .route("/api/events/stream", get(stream::follow))
         .route("/api/tenants", get(tenants::list))
         .route("/api/dead-letters", get(dead_letters::list))
@@ -66,6 +69,8 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
 pub(super) const POLICIES: &[RoutePolicy] = &[
     scoped("POST", "/api/events", Some(Traffic::Produced)),
     scoped("GET", "/api/events", Some(Traffic::Consumed)),
+    scoped("POST", "/api/events/resubmit", None),
+    scoped("POST", "/v1/logs", Some(Traffic::Produced)),
     scoped("GET", "/api/events/stream", Some(Traffic::Consumed)),
     scoped("GET", "/api/aggregations", None),
     policy("GET", "/api/tenants", Read, None),
@@ -131,6 +136,7 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("shared-webhook", "403: the webhook reports on all tenants, so only an operator may do this"),
     ("webhook-not-ready", "503: the webhook is not set up yet, or too many of its messages are pending"),
     ("event-rejected", "422: the event cannot be normalised; it is kept for audit"),
+    ("record-rejected", "422: the value does not match the schema of its topic; it is kept for audit"),
     ("unknown-revision", "404: the rules have no revision with this number"),
     ("rules-changed", "409: the change of the rules is not based on the newest revision"),
     ("invalid-rules", "422: the new rules are invalid; nothing was changed"),
@@ -148,6 +154,8 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
 #[openapi(paths(
     events::post,
     queries::events,
+    resubmit::resubmit,
+    events::export_logs,
     stream::follow,
     aggregations::aggregations,
     tenants::list,

@@ -6,7 +6,7 @@ use super::scope::{Scope, scope};
 use super::{Mounted, complete_store, of_store, pipeline};
 use crate::normalise::EventId;
 use crate::pipeline::Ingest;
-use crate::store::{EventFilter, Status};
+use crate::store::{EventFilter, Status, StoredEvent};
 use axum::Json;
 use axum::http::Uri;
 use serde::Serialize;
@@ -83,20 +83,13 @@ pub(super) async fn events(
 }
 
 /// The events of the scope's tenant that follow the cursor `before`, and the cursor of the next page if there is one.
-/// A cursor is `TIME_ID` of the last event of a page.
 pub(super) async fn page(
     ingest: &Ingest,
     scope: &Scope,
     filter: EventFilter,
     before: Option<String>,
 ) -> Result<(Vec<EventDocument>, Option<String>), Problem> {
-    let parse = |text: &str| {
-        let (time_ms, id) = text.split_once('_')?;
-        Some((time_ms.parse().ok()?, EventId::parse(id)?))
-    };
-    let invalid =
-        || Problem::invalid("before is not a cursor").hint("use the member `next` of the previous page");
-    let before = before.map(|text| parse(&text).ok_or_else(invalid)).transpose()?;
+    let before = before.as_deref().map(parse_cursor).transpose()?;
     let limit = filter.limit as usize;
     // One more event shows whether there is another page.
     let filter = EventFilter { tenant: scope.tenant.clone(), before, limit: filter.limit + 1, ..filter };
@@ -106,6 +99,27 @@ pub(super) async fn page(
     };
     let has_more = found.len() > limit;
     found.truncate(limit);
-    let next = found.last().filter(|_| has_more).map(|last| format!("{}_{}", last.time_ms, last.id));
-    Ok((found.into_iter().map(|event| EventDocument::new(event, scope)).collect(), next))
+    let next = found.last().filter(|_| has_more).map(cursor_of);
+    let rejected = found.iter().filter(|event| event.status == Status::Rejected).map(|event| event.id);
+    let resubmitted = ingest.marks.done(&ingest.client, &rejected.collect::<Vec<_>>()).await;
+    let document = |event: StoredEvent| {
+        let is_resubmitted = resubmitted.contains(&event.id);
+        let mut document = EventDocument::new(event, scope);
+        document.resubmitted = is_resubmitted;
+        document
+    };
+    Ok((found.into_iter().map(document).collect(), next))
+}
+
+/// The cursor of the page that follows this event: `TIME_ID`.
+pub(super) fn cursor_of(last: &StoredEvent) -> String {
+    format!("{}_{}", last.time_ms, last.id)
+}
+
+pub(super) fn parse_cursor(text: &str) -> Result<(i64, EventId), Problem> {
+    let parsed =
+        text.split_once('_').and_then(|(time_ms, id)| Some((time_ms.parse().ok()?, EventId::parse(id)?)));
+    parsed.ok_or_else(|| {
+        Problem::invalid("before is not a cursor").hint("use the member `next` of the previous page")
+    })
 }

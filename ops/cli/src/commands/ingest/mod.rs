@@ -1,6 +1,7 @@
 //! `strandline ingest`: the ingest pipeline, with one module for each subcommand.
 
 mod archive;
+mod resubmit;
 mod rules;
 mod webhooks;
 
@@ -13,6 +14,7 @@ use crate::output::Output;
 pub enum IngestCommand {
     #[command(subcommand)]
     Rules(rules::RulesCommand),
+    Resubmit(resubmit::ResubmitArgs),
     #[command(subcommand)]
     Archive(archive::ArchiveCommand),
     #[command(subcommand)]
@@ -21,6 +23,7 @@ pub enum IngestCommand {
 
 pub async fn run(command: IngestCommand, global: &Global, out: Output) -> Result<(), Failure> {
     match command {
+        IngestCommand::Resubmit(args) => resubmit::run(args, global, out).await,
         IngestCommand::Archive(command) => archive::run(command, global, out).await,
         IngestCommand::Webhooks(command) => webhooks::run(command, global, out).await,
         IngestCommand::Rules(command) => rules::run(command, global, out).await,

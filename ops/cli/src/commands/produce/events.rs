@@ -1,5 +1,5 @@
-//! Converts files of events to lines of JSON: an array, objects over several lines, JSON Lines, or CSV with a
-//! header. Only a part of the file is in memory at a time.
+//! Converts files of events to lines of JSON: an array, objects over several lines, JSON Lines, CSV with a
+//! header, or a workbook, each also compressed with gzip. Only a workbook is in memory as a whole.
 //!
 //! A file is read twice: the first time to find errors before anything is written, and the decimal sign of its
 //! amounts. So is a pipe that ends soon. Other input can be read only once.
@@ -17,7 +17,9 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom}
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_gateway::input::{CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Rows};
+use strandline_gateway::input::{
+    CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable,
+};
 use strandline_ingest::normalise::{Rules, RulesVersion};
 use strandline_ingest::otlp;
 use tokio::sync::mpsc;
@@ -63,17 +65,22 @@ impl Columns {
 /// Reads events from standard input until its end, an error, or the end of the receiver.
 pub fn read_in_background(
     encoding: Option<&'static Encoding>,
+    sheet: Option<String>,
     columns: Columns,
     blocks: mpsc::Sender<Block>,
     out: Output,
 ) {
     lines::in_background(move || {
         let send = |block: Bytes| blocks.blocking_send(Ok(block)).map_err(|_| ErrorKind::BrokenPipe.into());
+        let sheet = sheet.as_deref();
         let read_it = || match file_of(&io::stdin())? {
-            Some(file) => read_twice(file, encoding, &columns, out, send),
+            Some(file) => read_twice(file, encoding, sheet, &columns, out, send),
             None => match ahead::read(io::stdin(), PIPE_BYTES, PIPE_TIME)? {
-                Piped::Whole(all) => read_twice(Cursor::new(all), encoding, &columns, out, send),
-                Piped::Open(pipe) => read(text_of(pipe, encoding), &columns, Decimals::Unknown, send),
+                Piped::Whole(all) => read_twice(Cursor::new(all), encoding, sheet, &columns, out, send),
+                Piped::Open(pipe) => match open(pipe, sheet)? {
+                    Opened::Table(table) => read_twice(Cursor::new(table), None, None, &columns, out, send),
+                    Opened::Stream(text) => read(text_of(text, encoding), &columns, Decimals::Unknown, send),
+                },
             },
         };
         match read_it() {
@@ -91,11 +98,16 @@ pub fn read_in_background(
 fn read_twice(
     mut input: impl Read + Seek,
     encoding: Option<&'static Encoding>,
+    sheet: Option<&str>,
     columns: &Columns,
     out: Output,
     send: impl FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<Findings> {
     let start = input.stream_position()?;
+    let text = match open(&mut input, sheet)? {
+        Opened::Table(table) => return read_twice(Cursor::new(table), None, None, columns, out, send),
+        Opened::Stream(text) => text,
+    };
     let mut merged = columns.rules().map(Merged::new);
     let look = |block: Bytes| {
         if let Some(merged) = &mut merged {
@@ -103,12 +115,27 @@ fn read_twice(
         }
         Ok(())
     };
-    let Findings { sign, .. } = read(text_of(&mut input, encoding), columns, Decimals::Known(None), look)?;
+    let Findings { sign, .. } = read(text_of(text, encoding), columns, Decimals::Known(None), look)?;
     if let Some(warning) = merged.and_then(|merged| merged.warning()) {
         out.remark(&warning);
     }
     input.seek(SeekFrom::Start(start))?;
-    read(text_of(input, encoding), columns, Decimals::Known(sign), send)
+    let Opened::Stream(text) = open(input, sheet)? else {
+        return Err(io::Error::other("the file has changed while it was read"));
+    };
+    read(text_of(text, encoding), columns, Decimals::Known(sign), send)
+}
+
+/// Unpacks the input if it is compressed or a workbook.
+fn open<'a>(input: impl Read + 'a, sheet: Option<&str>) -> io::Result<Opened<'a>> {
+    strandline_gateway::input::open(input, sheet).map_err(|error| {
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(Unreadable::Sheet(why)) => {
+                io::Error::new(error.kind(), format!("{why}; name the sheet with --sheet"))
+            }
+            _ => error,
+        }
+    })
 }
 
 /// The file that standard input reads, if it can be read again.

@@ -53,9 +53,9 @@ const REMARK_AFTER: Duration = Duration::from_millis(500);
 ///
 /// The line end (LF or CR LF) is not part of the record, nor is a byte order mark; every other byte is. Input
 /// that is marked as UTF-16 is converted to UTF-8. For the topic ingest.events, the input is a file of
-/// events: JSON, an array, JSON Lines, or CSV with a header. A file of events is checked before anything is
-/// written, and so is a pipe that ends within a second and 32 MiB. A topic that does not exist is created if
-/// the cluster allows it (auto.create.topics.enable).
+/// events: JSON, an array, JSON Lines, CSV with a header, or a workbook (.xlsx), also compressed with gzip. A file
+/// of events is checked before anything is written, and so is a pipe that ends within a second and 32 MiB. A topic
+/// that does not exist is created if the cluster allows it (auto.create.topics.enable).
 ///
 /// Prints a summary at the end. Exits with 0 only if every line was acknowledged, with 5 if the outcome of
 /// some is unknown, and otherwise with the code of the first failure.
@@ -69,6 +69,8 @@ Examples:
     strandline produce orders --value-schema latest < orders.jsonl
     strandline produce ingest.events < export.csv
     strandline produce ingest.events --encoding windows-1252 < excel.csv
+    strandline produce ingest.events --sheet January < sales.xlsx
+    strandline produce orders --input events < orders.csv.gz
     strandline produce orders --json < lines.txt | jq .records_per_second")]
 pub struct ProduceArgs {
     /// Name of the topic
@@ -83,6 +85,9 @@ pub struct ProduceArgs {
     /// Encoding of the input if it is not UTF-8, such as windows-1252; the records have UTF-8
     #[arg(long, value_name = "NAME", value_parser = strandline_gateway::input::encoding)]
     pub encoding: Option<&'static Encoding>,
+    /// Sheet of a workbook that has several; implies --input events
+    #[arg(long, value_name = "NAME")]
+    pub sheet: Option<String>,
     /// Write to this partition; by default the key decides, and lines without a key are spread
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
@@ -100,7 +105,7 @@ pub struct ProduceArgs {
 pub enum Input {
     /// Each line is a record
     Lines,
-    /// Each event is a record in JSON; the input is JSON, an array, JSON Lines, or CSV with a header
+    /// Each event is a record in JSON; the input is JSON, an array, JSON Lines, CSV with a header, or a workbook, also compressed with gzip
     Events,
 }
 
@@ -121,7 +126,10 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
                 "--key-separator is for lines and cannot be used with --input events",
             ));
         }
-        (None, false) if is_pipeline => Input::Events,
+        (None, false) if is_pipeline || args.sheet.is_some() => Input::Events,
+        (Some(Input::Lines), _) | (None, true) if args.sheet.is_some() => {
+            return Err(Failure::usage("--sheet is for events and cannot be used with lines"));
+        }
         (kind, _) => kind.unwrap_or(Input::Lines),
     };
     let mut signals = Signals::listen()?;
@@ -151,7 +159,7 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
                 // Only for the pipeline's topic it is known which columns a table may have.
                 false => Columns::Any,
             };
-            events::read_in_background(args.encoding, columns, sender, out);
+            events::read_in_background(args.encoding, args.sheet.clone(), columns, sender, out);
         }
     }
     let mut sent = Vec::new();

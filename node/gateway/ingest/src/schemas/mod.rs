@@ -1,4 +1,4 @@
-//! Validation of events with schemas of the registry.
+//! Validation of events, and of the [records] of other topics, with schemas of the rules or of the registry.
 //!
 //! The gateway that receives an event decides once, and the decision is the topic to which it writes the event.
 //! Stores never ask the registry, so a rebuilt store has the same events whatever has become of the schemas.
@@ -6,20 +6,27 @@
 //! Invariants: no event is accepted or rejected without its schema. An event that was accepted before stays
 //! accepted when it is sent again. A schema has no part in the identity of an accepted event.
 
-use super::normalise::{Event, EventId, Normalised, Rejection, composed};
+mod records;
+mod rule;
+
+pub(crate) use records::{KeptRecord, RECORD_MISMATCH};
+pub use rule::SchemaRule;
+
+use super::normalise::{EventId, Normalised, Rejection};
 use super::pipeline::{Ingest, Stage};
-use super::store::{EventLookup, Status};
+use super::store::{EventLookup, Status, Store};
+use super::tenant::Tenant;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_client::schemas::codec::{Codec, ResolvedSchema};
-use strandline_gateway::extension::run_schema_work;
-use strandline_gateway::input::trimmed;
+use strandline_gateway::extension::{Draft, run_schema_work};
+use strandline_schema::Schema;
 use tokio::time::{Instant, timeout_at};
 
 /// Time for which a schema accepts events without another look at the registry.
@@ -33,60 +40,12 @@ const TURN: Duration = Duration::from_millis(2);
 /// Interval between checks whether the store is open.
 const OPEN_EVERY: Duration = Duration::from_millis(20);
 
-/// An entry of `[[ingest.schemas]]`: the events that must match a subject's schema.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SchemaRule {
-    /// The subject in the registry.
-    pub subject: String,
-    /// Its version. `None` is the latest one at the event's arrival.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub version: Option<u32>,
-    /// Restricts the rule to events of this client.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub client: Option<String>,
-    /// Restricts the rule to events with this metric.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub metric: Option<String>,
-}
-
-impl SchemaRule {
-    /// Returns the first invalid key, and why it is invalid.
-    pub(super) fn check(&self) -> Result<(), String> {
-        let names = [
-            ("subject", Some(&self.subject)),
-            ("client", self.client.as_ref()),
-            ("metric", self.metric.as_ref()),
-        ];
-        for (key, name) in names {
-            // Such a name would match no event, and the rule would silently check none.
-            if name.is_some_and(|name| name.is_empty() || trimmed(name) != name) {
-                return Err(format!(
-                    "ingest.schemas.{key} must not be empty, nor begin or end with white space"
-                ));
-            }
-        }
-        match self.version {
-            Some(version) if version == 0 || i32::try_from(version).is_err() => Err(format!(
-                "ingest.schemas.version = {version} must be from 1 to {}; leave it out for the latest",
-                i32::MAX
-            )),
-            _ => Ok(()),
-        }
-    }
-
-    fn applies_to(&self, event: &Event) -> bool {
-        self.client.as_ref().is_none_or(|client| composed(client) == event.client)
-            && self.metric.as_ref().is_none_or(|metric| composed(metric) == event.metric)
-    }
-}
-
 /// Why the events of a request could not be checked. None of them was written.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unchecked {
     /// The registry did not provide a usable schema.
-    #[error("cannot check events with the schema of subject '{subject}': {cause}")]
-    Schema { subject: String, cause: String },
+    #[error("cannot check events with the schema {of}: {cause}")]
+    Schema { of: String, cause: String },
     /// The store did not say which events it has.
     #[error(
         "an event does not match its schema, and the store cannot tell whether it was accepted before: {0}"
@@ -102,57 +61,106 @@ pub(super) struct SchemaChecks {
 
 struct CachedRule {
     rule: SchemaRule,
-    /// The schema, and the time at which the registry was asked for it.
+    /// The rule's own schema.
+    inline: Option<Schema>,
+    /// The subject's schema, and the time at which the registry was asked for it.
     schema: Mutex<Option<(ResolvedSchema, Instant)>>,
 }
 
+/// Texts that do not match a schema, by index, each with its first mismatch.
+type Mismatches = Vec<(usize, String)>;
+
 impl SchemaChecks {
-    pub(super) fn new(rules: &[SchemaRule], client: &Client) -> Self {
-        let rules = rules.iter().map(|rule| CachedRule { rule: rule.clone(), schema: Mutex::new(None) });
-        SchemaChecks { codec: Codec::new(client.schemas()), rules: rules.collect() }
+    /// Compiles the rules' own schemas. The error says why one is not usable.
+    pub(super) fn new(rules: &[SchemaRule], client: &Client) -> Result<Self, String> {
+        let cached = |rule: &SchemaRule| {
+            Ok(CachedRule { rule: rule.clone(), inline: rule.inline()?, schema: Mutex::new(None) })
+        };
+        let rules = rules.iter().map(cached).collect::<Result<_, String>>()?;
+        Ok(SchemaChecks { codec: Codec::new(client.schemas()), rules })
     }
 
-    /// Returns the events that do not match a schema, by index, each with its first mismatch.
+    /// Checks the events that could be normalised.
     pub(super) async fn mismatches(
         &self,
         texts: &[&RawValue],
         found: &[Found],
-    ) -> Result<Vec<(usize, String)>, Unchecked> {
-        let mut mismatches = Vec::new();
-        let mut refused = BTreeSet::new();
+    ) -> Result<Mismatches, Unchecked> {
+        if self.rules.is_empty() {
+            return Ok(Vec::new());
+        }
+        let texts: Vec<&[u8]> = texts.iter().map(|text| text.get().as_bytes()).collect();
+        self.check(&texts, &|rule, at| found[at].1.as_ref().is_ok_and(|found| rule.applies_to(found))).await
+    }
+
+    /// Whether a rule names the topic of one of these records.
+    fn cover_any(&self, records: &[Draft]) -> bool {
+        let mut topics = self.rules.iter().filter_map(|cached| cached.rule.topic.as_deref());
+        topics.any(|topic| records.iter().any(|record| *record.topic == *topic))
+    }
+
+    /// Checks the values of a tenant's records. A tombstone always passes.
+    pub(super) async fn of_records(
+        &self,
+        records: &[Draft],
+        tenant: &Tenant,
+    ) -> Result<Mismatches, Unchecked> {
+        let texts: Vec<&[u8]> = records
+            .iter()
+            .map(|record| record.decoded.as_deref().or(record.value.as_deref()).unwrap_or_default())
+            .collect();
+        let applies = |rule: &SchemaRule, at: usize| {
+            records[at].value.is_some()
+                && rule.topic.as_deref() == Some(&*records[at].topic)
+                && rule.covers(tenant)
+        };
+        self.check(&texts, &applies).await
+    }
+
+    async fn check(
+        &self,
+        texts: &[&[u8]],
+        applies: &(dyn Fn(&SchemaRule, usize) -> bool + Sync),
+    ) -> Result<Mismatches, Unchecked> {
+        let mut mismatches = BTreeMap::new();
         let deadline = Instant::now() + CHECK_WITHIN;
         for cached in &self.rules {
-            let applies =
-                |at: &usize| found[*at].1.as_ref().is_ok_and(|found| cached.rule.applies_to(&found.event));
+            let rule = &cached.rule;
             let chosen: Vec<usize> =
-                (0..texts.len()).filter(|at| !refused.contains(at)).filter(applies).collect();
+                (0..texts.len()).filter(|at| !mismatches.contains_key(at) && applies(rule, *at)).collect();
             if chosen.is_empty() {
                 continue;
             }
-            let known = cached.schema.lock().clone().filter(|(_, asked)| asked.elapsed() < FRESH);
-            let subject = &cached.rule.subject;
             let late = |_| Unchecked::Schema {
-                subject: subject.clone(),
+                of: origin(rule),
                 cause: format!("that takes longer than {CHECK_WITHIN:?}; send fewer events at once"),
             };
+            let known = cached.schema.lock().clone().filter(|(_, asked)| asked.elapsed() < FRESH);
             // Only the current schema rejects: the sender may have registered a new version a moment ago.
-            if let Some((schema, _)) = known
-                && timeout_at(deadline, validate(&schema, texts, &chosen)).await.map_err(late)?.is_empty()
+            if let Some((known, _)) = known
+                && timeout_at(deadline, validate(&known.schema, texts, &chosen))
+                    .await
+                    .map_err(late)?
+                    .is_empty()
             {
                 continue;
             }
-            let schema = self.fetch(cached).await?;
-            for (at, cause) in timeout_at(deadline, validate(&schema, texts, &chosen)).await.map_err(late)? {
-                refused.insert(at);
-                mismatches.push((at, format!("{cause} (schema {} of subject {subject})", schema.id)));
-            }
+            let (schema, name) = match &cached.inline {
+                Some(schema) => (schema.clone(), format!("schema for {}", rule.selection())),
+                None => {
+                    let resolved = self.fetch(cached).await?;
+                    (resolved.schema.clone(), format!("schema {} of subject {}", resolved.id, rule.subject))
+                }
+            };
+            let found = timeout_at(deadline, validate(&schema, texts, &chosen)).await.map_err(late)?;
+            mismatches.extend(found.into_iter().map(|(at, cause)| (at, format!("{cause} ({name})"))));
         }
-        Ok(mismatches)
+        Ok(mismatches.into_iter().collect())
     }
 
     async fn fetch(&self, cached: &CachedRule) -> Result<ResolvedSchema, Unchecked> {
         let SchemaRule { subject, version, .. } = &cached.rule;
-        let unchecked = |cause: String| Unchecked::Schema { subject: subject.clone(), cause };
+        let unchecked = |cause: String| Unchecked::Schema { of: origin(&cached.rule), cause };
         let asked = Instant::now();
         let usable = run_schema_work(async {
             let resolved =
@@ -175,8 +183,16 @@ impl SchemaChecks {
     }
 }
 
+/// Completes "the schema".
+fn origin(rule: &SchemaRule) -> String {
+    match rule.schema {
+        Some(_) => format!("for {}", rule.selection()),
+        None => format!("of subject '{}'", rule.subject),
+    }
+}
+
 /// Returns those of the `chosen` events that do not match `schema`, each with the reason.
-async fn validate(schema: &ResolvedSchema, texts: &[&RawValue], chosen: &[usize]) -> Vec<(usize, String)> {
+async fn validate(schema: &Schema, texts: &[&[u8]], chosen: &[usize]) -> Mismatches {
     let work = async {
         let mut mismatches = Vec::new();
         let mut began = Instant::now();
@@ -185,8 +201,12 @@ async fn validate(schema: &ResolvedSchema, texts: &[&RawValue], chosen: &[usize]
                 tokio::task::yield_now().await;
                 began = Instant::now();
             }
-            if let Err(cause) = schema.schema.encode(texts[at].get(), None) {
-                mismatches.push((at, cause.to_string()));
+            let text =
+                std::str::from_utf8(texts[at]).map_err(|_| "the value is not JSON in UTF-8".to_owned());
+            if let Err(cause) =
+                text.and_then(|text| schema.encode(text, None).map_err(|cause| cause.to_string()))
+            {
+                mismatches.push((at, cause));
             }
         }
         mismatches
@@ -201,6 +221,8 @@ pub(super) enum Rejected {
     ByRules(Rejection),
     /// It does not match a schema.
     BySchema { detail: String, client: Option<String> },
+    /// It is a record of another topic, and does not match a schema.
+    Record(String),
 }
 
 impl Rejected {
@@ -210,6 +232,7 @@ impl Rejected {
             Rejected::ByRules(Rejection { client, .. }) | Rejected::BySchema { client, .. } => {
                 client.as_deref()
             }
+            Rejected::Record(_) => None,
         }
     }
 }
@@ -219,6 +242,7 @@ impl fmt::Display for Rejected {
         match self {
             Rejected::ByRules(rejection) => write!(f, "{rejection}"),
             Rejected::BySchema { detail, .. } => write!(f, "schema_mismatch: {detail}"),
+            Rejected::Record(detail) => write!(f, "{RECORD_MISMATCH}{detail}"),
         }
     }
 }
@@ -266,6 +290,14 @@ impl Ingest {
 
     /// Returns those of the events that are in the log now.
     async fn accepted_before(&self, events: Vec<EventLookup>) -> Result<BTreeSet<EventId>, String> {
+        let rows = self.store_at_end().await?.get(events).await.map_err(|error| error.to_string())?;
+        Ok(rows.into_values().filter(|row| row.status != Status::Rejected).map(|row| row.id).collect())
+    }
+
+    /// Returns the store once it has every record that is in the log now. The caller sets the deadline.
+    pub(super) async fn store_at_end(&self) -> Result<Arc<dyn Store>, String> {
+        let topics =
+            self.topics.get().await.map_err(|error| error.to_string())?.ok_or("the topics are missing")?;
         let store = loop {
             match self.stage() {
                 Stage::Open(store) => break store,
@@ -273,15 +305,12 @@ impl Ingest {
                 Stage::Starting | Stage::Idle => tokio::time::sleep(OPEN_EVERY).await,
             }
         };
-        let topics =
-            self.topics.get().await.map_err(|error| error.to_string())?.ok_or("the topics are missing")?;
         for (source, end) in self.topics.ends(&topics).await.ok_or("a partition has no leader")? {
             if end > 0 {
                 self.progress.reach(source, end).await;
             }
         }
-        let rows = store.get(events).await.map_err(|error| error.to_string())?;
-        Ok(rows.into_values().filter(|row| row.status != Status::Rejected).map(|row| row.id).collect())
+        Ok(store)
     }
 }
 
