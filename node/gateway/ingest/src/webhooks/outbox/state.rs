@@ -232,7 +232,7 @@ impl WebhookState {
                 self.set_message(id, None);
             }
             Key::Body(id) if self.bodies.len() < MAX_MESSAGES => {
-                drop(self.bodies.insert(id.into(), record.offset))
+                self.bodies.insert(id.into(), record.offset);
             }
             // Without a body, the message was delivered or discarded while another gateway changed it.
             Key::Message(id) if self.bodies.contains_key(id) => self.set_message(id, parse(record)),
