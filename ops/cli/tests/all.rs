@@ -21,6 +21,7 @@ mod ingest_archive;
 mod ingest_rules;
 mod ingest_schemas;
 mod ingest_tenants;
+mod ingest_webhooks;
 mod load;
 mod main_job;
 mod membership;
