@@ -235,6 +235,21 @@ groups:
           summary: "{{ $labels.instance }} moved events to the dead letter queue"
           description: "`strandline dlq list` shows them with their errors; `strandline dlq redrive` processes them again."
 
+      - alert: StrandlineWebhookDown
+        expr: max by (webhook) (strandline_ingest_webhook_up) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the messages of webhook {{ $labels.webhook }} are not delivered"
+          description: "No messages are lost: they wait in the log. GET /api/webhooks shows the reason."
+
+      - alert: StrandlineWebhookDeadEnd
+        expr: max by (webhook) (strandline_ingest_webhook_messages{state="dead"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "webhook {{ $labels.webhook }} has given up on {{ $value }} messages"
+          description: "`strandline ingest webhooks messages NAME` shows them; `strandline ingest webhooks retry NAME --all` sends them again."
+
       - alert: StrandlineKeysForgotten
         expr: increase(strandline_dedup_keys_forgotten_total[1h]) > 0
         labels: {severity: warning}

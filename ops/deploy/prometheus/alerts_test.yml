@@ -28,6 +28,9 @@ tests:
       - {series: 'strandline_http_requests_total{instance="a",method="POST",route="/produce",status="5xx"}', values: "0x240"}
       - {series: 'strandline_ingest_store_up{instance="a"}', values: "1x240"}
       - {series: 'strandline_ingest_dead_letters_total{instance="a"}', values: "3x240"}
+      - {series: 'strandline_ingest_webhook_up{instance="a",webhook="w"}', values: "1x200 0x20 1x19"}
+      - {series: 'strandline_ingest_webhook_messages{instance="a",webhook="w",state="pending"}', values: "3x240"}
+      - {series: 'strandline_ingest_webhook_messages{instance="a",webhook="w",state="dead"}', values: "0x240"}
       - {series: 'strandline_dedup_keys_forgotten_total{instance="a"}', values: "0x240"}
       - {series: 'process_start_time_seconds{job="strandline",instance="a"}', values: "1000x240"}
       - {series: 'strandline_metrics_omitted{instance="a",kind="partition"}', values: "0x240"}
@@ -217,6 +220,25 @@ tests:
       - expr: ALERTS{alertname="StrandlineDeadLetters",alertstate="firing"}
         eval_time: 59m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineDeadLetters",alertstate="firing",instance="a",severity="warning"}', value: 1}]
+
+  - name: StrandlineWebhookDown
+    interval: 15s
+    input_series:
+      - {series: 'strandline_ingest_webhook_up{instance="a",webhook="w"}', values: "1x160 0x79"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineWebhookDown",alertstate="firing"}
+        eval_time: 59m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineWebhookDown",alertstate="firing",webhook="w",severity="warning"}', value: 1}]
+
+  - name: StrandlineWebhookDeadEnd
+    interval: 15s
+    input_series:
+      - {series: 'strandline_ingest_webhook_messages{instance="a",webhook="w",state="dead"}', values: "0x220 2x19"}
+      - {series: 'strandline_ingest_webhook_messages{instance="b",webhook="w",state="dead"}', values: "0x220 2x19"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineWebhookDeadEnd",alertstate="firing"}
+        eval_time: 59m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineWebhookDeadEnd",alertstate="firing",webhook="w",severity="warning"}', value: 1}]
 
   - name: StrandlineKeysForgotten
     interval: 15s
