@@ -14,6 +14,7 @@ import { Rules } from "./ingest_rules";
 import { Submit } from "./ingest_submit";
 import { setParameters, useParameters, type TabProps } from "./ingest_tab";
 import { Tenants } from "./ingest_tenants";
+import { Webhooks } from "./ingest_webhooks";
 import { compact, count } from "../format";
 import { useRights } from "../rights";
 import { go, link } from "../route";
@@ -40,6 +41,7 @@ const TABS: [Tab, ...Tab[]] = [
   { id: "failed", title: "Dead letters", submit: true, show: (props) => <DeadLetters {...props} /> },
   { id: "archive", title: "Archive", show: (props) => <IngestArchive {...props} /> },
   { id: "rules", title: "Rules", operators: true, show: () => <Rules /> },
+  { id: "webhooks", title: "Webhooks", show: (props) => <Webhooks {...props} /> },
   { id: "tenants", title: "Tenants", operators: true, show: (props) => <Tenants {...props} /> },
 ];
 
