@@ -196,6 +196,6 @@ fn a_file_is_imported_once_and_the_rules_outlast_their_topic() {
     cli.ok(&["topic", "delete", "ingest.rules"]);
     let late = with_file("a");
     wait_for_refusal(&late, "the cluster had rules");
-    cli.ok(&["ingest", "rules", "set", &file(node.dir.path(), "again", &naming("a").to_string())]);
-    assert_eq!(client_at(&late, 128), "a");
+    cli.ok(&["ingest", "rules", "set", &file(node.dir.path(), "again", &naming("d").to_string())]);
+    assert_eq!(client_at(&late, 128), "d");
 }

@@ -341,6 +341,8 @@ impl Follower {
         if before.newest() == 0 && reader.has_stamps == Some(false) && !reader.topic.is_cut() {
             return Ok(());
         }
+        // The file may be older than the lost rules, and must not replace those that an operator sets now.
+        reader.import_at = None;
         Err(self.stop(RulesError::Unavailable(format!(
             "the cluster had rules, but the topic {RULES} has lost them, and other rules could give events other \
              identities; restore the topic from a backup, or run `strandline ingest rules set FILE`"
