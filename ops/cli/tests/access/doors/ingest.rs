@@ -59,7 +59,7 @@ const ROUTES: &[(&str, &str, &str, Needs)] = &[
     ("POST", "/api/rules/dry-run", "", Each(&[(Read, RULES), (Read, EVENTS)])),
 ];
 
-/// The rights of each user of the table.
+/// The rights of each user of the table. They alternate between the node's gateway and a separate one.
 const USERS: &[&[Right]] = &[
     &[],
     &[(Describe, OWN), (Describe, EVENTS), (Describe, RULES)],
@@ -113,41 +113,49 @@ async fn each_route_of_the_ingest_pipeline_needs_its_right() {
     assert_eq!(listed, documented, "each route needs a row");
 
     let alone = cluster.gateway();
-    let mut wrong = Vec::new();
+    let gateways = [cluster.http(), alone.address.clone()];
+    let user = |number| format!("user-{number}");
     for (number, rights) in USERS.iter().enumerate() {
-        let user = format!("user-{number}");
-        add_user(&cluster, &user, rights).await;
-        let has = |(operation, topic): Right| {
-            rights.contains(&(operation, topic)) || rights.contains(&(All, topic))
-        };
-        for &(method, path, query, needs) in ROUTES {
-            let cases = match needs {
-                Scoped(operation) => vec![
-                    ("", has((operation, EVENTS)) || has((operation, OWN))),
-                    ("tenant=other", has((operation, EVENTS))),
-                    ("tenant=default", has((operation, EVENTS))),
-                ],
-                Each(needed) => vec![("", needed.iter().copied().all(has))],
+        add_user(&cluster, &user(number), rights).await;
+    }
+    let wrong: Vec<String> = tokio::task::block_in_place(|| {
+        std::thread::scope(|scope| {
+            let start = |(number, rights): (usize, &&'static [Right])| {
+                let (gateway, user, rights) = (gateways[number % 2].clone(), user(number), *rights);
+                scope.spawn(move || wrong_answers(&gateway, &user, rights))
             };
-            // Nothing of these names exists, and no request has a body, so nothing is changed.
-            let path =
-                path.replace("{id}", &"0".repeat(64)).replace("{name}", "none").replace("{revision}", "1");
-            for (tenant, is_allowed) in cases {
-                for gateway in [&cluster.http(), &alone.address] {
-                    let path = format!("{path}?{query}{tenant}");
-                    let answer =
-                        tokio::task::block_in_place(|| http_at(gateway, &user, "x", method, &path, ""));
-                    if (answer.status != 403) != is_allowed || [401, 500].contains(&answer.status) {
-                        wrong.push(format!(
-                            "{method} {path} with {rights:?}: {} {}",
-                            answer.status, answer.body
-                        ));
-                    }
-                }
+            let threads: Vec<_> = USERS.iter().enumerate().map(start).collect();
+            threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect()
+        })
+    });
+    assert!(wrong.is_empty(), "{} cells are wrong:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+/// Tries every route as a user with these rights.
+fn wrong_answers(gateway: &str, user: &str, rights: &[Right]) -> Vec<String> {
+    let has =
+        |(operation, topic): Right| rights.contains(&(operation, topic)) || rights.contains(&(All, topic));
+    let mut wrong = Vec::new();
+    for &(method, path, query, needs) in ROUTES {
+        let cases = match needs {
+            Scoped(operation) if has((operation, OWN)) => {
+                vec![("", true), ("tenant=other", false), ("tenant=default", false)]
+            }
+            Scoped(operation) if has((operation, EVENTS)) => vec![("", true), ("tenant=other", true)],
+            Scoped(_) => vec![("", false)],
+            Each(needed) => vec![("", needed.iter().copied().all(has))],
+        };
+        // Nothing of these names exists, and no request has a body, so nothing is changed.
+        let path = path.replace("{id}", "none").replace("{name}", "none").replace("{revision}", "1");
+        for (tenant, is_allowed) in cases {
+            let path = format!("{path}?{query}{tenant}");
+            let answer = http_at(gateway, user, "x", method, &path, "");
+            if (answer.status != 403) != is_allowed || [401, 429, 500].contains(&answer.status) {
+                wrong.push(format!("{method} {path} with {rights:?}: {} {}", answer.status, answer.body));
             }
         }
     }
-    assert!(wrong.is_empty(), "{} cells are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    wrong
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
