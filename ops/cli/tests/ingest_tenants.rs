@@ -12,7 +12,7 @@ use std::time::Duration;
 use strandline_client::Record;
 
 const LIMIT: Duration = Duration::from_secs(30);
-const REJECTED: &str = r#"{"client":"shop","amount":"many"}"#;
+const REJECTED: &str = r#"{"client":"shop","amount":50,"date":"01/02/2024"}"#;
 
 /// A user at one gateway.
 struct User {
@@ -146,6 +146,7 @@ fn two_tenants_with_equal_events_have_their_own_results_through_every_route() {
     webhooks(&admin, &ann, &bob);
     dead_letters(&cluster, &ann, &bob);
     fields(&cluster, &admin, &ann, &bob);
+    logs_and_resubmits(&admin, &ann, &bob);
     archive(&admin, &ann, &bob);
 }
 
@@ -309,11 +310,29 @@ fn fields(cluster: &Secured, admin: &User, ann: &User, bob: &User) {
     }
 }
 
+/// Adds a log line to both, and the rejected event of 50 to ann.
+fn logs_and_resubmits(admin: &User, ann: &User, bob: &User) {
+    let line = json!({ "timeUnixNano": "1705000000000000000", "body": { "stringValue": "started" } });
+    let export = json!({ "resourceLogs": [{ "scopeLogs": [{ "logRecords": [line] }] }] }).to_string();
+    for user in [ann, bob] {
+        user.send("POST", "/v1/logs", &["content-type: application/json"], &export).expect(200);
+    }
+    admin.set_rules(json!({ "rules": { "time_formats": ["%d/%m/%Y"] } }));
+    let of_bob = bob.read("/api/events?status=rejected")["events"][0]["id"].clone();
+    let resubmit = |choice: Value| ann.post("/api/events/resubmit", &choice.to_string()).expect(200);
+    assert_eq!(resubmit(json!({ "ids": [of_bob] }))["failed"], 1);
+    // The event that names bob's tenant stays rejected.
+    let all = resubmit(json!({ "all": true }));
+    assert_eq!((&all["resubmitted"], &all["rejected"]), (&json!(1), &json!(1)), "{all}");
+    ann.await_sum("", 8, 93);
+    bob.await_sum("", 11, 3_146);
+}
+
 fn archive(admin: &User, ann: &User, bob: &User) {
     admin.set_rules(json!({ "retention": { "tenants": { "acme": "1s" } } }));
     let listed = |user: &User| user.read("/api/events?status=processed")["count"].clone();
     wait_for("the details of one tenant to expire", LIMIT, || listed(ann) == 0);
-    assert_eq!((listed(bob), &bob.read("/api/archive")["retention"]), (json!(10), &json!("forever")));
+    assert_eq!((listed(bob), &bob.read("/api/archive")["retention"]), (json!(11), &json!("forever")));
     let files = ann.read("/api/archive/files");
     assert!(!list(&files["files"]).is_empty());
     for file in list(&files["files"]) {
@@ -326,10 +345,10 @@ fn archive(admin: &User, ann: &User, bob: &User) {
         assert!(!bob.get(&path).body.contains("acme"));
     }
     assert!([200, 202].contains(&ann.post("/api/archive/restores", "").status));
-    wait_for("the details to come back", LIMIT, || listed(ann) == 6);
+    wait_for("the details to come back", LIMIT, || listed(ann) == 8);
     assert_eq!(bob.read("/api/archive")["restores"], json!([]));
-    ann.await_sum("", 6, 43);
-    bob.await_sum("", 10, 3_146);
+    ann.await_sum("", 8, 93);
+    bob.await_sum("", 11, 3_146);
 }
 
 #[test]

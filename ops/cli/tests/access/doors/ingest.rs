@@ -13,8 +13,15 @@ const EVENTS: &str = "ingest.events";
 const OWN: &str = "ingest.tenant";
 const RULES: &str = "ingest.rules";
 /// The topics that hold something of all tenants.
-const SHARED: [&str; 6] =
-    [EVENTS, "ingest.rejected", "ingest.dlq", RULES, "ingest.webhooks", "ingest.archive"];
+const SHARED: [&str; 7] = [
+    EVENTS,
+    "ingest.rejected",
+    "ingest.dlq",
+    RULES,
+    "ingest.webhooks",
+    "ingest.archive",
+    "ingest.resubmitted",
+];
 
 type Right = (AclOperation, &'static str);
 
@@ -32,6 +39,8 @@ use Needs::{Each, Scoped};
 const ROUTES: &[(&str, &str, &str, Needs)] = &[
     ("POST", "/api/events", "", Scoped(Write)),
     ("POST", "/register_event", "", Scoped(Write)),
+    ("POST", "/v1/logs", "", Scoped(Write)),
+    ("POST", "/api/events/resubmit", "", Scoped(Write)),
     ("GET", "/api/events", "", Scoped(Read)),
     ("GET", "/api/events/stream", "limit=0&", Scoped(Read)),
     ("GET", "/api/aggregations", "", Scoped(Read)),
