@@ -36,8 +36,9 @@ before(async () => {
   cluster = await start(binary, ["--secure", "--nodes", "1"]);
   browser = await launch();
   page = await openPage(browser);
-  await page.goto(`${cluster.http(1)}/#/ingest`);
+  await page.goto(cluster.http(1));
   await logIn(page, cluster.login());
+  await page.getByRole("link", { name: "Ingest", exact: true }).click();
   await page.getByRole("tab", { name: "Rules" }).waitFor();
   const day = (date, more) => ({ client: "shop", metric: "purchase", amount: 5, date, ...more });
   await send("POST", "/api/events", [
@@ -111,10 +112,12 @@ test("the history shows the differences, and an earlier revision comes back", as
 
 test("a user who may only read the rules can try a change, and cannot save it", async () => {
   await send("POST", "/v1/users", { name: VIEWER.user, password: VIEWER.password });
-  await send("POST", "/v1/acls", { rules: ["ingest.rules", "ingest.events"].map((name) => ({ principal: "User:viewer", resource: "topic", name, operation: "read" })) });
+  const mayRead = (name) => ({ principal: "User:viewer", host: "*", permission: "allow", prefixed: false, resource: "topic", name, operation: "read" });
+  await send("POST", "/v1/acls", { rules: ["ingest.rules", "ingest.events"].map(mayRead) });
   const viewer = await openPage(browser);
   await viewer.goto(cluster.http(1));
   await logIn(viewer, VIEWER);
+  await viewer.getByRole("link", { name: "Ingest", exact: true }).click();
   await viewer.getByRole("tab", { name: "Rules" }).click();
   await replace("decimal_comma = true", "decimal_comma = false", viewer);
   await button(viewer, "Try and save…").click();
