@@ -93,7 +93,7 @@ export function Dialog(props: DialogProps) {
       className={props.wide === true ? "wide" : ""}
       aria-labelledby={`${id}-title`}
       aria-describedby={losses.length > 0 ? `${id}-losses` : undefined}
-      onCancel={(event) => busy && event.preventDefault()}
+      onCancel={(event) => (event.preventDefault(), busy || props.close())}
       // Browsers close at the second Escape in any case, but the outcome must be seen.
       onClose={() => (busy ? element.current?.showModal() : props.close())}
       // React passes events on to the component that renders the dialogue, which may be a row of a table.
