@@ -100,7 +100,7 @@ fn details_expire_sums_stay_and_events_come_back() {
 
     // So does a group that has not read it.
     cli.ok(&["group", "reset", "slow", "--topic", "ingest.events", "--to", "earliest", "--create"]);
-    set_retention(cli, "[retention]\ndetails = '1s'");
+    set_retention(cli, "[retention]\ndetails = '1s'\ntenants.acme = '1s'");
     listed(&one, "acme", 0);
     until(&one, "/api/archive", 200, |status| status["reasons"].to_string().contains("the group 'slow'"));
     cli.ok(&["group", "delete", "slow"]);

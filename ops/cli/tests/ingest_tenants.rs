@@ -360,7 +360,7 @@ fn a_quota_holds_across_gateways_and_stops_no_other_tenant() {
     let cluster = Secured::start();
     let (admin, ann, bob) =
         (User::admin(&cluster), User::tenant(&cluster, "ann"), User::tenant(&cluster, "bob"));
-    admin.set_rules(json!({ "tenants": { "from_login": true, "max": 2, "quota": { "per_day": 10 } } }));
+    admin.set_rules(json!({ "tenants": { "from_login": true, "field": null, "named": null, "max": 2, "quota": { "per_day": 10 } } }));
     ann.post("/api/events", &events(1..=11)).expect(413);
     // Duplicates use nothing up.
     for amounts in [1..=4, 1..=4, 5..=8] {

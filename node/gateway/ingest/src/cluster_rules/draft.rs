@@ -1,30 +1,36 @@
-//! Rules as people write them: a whole document, some of its parts, or the file of a gateway.
+//! Rules as people write them: a whole document, some of its keys, or the file of a gateway.
 
 use super::ClusterRules;
+use super::document::FileRules;
 use crate::config::IngestConfig;
-use serde::de::IgnoredAny;
-use std::collections::{BTreeMap, BTreeSet};
+use serde_json::{Map, Value};
 
 /// Maximum size of a document as JSON, in bytes.
 pub(super) const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// Rules that are not a revision yet.
 #[derive(Clone, Debug)]
-pub struct Draft {
-    document: ClusterRules,
-    /// The top-level keys that replace those of the current rules; `None` for all.
-    parts: Option<BTreeSet<String>>,
+pub struct Draft(Content);
+
+#[derive(Clone, Debug)]
+enum Content {
+    /// Replaces the current rules.
+    Whole(Box<ClusterRules>),
+    /// Replaces the parts that a gateway's file can have.
+    File(Box<FileRules>),
+    /// Replaces some keys.
+    Patch(Value),
 }
 
 impl From<ClusterRules> for Draft {
     fn from(document: ClusterRules) -> Self {
-        Draft { document, parts: None }
+        Draft(Content::Whole(Box::new(document)))
     }
 }
 
 impl Draft {
-    /// Reads TOML or JSON. With `merge`, parts that the text lacks stay as they are; otherwise they get their defaults.
-    /// The file of a gateway (`[ingest]`) replaces `rules` and `schemas`, the only parts that it can have.
+    /// Reads TOML or JSON. With `merge`, keys that the text lacks stay as they are, and `null` removes one; otherwise
+    /// they get their defaults. The file of a gateway (`[ingest]`) replaces `rules` and `schemas`, with or without it.
     ///
     /// # Errors
     /// What is wrong with the text, with its line.
@@ -34,29 +40,31 @@ impl Draft {
         if text.len() > 4 * MAX_DOCUMENT_BYTES {
             return Err(too_large(text.len()));
         }
-        let (document, keys): (ClusterRules, BTreeMap<String, IgnoredAny>) =
-            if text.trim_start().starts_with('{') {
-                let describe = |error: serde_json::Error| error.to_string();
-                (serde_json::from_str(text).map_err(describe)?, serde_json::from_str(text).map_err(describe)?)
-            } else {
-                let describe = |error: toml::de::Error| error.to_string();
-                let keys: BTreeMap<String, IgnoredAny> = toml::from_str(text).map_err(describe)?;
-                if keys.contains_key("ingest") {
-                    if keys.len() > 1 {
-                        return Err("the text has the table [ingest] of a gateway's file and other tables; \
-                                write [rules] and [[schemas]] instead"
-                            .into());
-                    }
-                    let document = ClusterRules::of_file(&IngestConfig::from_toml(text)?);
-                    return Ok(Draft { document, parts: Some(["rules".into(), "schemas".into()].into()) });
-                }
-                (toml::from_str(text).map_err(describe)?, keys)
-            };
+        let is_json = text.trim_start().starts_with('{');
+        let keys: Map<String, Value> = read(text, is_json)?;
         if keys.is_empty() {
             // More likely a pipe whose first command has failed than the wish to drop every rule.
             return Err("the rules are empty; write [rules] to get the defaults".into());
         }
-        Ok(Draft { document, parts: merge.then(|| keys.into_keys().collect()) })
+        if !is_json && keys.contains_key("ingest") {
+            if keys.len() > 1 {
+                return Err(
+                    "the text has the table [ingest] of a gateway's file and other tables; write [rules] \
+                            and [[schemas]] instead"
+                        .into(),
+                );
+            }
+            let document = ClusterRules::of_file(&IngestConfig::from_toml(text)?);
+            return Ok(Draft(Content::File(Box::new(FileRules::of(&document)))));
+        }
+        if !merge {
+            return read::<ClusterRules>(text, is_json).map(Draft::from);
+        }
+        if !is_json {
+            // TOML has no null, so the patch is a document too. Its errors have a line only here.
+            read::<ClusterRules>(text, is_json)?;
+        }
+        Ok(Draft(Content::Patch(Value::Object(keys))))
     }
 
     /// Returns the valid document that follows `current`.
@@ -64,17 +72,17 @@ impl Draft {
     /// # Errors
     /// The first invalid key, and why it is invalid.
     pub fn apply(&self, current: &ClusterRules) -> Result<ClusterRules, String> {
-        let mut document = self.document.clone();
-        if let Some(parts) = &self.parts {
-            let (mut merged, mut new) = (current.to_json(), document.to_json());
-            for part in parts {
-                match new.get_mut(part) {
-                    Some(value) => merged[part] = value.take(),
-                    None => drop(merged.as_object_mut().and_then(|merged| merged.remove(part))),
-                }
+        let mut document = match &self.0 {
+            Content::Whole(document) => (**document).clone(),
+            Content::File(file) => {
+                ClusterRules { rules: file.rules.clone(), schemas: file.schemas.clone(), ..current.clone() }
             }
-            document = serde_json::from_value(merged).map_err(|error| error.to_string())?;
-        }
+            Content::Patch(patch) => {
+                let mut merged = current.to_json();
+                merge(&mut merged, patch);
+                serde_json::from_value(merged).map_err(|error| error.to_string())?
+            }
+        };
         // Both spellings reject events without the field, but only "" can be written in TOML.
         let rules = &mut document.rules;
         for default in [&mut rules.default_client, &mut rules.default_metric, &mut rules.default_amount] {
@@ -85,6 +93,32 @@ impl Draft {
             _ => document.compile().map(|_| document),
         }
     }
+}
+
+fn read<T: serde::de::DeserializeOwned>(text: &str, is_json: bool) -> Result<T, String> {
+    match is_json {
+        true => serde_json::from_str(text).map_err(|error| error.to_string()),
+        false => toml::from_str(text).map_err(|error| error.to_string()),
+    }
+}
+
+/// Applies a JSON merge patch (RFC 7396). The parsers limit its depth.
+fn merge(target: &mut Value, patch: &Value) {
+    let Value::Object(keys) = patch else {
+        *target = patch.clone();
+        return;
+    };
+    let mut table = match target.take() {
+        Value::Object(table) => table,
+        _ => Map::new(),
+    };
+    for (key, value) in keys {
+        match value {
+            Value::Null => drop(table.remove(key)),
+            _ => merge(table.entry(key).or_insert(Value::Null), value),
+        }
+    }
+    *target = Value::Object(table);
 }
 
 fn too_large(bytes: usize) -> String {
@@ -102,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_draft_replaces_the_whole_document_or_its_own_parts() {
+    fn a_draft_replaces_the_whole_document_or_its_own_keys() {
         let text =
             "[rules]\ndecimal_comma = true\n[retention]\ndetails = \"9d\"\n[[schemas]]\nsubject = \"s\"";
         let current = applied(text, false, &ClusterRules::default()).unwrap();
@@ -111,9 +145,10 @@ mod tests {
             [new.rules == current.rules, new.schemas == current.schemas, new.retention == current.retention]
         };
         assert_eq!(kept("[rules]", false), [false, false, false]);
-        assert_eq!(kept("[rules]", true), [false, true, true]);
+        assert_eq!(kept("rules.decimal_comma = false", true), [false, true, true]);
+        assert_eq!(kept("rules.max_name_bytes = 256", true), [true, true, true]);
         assert_eq!(kept("schemas = []", true), [true, false, true]);
-        assert_eq!(kept(r#"{"retention": {}}"#, true), [true, true, false]);
+        assert_eq!(kept(r#"{"retention": null}"#, true), [true, true, false]);
         assert_eq!(
             kept("[ingest]\nattempts = 3\n[ingest.rules]\ndecimal_comma = true", false),
             [true, false, true]

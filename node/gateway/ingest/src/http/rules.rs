@@ -189,7 +189,7 @@ pub(super) struct Request {
     /// The reason for the change, in one line.
     #[serde(default)]
     comment: String,
-    /// Keeps the top-level keys that the new rules lack. Otherwise they get their defaults.
+    /// Keeps the keys that the new rules lack, as a JSON merge patch does. Otherwise they get their defaults.
     #[serde(default)]
     merge: bool,
     /// The rules as an object.
@@ -230,7 +230,7 @@ pub(super) async fn change(mounted: Mounted, request: WriteRequest) -> Result<Js
     let body: Request = request.json()?;
     if body.base.is_none() && !body.merge {
         return Err(Problem::invalid("the body needs base, so that the change cannot undo another one")
-            .hint("take it from revision of GET /api/rules, or set merge to change only some parts"));
+            .hint("take it from revision of GET /api/rules, or set merge to change only some keys"));
     }
     let author = caller.user().unwrap_or("anonymous").to_owned();
     let proposal = Proposal { draft: body.draft().await?, base: body.base, author, comment: body.comment };

@@ -74,7 +74,7 @@ it is sent again; `strandline ingest rules try` shows how many would.")]
 pub struct FileArgs {
     /// The rules as TOML or JSON, or the file of a gateway (--ingest-config); - for standard input
     file: PathBuf,
-    /// Keep the top-level tables that the file lacks; otherwise they get their defaults
+    /// Keep the keys that the file lacks; otherwise they get their defaults
     #[arg(long)]
     merge: bool,
 }
