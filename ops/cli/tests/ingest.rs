@@ -72,11 +72,23 @@ fn event(number: u32) -> String {
 
 #[test]
 fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
-    let dev = Dev::start(3);
+    let directory = tempfile::tempdir().expect("a directory");
+    let config = directory.path().join("ingest.toml");
+    let archive = format!("[ingest.archive]\nlocation = {:?}", directory.path().join("archive"));
+    std::fs::write(&config, archive).expect("a file");
+    let dev = Dev::start_with(3, &["--", "--ingest-config", config.to_str().expect("UTF-8")]);
     let examples = examples();
     assert!(examples.len() >= 9, "{}", examples.len());
     for (command, expected) in examples {
-        let answer = run(&command, &dev);
+        let mut answer = run(&command, &dev);
+        // Retention and other gateways follow after a moment, so a query may be repeated.
+        for _ in 0..200 {
+            if command.contains(" -d ") || contains(&answer.json(), &expected) {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+            answer = run(&command, &dev);
+        }
         assert!([200, 202].contains(&answer.status), "{command}: {answer:?}");
         assert!(
             contains(&answer.json(), &expected),

@@ -1,6 +1,6 @@
 //! Archive and retention with real processes: details expire, the log is trimmed, and every store can still be deleted.
 
-use crate::common::{Cli, Gateway, Single, assert_says, http, wait_for};
+use crate::common::{Cli, Gateway, Single, assert_says, http, partitions, wait_for};
 use crate::postgres;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -60,15 +60,21 @@ fn events(days: u32) -> String {
     Value::from_iter((0..days).map(event)).to_string()
 }
 
-fn set_retention(cli: &Cli, rules: &str) {
+fn set_rules(cli: &Cli, rules: &str) {
     let output =
         crate::common::run_with_input(cli.command(&["ingest", "rules", "set", "-", "--merge"]), rules);
     assert!(output.status.success(), "{output:?}");
 }
 
+fn is_empty(cli: &Cli, topic: &str) -> bool {
+    partitions(cli, topic)
+        .iter()
+        .all(|partition| partition["log_start_offset"] == partition["high_watermark"])
+}
+
 fn wait_until_trimmed(cli: &Cli) {
     for topic in ["ingest.events", "ingest.rejected"] {
-        wait_for("the log to be trimmed", LIMIT, || cli.read(topic).is_empty());
+        wait_for("the log to be trimmed", LIMIT, || is_empty(cli, topic));
     }
 }
 
@@ -78,6 +84,7 @@ fn details_expire_sums_stay_and_events_come_back() {
     let (cli, directory) = (&node.cli, node.dir.path());
     let start = |config: &str| Gateway::start_with(&cli.bootstrap, &["--ingest-config", config]);
     let (lines, parquet) = (config(directory, "archive", "jsonl"), config(directory, "archive", "parquet"));
+    set_rules(cli, "[tenants.named.acme]");
     let (one, two) = (start(&lines), start(&parquet));
     send(&one, "", &events(12));
     send(&one, "", r#"{"client":"c0","amount":"many"}"#);
@@ -90,17 +97,17 @@ fn details_expire_sums_stay_and_events_come_back() {
     assert!(!directory.join("archive").exists() && !cli.ok(&["topic", "list"]).contains("ingest.archive"));
 
     // One tenant keeps its details, and with them the log.
-    set_retention(cli, "[retention]\ndetails = '1s'\ntenants.acme = 'forever'");
+    set_rules(cli, "[retention]\ndetails = '1s'\ntenants.acme = 'forever'");
     for gateway in [&one, &two] {
         listed(gateway, "default", 0);
         assert_eq!(listed(gateway, "acme", 5), acme);
         assert_sums(gateway, "default", &sums);
     }
-    assert!(!cli.read("ingest.events").is_empty());
+    assert!(!is_empty(cli, "ingest.events"));
 
     // So does a group that has not read it.
     cli.ok(&["group", "reset", "slow", "--topic", "ingest.events", "--to", "earliest", "--create"]);
-    set_retention(cli, "[retention]\ndetails = '1s'\ntenants.acme = '1s'");
+    set_rules(cli, "[retention]\ndetails = '1s'\ntenants.acme = '1s'");
     listed(&one, "acme", 0);
     until(&one, "/api/archive", 200, |status| status["reasons"].to_string().contains("the group 'slow'"));
     cli.ok(&["group", "delete", "slow"]);
@@ -156,8 +163,13 @@ fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
     let file = config(directory, "archive", "parquet");
     let first = start(&file);
     send(&first, "", &events(9));
-    set_retention(cli, "[retention]\ndetails = '1s'");
+    set_rules(cli, "[retention]\ndetails = '1s'");
     wait_until_trimmed(cli);
+    // Without its topic, the cluster learns from the files what is archived.
+    let chunks = || cli.run(&["--json", "ingest", "archive", "list"]).stdout.len();
+    let before = chunks();
+    cli.ok(&["topic", "delete", "ingest.archive"]);
+    wait_for("the chunks to be found again", LIMIT, || chunks() == before);
     // The archive also has the events of topics that were deleted.
     cli.ok(&["topic", "delete", "ingest.events"]);
     send(&first, "", &events(15));
@@ -198,5 +210,8 @@ fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
         }
         cli.ok(&["ingest", "archive", "restore"]);
         listed(&shared[1], "default", 15);
+        // The store is emptied while its gateways run.
+        runtime.block_on(server.run_in("events", "DROP SCHEMA strandline_ingest CASCADE"));
+        assert_sums(&shared[0], "default", &sums);
     }
 }

@@ -235,6 +235,14 @@ groups:
           summary: "{{ $labels.instance }} moved events to the dead letter queue"
           description: "`strandline dlq list` shows them with their errors; `strandline dlq redrive` processes them again."
 
+      - alert: StrandlineArchiveFailing
+        expr: strandline_ingest_archive_up == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a problem with the archive of events"
+          description: "Events that are not archived are kept. GET /api/archive shows the reason."
+
       - alert: StrandlineWebhookDown
         expr: max by (webhook) (strandline_ingest_webhook_up) == 0
         for: 15m

@@ -28,6 +28,7 @@ tests:
       - {series: 'strandline_http_requests_total{instance="a",method="POST",route="/produce",status="5xx"}', values: "0x240"}
       - {series: 'strandline_ingest_store_up{instance="a"}', values: "1x240"}
       - {series: 'strandline_ingest_dead_letters_total{instance="a"}', values: "3x240"}
+      - {series: 'strandline_ingest_archive_up{instance="a"}', values: "1x200 0x20 1x19"}
       - {series: 'strandline_ingest_webhook_up{instance="a",webhook="w"}', values: "1x200 0x20 1x19"}
       - {series: 'strandline_ingest_webhook_messages{instance="a",webhook="w",state="pending"}', values: "3x240"}
       - {series: 'strandline_ingest_webhook_messages{instance="a",webhook="w",state="dead"}', values: "0x240"}
@@ -220,6 +221,15 @@ tests:
       - expr: ALERTS{alertname="StrandlineDeadLetters",alertstate="firing"}
         eval_time: 59m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineDeadLetters",alertstate="firing",instance="a",severity="warning"}', value: 1}]
+
+  - name: StrandlineArchiveFailing
+    interval: 15s
+    input_series:
+      - {series: 'strandline_ingest_archive_up{instance="a"}', values: "1x160 0x79"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineArchiveFailing",alertstate="firing"}
+        eval_time: 59m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineArchiveFailing",alertstate="firing",instance="a",severity="warning"}', value: 1}]
 
   - name: StrandlineWebhookDown
     interval: 15s

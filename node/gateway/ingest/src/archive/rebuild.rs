@@ -11,7 +11,11 @@ use crate::progress::Progress;
 use crate::store::{Batch, Source, Store};
 use crate::topics::Topics;
 use std::collections::BTreeMap;
-use strandline_client::{ErrorCode, TopicPartition};
+use std::time::Duration;
+use strandline_client::{ErrorCode, OffsetSpec, TopicPartition};
+
+/// Timeout for the log start offsets when a store is opened.
+const STARTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the store needs of the archived records.
 #[derive(Debug, Default)]
@@ -84,11 +88,16 @@ pub(crate) async fn examine(
     read_ledger(ingest, false).await?;
     let archived: BTreeMap<Source, i64> = (ingest.archive.ledger)
         .with(|catalog| catalog.sources.keys().map(|source| (*source, catalog.archived(*source))).collect());
+    let is_behind = |source: &Source| offsets.get(source).unwrap_or(&0) < archived.get(source).unwrap_or(&0);
+    let behind: BTreeMap<TopicPartition, Source> =
+        topics.partitions().filter(|(_, source)| is_behind(source)).collect();
+    let starts = log_starts(ingest, behind).await;
     let current = topics.shape().0.map(|(id, _)| id);
     let mut needs = ingest.archive.needs.lock();
     let before = std::mem::take(&mut needs.sources);
     for (source, archived) in archived {
         let mut need = before.get(&source).copied().unwrap_or_default();
+        need.replay = need.replay.max(starts.get(&source).copied().unwrap_or(0));
         if !current.contains(&source.topic_id) {
             need.replay = archived;
         } else if offsets.get(&source).is_none_or(|next| *next == 0) {
@@ -98,6 +107,14 @@ pub(crate) async fn examine(
         needs.sources.insert(source, need);
     }
     Ok(())
+}
+
+/// Log start offsets, or none if a leader does not answer in time. Then the reader finds the gaps.
+async fn log_starts(ingest: &Ingest, sources: BTreeMap<TopicPartition, Source>) -> BTreeMap<Source, i64> {
+    let wanted: Vec<_> = sources.keys().map(|partition| (partition.clone(), OffsetSpec::Earliest)).collect();
+    let listed = tokio::time::timeout(STARTS_TIMEOUT, ingest.client.admin().list_offsets(wanted)).await;
+    let Ok(Ok(listed)) = listed else { return BTreeMap::new() };
+    listed.iter().filter_map(|(partition, listed)| Some((*sources.get(partition)?, listed.offset?))).collect()
 }
 
 /// Whether a batch may lack records because they were archived and deleted from the log. If so, they are noted for
