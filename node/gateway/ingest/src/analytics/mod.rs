@@ -214,24 +214,27 @@ impl Question {
         Ok(store.aggregate(query).await?.into_iter().map(series).collect())
     }
 
-    /// The series of all groups, or with `top` those of `keys`: a ranking of its own could choose others.
+    /// The series of all groups, or with `top` those of `keys`.
     async fn series_of(
         &self,
         store: &dyn Store,
         keys: &[GroupKey],
         edges_ms: Vec<i64>,
     ) -> Result<Vec<Series>, StoreError> {
-        let all = SeriesQuery { edges_ms, top: None, ..self.query.clone() };
-        if self.query.top.is_none() {
-            return store.series(all).await;
+        let query = SeriesQuery { edges_ms, ..self.query.clone() };
+        let mut found = store.series(query.clone()).await?;
+        if query.top.is_none_or(|(count, _)| found.len() < count) {
+            return Ok(found);
         }
-        let mut queries = Vec::with_capacity(keys.len());
-        for (client, metric) in keys.iter().cloned() {
-            let (client, metric) =
-                (client.or_else(|| all.client.clone()), metric.or_else(|| all.metric.clone()));
-            queries.push(store.series(SeriesQuery { client, metric, ..all.clone() }));
+        // The ranking of another period, or of a moment later, may have chosen other groups.
+        let mut queries = Vec::new();
+        for (client, metric) in keys.iter().filter(|key| found.iter().all(|series| series.key != **key)) {
+            let client = client.clone().or_else(|| query.client.clone());
+            let metric = metric.clone().or_else(|| query.metric.clone());
+            queries.push(store.series(SeriesQuery { client, metric, top: None, ..query.clone() }));
         }
-        futures::stream::iter(queries).buffered(CONCURRENT_QUERIES).try_concat().await
+        found.extend(futures::stream::iter(queries).buffered(CONCURRENT_QUERIES).try_concat().await?);
+        Ok(found)
     }
 }
 

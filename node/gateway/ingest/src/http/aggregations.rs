@@ -13,7 +13,7 @@ use strandline_client::AclOperation;
 use strandline_gateway::http::extract::ReadRequest;
 use strandline_gateway::http::problem::Problem;
 
-/// Largest value of `top`. Each of these groups takes queries of its own.
+/// Largest value of `top`. In a comparison, each of these groups may take queries of its own.
 const MAX_TOP: usize = 100;
 /// Maximum number of percentiles in a request.
 const MAX_PERCENTILES: usize = 10;
