@@ -120,7 +120,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             // Pauses before a failed read is repeated.
             "storage/src/disk/real.rs",
             "raft/src/state_store/sled_store.rs",
-            "node/gateway/ingest/src/store/sqlite/worker.rs",
+            "node/gateway/ingest/src/store/worker.rs",
             "node/gateway/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
@@ -130,7 +130,7 @@ const SEAMS: &[(&str, &[&str])] = &[
         "thread::Builder",
         &[
             "storage/src/worker.rs",
-            "node/gateway/ingest/src/store/sqlite/worker.rs",
+            "node/gateway/ingest/src/store/worker.rs",
             "node/gateway/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],

@@ -7,8 +7,10 @@ mod model;
 mod postgres;
 mod postgresql;
 mod proxy;
+mod retention;
 mod sqlite;
 mod tls;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::sync::Arc;

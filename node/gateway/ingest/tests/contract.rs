@@ -3,6 +3,7 @@
 use crate::Location;
 use crate::events::*;
 use crate::model::model;
+use crate::retention;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +23,10 @@ pub const CASES: &[Case] = &[
     ("sums are exact and texts are kept as they are", |place| Box::pin(exact(place))),
     ("every question agrees with a model", |place| Box::pin(model(place))),
     ("two writers of one source count once", |place| Box::pin(two_writers(place))),
+    ("tenants share nothing", |place| Box::pin(retention::tenants(place))),
+    ("expired events stay counted, and can be restored", |place| Box::pin(retention::expired(place))),
+    ("events expire in bounded steps", |place| Box::pin(retention::expiry_in_steps(place))),
+    ("answers are bounded and sums are not", |place| Box::pin(retention::limits(place))),
 ];
 
 pub async fn counts_once(place: &Location) {
@@ -169,6 +174,7 @@ async fn redriven(place: &Location) {
         (row.status, &row.reason, row.attempts, &row.original),
         (Status::Processed, &None, None, &None)
     );
+    assert_eq!(row.offset, 2, "the row names the record that counted");
     // Failed and redriven in one batch.
     let other = || same_event("b");
     let second = Write { redriven: true, ..write(6, other()) };

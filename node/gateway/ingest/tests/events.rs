@@ -1,8 +1,9 @@
 //! Events and batches for the tests.
 
 use std::sync::Arc;
-use strandline_ingest::normalise::{Amount, Event};
+use strandline_ingest::normalise::{Amount, Event, EventId};
 use strandline_ingest::store::*;
+use strandline_ingest::tenant::Tenant;
 
 pub fn event(client: &str, metric: &str, amount: &str, time_ms: i64) -> Event {
     Event {
@@ -30,6 +31,21 @@ pub fn write(offset: i64, event: Event) -> Write {
 pub fn failed(offset: i64, event: Event) -> Write {
     let verdict = Verdict::Failed { event: event.clone(), error: "disk full".into(), attempts: 5 };
     Write { verdict, original: Some("{}".into()), ..write(offset, event) }
+}
+
+/// The same rejected event at each offset.
+pub fn rejected(offset: i64) -> Write {
+    let verdict = Verdict::Rejected { client: Some("a".into()), reason: "not_an_object".into() };
+    Write {
+        id: EventId::of(b"[]"),
+        verdict,
+        original: Some("[]".into()),
+        ..write(offset, event("-", "-", "0", 0))
+    }
+}
+
+pub fn tenant(name: &str) -> Tenant {
+    Tenant::parse(name).unwrap()
 }
 
 pub fn sought(event: &Event) -> EventLookup {

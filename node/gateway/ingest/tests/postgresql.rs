@@ -47,6 +47,53 @@ fn postgresql_fulfils_the_contract() {
     });
 }
 
+/// Writers share tenants, names and some events, and a reader always sees whole transactions.
+#[test]
+fn gateways_write_merge_and_expire_at_once_without_deadlocks() {
+    const SIZE: i64 = 40;
+    const ROUNDS: i64 = 30;
+    let Some(server) = Postgres::start() else { return };
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    runtime.block_on(async {
+        let place = Location::Url(server.database("together").await);
+        let gateway = async |partition: i32| {
+            let store = place.open().await;
+            for round in 0..ROUNDS {
+                let writes = (round * SIZE..(round + 1) * SIZE).map(|at| {
+                    // The first of each two events is the same in all partitions, which list them in other orders.
+                    let number = at ^ (i64::from(partition) << 1);
+                    let metric = if at % 2 == 0 { "shared".to_owned() } else { format!("m{partition}") };
+                    let owner = tenant(["default", "acme"][(number / 2 % 2) as usize]);
+                    Write {
+                        tenant: owner,
+                        ..write(at, event(&format!("c{}", number % 97), &metric, "1", number))
+                    }
+                });
+                let batch = batch(partition, round * SIZE, (round + 1) * SIZE, writes.collect());
+                while let Err(error) = store.apply(batch.clone()).await {
+                    assert!(
+                        error.to_string().contains("23505"),
+                        "only a duplicate may fail a write: {error}"
+                    );
+                }
+                let count = all(&store).await.count;
+                assert_eq!(count % (SIZE as u64 / 4), 0);
+                store.merge(tenant(["default", "acme"][round as usize % 2])).await.unwrap();
+                let archived = [(source(partition), i64::MAX)].into();
+                store.expire(Expiry { before_ms: i64::MAX, archived, ..Expiry::default() }).await.unwrap();
+            }
+            store
+        };
+        let (store, _, _) = tokio::join!(gateway(0), gateway(1), gateway(2));
+        let sent = (SIZE * ROUNDS) as u64;
+        assert_eq!(
+            store.totals().await.unwrap(),
+            Totals { processed: 2 * sent, duplicates: sent, ..Totals::default() }
+        );
+        assert_eq!(all(&store).await.count, sent);
+    });
+}
+
 async fn dropped(server: &Postgres) {
     let store = PostgresStore::open(&server.database("dropped").await, DEADLINE).await.unwrap();
     let one = |at| batch(0, at, at + 1, vec![write(at, event("a", "m", "1", at))]);
@@ -60,10 +107,6 @@ async fn dropped(server: &Postgres) {
         store.apply(one(at)).await.unwrap();
     }
     assert_eq!(store.totals().await.unwrap().processed, 3);
-    // The previous version had no column for epochs, and its gateways may still be running.
-    server.run_in("dropped", "ALTER TABLE strandline_ingest.sources DROP COLUMN epoch").await;
-    let store = PostgresStore::open(&server.url("dropped"), DEADLINE).await.unwrap();
-    assert_eq!(store.positions().await.unwrap()[&source(0)], Position { next: 3, epoch: -1 });
 }
 
 async fn prepared_by_another(server: &Postgres) {
@@ -75,11 +118,6 @@ async fn prepared_by_another(server: &Postgres) {
     let app = url.replace("strandline@", "app@");
     let store = PostgresStore::open(&app, DEADLINE).await.unwrap();
     store.apply(batch(0, 0, 1, vec![write(0, event("a", "m", "1", 0))])).await.unwrap();
-    // Tables of the previous version, owned by another role.
-    let old = "ALTER TABLE strandline_ingest.sources DROP COLUMN epoch; ALTER TABLE strandline_ingest.sources OWNER TO strandline; \
-               GRANT ALL ON strandline_ingest.sources TO app";
-    admin.batch_execute(old).await.unwrap();
-    let store = PostgresStore::open(&app, DEADLINE).await.unwrap();
     store.apply(batch(0, 1, 2, vec![write(1, event("a", "m", "1", 1))])).await.unwrap();
     store.rewind(source(0), 1).await.unwrap();
     assert_eq!(store.positions().await.unwrap()[&source(0)], Position { next: 1, epoch: -1 });
@@ -106,7 +144,7 @@ async fn given_up(url: &str) {
     store.apply(batch(0, 0, 1, vec![write(0, event("a", "m", "1", 0))])).await.unwrap();
     let (other, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await.unwrap();
     tokio::spawn(connection);
-    other.batch_execute("BEGIN; LOCK TABLE strandline_ingest.totals").await.unwrap();
+    other.batch_execute("BEGIN; LOCK TABLE strandline_ingest.arrivals").await.unwrap();
     let next = batch(0, 1, 2, vec![write(1, event("a", "m", "2", 0))]);
     let call = tokio::spawn({
         let (store, next) = (store.clone(), next.clone());

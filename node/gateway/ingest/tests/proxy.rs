@@ -74,6 +74,7 @@ pub async fn pooled(url: &str) {
     store.get(vec![sought(&event("a", "m", "1", 0))]).await.unwrap();
     store.list(EventFilter { limit: 1, ..EventFilter::default() }).await.unwrap();
     store.aggregate(AggregateQuery { from_ms: Some(0), ..AggregateQuery::default() }).await.unwrap();
+    store.merge(Default::default()).await.unwrap();
     store.probe().await.unwrap();
     let sent = proxy.sent.lock().unwrap();
     let all: Vec<(char, String)> = sent.iter().flat_map(|sent| messages(sent)).collect();
@@ -82,8 +83,11 @@ pub async fn pooled(url: &str) {
         let is_named =
             matches!(kind, 'P' | 'D' | 'C') && !text.trim_start_matches(['S', 'P']).starts_with('\0');
         assert!(!is_named, "{kind} {text:?}");
-        let sets = text.matches("SET ").count() - text.matches("SET LOCAL ").count();
-        assert!(kind != 'Q' || sets == 0, "{text}");
+        let sets = text
+            .split(';')
+            .map(str::trim)
+            .filter(|it| it.starts_with("SET ") && !it.starts_with("SET LOCAL "));
+        assert!(kind != 'Q' || sets.count() == 0, "{text}");
     }
 }
 

@@ -34,25 +34,23 @@ async fn sqlite_recreates_a_file_of_an_old_version() {
 }
 
 #[tokio::test]
-async fn sqlite_extends_a_file_of_the_previous_version() {
+async fn sqlite_merges_by_itself_and_reports_damaged_aggregates() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ingest.sqlite");
-    let place = Location::File(path.clone());
-    let store = place.open().await;
-    // Enough to be merged into the buckets.
-    let writes = |clients: i64| {
-        (0..2500).map(move |at| {
-            write(at, event(&format!("c{}", at % clients), ["m", "n"][at as usize % 2], "1.5", at))
-        })
-    };
-    store.apply(batch(0, 0, 2500, writes(7).collect())).await.unwrap();
-    drop(store);
-    let old = "DROP TABLE sums; ALTER TABLE sources DROP COLUMN epoch;";
-    rusqlite::Connection::open(&path).unwrap().execute_batch(old).unwrap();
-    let store = place.open().await;
-    assert_eq!(store.positions().await.unwrap()[&source(0)], Position { next: 2500, epoch: -1 });
-    let query = AggregateQuery { by_metric: true, ..AggregateQuery::default() };
-    let found = store.aggregate(query).await.unwrap();
-    assert_eq!(found.len(), 2);
-    assert!(found.values().all(|sums| (sums.count, sums.sum.to_string()) == (1250, "1875".into())));
+    let store = Location::File(path.clone()).open().await;
+    let one = |at| batch(0, at, at + 1, vec![write(at, event("a", "m", "1", at))]);
+    for at in 0..1_001 {
+        store.apply(one(at)).await.unwrap();
+    }
+    let file = rusqlite::Connection::open(&path).unwrap();
+    assert_eq!(file.query_row("SELECT count(*) FROM fresh", [], |row| row.get::<_, i64>(0)).unwrap(), 1);
+    assert_eq!(all(&store).await.count, 1_001);
+    file.execute_batch("UPDATE rollups SET sums = x'00ff'").unwrap();
+    let error = store.aggregate(AggregateQuery::default()).await.unwrap_err();
+    assert!(error.to_string().contains("did not write"), "{error}");
+    for at in 1_001..2_000 {
+        store.apply(one(at)).await.unwrap();
+    }
+    // An outage: no event becomes a dead letter because of it.
+    assert!(matches!(store.apply(one(2_000)).await, Err(StoreError::OutOfOrder(_))));
 }

@@ -94,6 +94,27 @@ impl Store for Fake {
     async fn aggregate(&self, _: AggregateQuery) -> Result<BTreeMap<GroupKey, Bucket>, StoreError> {
         unreachable!()
     }
+    async fn offsets(&self) -> Result<BTreeMap<Source, i64>, StoreError> {
+        unreachable!()
+    }
+    async fn merge(&self, _: crate::tenant::Tenant) -> Result<(), StoreError> {
+        unreachable!()
+    }
+    async fn series(&self, _: SeriesQuery) -> Result<Vec<Series>, StoreError> {
+        unreachable!()
+    }
+    async fn tenant_totals(
+        &self,
+        _: Option<std::ops::Range<i64>>,
+    ) -> Result<BTreeMap<crate::tenant::Tenant, Totals>, StoreError> {
+        unreachable!()
+    }
+    async fn expire(&self, _: Expiry) -> Result<bool, StoreError> {
+        unreachable!()
+    }
+    async fn restore(&self, _: Arc<[Batch]>) -> Result<u64, StoreError> {
+        unreachable!()
+    }
     async fn totals(&self) -> Result<Totals, StoreError> {
         unreachable!()
     }

@@ -1,33 +1,41 @@
-//! Event stores: one trait, two implementations, one contract (`tests/contract.rs`).
+//! Event stores: one trait, one logic on two databases, one contract (`tests/contract.rs`).
 //!
 //! ```text
-//!  processor ─ Batch (writes, from, next) ─► plan (pure: what is new, what it adds) ─► one transaction:
-//!                                            rows, buckets, totals, and the source's next offset
-//!  query ─ AggregateQuery ─► split_time_range (pure: which buckets, which rows) ─► groups
+//!  Store ─► database (which transactions) ─► apply, events, rollup, expiry, upgrade ─► sql ─┬─ sqlite
+//!                                            (shared statements and logic)                  └─ postgres
 //! ```
 //!
+//! [`schema`] describes the tables, and [`rollup`] the aggregates.
+//!
 //! Invariants: a source's next offset and everything before it change in one transaction, so no record counts
-//! twice, whichever gateway writes it again. An event has one row. At every commit, buckets are the sums of
-//! the processed rows. A time range that cuts through a bucket is answered exactly, from smaller buckets and
-//! finally from rows.
+//! twice, whichever gateway writes it again. An event has one row, which shrinks to its identity when it expires.
+//! At every commit, the aggregates are those of all processed events. A range that cuts through a minute is
+//! answered exactly from rows, or refused if these have expired. Every key of a tenant's data includes the tenant.
 
-mod bucket;
+mod apply;
+mod database;
+mod events;
+mod expiry;
 mod plan;
 mod postgres;
 mod query;
-mod rows;
-mod sketch;
+mod rollup;
+mod schema;
+mod sources;
+mod sql;
 mod sqlite;
+mod tenants;
 mod time_range;
+mod upgrade;
+mod worker;
 
 use super::normalise::{Amount, Event, EventId};
 use super::tenant::Tenant;
 use async_trait::async_trait;
-pub use bucket::Bucket;
 pub use postgres::PostgresStore;
 pub use query::*;
-use rows::unexpected;
-pub use sketch::Sketch;
+pub use rollup::{Bucket, Sketch};
+use sql::unexpected;
 pub use sqlite::SqliteStore;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -91,11 +99,11 @@ impl Status {
         Self::ALL.into_iter().find(|status| status.name() == name)
     }
 
-    fn number(self) -> i16 {
-        self as i16
+    fn number(self) -> i64 {
+        self as i64
     }
 
-    fn from_number(number: i16) -> Result<Self, StoreError> {
+    fn from_number(number: i64) -> Result<Self, StoreError> {
         Self::ALL.into_iter().find(|status| status.number() == number).ok_or_else(|| unexpected("a status"))
     }
 }
@@ -188,6 +196,11 @@ impl Write {
         self.verdict.event().map_or(self.received_ms, |event| event.time_ms)
     }
 
+    /// Whether the identity tells the time of the row.
+    fn is_dated(&self) -> bool {
+        !self.undated && self.verdict.event().is_some()
+    }
+
     fn kept_original(&self) -> Option<&str> {
         self.original.as_deref().filter(|_| self.verdict.status() != Status::Processed)
     }
@@ -256,7 +269,8 @@ impl fmt::Display for Source {
     }
 }
 
-/// A store of events. Each call has its own deadline.
+/// A store of events. Each transaction has its own deadline; only `apply`, `expire` and `restore` may need
+/// more than one.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Whether other gateways use the same store and share the work of filling it.
@@ -266,9 +280,7 @@ pub trait Store: Send + Sync + 'static {
     async fn positions(&self) -> Result<BTreeMap<Source, Position>, StoreError>;
 
     /// Next offsets of all known sources.
-    async fn offsets(&self) -> Result<BTreeMap<Source, i64>, StoreError> {
-        Ok(self.positions().await?.into_iter().map(|(source, position)| (source, position.next)).collect())
-    }
+    async fn offsets(&self) -> Result<BTreeMap<Source, i64>, StoreError>;
 
     /// Moves back to `next` in a source whose log was truncated there. Events that were already counted
     /// remain; if they appear again, they are recognised. Never moves forward.
@@ -281,6 +293,10 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the records for which the store may hold something else than their content: those skipped, and
     /// those of events that it already had. All others are now the rows of their events.
     async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError>;
+
+    /// Merges a bounded number of a tenant's newest events into the aggregates that are kept for ever. No answer
+    /// changes by it, and [`apply`](Self::apply) does it whenever enough events have gathered.
+    async fn merge(&self, tenant: Tenant) -> Result<(), StoreError>;
 
     /// Commits a trivial write, to check whether the store accepts writes at all.
     async fn probe(&self) -> Result<(), StoreError>;
@@ -296,9 +312,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Aggregates processed events by interval. Returns the groups that have events: with `top` the largest
     /// first, otherwise (and among equals) in the order of their keys.
-    async fn series(&self, _query: SeriesQuery) -> Result<Vec<Series>, StoreError> {
-        Err(unexpected("a call"))
-    }
+    async fn series(&self, query: SeriesQuery) -> Result<Vec<Series>, StoreError>;
 
     /// Numbers of events by outcome, of all tenants together.
     async fn totals(&self) -> Result<Totals, StoreError>;
@@ -307,20 +321,14 @@ pub trait Store: Send + Sync + 'static {
     /// overlaps. A redriven event counts in the minute of its first arrival. Tenants without events are missing.
     async fn tenant_totals(
         &self,
-        _arrival_ms: Option<Range<i64>>,
-    ) -> Result<BTreeMap<Tenant, Totals>, StoreError> {
-        Err(unexpected("a call"))
-    }
+        arrival_ms: Option<Range<i64>>,
+    ) -> Result<BTreeMap<Tenant, Totals>, StoreError>;
 
     /// Drops the details of a bounded number of events, and returns whether to call again. Aggregates, totals
     /// and identities remain, so an event that is sent again is still a duplicate.
-    async fn expire(&self, _expiry: Expiry) -> Result<bool, StoreError> {
-        Err(unexpected("a call"))
-    }
+    async fn expire(&self, expiry: Expiry) -> Result<bool, StoreError>;
 
     /// Brings back the details of expired events without counting them, and returns their number. Other
     /// writes are ignored, and so are the sources and offsets of the batches.
-    async fn restore(&self, _batches: Arc<[Batch]>) -> Result<u64, StoreError> {
-        Err(unexpected("a call"))
-    }
+    async fn restore(&self, batches: Arc<[Batch]>) -> Result<u64, StoreError>;
 }

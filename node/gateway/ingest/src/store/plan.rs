@@ -1,75 +1,86 @@
 //! Computes the changes of a transaction from the batches and the existing rows. Pure.
 
-use super::{Batch, Event, EventId, Source, Status, Totals, Verdict, Write};
+use super::events::Stub;
+use super::tenants::{Change, DUPLICATES};
+use super::time_range::Level;
+use super::{Batch, Event, EventId, Source, Status, Tenant, Verdict, Write};
 use std::collections::BTreeMap;
 
 /// Changes of one transaction.
 #[derive(Debug, Default)]
 pub(super) struct Plan<'a> {
-    /// New rows, each with the index of its batch.
-    pub(super) insert: Vec<(usize, &'a Write)>,
+    /// New rows.
+    pub(super) insert: Vec<(Stub, &'a Write)>,
     /// Failed events that are now processed.
-    pub(super) revive: Vec<&'a Write>,
-    /// Events to add to buckets.
-    pub(super) counted: Vec<&'a Event>,
-    /// Amounts to add to the totals.
-    added: Totals,
+    pub(super) revive: Vec<(Stub, &'a Write)>,
+    /// Events to add to the aggregates, each with the time of its row.
+    pub(super) counted: BTreeMap<&'a Tenant, Vec<(i64, &'a Event)>>,
+    /// Changes of the totals, by tenant and minute of arrival.
+    pub(super) totals: BTreeMap<(&'a Tenant, i64), Change>,
     /// Records whose content is not what the store holds for their event.
     pub(super) mismatched_offsets: Vec<(Source, i64)>,
 }
 
-impl Plan<'_> {
-    /// Changes of the totals of processed, rejected, failed and duplicate events.
-    pub(super) fn totals(&self) -> [i64; 4] {
-        let Totals { processed, rejected, failed, duplicates } = self.added;
-        [processed as i64, rejected as i64, failed as i64 - self.revive.len() as i64, duplicates as i64]
+impl<'a> Plan<'a> {
+    /// Adds the row of a new event.
+    pub(super) fn add(&mut self, stub: Stub, write: &'a Write) {
+        self.insert.push((stub, write));
+        self.count(stub, write);
+    }
+
+    fn count(&mut self, stub: Stub, write: &'a Write) {
+        self.change(&write.tenant, stub.received_ms)[stub.status as usize] += 1;
+        if let Verdict::Processed(event) = &write.verdict {
+            self.counted.entry(&write.tenant).or_default().push((stub.time_ms, event));
+        }
+    }
+
+    fn change(&mut self, tenant: &'a Tenant, received_ms: i64) -> &mut Change {
+        self.totals.entry((tenant, Level::Minute.start_of(received_ms))).or_default()
     }
 }
 
-/// The writes at or after the next offset of their source in the store (`next_offsets`, one per batch), with
-/// the index of their batch.
+/// The writes at or after the next offset of their source. `sources` has the number and the next offset of each
+/// batch's source.
 pub(super) fn new_writes<'a>(
     batches: &'a [Batch],
-    next_offsets: &'a [i64],
-) -> impl Iterator<Item = (usize, &'a Write)> {
-    batches.iter().zip(next_offsets).enumerate().flat_map(|(at, (batch, next_offset))| {
-        batch.writes.iter().filter(move |write| write.offset >= *next_offset).map(move |write| (at, write))
-    })
+    sources: &'a [(i64, i64)],
+) -> impl Iterator<Item = &'a Write> {
+    let of_batches = batches.iter().zip(sources);
+    of_batches.flat_map(|(batch, (_, next))| batch.writes.iter().filter(move |write| write.offset >= *next))
 }
 
-/// Plans a transaction. `known` has the status of the new writes' events that already have a row.
+/// Plans a transaction. `known` has the events of the [`new_writes`] that already have a row.
 pub(super) fn plan<'a>(
     batches: &'a [Batch],
-    next_offsets: &'a [i64],
-    mut known: BTreeMap<EventId, Status>,
+    sources: &[(i64, i64)],
+    mut known: BTreeMap<(Tenant, EventId), Stub>,
 ) -> Plan<'a> {
     let mut plan = Plan::default();
-    for (batch, next_offset) in batches.iter().zip(next_offsets) {
-        let passed = batch.writes.iter().take_while(|write| write.offset < *next_offset);
-        plan.mismatched_offsets.extend(passed.map(|write| (batch.source, write.offset)));
-    }
-    for (at, write) in new_writes(batches, next_offsets) {
-        let status = write.verdict.status();
-        let found = known.get(&write.id);
-        if found.is_some() {
-            plan.mismatched_offsets.push((batches[at].source, write.offset));
-        }
-        match found {
-            None => plan.insert.push((at, write)),
-            Some(Status::Failed) if write.redriven && status == Status::Processed => plan.revive.push(write),
-            Some(_) => {
-                plan.added.duplicates += 1;
-                continue;
+    for (batch, &(source, next)) in batches.iter().zip(sources) {
+        for write in &batch.writes {
+            let key = (write.tenant.clone(), write.id);
+            if write.offset < next {
+                plan.mismatched_offsets.push((batch.source, write.offset));
+            } else if let Some(stub) = known.get_mut(&key) {
+                plan.mismatched_offsets.push((batch.source, write.offset));
+                if stub.status == Status::Failed
+                    && write.redriven
+                    && write.verdict.status() == Status::Processed
+                {
+                    plan.change(&write.tenant, stub.received_ms)[Status::Failed as usize] -= 1;
+                    // Readers of the log tell by the position which record has counted the event.
+                    (stub.status, stub.source, stub.offset) = (Status::Processed, source, write.offset);
+                    plan.revive.push((*stub, write));
+                    plan.count(*stub, write);
+                } else {
+                    plan.change(&write.tenant, write.received_ms)[DUPLICATES] += 1;
+                }
+            } else {
+                let stub = Stub::of(write, source);
+                known.insert(key, stub);
+                plan.add(stub, write);
             }
-        }
-        known.insert(write.id, status);
-        match &write.verdict {
-            Verdict::Processed(event) => {
-                plan.added.processed += 1;
-                plan.counted.push(event);
-            }
-            Verdict::Rejected { .. } => plan.added.rejected += 1,
-            Verdict::Failed { .. } => plan.added.failed += 1,
         }
     }
     plan

@@ -37,7 +37,7 @@ pub struct StoredEvent {
     pub attempts: Option<u32>,
     /// The event as it was sent, unless it was processed.
     pub original: Option<String>,
-    /// Topic of the first record of this event.
+    /// Topic of the first record of this event, or of the redrive that counted it.
     pub topic: String,
     /// Its partition.
     pub partition: i32,

@@ -1,6 +1,6 @@
 //! The shared store: one PostgreSQL database for all gateways, which share the work as a consumer group.
 //!
-//! Every call is one transaction on its own connection, and leaves no state on it: timeouts are set for
+//! Every transaction has its own connection, and leaves no state on it: options are set for
 //! the transaction only, and statements are unnamed. A pooler such as PgBouncer can therefore use another
 //! server connection for each transaction. A connection that failed or missed a deadline is closed. One that
 //! was idle for a while is checked before use, because a server may disappear without closing it.
@@ -10,12 +10,13 @@
 //!
 //! Connections are encrypted if the server can do it, or as the connection string demands ([`options`]).
 
-mod apply;
 mod options;
-mod queries;
 mod schema;
 mod tls;
+mod transaction;
 
+use super::database::{Chores, Database, Work};
+use super::sql::Sql;
 use super::*;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,8 +26,8 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{CancelToken, Client, Config};
+use tokio_util::sync::CancellationToken;
 
 /// Timeout for cancelling an abandoned query on the server.
 const CANCEL: Duration = Duration::from_secs(5);
@@ -44,8 +45,16 @@ const KEEPALIVE_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
 const QUERY_CONNECTIONS: usize = 4;
 const LOOKUP_CONNECTIONS: usize = 2;
 
-/// A parameter of a statement, with its type.
-type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+/// Steps of an upgrade that time out are made smaller, down to about this many events.
+const MIN_UPGRADE_STEP: usize = 200;
+
+/// Key of the advisory lock of [`Work::Shared`] and [`Work::Exclusive`].
+const DETAILS_LOCK: i64 = 0x5374_7261_6e64_6c6a;
+
+/// Options of every transaction. Each statement is written for one index, but statistics are missing or out of
+/// date while tables grow quickly; and compiling a plan takes longer than running it.
+const OPTIONS: &str = "SET LOCAL search_path = strandline_ingest; SET LOCAL enable_seqscan = off; \
+                       SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off";
 
 /// A store in a database that all gateways share.
 pub struct PostgresStore {
@@ -59,15 +68,15 @@ pub struct PostgresStore {
     unreachable: AtomicBool,
     /// Whether the log has said that connections are not encrypted although the server has TLS.
     is_plain: AtomicBool,
-    /// Whether the tables have a column for leader epochs. It is missing if an older version created them and
-    /// this role may not change them.
-    epochs: AtomicBool,
+    /// Whether [`open`](Self::open) is still running, which alone upgrades tables.
+    is_opening: bool,
+    chores: Chores,
 }
 
 /// A pool of connections for one kind of work.
 struct Connections {
     /// Idle connections with the time of their last use.
-    idle: Mutex<Vec<(Client, Instant)>>,
+    idle: Mutex<Vec<(Arc<Client>, Instant)>>,
     slots: Semaphore,
 }
 
@@ -77,7 +86,7 @@ impl Connections {
     }
 
     /// The most recently used idle connection that still answers.
-    async fn take(&self) -> Option<Client> {
+    async fn take(&self) -> Option<Arc<Client>> {
         loop {
             let (client, used) = self.idle.lock().pop()?;
             if client.is_closed() {
@@ -198,14 +207,15 @@ fn configure(text: &str, deadline: Duration) -> Result<(Config, Tls), StoreError
 
 impl PostgresStore {
     /// Opens the store in a database, and creates its tables if necessary. The connection string has libpq's
-    /// form, `postgres://user:password@host:port/database` or `host=… dbname=…`. `deadline` limits each call.
+    /// form, `postgres://user:password@host:port/database` or `host=… dbname=…`. `deadline` limits each
+    /// transaction. The upgrade of older tables takes many, and is complete when this returns.
     ///
     /// # Errors
     /// If the connection string is invalid, the database cannot be reached, or its tables belong to another
     /// version.
     pub async fn open(connection: &str, deadline: Duration) -> Result<Self, StoreError> {
         let (config, tls) = configure(connection, deadline)?;
-        let store = PostgresStore {
+        let mut store = PostgresStore {
             config,
             tls,
             deadline,
@@ -214,10 +224,32 @@ impl PostgresStore {
             lookups: Connections::new(LOOKUP_CONNECTIONS),
             unreachable: AtomicBool::new(false),
             is_plain: AtomicBool::new(false),
-            epochs: AtomicBool::new(false),
+            is_opening: true,
+            chores: Chores::default(),
         };
-        store.write(async |_| Ok(())).await?;
+        let (mut progress, mut size) = (upgrade::Progress::default(), upgrade::STEP);
+        loop {
+            match store.run(Work::Exclusive, move |sql| upgrade::step(sql, progress, size)).await {
+                Ok(Some(next)) => (progress, size) = (next, (size + size / 8).min(upgrade::STEP)),
+                Ok(None) => break,
+                Err(error) if size > MIN_UPGRADE_STEP && store.has_timed_out(&error) => size /= 4,
+                Err(error) => return Err(error),
+            }
+        }
+        store.is_opening = false;
         Ok(store)
+    }
+
+    /// Whether a transaction took too long for this side or for the server, which can be reached.
+    fn has_timed_out(&self, error: &StoreError) -> bool {
+        let by_server = |why: &str| {
+            [SqlState::QUERY_CANCELED, SqlState::LOCK_NOT_AVAILABLE]
+                .iter()
+                .any(|state| why.contains(state.code()))
+        };
+        !self.unreachable.load(Ordering::Relaxed)
+            && (matches!(error, StoreError::Late(_))
+                || matches!(error, StoreError::OutOfOrder(why) if by_server(why)))
     }
 
     async fn connect(&self) -> Result<Client, StoreError> {
@@ -253,20 +285,37 @@ impl PostgresStore {
         Ok(client)
     }
 
-    /// Runs `work` in a transaction. `mode` is the access mode for BEGIN.
-    async fn transact<T>(
-        &self,
-        client: &Client,
-        mode: &str,
-        work: impl AsyncFnOnce(&Client) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
+    /// Begins a transaction.
+    async fn begin(&self, client: &Client, work: Work) -> Result<(), StoreError> {
+        let mode = match work {
+            Work::Lookup | Work::Query => "REPEATABLE READ READ ONLY",
+            _ => "READ COMMITTED READ WRITE",
+        };
+        let lock = match work {
+            Work::Shared => format!("SELECT pg_advisory_xact_lock_shared({DETAILS_LOCK})"),
+            Work::Exclusive => format!("SELECT pg_advisory_xact_lock({DETAILS_LOCK})"),
+            _ => String::new(),
+        };
+        // The last timeout frees the locks of a gateway that froze.
         let limit = self.deadline.as_millis();
         let begin = format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED {mode}; \
-             SET LOCAL statement_timeout = {limit}; SET LOCAL lock_timeout = {limit}"
+            "BEGIN ISOLATION LEVEL {mode}; {OPTIONS}; SET LOCAL statement_timeout = {limit}; \
+             SET LOCAL lock_timeout = {limit}; SET LOCAL idle_in_transaction_session_timeout = {limit}; {lock}"
         );
-        client.batch_execute(&begin).await?;
-        let result = work(client).await;
+        Ok(client.batch_execute(&begin).await?)
+    }
+
+    /// Runs `job` in a transaction, on a thread that ends with the job or when this future is dropped.
+    async fn transact<T, F>(&self, client: &Arc<Client>, work: Work, job: F) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
+    {
+        self.begin(client, work).await?;
+        let abandoned = CancellationToken::new();
+        let _guard = abandoned.clone().drop_guard();
+        let open = transaction::Open { client: client.clone(), runtime: Handle::current(), abandoned };
+        let result = worker::run_aside("ingest-store", move || job(&open)).await;
         match &result {
             Ok(_) => client.batch_execute("COMMIT").await?,
             Err(error) if leaves_connection(error) => client.batch_execute("ROLLBACK").await?,
@@ -274,15 +323,33 @@ impl PostgresStore {
         }
         result
     }
+}
 
-    /// Runs `work` in a transaction on a pooled connection. After an error or a timeout the connection is
-    /// closed, and the server rolls back.
-    async fn run<T>(
-        &self,
-        connections: &Connections,
-        mode: &str,
-        work: impl AsyncFnOnce(&Client) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
+/// Errors that were raised on this side, after which the connection is still usable.
+fn leaves_connection(error: &StoreError) -> bool {
+    use StoreError::{Behind, Expired, TooManyGroups, TooManyPoints};
+    matches!(error, Behind { .. } | Expired { .. } | TooManyGroups | TooManyPoints)
+}
+
+#[async_trait]
+impl Database for PostgresStore {
+    const SHARED: bool = true;
+
+    fn chores(&self) -> &Chores {
+        &self.chores
+    }
+
+    /// Uses a pooled connection. After an error or a timeout it is closed, and the server rolls back.
+    async fn run<T, F>(&self, work: Work, job: F) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
+    {
+        let (connections, writes) = match work {
+            Work::Lookup => (&self.lookups, false),
+            Work::Query => (&self.queries, false),
+            Work::Positions | Work::Write | Work::Shared | Work::Exclusive => (&self.writer, true),
+        };
         let all = async {
             let slot = connections.slots.acquire().await;
             let _slot = slot.map_err(|error| StoreError::OutOfOrder(error.to_string()))?;
@@ -290,15 +357,16 @@ impl PostgresStore {
             let is_new = known.is_none();
             let client = match known {
                 Some(client) => client,
-                None => self.connect().await?,
+                None => Arc::new(self.connect().await?),
             };
             let cancel = CancelOnDrop::new(&client, &self.tls);
-            if is_new && std::ptr::eq(connections, &self.writer) {
-                // The reason that ended the previous connection may also have dropped the tables.
-                let epochs = self.transact(&client, mode, schema::prepare).await?;
-                self.epochs.store(epochs, Ordering::Relaxed);
+            // The reason that ended the previous connection may also have dropped the tables.
+            if (is_new && writes) || work == Work::Positions {
+                self.begin(&client, Work::Write).await?;
+                schema::prepare(&client, self.is_opening).await?;
+                client.batch_execute("COMMIT").await?;
             }
-            let result = self.transact(&client, mode, work).await;
+            let result = self.transact(&client, work, job).await;
             cancel.disarm();
             if result.as_ref().err().is_none_or(leaves_connection) {
                 connections.idle.lock().push((client, Instant::now()));
@@ -306,74 +374,6 @@ impl PostgresStore {
             result
         };
         tokio::time::timeout(self.deadline, all).await.unwrap_or(Err(StoreError::Late(self.deadline)))
-    }
-
-    async fn write<T>(
-        &self,
-        work: impl AsyncFnOnce(&Client) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
-        self.run(&self.writer, "READ WRITE", work).await
-    }
-}
-
-/// Errors that were raised on this side, after which the connection is still usable.
-fn leaves_connection(error: &StoreError) -> bool {
-    matches!(error, StoreError::Behind { .. } | StoreError::TooManyGroups)
-}
-
-#[async_trait]
-impl Store for PostgresStore {
-    fn shared(&self) -> bool {
-        true
-    }
-
-    async fn positions(&self) -> Result<BTreeMap<Source, Position>, StoreError> {
-        // Readers call this regularly. Tables that were dropped are created again here, before the reader has
-        // new records.
-        let positions = self.write(async |client| {
-            schema::prepare(client).await?;
-            queries::positions(client).await
-        });
-        positions.await
-    }
-
-    async fn offsets(&self) -> Result<BTreeMap<Source, i64>, StoreError> {
-        let positions = self.run(&self.lookups, "READ ONLY", queries::positions).await?;
-        Ok(positions.into_iter().map(|(source, position)| (source, position.next)).collect())
-    }
-
-    async fn rewind(&self, source: Source, next: i64) -> Result<(), StoreError> {
-        let epochs = self.epochs.load(Ordering::Relaxed);
-        self.write(async |client| apply::rewind(client, epochs, source, next).await).await
-    }
-
-    async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError> {
-        self.write(async |client| apply::apply(client, self.epochs.load(Ordering::Relaxed), &batches).await)
-            .await
-    }
-
-    async fn probe(&self) -> Result<(), StoreError> {
-        self.write(async |client| {
-            client.execute_typed("UPDATE strandline_ingest.totals SET probes = probes + 1", &[]).await?;
-            Ok(())
-        })
-        .await
-    }
-
-    async fn get(&self, events: Vec<EventLookup>) -> Result<BTreeMap<EventId, StoredEvent>, StoreError> {
-        self.run(&self.lookups, "READ ONLY", async |client| queries::get(client, &events).await).await
-    }
-
-    async fn list(&self, filter: EventFilter) -> Result<Vec<StoredEvent>, StoreError> {
-        self.run(&self.queries, "READ ONLY", async |client| queries::list(client, &filter).await).await
-    }
-
-    async fn aggregate(&self, query: AggregateQuery) -> Result<BTreeMap<GroupKey, Bucket>, StoreError> {
-        self.run(&self.queries, "READ ONLY", async |client| queries::aggregate(client, &query).await).await
-    }
-
-    async fn totals(&self) -> Result<Totals, StoreError> {
-        self.run(&self.lookups, "READ ONLY", queries::totals).await
     }
 }
 

@@ -1,20 +1,31 @@
-//! Tables and indexes, in their own schema.
-//!
-//! Amounts are `numeric`, which is exact. Times are milliseconds since the Unix epoch. Status and level are
-//! the numbers of [`Status`](super::Status) and [`Level`](super::super::bucket::Level).
+//! Creates the [tables](crate::store::schema) in their own schema, or begins the upgrade of older ones.
 
-use super::StoreError;
+use crate::store::schema::{Dialect, tables};
+use crate::store::{StoreError, upgrade};
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
 /// Version of the tables that this code reads and writes.
-const VERSION: i32 = 1;
+const VERSION: i32 = 2;
 
 /// Key of the advisory lock that a gateway holds while it creates the tables.
 const LOCK: i64 = 0x5374_7261_6e64_6c69;
 
-const TABLES: &str = "
-CREATE TABLE strandline_ingest.sources (
+const DIALECT: Dialect = Dialect {
+    int2: "smallint",
+    int4: "integer",
+    int8: "bigint",
+    serial: "bigint GENERATED ALWAYS AS IDENTITY",
+    name: "text COLLATE \"C\"",
+    bytes: "bytea",
+    decimal: "numeric",
+    narrow: "",
+    // Keeps packed columns in their row as long as it fits in a page.
+    wide: "WITH (toast_tuple_target = 8160)",
+};
+
+const SOURCES: &str = "
+CREATE TABLE sources (
     source      serial PRIMARY KEY,
     topic_id    bytea NOT NULL,
     partition   integer NOT NULL,
@@ -23,88 +34,65 @@ CREATE TABLE strandline_ingest.sources (
     epoch       integer NOT NULL DEFAULT -1,
     UNIQUE (topic_id, partition)
 );
-CREATE TABLE strandline_ingest.events (
-    id          bytea PRIMARY KEY,
-    status      smallint NOT NULL,
-    client      text COLLATE \"C\",
-    metric      text COLLATE \"C\",
-    amount      numeric,
-    time_ms     bigint NOT NULL,
-    received_ms bigint NOT NULL,
-    source      integer NOT NULL REFERENCES strandline_ingest.sources,
-    position    bigint NOT NULL,
-    reason      text,
-    attempts    integer,
-    original    text
-);
-CREATE INDEX events_by_time ON strandline_ingest.events (time_ms, id);
-CREATE INDEX events_by_client ON strandline_ingest.events (client, time_ms, id);
-CREATE INDEX refused_by_time ON strandline_ingest.events (status, time_ms, id) WHERE status <> 0;
-CREATE INDEX refused_by_client ON strandline_ingest.events (client, status, time_ms, id) WHERE status <> 0;
-CREATE TABLE strandline_ingest.buckets (
-    level    smallint NOT NULL,
-    start_ms bigint NOT NULL,
-    client   text COLLATE \"C\" NOT NULL,
-    metric   text COLLATE \"C\" NOT NULL,
-    count    bigint NOT NULL,
-    sum      numeric NOT NULL,
-    min      numeric NOT NULL,
-    max      numeric NOT NULL,
-    PRIMARY KEY (level, start_ms, client, metric)
-);
-CREATE INDEX buckets_by_client ON strandline_ingest.buckets (client, level, start_ms);
-CREATE TABLE strandline_ingest.totals (
-    version    integer NOT NULL,
-    processed  bigint NOT NULL,
-    rejected   bigint NOT NULL,
-    failed     bigint NOT NULL,
-    duplicates bigint NOT NULL,
-    probes     bigint NOT NULL
-);
 ";
 
-/// Creates missing tables, extends those of an older version, and refuses those of a newer one. Returns
-/// whether there is a column for leader epochs: only the owner of the table can add it, and older versions
-/// ignore it.
-pub(super) async fn prepare(client: &Client) -> Result<bool, StoreError> {
+/// Compressing packed columns would take long and gain little.
+const STORAGE: &str = "
+ALTER TABLE fresh ALTER packed SET STORAGE EXTERNAL;
+ALTER TABLE rollups ALTER sums SET STORAGE EXTERNAL, ALTER clients SET STORAGE EXTERNAL,
+    ALTER sketches SET STORAGE EXTERNAL;
+";
+
+/// Keeps what cannot be derived of version 1. Its writers lock `sources` first, so this waits for those that are
+/// under way. Later ones fail, because each updates columns that `totals` no longer has, and so does their check
+/// whether the store works: they wait as in an outage, and make no event a dead letter.
+const SET_ASIDE: &str = "
+ALTER TABLE sources ADD COLUMN IF NOT EXISTS epoch integer NOT NULL DEFAULT -1;
+ALTER TABLE events RENAME TO old_events;
+ALTER TABLE totals RENAME TO old_totals;
+DROP TABLE buckets;
+DROP INDEX events_by_client, refused_by_time, refused_by_client;
+";
+
+/// Creates missing tables, and refuses those of another version. With `may_upgrade`, it begins the upgrade of older
+/// ones, which the caller must complete.
+pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), StoreError> {
     client.query_typed("SELECT pg_advisory_xact_lock($1)", &[(&LOCK, Type::INT8)]).await?;
     // CREATE … IF NOT EXISTS requires the CREATE privilege even if the object exists, and this role may only
     // be allowed to use the schema.
     let has = "SELECT to_regnamespace('strandline_ingest') IS NOT NULL, \
-               to_regclass('strandline_ingest.totals') IS NOT NULL";
-    let row = client.query_typed_one(has, &[]).await?;
-    if !row.try_get::<_, bool>(0)? {
+               to_regclass('strandline_ingest.totals') IS NOT NULL, \
+               to_regclass('strandline_ingest.old_events') IS NOT NULL";
+    let has = client.query_typed_one(has, &[]).await?;
+    if !has.try_get::<_, bool>(0)? {
         client.batch_execute("CREATE SCHEMA strandline_ingest").await?;
     }
-    if !row.try_get::<_, bool>(1)? {
-        client.batch_execute(TABLES).await?;
+    if !has.try_get::<_, bool>(1)? {
+        client.batch_execute(&format!("{SOURCES}{}{STORAGE}", tables(&DIALECT))).await?;
     }
-    let versions = client.query_typed("SELECT version FROM strandline_ingest.totals", &[]).await?;
+    let is_upgrading: bool = has.try_get(2)?;
+    let set_version = format!("INSERT INTO totals VALUES ({VERSION}, 0, 0);");
+    let versions = client.query_typed("SELECT version FROM totals", &[]).await?;
     match versions.first().map(|row| row.try_get::<_, i32>(0)).transpose()? {
-        Some(VERSION) => {}
-        Some(version) => {
-            return Err(StoreError::Unavailable(format!(
-                "the tables in schema strandline_ingest have version {version}, and this program reads version \
-                 {VERSION}; use the release that created them, or another database"
-            )));
+        Some(VERSION) if may_upgrade || !is_upgrading => Ok(()),
+        Some(1) if may_upgrade => {
+            let all = format!("{SET_ASIDE}{}{STORAGE}{set_version}{}", tables(&DIALECT), upgrade::BEGIN);
+            client.batch_execute(&all).await.map_err(|error| {
+                StoreError::OutOfOrder(format!(
+                    "cannot upgrade the tables in schema strandline_ingest, for which this role must own them: {}",
+                    StoreError::from(error)
+                ))
+            })
         }
+        Some(1 | VERSION) => Err(StoreError::OutOfOrder(
+            "the tables in schema strandline_ingest were replaced by older ones; restart the gateway to upgrade them"
+                .into(),
+        )),
+        Some(version) => Err(StoreError::Unavailable(format!(
+            "the tables in schema strandline_ingest have version {version}, and this program reads versions 1 to \
+             {VERSION}; use the release that created them, or another database"
+        ))),
         // The table is new, or was emptied.
-        None => {
-            let insert = "INSERT INTO strandline_ingest.totals VALUES ($1, 0, 0, 0, 0, 0)";
-            client.execute_typed(insert, &[(&VERSION, Type::INT4)]).await?;
-        }
+        None => Ok(client.batch_execute(&set_version).await?),
     }
-    let epochs = "SELECT pg_has_role(relowner, 'USAGE'), EXISTS (SELECT FROM pg_attribute \
-                  WHERE attrelid = pg_class.oid AND attname = 'epoch' AND NOT attisdropped) \
-                  FROM pg_class WHERE oid = 'strandline_ingest.sources'::regclass";
-    let row = client.query_typed_one(epochs, &[]).await?;
-    let (is_owner, has_epochs): (bool, bool) = (row.try_get(0)?, row.try_get(1)?);
-    if is_owner && !has_epochs {
-        client
-            .batch_execute(
-                "ALTER TABLE strandline_ingest.sources ADD COLUMN epoch integer NOT NULL DEFAULT -1",
-            )
-            .await?;
-    }
-    Ok(is_owner || has_epochs)
 }

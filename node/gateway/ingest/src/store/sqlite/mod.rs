@@ -1,34 +1,33 @@
 //! The embedded store: one SQLite file per gateway, with the events of all partitions.
 //!
-//! One thread writes, two answer queries, and one looks up what requests wait for. In WAL mode, readers see
+//! One thread writes, three answer queries, and one looks up what requests wait for. In WAL mode, readers see
 //! the last commit and never block. The file is derived from the log and can be deleted at any time. Commits
 //! are atomic but not flushed individually (`synchronous = NORMAL`); the offsets are part of them, so
-//! whatever a power loss removes is read again from the log. No other module of this crate opens files or
-//! starts threads (`ops/docs/design/gateway.md`).
+//! whatever a power loss removes is read again from the log. See `ops/docs/design/gateway.md` for why the
+//! store opens its own file.
 
-mod apply;
-mod queries;
 mod schema;
-mod worker;
+mod transaction;
 
+use super::database::{Chores, Database, Work};
+use super::sql::Sql;
+use super::worker::Worker;
 use super::*;
 use rusqlite::{Connection, OpenFlags};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use worker::Worker;
 
 /// Number of threads for queries.
-const READERS: usize = 2;
+const READERS: usize = 3;
 
 /// A store in a file that only this gateway uses.
 pub struct SqliteStore {
     path: PathBuf,
     writer: Worker,
-    readers: [Worker; READERS],
-    next_reader: AtomicUsize,
+    readers: Worker,
     /// For short lookups, which must not wait behind a long query.
     lookups: Worker,
+    chores: Chores,
 }
 
 impl fmt::Debug for SqliteStore {
@@ -38,7 +37,8 @@ impl fmt::Debug for SqliteStore {
 }
 
 impl SqliteStore {
-    /// Opens the file, or creates it with its directory. `deadline` limits each call.
+    /// Opens the file, or creates it with its directory. `deadline` limits each transaction, but not the
+    /// upgrade of an older file, which is complete when this returns.
     ///
     /// # Errors
     /// If the file cannot be opened, belongs to another program or a newer version, or is damaged.
@@ -59,32 +59,23 @@ impl SqliteStore {
             })?;
         }
         let writer = connect(&path, OpenFlags::default(), schema::prepare).map_err(advice)?;
-        let reader = |name| {
-            connect(&path, OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX, |_| Ok(()))
-                .and_then(|connection| Worker::start(name, connection, deadline))
-                .map_err(advice)
+        let readers = |name, count: usize| {
+            let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+            let connections: Result<_, _> = (0..count).map(|_| connect(&path, flags, |_| Ok(()))).collect();
+            connections.and_then(|connections| Worker::start(name, connections, deadline)).map_err(advice)
         };
-        let readers = [reader("ingest-reader")?, reader("ingest-reader")?];
-        let lookups = reader("ingest-look-ups")?;
-        let writer = Worker::start("ingest-writer", writer, deadline)?;
-        Ok(SqliteStore { path, writer, readers, next_reader: AtomicUsize::new(0), lookups })
+        let (readers, lookups) = (readers("ingest-reader", READERS)?, readers("ingest-look-ups", 1)?);
+        let writer = Worker::start("ingest-writer", vec![writer], deadline)?;
+        Ok(SqliteStore { path, writer, readers, lookups, chores: Chores::default() })
     }
 
-    /// Runs [`open`](Self::open) on a separate thread: extending a large file of an older version takes a
+    /// Runs [`open`](Self::open) on a separate thread: upgrading a large file of an older version takes a
     /// while.
     ///
     /// # Errors
     /// As [`open`](Self::open).
     pub async fn open_aside(path: PathBuf, deadline: Duration) -> Result<Self, StoreError> {
         worker::run_aside("ingest-open", move || Self::open(path, deadline)).await
-    }
-
-    async fn query<T: Send + 'static>(
-        &self,
-        query: impl FnOnce(&mut Connection) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let reader = self.next_reader.fetch_add(1, Ordering::Relaxed) % READERS;
-        self.readers[reader].run(query).await
     }
 }
 
@@ -127,46 +118,24 @@ impl From<rusqlite::Error> for StoreError {
 }
 
 #[async_trait]
-impl Store for SqliteStore {
-    fn shared(&self) -> bool {
-        false
+impl Database for SqliteStore {
+    const SHARED: bool = false;
+
+    fn chores(&self) -> &Chores {
+        &self.chores
     }
 
-    async fn positions(&self) -> Result<BTreeMap<Source, Position>, StoreError> {
-        self.lookups.run(|connection| queries::positions(connection)).await
-    }
-
-    async fn rewind(&self, source: Source, next: i64) -> Result<(), StoreError> {
-        self.writer.run(move |connection| apply::rewind(connection, source, next)).await
-    }
-
-    async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError> {
-        self.writer.run(move |connection| apply::apply(connection, &batches)).await
-    }
-
-    async fn probe(&self) -> Result<(), StoreError> {
-        self.writer
-            .run(|connection| {
-                connection.execute("UPDATE totals SET probes = probes + 1", [])?;
-                Ok(())
-            })
-            .await
-    }
-
-    async fn get(&self, events: Vec<EventLookup>) -> Result<BTreeMap<EventId, StoredEvent>, StoreError> {
-        self.lookups.run(move |connection| queries::get(connection, &events)).await
-    }
-
-    async fn list(&self, filter: EventFilter) -> Result<Vec<StoredEvent>, StoreError> {
-        self.query(move |connection| queries::list(connection, &filter)).await
-    }
-
-    async fn aggregate(&self, query: AggregateQuery) -> Result<BTreeMap<GroupKey, Bucket>, StoreError> {
-        self.query(move |connection| queries::aggregate(connection, &query)).await
-    }
-
-    async fn totals(&self) -> Result<Totals, StoreError> {
-        self.lookups.run(|connection| queries::totals(connection)).await
+    async fn run<T, F>(&self, work: Work, job: F) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
+    {
+        let (worker, writes) = match work {
+            Work::Lookup | Work::Positions => (&self.lookups, false),
+            Work::Query => (&self.readers, false),
+            Work::Write | Work::Shared | Work::Exclusive => (&self.writer, true),
+        };
+        worker.run(move |connection| transaction::transact(connection, writes, job)).await
     }
 }
 
@@ -179,7 +148,7 @@ mod tests {
     async fn no_connection_needs_temporary_files() {
         let directory = tempfile::tempdir().unwrap();
         let store = SqliteStore::open(directory.path().join("store"), Duration::from_secs(5)).unwrap();
-        for worker in store.readers.iter().chain([&store.writer, &store.lookups]) {
+        for worker in [&store.readers, &store.writer, &store.lookups] {
             let in_memory = 2;
             let found = worker.run(|connection| {
                 Ok(connection.pragma_query_value(None, "temp_store", |row| row.get::<_, i64>(0))?)

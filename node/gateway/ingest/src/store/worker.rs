@@ -1,8 +1,11 @@
-//! A thread that owns a connection: calls to SQLite block, and must not block the threads of the runtime.
+//! Threads of the stores: calls to SQLite block, and adding up aggregates takes long, so neither may run on the
+//! threads of the runtime.
 
-use super::super::StoreError;
+use super::StoreError;
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -28,7 +31,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), StoreEr
 
 type Job = Box<dyn FnOnce(&mut Connection) + Send>;
 
-/// Handle of the thread, which ends when the handle is dropped and the queued calls are done.
+/// Threads that each own a SQLite connection and share a queue. They end when the handle is dropped and the queued calls are done.
 pub(super) struct Worker {
     jobs: mpsc::Sender<Job>,
     deadline: Duration,
@@ -37,23 +40,27 @@ pub(super) struct Worker {
 impl Worker {
     pub(super) fn start(
         name: &str,
-        mut connection: Connection,
+        connections: Vec<Connection>,
         deadline: Duration,
     ) -> Result<Self, StoreError> {
-        let (jobs, mut queue) = mpsc::channel::<Job>(QUEUE);
-        let run = move || {
-            while let Some(job) = queue.blocking_recv() {
-                // A job that panics drops its sender, which the caller notices. The connection rolls back.
-                if catch_unwind(AssertUnwindSafe(|| job(&mut connection))).is_err() {
-                    tracing::error!("a call to the ingest store panicked");
+        let (jobs, queue) = mpsc::channel::<Job>(QUEUE);
+        let queue = Arc::new(Mutex::new(queue));
+        for mut connection in connections {
+            let queue = queue.clone();
+            let next = move || queue.lock().blocking_recv();
+            spawn(name, move || {
+                while let Some(job) = next() {
+                    // A job that panics drops its sender, which the caller notices. The connection rolls back.
+                    if catch_unwind(AssertUnwindSafe(|| job(&mut connection))).is_err() {
+                        tracing::error!("a call to the ingest store panicked");
+                    }
                 }
-            }
-        };
-        spawn(name, run)?;
+            })?;
+        }
         Ok(Worker { jobs, deadline })
     }
 
-    /// Runs a job on the thread. After a timeout the job may still be carried out, which is harmless: every
+    /// Runs a job on a free thread. After a timeout the job may still be carried out, which is harmless: every
     /// write can be repeated.
     pub(super) async fn run<T: Send + 'static>(
         &self,

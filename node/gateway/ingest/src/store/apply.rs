@@ -1,0 +1,49 @@
+//! The transaction that writes batches.
+//!
+//! Concurrent transactions lock rows in the same order of tables and keys: `sources`, `undated`, `events`,
+//! `tenants`, `arrivals`. If two insert the same event from different sources, the second fails on the primary
+//! key, and its retry finds a duplicate.
+
+use super::plan::{Plan, new_writes, plan};
+use super::rollup::{self, Backlog};
+use super::sql::Sql;
+use super::{Batch, Source, StoreError, Tenant, events, sources, tenants};
+use std::collections::{BTreeMap, BTreeSet};
+
+const REVIVE: &str = "ON CONFLICT (tenant, time_ms, id) DO UPDATE \
+                      SET status = excluded.status, source = excluded.source, position = excluded.position, \
+                      reason = NULL, attempts = NULL, original = NULL";
+
+/// Result of a transaction.
+pub(super) struct Applied {
+    /// See [`Store::apply`](super::Store::apply).
+    pub(super) mismatched_offsets: Vec<(Source, i64)>,
+    /// Tenants whose fresh events should now be merged.
+    pub(super) due: Vec<Tenant>,
+}
+
+pub(super) fn apply(sql: &dyn Sql, batches: &[Batch]) -> Result<Applied, StoreError> {
+    let locked = sources::lock(sql, batches)?;
+    let mut owners = BTreeSet::new();
+    owners.extend(new_writes(batches, &locked).map(|write| &write.tenant));
+    let states = tenants::states(sql, owners)?;
+    let state = |tenant: &Tenant| states.get(tenant).copied().unwrap_or_default();
+    let sought = new_writes(batches, &locked).map(events::sought).collect();
+    let found = events::find(sql, sought, |tenant, time_ms| state(tenant).may_have_expired(time_ms))?;
+    let plan = plan(batches, &locked, found.into_iter().map(|(key, found)| (key, found.stub)).collect());
+    sources::advance(sql, batches, &locked)?;
+    events::insert_undated(sql, &plan.insert, "")?;
+    let appended = write(sql, &plan)?;
+    let due = appended.into_iter().filter(|(tenant, more)| state(tenant).backlog.plus(*more).is_due());
+    let due = due.map(|(tenant, _)| tenant.clone()).collect();
+    Ok(Applied { mismatched_offsets: plan.mismatched_offsets, due })
+}
+
+/// Writes the rows, aggregates and totals of a plan. Returns what it appended to `fresh`.
+pub(super) fn write<'a>(sql: &dyn Sql, plan: &Plan<'a>) -> Result<BTreeMap<&'a Tenant, Backlog>, StoreError> {
+    events::insert(sql, &plan.insert, "")?;
+    events::insert(sql, &plan.revive, REVIVE)?;
+    let appended = rollup::append(sql, &plan.counted)?;
+    tenants::add(sql, &plan.totals, &appended)?;
+    Ok(appended)
+}

@@ -1,0 +1,181 @@
+//! The [`Store`] on top of a database: which transactions each call consists of.
+
+use super::sql::Sql;
+use super::*;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// The kind of a transaction, which selects its connection and its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// Reads one snapshot, briefly. It must not wait behind a long query.
+    Lookup,
+    /// Reads one snapshot.
+    Query,
+    /// Reads the positions. Readers of the log do this regularly, so tables that were dropped are created again
+    /// here, before there are new records.
+    Positions,
+    /// Writes.
+    Write,
+    /// Writes while no [`Work::Exclusive`] runs.
+    Shared,
+    /// Writes while no other [`Work::Shared`] or [`Work::Exclusive`] runs.
+    Exclusive,
+}
+
+/// A database with the tables of [`schema`](super::schema).
+#[async_trait]
+pub trait Database: Send + Sync + 'static {
+    /// See [`Store::shared`].
+    const SHARED: bool;
+
+    fn chores(&self) -> &Chores;
+
+    /// Runs `job` in a transaction, within the deadline of the store. An error rolls it back.
+    async fn run<T, F>(&self, work: Work, job: F) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static;
+}
+
+/// Work that spans several calls. Losing this state only delays the work.
+#[derive(Debug)]
+pub struct Chores {
+    /// Tenants whose fresh events are merged before the next write.
+    due: Mutex<BTreeSet<Tenant>>,
+    /// Number of events that a merge takes on.
+    merge_step: Mutex<usize>,
+    /// Where the next step of a tenant's expiry begins.
+    expiry_cursors: Mutex<BTreeMap<Tenant, expiry::Key>>,
+}
+
+impl Default for Chores {
+    fn default() -> Self {
+        Chores {
+            due: Mutex::default(),
+            merge_step: rollup::MERGE_STEP.into(),
+            expiry_cursors: Mutex::default(),
+        }
+    }
+}
+
+/// Merges the fresh events of the tenants that have too many. This happens before a write, so that a store that
+/// cannot merge accepts nothing more, and `fresh` stays bounded.
+async fn merge_due(database: &impl Database) -> Result<(), StoreError> {
+    let chores = database.chores();
+    let due = chores.due.lock().clone();
+    for tenant in due {
+        // Other gateways may keep adding events; this one must get back to its own.
+        let mut left = 2 * rollup::MERGE_STEP;
+        while left > 0 {
+            let (step, owner) = (*chores.merge_step.lock(), tenant.clone());
+            match database.run(Work::Write, move |sql| rollup::merge_if_due(sql, &owner, step)).await {
+                Ok(is_due) => {
+                    *chores.merge_step.lock() = (step + step / 8).min(rollup::MERGE_STEP);
+                    left = if is_due { left.saturating_sub(step) } else { 0 };
+                }
+                Err(error @ StoreError::Late(_)) => {
+                    *chores.merge_step.lock() = (step / 4).max(rollup::ROW_EVENTS);
+                    return Err(StoreError::OutOfOrder(format!("cannot update the aggregates: {error}")));
+                }
+                // The events that wait to be written are not the cause.
+                Err(StoreError::Unavailable(why)) => return Err(StoreError::OutOfOrder(why)),
+                Err(error) => return Err(error),
+            }
+        }
+        chores.due.lock().remove(&tenant);
+    }
+    Ok(())
+}
+
+#[async_trait]
+impl<D: Database> Store for D {
+    fn shared(&self) -> bool {
+        D::SHARED
+    }
+
+    async fn positions(&self) -> Result<BTreeMap<Source, Position>, StoreError> {
+        self.run(Work::Positions, sources::positions).await
+    }
+
+    async fn offsets(&self) -> Result<BTreeMap<Source, i64>, StoreError> {
+        let positions = self.run(Work::Lookup, sources::positions).await?;
+        Ok(positions.into_iter().map(|(source, position)| (source, position.next)).collect())
+    }
+
+    async fn rewind(&self, source: Source, next: i64) -> Result<(), StoreError> {
+        self.run(Work::Write, move |sql| sources::rewind(sql, source, next)).await
+    }
+
+    async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError> {
+        merge_due(self).await?;
+        let applied = self.run(Work::Shared, move |sql| apply::apply(sql, &batches)).await?;
+        self.chores().due.lock().extend(applied.due);
+        Ok(applied.mismatched_offsets)
+    }
+
+    async fn merge(&self, tenant: Tenant) -> Result<(), StoreError> {
+        self.run(Work::Write, move |sql| {
+            sql.lock_rollups(&tenant, true)?;
+            rollup::merge(sql, &tenant, rollup::MERGE_STEP).map(drop)
+        })
+        .await
+    }
+
+    async fn probe(&self) -> Result<(), StoreError> {
+        self.run(Work::Write, |sql| sql.execute("UPDATE totals SET checks = checks + 1", &[])).await
+    }
+
+    async fn get(&self, lookups: Vec<EventLookup>) -> Result<BTreeMap<EventId, StoredEvent>, StoreError> {
+        self.run(Work::Lookup, move |sql| events::get(sql, &lookups)).await
+    }
+
+    async fn list(&self, filter: EventFilter) -> Result<Vec<StoredEvent>, StoreError> {
+        self.run(Work::Query, move |sql| events::list(sql, &filter)).await
+    }
+
+    async fn aggregate(&self, query: AggregateQuery) -> Result<BTreeMap<GroupKey, Bucket>, StoreError> {
+        self.run(Work::Query, move |sql| rollup::aggregate(sql, query)).await
+    }
+
+    async fn series(&self, query: SeriesQuery) -> Result<Vec<Series>, StoreError> {
+        self.run(Work::Query, move |sql| rollup::series(sql, &query)).await
+    }
+
+    async fn totals(&self) -> Result<Totals, StoreError> {
+        self.run(Work::Lookup, tenants::totals).await
+    }
+
+    async fn tenant_totals(
+        &self,
+        arrival_ms: Option<Range<i64>>,
+    ) -> Result<BTreeMap<Tenant, Totals>, StoreError> {
+        let work = if arrival_ms.is_some() { Work::Query } else { Work::Lookup };
+        self.run(work, move |sql| tenants::totals_by_tenant(sql, arrival_ms)).await
+    }
+
+    async fn expire(&self, expiry: Expiry) -> Result<bool, StoreError> {
+        let (cursors, tenant) = (&self.chores().expiry_cursors, expiry.tenant.clone());
+        let cursor = cursors.lock().get(&tenant).copied();
+        // Writers wait only if there is something to move.
+        let (keys, next) = self.run(Work::Query, move |sql| expiry::select(sql, &expiry, cursor)).await?;
+        if !keys.is_empty() {
+            let tenant = tenant.clone();
+            self.run(Work::Exclusive, move |sql| expiry::expire(sql, &tenant, &keys)).await?;
+        }
+        match next {
+            Some(next) => cursors.lock().insert(tenant, next),
+            None => cursors.lock().remove(&tenant),
+        };
+        Ok(next.is_some())
+    }
+
+    async fn restore(&self, batches: Arc<[Batch]>) -> Result<u64, StoreError> {
+        let mut restored = 0;
+        for skip in expiry::steps(&batches) {
+            let batches = batches.clone();
+            restored += self.run(Work::Exclusive, move |sql| expiry::restore(sql, &batches, skip)).await?;
+        }
+        Ok(restored)
+    }
+}
