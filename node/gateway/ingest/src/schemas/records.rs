@@ -130,7 +130,10 @@ impl Ingest {
         };
         let (version, now_ms) = (self.topics.version().await?, self.client.now_ms());
         let owners = vec![tenant.clone(); mismatches.len()];
-        let admitted = self.quotas.admit(&in_force.document.tenants, &owners, store.as_deref(), now_ms).await;
+        let admitted = self
+            .quotas
+            .admit(&in_force.document.tenants, &owners, store.as_deref(), || self.client.now_ms())
+            .await;
         admitted.map_err(NotSubmitted::from)?;
         let request = format!("{:016x}", self.client.fork_seed());
         let (mut kept, mut rejected) = (Vec::new(), Vec::new());
