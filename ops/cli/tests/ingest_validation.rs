@@ -1,0 +1,211 @@
+//! Schemas in the rules, for events and for topics, and the resubmission of what they have rejected.
+
+use crate::common::{Dev, Gateway, assert_says, http, wait_for};
+use serde_json::{Value, json};
+use std::time::Duration;
+use strandline_ingest::resubmit::{RESUBMITTED, STEP};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+struct Cluster {
+    dev: Dev,
+    gateways: [String; 2],
+}
+
+impl Cluster {
+    fn set_rules(&self, document: Value) {
+        let change = json!({ "merge": true, "document": document }).to_string();
+        http::post(&self.gateways[0], "/api/rules", &change).expect(200);
+        let revision = |address| {
+            http::get(address, "/get_status").expect(200)["rules"]["revision"].as_u64().expect("a number")
+        };
+        wait_for("both gateways to use the rules", LIMIT, || {
+            revision(&self.gateways[0]) == revision(&self.gateways[1])
+        });
+    }
+
+    fn resubmit(&self, query: &str, choice: Value) -> Value {
+        http::post(&self.gateways[0], &format!("/api/events/resubmit{query}"), &choice.to_string())
+            .expect(200)
+    }
+
+    /// Resubmits everything at both gateways and with the command at once, and returns how many were written.
+    fn race(&self) -> u64 {
+        let count = |answer: Value| answer["resubmitted"].as_u64().expect("a number");
+        std::thread::scope(|scope| {
+            let requests = self.gateways.each_ref().map(|address| {
+                scope.spawn(move || {
+                    count(http::post(address, "/api/events/resubmit", r#"{"all":true}"#).expect(200))
+                })
+            });
+            // It fails for records that a gateway has claimed.
+            let output = self.dev.run(&["--json", "ingest", "resubmit", "--all"]);
+            let first = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().next();
+            count(first.expect("a document").expect("JSON"))
+                + requests.map(|request| request.join().expect("an answer")).iter().sum::<u64>()
+        })
+    }
+
+    fn list(&self, query: &str) -> Vec<Value> {
+        let answer = http::get(&self.gateways[0], &format!("/api/events?{query}")).expect(200);
+        answer["events"].as_array().expect("a list").clone()
+    }
+
+    fn await_sum(&self, client: &str, count: u64, sum: u64) {
+        for address in &self.gateways {
+            wait_for("the events to count", LIMIT, || {
+                let answer = http::get(address, &format!("/api/aggregations?clientId={client}"));
+                let sums = &answer.json()["aggregations"][0];
+                sums["count"] == count && sums["sum"] == sum
+            });
+        }
+    }
+}
+
+#[test]
+fn what_a_schema_rejects_is_kept_and_resubmitted_once() {
+    let dev = Dev::start(1);
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = format!("sqlite:{}", directory.path().join("store.sqlite").display());
+    let second = Gateway::start_with(&dev.bootstrap(), &["--ingest-store", &store]);
+    let cluster = Cluster { gateways: [dev.http(1), second.address.clone()], dev };
+    events(&cluster);
+    records(&cluster);
+    abandoned_claims(&cluster);
+    many(&cluster);
+}
+
+fn events(cluster: &Cluster) {
+    let address = &cluster.gateways[0];
+    let invalid =
+        json!({ "document": { "schemas": [{ "schema": { "$ref": "http://schemas.invalid/a.json" } }] } });
+    http::post(address, "/api/rules", &invalid.to_string()).expect(422);
+    let small = json!({ "properties": { "amount": { "maximum": 10 } } });
+    cluster.set_rules(
+        json!({ "schemas": [{ "client": "shop", "schema": small }, { "tenant": "other", "schema": false }] }),
+    );
+    let dated = r#"{"client":"shop","amount":100,"ts":1705314600}"#;
+    let webhook = || {
+        http::request(address, "POST", "/api/events", &["webhook-id: 7"], r#"{"client":"shop","amount":20}"#)
+            .expect(200)
+    };
+    let answer =
+        http::post(address, "/api/events", &format!(r#"[{dated},{{"client":"shop","amount":3000}}]"#))
+            .expect(200);
+    assert_says(
+        &answer["results"][0]["reason"].to_string(),
+        &["schema_mismatch: at /amount", "schema for client shop"],
+    );
+    assert_eq!(webhook()["failed"], 1);
+    // Records of other programs are rejected when they are read.
+    cluster.dev.cli().produce_ok(&["ingest.events"], "client,amount,date\nshop,4,01/02/2024\n");
+    let still = cluster.resubmit("", json!({ "all": true }));
+    assert_eq!((&still["resubmitted"], &still["rejected"]), (&json!(0), &json!(4)), "{still}");
+    assert!(!cluster.dev.ok(&["topic", "list"]).contains(RESUBMITTED));
+    let arrivals: Vec<Value> =
+        cluster.list("status=rejected").iter().map(|event| event["receivedAt"].clone()).collect();
+
+    cluster.set_rules(json!({ "schemas": [], "rules": { "time_formats": ["%d/%m/%Y"] } }));
+    assert_eq!(cluster.race(), 4);
+    assert_eq!(
+        (&webhook()["duplicates"], &http::post(address, "/api/events", dated).expect(200)["duplicates"]),
+        (&json!(1), &json!(1))
+    );
+    cluster.await_sum("shop", 4, 3_124);
+    let newest = cluster.list("status=processed&limit=2");
+    assert!(newest.iter().all(|event| arrivals.contains(&event["timestamp"])), "{newest:?} {arrivals:?}");
+    assert!(cluster.list("status=rejected").iter().all(|event| event["resubmitted"] == true));
+    // These rules would give each another identity.
+    cluster.set_rules(json!({ "rules": { "default_metric": "other" } }));
+    assert_eq!(cluster.resubmit("", json!({ "all": true }))["already"], 4);
+    assert_eq!(cluster.resubmit("", json!({ "ids": ["0".repeat(64)] }))["failed"], 1);
+    cluster.dev.cli().refuses(&["ingest", "resubmit", &"0".repeat(64)], "", 1, &["not every event"]);
+    for body in ["{}", r#"{"ids":["a"]}"#, r#"{"all":true,"ids":["a"]}"#] {
+        http::post(address, "/api/events/resubmit", body).expect(400);
+    }
+}
+
+fn records(cluster: &Cluster) {
+    let address = &cluster.gateways[1];
+    cluster.dev.ok(&["topic", "create", "orders", "--partitions", "1"]);
+    cluster.set_rules(
+        json!({ "schemas": [{ "topic": "orders", "schema": { "type": "object", "required": ["id"] } }] }),
+    );
+    let one = http::post(
+        address,
+        "/produce",
+        r#"{"topic":"orders","key":"k","headers":{"a":"b"},"timestamp":5,"value":{"n":1}}"#,
+    )
+    .expect(422);
+    assert_says(&one.to_string(), &["record-rejected", "record_mismatch", "schema for topic orders"]);
+    let some = http::post(address, "/v1/topics/orders/records?body=value", r#"[{"n":2},{"id":1},{"n":2}]"#)
+        .expect(422);
+    assert_eq!(
+        (&some["results"][1]["offset"], &some["results"][2]["problem"]["status"]),
+        (&json!(0), &json!(422)),
+        "{some}"
+    );
+    let export = r#"{"resourceLogs":[{"scopeLogs":[{"logRecords":[{}]}]}]}"#;
+    assert_eq!(
+        http::post(address, "/v1/topics/orders/v1/logs", export).expect(200)["partialSuccess"]["rejectedLogRecords"],
+        1
+    );
+    let cloud = ["ce-specversion: 1.0", "ce-id: 1", "ce-source: a", "ce-type: b"];
+    http::request(address, "POST", "/v1/topics/orders/records", &cloud, "no JSON").expect(422);
+    http::post(address, "/v1/topics/orders/records", r#"{"key":"gone","value":null}"#).expect(200);
+    http::post(address, "/produce", r#"{"value":"another topic"}"#).expect(200);
+    assert_eq!(cluster.resubmit("", json!({ "ids": [one["id"]] }))["rejected"], 1);
+
+    cluster.set_rules(json!({ "schemas": [] }));
+    assert_eq!(cluster.race(), 5);
+    assert_eq!(cluster.race(), 0);
+    let read = http::get(address, "/v1/topics/orders/records").expect(200);
+    let records = read["events"].as_array().expect("a list");
+    assert_eq!(records.len(), 7, "{read}");
+    let first = records.iter().find(|record| record["key"] == "k").expect("the first record");
+    assert_eq!((&first["timestamp"], &first["value"]), (&json!(5), &json!({ "n": 1 })));
+    assert_eq!(first["headers"], json!({ "a": "b", "ingest-resubmitted": one["id"] }));
+}
+
+/// A gateway has died after its claim of two records, of which it had written one.
+fn abandoned_claims(cluster: &Cluster) {
+    let address = &cluster.gateways[0];
+    cluster.dev.ok(&["topic", "create", "claimed", "--partitions", "1"]);
+    cluster.set_rules(json!({ "schemas": [{ "topic": "claimed", "schema": { "type": "object" } }] }));
+    let ids = [1, 2, 3].map(|n| http::post(address, "/produce?topic=claimed", &json!({ "value": n }).to_string()).expect(422)["id"].clone());
+    cluster.set_rules(json!({ "schemas": [] }));
+    let claim = |at_ms: i64, ids: Value| json!({ "claim": { "at_ms": at_ms, "ends": { "claimed": [0] }, "ids": ids } });
+    let (old, running) =
+        (claim(0, json!([[ids[0], null], [ids[1], null]])), claim(i64::MAX, json!([[ids[2], null]])));
+    cluster.dev.cli().produce_ok(&[RESUBMITTED], &format!("{old}\n{running}\n"));
+    let written = json!({ "value": 1, "headers": { "ingest-resubmitted": ids[0] } });
+    http::post(address, "/produce?topic=claimed", &written.to_string()).expect(200);
+    let answer = cluster.resubmit("", json!({ "ids": ids }));
+    assert_eq!([&answer["already"], &answer["resubmitted"], &answer["failed"]], [&json!(1); 3], "{answer}");
+    assert_eq!(cluster.dev.cli().read("claimed"), "1\n2\n");
+}
+
+fn many(cluster: &Cluster) {
+    let count = STEP as u64 + 20;
+    cluster.set_rules(json!({ "schemas": [{ "client": "many", "schema": { "required": ["currency"] } }] }));
+    let events: Value =
+        (0..count).map(|n| json!({ "client": "many", "amount": 1, "ts": 1_705_000_000 + n })).collect();
+    assert!(
+        [200, 202].contains(&http::post(&cluster.gateways[0], "/api/events", &events.to_string()).status)
+    );
+    cluster.set_rules(json!({ "schemas": [] }));
+    let first = cluster.resubmit("?clientId=many", json!({ "all": true }));
+    let last = cluster.resubmit(
+        &format!("?clientId=many&before={}", first["next"].as_str().expect("a cursor")),
+        json!({ "all": true }),
+    );
+    assert_eq!(
+        (&first["resubmitted"], &last["resubmitted"], &last["next"]),
+        (&json!(STEP), &json!(20), &Value::Null)
+    );
+    cluster.await_sum("many", count, count);
+    assert_eq!(
+        cluster.dev.cli().json(&["ingest", "resubmit", "--all", "--client", "many"])["already"],
+        count
+    );
+}
