@@ -11,6 +11,13 @@ SPAN_MS = 30 * 86_400_000
 MASK = (1 << 64) - 1
 # One in this many events has an invalid amount.
 REJECTED_IN = 100
+# Unless the run is plain: the tenants, the rules of the cluster, and the share of events that do not match its schema.
+TENANTS = ["default", "acme", "globex", "initech"]
+RULES = {
+    "tenants": {"field": "org"},
+    "schemas": [{"schema": {"type": "object", "properties": {"channel": {"enum": ["web", "app"]}}, "required": ["channel"]}}],
+}
+MISMATCH_IN = 200
 
 
 def mix(number):
@@ -22,22 +29,52 @@ def mix(number):
 
 
 class Events:
-    def __init__(self, seed):
-        self.salt = mix(seed)
+    def __init__(self, seed, is_plain):
+        self.salt, self.is_plain = mix(seed), is_plain
+        self.tenants = TENANTS[:1] if is_plain else TENANTS
+
+    def tenant(self, number):
+        return self.tenants[number % len(self.tenants)]
+
+    def marked(self, text, number, channel="web"):
+        """Adds the members that the rules need to the JSON of an event."""
+        if self.is_plain:
+            return text
+        tenant = self.tenant(number)
+        org = "" if tenant == "default" else f'"org":"{tenant}",'
+        return f'{{{org}"channel":"{channel}",{text[1:]}'
 
     def canonical(self, number):
         """Returns client and metric (as indexes of the lists above), amount in hundredths, and time in milliseconds."""
-        drawn = mix(self.salt ^ number)
+        # Each event is sent for two tenants, and must count for both.
+        drawn = mix(self.salt ^ (number if self.is_plain else number // 2))
         again = mix(drawn)
         return drawn % len(CLIENTS), (drawn >> 16) % len(METRICS), again % 2_000_000 - 500_000, EPOCH_MS + (again >> 24) % SPAN_MS
 
-    def is_rejected(self, number):
-        return mix(self.salt ^ number ^ 0xBAD) % REJECTED_IN == 0
+    def rejection(self, number):
+        """Returns the reason for which the event is rejected, or None."""
+        drawn = mix(self.salt ^ number ^ 0xBAD)
+        if drawn % REJECTED_IN == 0:
+            return "invalid_amount"
+        return "schema_mismatch" if not self.is_plain and (drawn >> 32) % MISMATCH_IN == 0 else None
 
     def text(self, number, form):
         """Returns the event as JSON. `form` selects field names, nesting and spelling, but does not change the event."""
-        if self.is_rejected(number):
-            return f'{{"clientId":"{CLIENTS[number % len(CLIENTS)]}","count":"many","number":{number}}}'
+        match self.rejection(number):
+            case None:
+                return self.marked(self._valid(number, form), number)
+            # A rejected event is identified by its bytes, so it has only one form.
+            case "invalid_amount":
+                return self.marked(f'{{"clientId":"{CLIENTS[number % len(CLIENTS)]}","count":"many","number":{number}}}', number)
+            case _:
+                return self.marked(f'{{"number":{number},{self._valid(number, 1)[1:]}', number, "fax")
+
+    def failing(self, number):
+        """Returns one of the events for which a failure of the store is simulated."""
+        payload = f'{{"metric":"purchase","amount":7,"timestamp":{EPOCH_MS + number}}}'
+        return self.marked(f'{{"source":"failing-{number % 3}","number":{number},"payload":{payload}}}', number)
+
+    def _valid(self, number, form):
         client, metric, hundredths, ms = self.canonical(number)
         client, metric, amount = CLIENTS[client], METRICS[metric], spelled(hundredths)
         match form % 4:
@@ -67,11 +104,13 @@ def iso(ms):
 
 
 class Truth:
-    """The expected aggregates, in which each distinct event counts once."""
+    """The expected aggregates of one tenant, in which each distinct event counts once, and its rejected events with their reasons."""
 
-    def __init__(self, events, count):
-        self.rejected = sum(events.is_rejected(number) for number in range(count))
-        self.distinct = {events.canonical(number) for number in range(count) if not events.is_rejected(number)}
+    def __init__(self, events, count, tenant):
+        self.tenant = tenant
+        numbers = range(events.tenants.index(tenant), count, len(events.tenants))
+        self.rejected = {number: reason for number in numbers if (reason := events.rejection(number))}
+        self.distinct = {events.canonical(number) for number in numbers if number not in self.rejected}
 
     def aggregates(self, begin_ms=EPOCH_MS, end_ms=EPOCH_MS + SPAN_MS):
         """Returns (client, metric) → (count, sum, min, max) of the events in this period, both ends included."""
