@@ -202,6 +202,8 @@ export interface IngestEvent {
   reason?: string;
   attempts?: number;
   original?: unknown;
+  /// The event was rejected, and has been resubmitted since.
+  resubmitted?: true;
   /// Only operators get the position.
   topic?: string;
   partition?: number;

@@ -4,6 +4,7 @@ import { useState } from "react";
 import { query, useLoad } from "../api";
 import { link } from "../route";
 import { Pager, useCursors } from "./ingest_pager";
+import { ResubmitAll, ResubmitOne } from "./ingest_resubmit";
 import type { TabProps } from "./ingest_tab";
 import type { IngestEvent } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
@@ -11,13 +12,13 @@ import { Empty, Field, ProblemMessage } from "../ui";
 const LIMIT = 50;
 const EMPTY = {
   processed: ["No processed events", "Submit one below."],
-  rejected: ["No rejected events", "Events that cannot be normalised appear here with the reason."],
+  rejected: ["No rejected events", "Events that cannot be normalised or do not match a schema appear here with the reason."],
 };
 
 export function IngestEvents(props: TabProps & { status: "processed" | "rejected" }) {
   const [filter, setFilter] = useState({ clientId: "", startDate: "", endDate: "" });
   const cursors = useCursors();
-  const { data, problem } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
+  const { data, problem, reload } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => {
     cursors.restart();
     setFilter({ ...filter, [name]: event.target.value.trim() });
@@ -32,6 +33,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
         <Field label="Client"><input value={filter.clientId} onChange={set("clientId")} /></Field>
         <Field label="From"><input type="date" value={filter.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={filter.endDate} onChange={set("endDate")} /></Field>
+        {props.status === "rejected" && events.length > 0 && <ResubmitAll filter={filter} tenant={props.tenant} reload={reload} />}
         <Pager cursors={cursors} next={data?.next} />
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} retrying={problem.status !== 400} />}
@@ -41,22 +43,24 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
           <table aria-label={`Events: ${props.status}`}>
             <thead>
               <tr>
-                <th>{props.status === "rejected" ? "Received" : "Time"}</th><th>Client</th>
+                {props.status === "rejected" ? <th className="extra">Received</th> : <th>Time</th>}<th>Client</th>
                 {props.status !== "rejected" && <><th>Metric</th><th className="num">Amount</th></>}
                 {props.status !== "processed" && <th>Reason</th>}
                 {props.status !== "processed" && <th className="extra">Original event</th>}
                 {hasRecords && <th className="extra">Record</th>}
+                {props.status === "rejected" && <th><span className="sr">Actions</span></th>}
               </tr>
             </thead>
             <tbody>
               {events.map((event) => (
                 <tr key={event.id}>
-                  <td className="nowrap">{props.status === "rejected" ? event.receivedAt : event.timestamp}</td>
+                  {props.status === "rejected" ? <td className="nowrap extra">{event.receivedAt}</td> : <td className="nowrap">{event.timestamp}</td>}
                   <td>{event.clientId ?? "–"}</td>
                   {props.status !== "rejected" && <><td>{event.metric ?? "–"}</td><td className="num">{event.amount === null ? "–" : JSON.stringify(event.amount)}</td></>}
                   {props.status !== "processed" && <td className="reason">{event.reason}</td>}
                   {props.status !== "processed" && <td className="mono extra clip" title={JSON.stringify(event.original)}>{JSON.stringify(event.original)}</td>}
                   {event.topic !== undefined && <td className="extra nowrap"><a href={`${link("topics", event.topic)}?partition=${event.partition}`}>{event.topic}-{event.partition}</a> @{event.offset}</td>}
+                  {props.status === "rejected" && <td className="num"><ResubmitOne event={event} tenant={props.tenant} reload={reload} /></td>}
                 </tr>
               ))}
             </tbody>

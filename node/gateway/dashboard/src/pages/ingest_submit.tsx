@@ -1,6 +1,6 @@
 // The form for submitting events, with the outcome of each.
 
-import { useState } from "react";
+import { useRef, useState } from "react";
 import { Problem, query, request } from "../api";
 import type { IngestAnswer, IngestResult } from "../types";
 import { Badge, Field, Panel, ProblemMessage, type Tone } from "../ui";
@@ -44,6 +44,14 @@ function Result({ result }: { result: IngestResult }) {
 
 export function Submit({ tenant, done }: { tenant: string | undefined; done: () => void }) {
   const [text, setText] = useState(() => indented(EXAMPLES[0]?.[1] ?? ""));
+  const [file, setFile] = useState<File>();
+  const [sheet, setSheet] = useState("");
+  const chooser = useRef<HTMLInputElement>(null);
+  const choose = (chosen: File | undefined) => {
+    setFile(chosen);
+    setSheet("");
+    if (chosen === undefined && chooser.current !== null) chooser.current.value = "";
+  };
   const [fail, setFail] = useState(false);
   const [busy, setBusy] = useState(false);
   const [answer, setAnswer] = useState<IngestAnswer | null>(null);
@@ -52,8 +60,9 @@ export function Submit({ tenant, done }: { tenant: string | undefined; done: () 
     setBusy(true);
     setProblem(null);
     try {
-      const init = { method: "POST", body: text, headers: { "content-type": "application/json" } };
-      setAnswer(await request<IngestAnswer>(`/api/events${query({ tenant, simulateFailure: fail ? "true" : "" })}`, init));
+      // The gateway recognises a file by its content. The type that a browser guesses is often wrong.
+      const init = { method: "POST", body: file ?? text, headers: { "content-type": file === undefined ? "application/json" : "application/octet-stream" } };
+      setAnswer(await request<IngestAnswer>(`/api/events${query({ tenant, sheet, simulateFailure: fail ? "true" : "" })}`, init));
     } catch (error) {
       setAnswer(null);
       setProblem(error instanceof Problem ? error : new Problem(0, String(error)));
@@ -66,16 +75,27 @@ export function Submit({ tenant, done }: { tenant: string | undefined; done: () 
       <div className="submit">
         <form onSubmit={(event) => (event.preventDefault(), void submit())}>
           <Field label="Example" wide>
-            <select aria-label="Example" value="" onChange={(event) => setText(indented(event.target.value))}>
+            <select aria-label="Example" value="" onChange={(event) => (choose(undefined), setText(indented(event.target.value)))}>
               <option value="" disabled>Choose an example</option>
               {EXAMPLES.map(([title, json]) => <option key={title} value={json}>{title}</option>)}
             </select>
           </Field>
-          <Field label="One event or an array of events, of any shape" wide>
-            <textarea spellCheck={false} rows={11} value={text} onChange={(event) => setText(event.target.value)} />
+          {file === undefined && (
+            <Field label="One event or an array of events, of any shape" wide>
+              <textarea spellCheck={false} rows={11} value={text} onChange={(event) => setText(event.target.value)} />
+            </Field>
+          )}
+          <Field label="Or a file: JSON, CSV or .xlsx, also compressed with gzip" wide>
+            <input ref={chooser} type="file" onChange={(event) => choose(event.target.files?.[0])} />
           </Field>
+          {file !== undefined && (
+            <Field label="Sheet, if a workbook has several" wide>
+              <input value={sheet} onChange={(event) => setSheet(event.target.value)} />
+            </Field>
+          )}
           <div className="controls">
             <button type="submit" className="primary" disabled={busy}>{busy ? "Submitting" : "Submit"}</button>
+            {file !== undefined && <button type="button" onClick={() => choose(undefined)}>Remove the file</button>}
             <label className="check">
               <input type="checkbox" checked={fail} onChange={(event) => setFail(event.target.checked)} /> Simulate a failure of the store
             </label>
