@@ -68,6 +68,7 @@ const INGEST_TOPICS = new Map([
   ["ingest.rejected", "the rejected events of all tenants. Lost ones cannot be sent through again"],
   ["ingest.dlq", "the dead letters of all tenants. Lost ones cannot be redriven"],
   ["ingest.rules", "the rules and their revisions. Without them, events get other identities and can be counted twice"],
+  ["ingest.resubmitted", "the marks of resubmitted events. Without them, a rejected record can be written twice"],
   ["ingest.webhooks", "the deliveries of webhooks. Without them, notifications may be lost or sent again"],
 ]);
 
