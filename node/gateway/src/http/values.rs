@@ -8,6 +8,10 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
+/// A large body may have one value for so many of its bytes. fluent-bit cannot limit the number of lines in a batch,
+/// and drops one that is refused.
+const BYTES_PER_VALUE: usize = 40;
+
 /// The values of a body.
 #[derive(Debug)]
 pub(crate) struct Values {
@@ -22,27 +26,28 @@ pub(crate) struct Values {
 /// # Errors
 /// The error in the body, and its place.
 pub(crate) fn split(headers: &HeaderMap, body: &Bytes) -> Result<Values, String> {
+    let most = MAX_EVENTS.max(body.len() / BYTES_PER_VALUE);
     let first = body.trim_ascii_start().first();
     let values = match (&*essence(headers), first) {
-        ("text/csv" | "text/tab-separated-values", _) => rows(body)?,
+        ("text/csv" | "text/tab-separated-values", _) => rows(body, most)?,
         // A line of a log may begin with a bracket.
-        ("text/plain", _) => lines(body),
+        ("text/plain", _) => lines(body, most),
         (_, Some(b'[')) => {
             let values: Vec<&RawValue> = serde_json::from_slice(body).map_err(not_json)?;
-            let values = values.into_iter().take(MAX_EVENTS + 1);
+            let values = values.into_iter().take(most + 1);
             values.map(|value| body.slice_ref(value.get().as_bytes())).collect()
         }
         (_, Some(b'{')) => {
             let values = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
             let values = values.map(|value| value.map(|value| body.slice_ref(value.get().as_bytes())));
-            values.take(MAX_EVENTS + 1).collect::<Result<_, _>>().map_err(not_json)?
+            values.take(most + 1).collect::<Result<_, _>>().map_err(not_json)?
         }
-        _ => lines(body),
+        _ => lines(body, most),
     };
     match values.len() {
         0 if first.is_none() => Err("the body is empty".to_owned()),
-        count if count > MAX_EVENTS => {
-            Err(format!("a request can contain at most {MAX_EVENTS} values; split the batch"))
+        count if count > most => {
+            Err(format!("a body of this size can contain at most {most} values; split the batch"))
         }
         count => Ok(Values { values, is_single: count == 1 && first == Some(&b'{') }),
     }
@@ -52,10 +57,10 @@ fn not_json(error: serde_json::Error) -> String {
     format!("the body is not well-formed JSON: {error}; to store lines of text, send content-type text/plain")
 }
 
-fn rows(body: &[u8]) -> Result<Vec<Bytes>, String> {
+fn rows(body: &[u8], most: usize) -> Result<Vec<Bytes>, String> {
     let mut rows = Rows::open(body, |_| true)?.bounded(body.len());
     let mut values = Vec::new();
-    while values.len() <= MAX_EVENTS
+    while values.len() <= most
         && let Some(row) = rows.next_event()?
     {
         values.push(row.into());
@@ -64,10 +69,10 @@ fn rows(body: &[u8]) -> Result<Vec<Bytes>, String> {
 }
 
 /// The lines that are not blank, without their ends.
-fn lines(body: &Bytes) -> Vec<Bytes> {
+fn lines(body: &Bytes, most: usize) -> Vec<Bytes> {
     let lines = body.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
     let lines = lines.filter(|line| !line.trim_ascii().is_empty());
-    lines.take(MAX_EVENTS + 1).map(|line| body.slice_ref(line)).collect()
+    lines.take(most + 1).map(|line| body.slice_ref(line)).collect()
 }
 
 #[cfg(test)]
@@ -96,5 +101,15 @@ mod tests {
         }
         assert!(split("application/json", "[12:00] started").unwrap_err().contains("text/plain"));
         assert!(split("application/json", " \n").unwrap_err().contains("empty"));
+    }
+
+    #[test]
+    fn the_number_of_values_is_limited_by_the_size_of_the_body() {
+        let many = |line: &str| split(&HeaderMap::new(), &line.repeat(2 * MAX_EVENTS).into());
+        assert_eq!(
+            many("{\"date\":1767225600.5,\"log\":\"a short line\"}\n").unwrap().values.len(),
+            2 * MAX_EVENTS
+        );
+        assert!(many("{}\n").unwrap_err().contains("split the batch"));
     }
 }
