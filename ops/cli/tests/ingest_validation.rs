@@ -1,6 +1,9 @@
 //! Schemas in the rules, for events and for topics, and the resubmission of what they have rejected.
 
+use crate::access::{ADMIN_PASSWORD, Secured};
 use crate::common::{Dev, Gateway, assert_says, http, wait_for};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::time::Duration;
 use strandline_ingest::resubmit::{RESUBMITTED, STEP};
@@ -208,4 +211,43 @@ fn many(cluster: &Cluster) {
         cluster.dev.cli().json(&["ingest", "resubmit", "--all", "--client", "many"])["already"],
         count
     );
+}
+
+#[test]
+fn a_rejected_record_belongs_to_its_senders_tenant_and_needs_the_right_to_its_topic() {
+    let cluster = Secured::start_with(|_| Vec::new());
+    let send = |user: &str, method: &str, path: &str, body: &str| {
+        let password = if user == "admin" { ADMIN_PASSWORD } else { "x" };
+        let login = format!("authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")));
+        http::request(&cluster.http(), method, path, &[&login], body)
+    };
+    cluster.admin(&["topic", "create", "orders"]);
+    let writes = [("orders", "write"), ("ingest.tenant", "write")];
+    for (user, rights) in
+        [("till", &writes[..]), ("clerk", &[("ingest.tenant", "read,write")]), ("bob", &writes)]
+    {
+        cluster.add_user(user, "x");
+        for (topic, operations) in rights {
+            cluster.admin(&["acl", "add", "--user", user, "--topic", topic, "--allow", operations]);
+        }
+    }
+    let set_schemas = |schemas: Value| {
+        let tenants = json!({ "from_login": true, "named": { "acme": { "users": ["till", "clerk"] } } });
+        let change = json!({ "merge": true, "document": { "tenants": tenants, "schemas": schemas } });
+        send("admin", "POST", "/api/rules", &change.to_string()).expect(200);
+    };
+    set_schemas(json!([{ "topic": "orders", "tenant": "acme", "schema": { "type": "object" } }]));
+    send("bob", "POST", "/produce?topic=orders", r#"{"value":1}"#).expect(200);
+    let id = send("till", "POST", "/produce?topic=orders", r#"{"value":2}"#).expect(422)["id"].clone();
+    send("clerk", "POST", "/v1/topics/orders/v1/logs", "{}").expect(403);
+    set_schemas(json!([]));
+
+    let resubmit =
+        |user| send(user, "POST", "/api/events/resubmit", &json!({ "ids": [id] }).to_string()).expect(200);
+    assert_eq!(resubmit("bob")["failed"], 1);
+    assert_says(&resubmit("clerk")["results"][0].to_string(), &["failed", "User:clerk", "orders"]);
+    let listed = send("clerk", "GET", "/api/events", "").expect(200);
+    assert_eq!(listed["events"][0]["original"]["value"], 2, "{listed}");
+    let written = resubmit("till");
+    assert_eq!((&written["resubmitted"], &written["results"]), (&json!(1), &json!([])), "it may not read");
 }
