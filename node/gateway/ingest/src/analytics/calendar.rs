@@ -108,8 +108,9 @@ fn clock(ms: i64) -> DateTime {
 impl Zone {
     /// Parses an IANA name, or an offset of whole minutes such as `+05:45`.
     pub(crate) fn parse(text: &str) -> Option<Zone> {
-        // In a query, a `+` that is not escaped arrives as a space.
-        let text = text.strip_prefix(' ').map_or_else(|| text.to_owned(), |rest| format!("+{rest}"));
+        // In a query, a `+` that is not escaped is lost.
+        let text =
+            if text.starts_with(|c: char| c.is_ascii_digit()) { format!("+{text}") } else { text.to_owned() };
         if !text.starts_with(['+', '-']) {
             let rules = TimeZone::get(&text).ok().filter(|rules| !rules.is_unknown())?;
             return Some(Zone { name: rules.iana_name().unwrap_or(&text).to_owned(), rules });
@@ -284,7 +285,7 @@ mod tests {
 
     #[test]
     fn hours_begin_with_the_local_hour() {
-        for name in ["Asia/Kathmandu", "+05:45", " 0545"] {
+        for name in ["Asia/Kathmandu", "+05:45", "0545"] {
             assert_eq!(minutes(name, Hour, "2024-01-01T00:00Z", "2024-01-01T01:59:59.999Z"), [15, 60, 45]);
         }
         let (first, last) = ("2024-10-06T01:00", "2024-10-06T03:59:59.999");
