@@ -23,6 +23,10 @@ before(async () => {
   browser = await launch();
   program = (await browser.newContext({ ignoreHTTPSErrors: true })).request;
   admin = await session(cluster.login());
+  await api("POST", "/v1/topics", { name: "orders", partitions: 2, configs: { "retention.ms": "-1" } });
+  const record = (_, n) => ({ key: `customer-${n % 7}`, partition: n % 2, timestamp: FIRST_MS + n * DAY_MS, value: { order: n } });
+  await api("POST", "/v1/topics/orders/records", Array.from({ length: 100 }, record));
+  await api("POST", `${GROUP_PATH}/reset`, { topic: "orders", to: { offset: 30 } });
 });
 
 afterEach(async (context) => {
@@ -105,19 +109,20 @@ test("a topic is created with the keyboard alone, and mistakes are explained", a
   await admin.keyboard.press("Escape");
   await admin.waitForFunction(() => document.activeElement.textContent === "New topic");
   await admin.keyboard.press("Enter");
-  await admin.keyboard.type("orders\t2\t9\tretention.ms=-1");
-  await admin.keyboard.press("Shift+Tab");
+  for (const text of ["returns", "2", "9", "retention.ms=-1"]) {
+    await admin.keyboard.type(text);
+    await admin.keyboard.press("Tab");
+  }
+  // From Cancel to the button that creates.
+  await admin.keyboard.press("Tab");
   await admin.keyboard.press("Enter");
   await dialog.getByRole("alert").waitFor();
   await shot(admin, "create");
   await field(dialog, "Replicas").fill("1");
   await admin.keyboard.press("Enter");
-  await says(admin, "Created topic orders.");
-  const { partitions, configs } = await api("GET", "/v1/topics/orders");
+  await says(admin, "Created topic returns.");
+  const { partitions, configs } = await api("GET", "/v1/topics/returns");
   assert.deepEqual([partitions.length, configs["retention.ms"]], [2, "-1"]);
-  const record = (_, n) => ({ key: `customer-${n % 7}`, partition: n % 2, timestamp: FIRST_MS + n * DAY_MS, value: { order: n } });
-  await api("POST", "/v1/topics/orders/records", Array.from({ length: 100 }, record));
-  await api("POST", `${GROUP_PATH}/reset`, { topic: "orders", to: { offset: 30 } });
 });
 
 test("a record is produced as it was typed", async () => {
@@ -211,6 +216,7 @@ test("a user without rights sees why, and gets no errors", async () => {
 });
 
 test("a tenant gets the ingest page alone", async () => {
+  await api("POST", "/api/rules", { merge: true, document: { tenants: { from_login: true } } });
   const page = await session(await addUser("acme", "read topic ingest.tenant", "write topic ingest.tenant"));
   await page.getByRole("tab", { name: "Aggregates" }).waitFor();
   await page.locator(".stat", { hasText: "Processed" }).first().getByText("0", { exact: true }).waitFor();
@@ -324,7 +330,16 @@ test("users and access rules are added, changed and removed", async () => {
 test("an administrator is warned before locking out or deleting the own user", async () => {
   const page = await session(await addUser("olga", "alter cluster", "describe cluster"));
   await go(page, "access");
-  let dialog = await open(page, "New rule");
+  let dialog = await open(page, "New password for olga");
+  await button(dialog, "Generate").click();
+  await loses(dialog, "log in again with the new password");
+  const password = await field(dialog, "Password").inputValue();
+  await confirm(dialog);
+  await button(page, "Log in").waitFor();
+  await logIn(page, { user: "olga", password });
+  await page.getByRole("link", { name: "Access" }).click();
+
+  dialog = await open(page, "New rule");
   await field(dialog, "User").fill("*");
   await field(dialog, "Permission").selectOption("deny");
   await field(dialog, "Resource").selectOption("cluster");
@@ -339,8 +354,6 @@ test("an administrator is warned before locking out or deleting the own user", a
   await loses(dialog, "You lock yourself out");
   await confirm(dialog, "Removed the rule", "olga");
   await page.getByTitle("You need the right alter on the cluster").first().waitFor();
-  await api("DELETE", "/v1/users/olga");
-  await button(page, "Log in").waitFor();
   await page.close();
 });
 

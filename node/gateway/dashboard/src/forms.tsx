@@ -66,6 +66,8 @@ export function Dialog(props: DialogProps) {
   const losses = (props.losses ?? []).filter(Boolean);
   useLayoutEffect(() => {
     const [dialog, opener] = [element.current, document.activeElement];
+    // An earlier success must not be taken for the outcome of this change.
+    withdraw();
     dialog?.showModal();
     // Never the button that makes the change.
     dialog?.querySelector<HTMLElement>("input:enabled, select:enabled, textarea:enabled, .cancel")?.focus();
@@ -198,7 +200,12 @@ let announced = () => {};
 export function announce(text: string, tone: "good" | "warn" = "good") {
   const own = (announcement = { text, tone, serial: (serial += 1) });
   announced();
-  setTimeout(() => announcement === own && ((announcement = undefined), announced()), ANNOUNCE_MS);
+  setTimeout(() => announcement === own && withdraw(), ANNOUNCE_MS);
+}
+
+function withdraw() {
+  announcement = undefined;
+  announced();
 }
 
 /// The place of announcements. The page has one.

@@ -89,7 +89,7 @@ export function Settings({ topic, close }: { topic: string; close: () => void })
   const deletes = lost.length > 0;
   const unset = [...edits].filter(([, value]) => value === null).map(([name]) => name);
   const isIngest = edits.size > 0 && ingestWarning(topic) !== "";
-  const losses = [...(deletes && !counting ? [...lost, readers(usage, "Deleted records are not read.")] : []), ...risks(settings, edits), isIngest && ingestWarning(topic)];
+  const losses = [...(deletes && !counting ? [...lost, readers(usage, "Unread records are deleted too.")] : []), ...risks(settings, edits), isIngest && ingestWarning(topic)];
   const submit = async () => {
     await change("POST", `${topicPath(topic)}/configs`, { set: Object.fromEntries([...edits].filter(([, value]) => value !== null)), unset });
     return `Changed ${plural(edits.size, "setting")} of topic ${topic}.`;
