@@ -55,7 +55,7 @@ function inWords(period: string): string {
 }
 
 /// Times of events are in UTC, as in the lists.
-const utc = (time: string) => time.slice(0, 16).replace("T", " ");
+const utc = (time: string) => <span className="nowrap">{time.slice(0, 16).replace("T", " ")}</span>;
 
 export function IngestArchive({ tenant }: TabProps) {
   const [period, setPeriod] = useState<Period>({ startDate: "", endDate: "" });
@@ -74,7 +74,7 @@ export function IngestArchive({ tenant }: TabProps) {
         <Action onClick={() => setAsking(true)} refusal={refusal}>Restore events…</Action>
       </div>
       {data !== undefined && data.restores.length > 0 && <Restores restores={data.restores} />}
-      <Files key={query({ tenant, ...period })} tenant={tenant} period={period} />
+      <Files key={query({ tenant, ...period })} tenant={tenant} period={period} version={data?.archive?.files} />
       {isAsking && <RestoreDialog tenant={tenant} period={period} close={() => { setAsking(false); reload(); }} />}
     </>
   );
@@ -102,7 +102,7 @@ function Summary({ status }: { status: Status }) {
 
 function Restores({ restores }: { restores: Restore[] }) {
   return (
-    <div className="scroll">
+    <div className="scroll archive-restores">
       <table aria-label="Restores">
         <thead>
           <tr><th>Restored period (UTC)</th><th>State</th><th className="num">Events</th><th className="extra">Kept until</th></tr>
@@ -122,10 +122,11 @@ function Restores({ restores }: { restores: Restore[] }) {
   );
 }
 
-function Files({ tenant, period }: { tenant: string | undefined; period: Period }) {
+/// The list reloads when `version` changes.
+function Files({ tenant, period, version }: { tenant: string | undefined; period: Period; version: number | undefined }) {
   // The value of `after` for each page behind the first.
   const [cursors, setCursors] = useState<string[]>([]);
-  const { data, problem } = useLoad<{ files: ArchivedFile[]; next: string | null }>(`/api/archive/files${query({ tenant, ...period, after: cursors.at(-1), limit: LIMIT })}`, 15_000);
+  const { data, problem } = useLoad<{ files: ArchivedFile[]; next: string | null }>(`/api/archive/files${query({ tenant, ...period, after: cursors.at(-1), limit: LIMIT })}`, 15_000, version);
   if (problem !== undefined) return <ProblemMessage problem={problem} retrying={problem.status >= 500} />;
   if (data === undefined) return null;
   const { files, next } = data;

@@ -115,10 +115,15 @@ impl Catalog {
         self.of(source).last().map_or(0, |chunk| chunk.span.next)
     }
 
-    /// Offset below which the archive has every record that the source ever had.
-    pub(super) fn complete(&self, source: Source) -> i64 {
-        let hole = self.of(source).iter().find(|chunk| chunk.span.has_hole);
-        hole.map_or(self.archived(source), |chunk| chunk.span.from)
+    /// The end of the last hole of each source that has one. From there on the archive has every record.
+    pub(super) fn holes(&self) -> BTreeMap<Source, i64> {
+        let spans = self.chunks.iter().map(|chunk| &chunk.span);
+        spans.filter(|span| span.start > span.from).map(|span| (span.source(), span.start)).collect()
+    }
+
+    /// Offsets up to which the sources are archived, also those of deleted topics.
+    pub(super) fn ends(&self) -> BTreeMap<Source, i64> {
+        self.sources.keys().map(|source| (*source, self.archived(*source))).collect()
     }
 
     /// The chunk that covers an offset.

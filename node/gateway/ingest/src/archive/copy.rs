@@ -170,7 +170,7 @@ pub(super) async fn next_chunk(
         from,
         next: newest.offset + 1,
         epoch: newest.leader_epoch,
-        has_hole: start > from,
+        start: start.max(from),
     };
     drop(records);
     // The records were read by the name of the topic.

@@ -29,8 +29,9 @@ pub struct Span {
     pub next: i64,
     /// Leader epoch of the last record.
     pub epoch: i32,
-    /// Whether records from `from` on had been deleted from the log before they could be archived.
-    pub has_hole: bool,
+    /// First offset that the log still had. If it is after `from`, the records in between were deleted before they
+    /// could be archived.
+    pub start: i64,
 }
 
 fn write_id<S: Serializer>(id: &[u8; 16], serializer: S) -> Result<S::Ok, S::Error> {

@@ -3,6 +3,7 @@
 //! A consumer skips deleted records silently. So the reader has every gap in its offsets examined ([`is_archived`]),
 //! and restarts if records are missing. Before it reads the log again, [`replay`] closes the gap or fails.
 
+use super::catalog::Catalog;
 use super::copy::{Log, SLICE, writes_of};
 use super::{Archive, ArchiveError};
 use crate::pipeline::Ingest;
@@ -86,8 +87,7 @@ pub(crate) async fn examine(
     offsets: &BTreeMap<Source, i64>,
 ) -> Result<(), ArchiveError> {
     read_ledger(ingest, false).await?;
-    let archived: BTreeMap<Source, i64> = (ingest.archive.ledger)
-        .with(|catalog| catalog.sources.keys().map(|source| (*source, catalog.archived(*source))).collect());
+    let archived = ingest.archive.ledger.with(Catalog::ends);
     let is_behind = |source: &Source| offsets.get(source).unwrap_or(&0) < archived.get(source).unwrap_or(&0);
     let behind: BTreeMap<TopicPartition, Source> =
         topics.partitions().filter(|(_, source)| is_behind(source)).collect();

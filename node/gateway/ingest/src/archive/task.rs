@@ -2,14 +2,14 @@
 //! its store drop details. Every gateway runs it; where two write the same chunk, one of them commits.
 
 use super::ArchiveError;
-use super::catalog::Restore;
+use super::catalog::{Catalog, Restore};
 use super::copy::{self, Log, SLICE, Schedule};
 use super::files::Files;
 use super::retention::RetentionRules;
 use super::row::Row;
 use super::trim::{Trimmed, Trimmer};
 use crate::pipeline::{Ingest, Stage};
-use crate::store::{Batch, Expiry, Source, Status, Store, Verdict};
+use crate::store::{Batch, Expiry, Source, Status, Store};
 use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -24,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval after which a round that had a problem is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Longest interval between two passes that drop details. A pass also looks at all old events that stay.
+const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Number of steps in which a tenant's details are dropped in one round.
 const MAX_EXPIRY_STEPS: usize = 100;
 /// Number of problems that a report lists.
@@ -51,7 +53,7 @@ pub(crate) async fn run(ingest: Arc<Ingest>, stop: CancellationToken) {
 
 async fn rounds(ingest: &Ingest) {
     let archive = &ingest.archive;
-    let (mut next_round, mut seen) = (Instant::now(), None);
+    let (mut next_round, mut next_expiry, mut seen) = (Instant::now(), None, None);
     loop {
         tokio::time::sleep_until(next_round.min(Instant::now() + POLL_INTERVAL)).await;
         let (Stage::Open(store), Ok(rules)) = (ingest.stage(), ingest.in_force().await) else {
@@ -64,10 +66,20 @@ async fn rounds(ingest: &Ingest) {
         if Instant::now() < next_round && now == seen {
             continue;
         }
-        seen = now;
+        if std::mem::replace(&mut seen, now) != seen {
+            next_expiry = None;
+        }
         let now_ms = ingest.client.now_ms();
-        let mut round =
-            Round { ingest, store, retention, now_ms, problems: Vec::new(), notes: Vec::new(), more: false };
+        let mut round = Round {
+            ingest,
+            store,
+            retention,
+            now_ms,
+            next_expiry: &mut next_expiry,
+            problems: Vec::new(),
+            notes: Vec::new(),
+            more: false,
+        };
         let ended = match synced {
             Ok(_) => AssertUnwindSafe(round.run()).catch_unwind().await,
             Err(error) => Ok(Err(error)),
@@ -87,6 +99,8 @@ struct Round<'a> {
     store: Arc<dyn Store>,
     retention: &'a RetentionRules,
     now_ms: i64,
+    /// Earliest time of the next pass that drops details.
+    next_expiry: &'a mut Option<Instant>,
     problems: Vec<String>,
     notes: Vec<String>,
     /// Whether there may be more to do at once.
@@ -94,8 +108,12 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
+    fn shortest(&self) -> Option<Duration> {
+        self.retention.shortest().ms().map(|ms| Duration::from_millis(ms.unsigned_abs()))
+    }
+
     fn pause(&self) -> Duration {
-        let quarter = self.retention.shortest().ms().map(|ms| Duration::from_millis(ms.unsigned_abs() / 4));
+        let quarter = self.shortest().map(|period| period / 4);
         let longest = if self.problems.is_empty() { MAX_INTERVAL } else { RETRY_INTERVAL };
         if self.more { Duration::ZERO } else { quarter.unwrap_or(longest).clamp(POLL_INTERVAL, longest) }
     }
@@ -150,10 +168,7 @@ impl Round<'_> {
         let first = (archive.nonce() % partitions.len().max(1) as u64) as usize;
         partitions.rotate_left(first);
         let mut trimmer = Trimmer { ingest, retention: self.retention, now_ms: self.now_ms, groups: None };
-        // Sources of deleted topics stay in this.
-        let mut archived: BTreeMap<Source, i64> = archive.ledger.with(|catalog| {
-            catalog.sources.keys().map(|source| (*source, catalog.complete(*source))).collect()
-        });
+        let mut archived = archive.ledger.with(Catalog::ends);
         for (partition, source) in partitions {
             let log = Log { client: &ingest.client, partition, source };
             let processed = processed.get(&source).copied().unwrap_or(0);
@@ -175,15 +190,6 @@ impl Round<'_> {
         let (ledger, source) = (&self.ingest.archive.ledger, log.source);
         let start = log.check(ledger.with(|catalog| catalog.last(source)).as_deref()).await?;
         self.more |= copy::next_chunk(self.ingest, &*self.store, log, (start, processed), schedule).await?;
-        let (complete, archived) =
-            ledger.with(|catalog| (catalog.complete(source), catalog.archived(source)));
-        if complete < archived {
-            self.notes.push(format!(
-                "{}: records from offset {complete} on were deleted before they were archived, so the stores keep \
-                 the details from there on",
-                log.partition
-            ));
-        }
         match trimmer.step(log, start).await? {
             Trimmed::Nothing => {}
             Trimmed::OneChunk => self.more = true,
@@ -200,21 +206,32 @@ impl Round<'_> {
         archived: BTreeMap<Source, i64>,
         restores: &[Restore],
     ) -> Result<(), ArchiveError> {
-        if archived.is_empty() {
+        if archived.is_empty() || self.next_expiry.is_some_and(|next| Instant::now() < next) {
             return Ok(());
         }
+        let holes = self.ingest.archive.ledger.with(Catalog::holes);
+        let mut is_done = true;
         for tenant in self.ingest.archive.ledger.with(|catalog| catalog.tenants.clone()) {
             let Some(period_ms) = self.retention.of(&tenant).ms() else { continue };
             let except =
                 restores.iter().filter(|restore| restore.tenant == tenant).map(Restore::range).collect();
-            let expiry =
-                Expiry { tenant, before_ms: self.now_ms - period_ms, archived: archived.clone(), except };
+            let expiry = Expiry {
+                tenant,
+                before_ms: self.now_ms - period_ms,
+                archived: archived.clone(),
+                holes: holes.clone(),
+                except,
+            };
             let mut more = true;
             for _ in 0..MAX_EXPIRY_STEPS {
                 more = more && self.store.expire(expiry.clone()).await?;
             }
-            self.more |= more;
+            is_done &= !more;
         }
+        self.more |= !is_done;
+        let pause =
+            self.shortest().map_or(MAX_EXPIRY_INTERVAL, |period| (period / 24).min(MAX_EXPIRY_INTERVAL));
+        *self.next_expiry = is_done.then(|| Instant::now() + pause);
         Ok(())
     }
 
@@ -231,15 +248,7 @@ impl Round<'_> {
             for slice in rows.chunks(SLICE) {
                 let records: Result<Vec<_>, _> = slice.iter().map(Row::to_record).collect();
                 let records = records.map_err(ArchiveError::Damaged)?;
-                let mut writes = copy::writes_of(self.ingest, span.source(), &records).await?;
-                for (write, row) in writes.iter_mut().zip(slice) {
-                    if let (Verdict::Processed(event), Some(error)) = (&write.verdict, &row.event.reason) {
-                        let attempts =
-                            row.event.attempts.and_then(|count| count.try_into().ok()).unwrap_or(0);
-                        write.verdict =
-                            Verdict::Failed { event: event.clone(), error: error.clone(), attempts };
-                    }
-                }
+                let writes = copy::writes_of(self.ingest, span.source(), &records).await?;
                 let (source, topic) = (span.source(), span.topic.as_str().into());
                 let batch =
                     Batch { source, topic, from: span.from, next: span.next, epoch: span.epoch, writes };

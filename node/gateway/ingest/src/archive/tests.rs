@@ -74,7 +74,7 @@ fn attempt(offsets: Range<i64>, format: Format, nonce: u64) -> Attempt {
         from: offsets.start,
         next: offsets.end,
         epoch: 3,
-        has_hole: false,
+        start: offsets.start,
     };
     let rows =
         offsets.map(sample).map(|(record, write)| Row::new(&record, &write, None, &mut BTreeSet::new()));
@@ -240,7 +240,7 @@ fn chunk(offsets: Range<i64>, has_hole: bool) -> Chunk {
             from: offsets.start,
             next: offsets.end,
             epoch: 0,
-            has_hole,
+            start: offsets.start + i64::from(has_hole),
         },
         sha256: String::new(),
         archived_ms: NOW_MS,
@@ -260,7 +260,7 @@ fn the_catalog_takes_only_chunks_that_continue_their_partition() {
     {
         catalog.apply(Entry::Chunk(chunk(offsets, has_hole)));
     }
-    assert_eq!((catalog.chunks.len(), catalog.archived(SOURCE), catalog.complete(SOURCE)), (2, 20, 10));
+    assert_eq!((catalog.chunks.len(), catalog.archived(SOURCE), catalog.holes()[&SOURCE]), (2, 20, 11));
     let from = |offset| catalog.chunk_at(SOURCE, offset).map(|chunk| chunk.span.from);
     assert_eq!([0, 9, 10, 20].map(from), [Some(0), Some(0), Some(10), None]);
 }

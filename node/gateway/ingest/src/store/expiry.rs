@@ -32,10 +32,12 @@ pub(super) fn select(
     let rows = collect(sql, &select, &values, |row| Ok((Stub::read(row)?, row.id(2)?)))?;
     let sources = sources::all(sql)?;
     let expires = |stub: &Stub| {
-        let archived = sources.get(&stub.source).and_then(|row| expiry.archived.get(&row.source));
+        let archived = sources.get(&stub.source).and_then(|row| {
+            Some(expiry.holes.get(&row.source).copied().unwrap_or(0)..*expiry.archived.get(&row.source)?)
+        });
         stub.status != Status::Failed
             && stub.received_ms < expiry.before_ms
-            && archived.is_some_and(|archived| stub.offset < *archived)
+            && archived.is_some_and(|archived| archived.contains(&stub.offset))
             && !expiry.except.iter().any(|range| range.contains(&stub.time_ms))
     };
     let next = rows.get(STEP - 1).map(|(stub, id)| (stub.time_ms, *id));

@@ -162,6 +162,8 @@ pub struct Expiry {
     pub before_ms: i64,
     /// Only events whose first record is below this offset of its source. Nothing expires in other sources.
     pub archived: BTreeMap<Source, i64>,
+    /// Nothing expires below these offsets, because the archive may lack the records.
+    pub holes: BTreeMap<Source, i64>,
     /// Ranges of event time in which nothing expires.
     pub except: Vec<Range<i64>>,
 }
