@@ -126,10 +126,20 @@ impl Ingest {
 
     async fn open_store(&self) -> Result<Arc<dyn Store>, StoreError> {
         let deadline = self.config.store_timeout();
-        Ok(match &self.location {
-            StoreLocation::Sqlite(path) => Arc::new(SqliteStore::open_aside(path.clone(), deadline).await?),
-            StoreLocation::Postgres(url) => Arc::new(PostgresStore::open(url, deadline).await?),
-        })
+        let mut opening = std::pin::pin!(async {
+            Ok::<Arc<dyn Store>, StoreError>(match &self.location {
+                StoreLocation::Sqlite(path) => {
+                    Arc::new(SqliteStore::open_aside(path.clone(), deadline).await?)
+                }
+                StoreLocation::Postgres(url) => Arc::new(PostgresStore::open(url, deadline).await?),
+            })
+        });
+        if let Ok(opened) = tokio::time::timeout(deadline, &mut opening).await {
+            return opened;
+        }
+        let why = "opening takes long; a store of an older release is upgraded first, and the log shows the progress";
+        *self.stage.lock() = Stage::Opening(why.into());
+        opening.await
     }
 
     pub(super) fn stage(&self) -> Stage {
