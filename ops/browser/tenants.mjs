@@ -28,8 +28,9 @@ before(async () => {
   cluster = await start(binary, ["--secure", "--nodes", "1"]);
   browser = await launch();
   [operator, tenant] = [await openPage(browser), await openPage(browser)];
-  await operator.goto(`${cluster.http(1)}/#/ingest`);
+  await operator.goto(cluster.http(1));
   await logIn(operator, cluster.login());
+  await operator.getByRole("link", { name: "Ingest", exact: true }).click();
   await operator.getByRole("tab", { name: "Tenants" }).waitFor();
   await post(operator, "/v1/users", { name: ANN.user, password: ANN.password });
   const allow = (operation) => ({ principal: "User:ann", host: "*", permission: "allow", prefixed: false, resource: "topic", name: "ingest.tenant", operation });
