@@ -245,7 +245,7 @@ pub(super) fn name_of_foreign(record: &ConsumerRecord) -> String {
 }
 
 /// Parses a value that [`accepted`] wrote, into its tenant if it has one, the event and its original text.
-fn own(value: &str) -> Option<(Option<Tenant>, Event, &str)> {
+pub(super) fn own(value: &str) -> Option<(Option<Tenant>, Event, &str)> {
     let (tenant, value): (Option<Tenant>, Value<'_>) = match value.starts_with("[\"") {
         true => serde_json::from_str(value).ok()?,
         false => (None, serde_json::from_str(value).ok()?),

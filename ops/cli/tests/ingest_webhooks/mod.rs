@@ -121,10 +121,15 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
 
     reject(two, 1..200);
     single.cli.produce_ok(&["ingest.events"], r#"{"client":"c200","amount":"many"}"#);
-    post(one, "/api/events?simulateFailure=true", r#"{"client":"f","metric":"m","amount":1,"ts":0}"#);
+    post(
+        one,
+        "/api/events?simulateFailure=true&tenant=t",
+        r#"{"client":"f","metric":"m","amount":1,"ts":0}"#,
+    );
     wait_for("the other messages", LIMIT, || picky.clients() == clients(2..201));
     wait_for("the failed event", LIMIT, || picky.accepted("event.failed").len() == 1);
-    assert_eq!(picky.accepted("event.failed")[0]["clientId"], "f");
+    let failed = &picky.accepted("event.failed")[0];
+    assert_eq!([&failed["tenant"], &failed["clientId"], &failed["metric"]], ["t", "f", "m"]);
     for gateway in &gateways {
         wait_for("the dead end", LIMIT, || state(gateway, "picky")["dead"] == 1);
         let metrics = http::get(&gateway.address, "/metrics").body;

@@ -3,12 +3,10 @@
 
 use super::rule::Threshold;
 use crate::normalise::{EventId, format_time};
-use crate::record::DeadLetter;
+use crate::record::{DeadLetter, own};
 use crate::store::{Verdict, Write};
 use crate::tenant::Tenant;
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 /// Limits for texts in a message, in bytes. The specification recommends bodies below 20 kB.
@@ -82,20 +80,13 @@ impl Message {
 
     /// The message about a dead letter.
     pub(super) fn failed(webhook: &str, letter: &DeadLetter, failed_ms: i64) -> Message {
-        #[derive(Default, Deserialize)]
-        struct Event<'a> {
-            client: Option<String>,
-            metric: Option<String>,
-            #[serde(borrow)]
-            original: Option<&'a RawValue>,
-        }
         let text = String::from_utf8_lossy(&letter.value);
-        let event: Event<'_> = serde_json::from_str(&text).unwrap_or_default();
-        let original = event.original.map_or(&*text, RawValue::get);
+        let (event, original) =
+            own(&text).map_or((None, &*text), |(_, event, original)| (Some(event), original));
         let data = json!({
             "id": letter.id,
-            "clientId": event.client.as_deref().map(|client| cut(client, MAX_TEXT_BYTES)),
-            "metric": event.metric.as_deref().map(|metric| cut(metric, MAX_TEXT_BYTES)),
+            "clientId": event.as_ref().map(|event| &event.client),
+            "metric": event.as_ref().map(|event| &event.metric),
             "reason": cut(&letter.error, MAX_TEXT_BYTES),
             "attempts": letter.attempts,
             "deadLetter": letter.key(),
