@@ -53,7 +53,7 @@ try {
   const button = (name) => page.getByRole("button", { name, exact: true });
   await rows.nth(3).waitFor();
   await card("ops").getByText("the receiver answered 500").waitFor();
-  await card("pager").getByText("Limit exceeded by default").waitFor();
+  await card("pager").getByText("Over the limit: tenant default").waitFor();
   await card("pager").getByText("Last delivery").waitFor();
   await card("retired").getByText("Stopped by the receiver").waitFor();
   await card("unsigned").getByText("ingest.webhooks.secrets.other is missing").waitFor();

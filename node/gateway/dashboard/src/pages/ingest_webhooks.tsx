@@ -97,7 +97,7 @@ function Card({ webhook, isChosen, changed }: { webhook: Webhook; isChosen: bool
         ))}
       </dl>
       {webhook.deliveredAt !== null && <p className="muted">Last delivery: {time(webhook.deliveredAt)}</p>}
-      {exceeded.length > 0 && <p className="wrong">Limit exceeded by {exceeded.slice(0, MAX_NAMED_TENANTS).join(", ")}{more > 0 && ` and ${count(more)} more`}</p>}
+      {exceeded.length > 0 && <p className="wrong">Over the limit: {exceeded.length === 1 ? "tenant" : "tenants"} {exceeded.slice(0, MAX_NAMED_TENANTS).join(", ")}{more > 0 && ` and ${count(more)} more`}</p>}
       {webhook.error !== null && <p className="wrong">{webhook.error}</p>}
       <ChangeProblem problem={problem} />
       <div className="actions">
