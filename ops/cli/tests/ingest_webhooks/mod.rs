@@ -171,8 +171,16 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     wait_for("the rest", LIMIT, || picky.clients() == clients(1..203));
     assert_eq!(picky.calls().iter().filter(|call| call.id == *id).count(), 5);
 
-    // A webhook that is deleted and added again begins anew.
     picky.answer(|_| Some(400));
+    single.cli.ok(&["ingest", "webhooks", "test", "picky"]);
+    wait_for("the test to fail", LIMIT, || {
+        let picky = state(one, "picky");
+        picky["dead"] == 1 && picky["status"] == "failing"
+    });
+    assert_eq!(single.cli.json(&["ingest", "webhooks", "discard", "picky", "--all"])["count"], 1);
+    wait_for("the failure to be forgotten", LIMIT, || state(two, "picky")["status"] == "ok");
+
+    // A webhook that is deleted and added again begins anew.
     single.cli.ok(&["ingest", "webhooks", "test", "picky"]);
     wait_for("the test to fail", LIMIT, || state(one, "picky")["dead"] == 1);
     post(one, "/api/rules", &change(&[]));

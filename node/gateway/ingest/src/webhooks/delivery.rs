@@ -237,6 +237,10 @@ impl<'a> Delivery<'a> {
         let Webhook { ingest, rule, .. } = &**self.webhook;
         let now_ms = ingest.client.now_ms();
         self.progress.cursors = self.feed.cursors();
+        if self.webhook.outbox().inspect(&rule.name, |state| state.messages.is_empty()) {
+            // The failed messages were discarded. A quiet webhook would otherwise count as failing for ever.
+            self.progress.error = None;
+        }
         if self.progress == self.saved && now_ms.saturating_sub(self.saved.written_ms) < HEARTBEAT_MS {
             return Ok(());
         }
