@@ -151,10 +151,13 @@ fn a_stream_has_each_event_once_on_any_gateway_and_says_what_is_missing() {
             .await
             .expect("they are deleted");
     });
-    let mut late = Stream::open(&node, &format!("from={before_topic}"), &[]);
-    let gap = std::iter::from_fn(|| late.message()).find(|(name, _)| name == "gap").expect("a gap");
-    assert_eq!(gap.1["reason"], "deleted");
-    drop(late);
+    // The gateway keeps the record for a moment, and sends it until then.
+    wait_for("the deleted record to be a gap", LIMIT, || {
+        let mut late = Stream::open(&node, &format!("from={before_topic}"), &[]);
+        let found =
+            std::iter::from_fn(|| late.message()).find(|(name, data)| name == "gap" || data["amount"] == 8);
+        found.expect("the event or a gap").1["reason"] == "deleted"
+    });
 
     let in_old_topic = format!("from={}", live.id);
     dev.ok(&["topic", "delete", "ingest.events"]);
