@@ -15,6 +15,9 @@ use strandline_record::{BatchError, SharedBatchIter, decode_batch};
 use strandline_wire::v1;
 use tokio::time::Instant;
 
+/// Time that a broker gets to end the stream of a read after its answer.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Limits for [`Client::read`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadOptions {
@@ -140,11 +143,18 @@ impl Inner {
                         }],
                     };
                     Box::pin(async move {
-                        // The stream of requests must stay open until the answer has arrived.
+                        // The stream of requests must stay open until the answer has arrived, and must end then or
+                        // when the call is dropped: a connection has a limited number of streams.
+                        let (open, closed) = tokio::sync::oneshot::channel::<()>();
                         let requests = futures::stream::once(std::future::ready(request));
-                        let requests = requests.chain(futures::stream::pending());
-                        let answers = wire.fetch(requests).await?;
-                        let answer = answers.into_inner().message().await?;
+                        let requests = requests.chain(futures::stream::pending()).take_until(closed);
+                        let mut answers = wire.fetch(requests).await?.into_inner();
+                        let answer = answers.message().await?;
+                        drop(open);
+                        // Lets the broker end its half, so that the stream is not reset.
+                        tokio::spawn(async move {
+                            tokio::time::timeout(CLOSE_TIMEOUT, answers.message()).await.is_ok()
+                        });
                         let ended = || tonic::Status::unavailable("the stream ended without an answer");
                         answer.map(tonic::Response::new).ok_or_else(ended)
                     })

@@ -42,5 +42,6 @@ mod schema_import;
 mod secure;
 mod serializers;
 mod settings;
+mod single_reads;
 mod streams;
 mod traces;
