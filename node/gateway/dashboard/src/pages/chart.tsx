@@ -32,7 +32,7 @@ const MARGIN = { top: 12, right: 14, bottom: 26, left: 56 };
 /// Width below which the chart is laid out for a phone.
 const NARROW = 600;
 /// Pixels between labels of the time axis.
-const LABEL_WIDTH = 68;
+const LABEL_WIDTH = 58;
 /// A pointer that moves by fewer pixels only points.
 const DRAG_PIXELS = 6;
 
@@ -109,7 +109,7 @@ function draw(props: ChartProps, width: number, height: number) {
       ))}
       {lines.map((one, index) => (
         <g key={index} className={`series-${index}`}>
-          {isBars && <path className="chart-bars" d={bars(one.values)} />}
+          {isBars && <path className={`chart-bars ${one.previous ? "compared" : ""}`} d={bars(one.values)} />}
           {one.previous && <path className={`chart-line previous ${isBars ? "neutral" : ""}`} d={line(one.previous)} />}
           {one.previous && <path className={`chart-dots previous ${isBars ? "neutral" : ""}`} d={line(alone(one.previous))} />}
           {!isBars && <path className="chart-line" d={line(one.values)} />}
@@ -128,7 +128,7 @@ export function Chart(props: ChartProps) {
   const { x, y, band, isBars, picture } = useMemo(() => draw(props, width, height), [props, width, height]);
   // The interval that is pointed at, and the one where the selection began.
   const [cursor, setCursor] = useState<{ at: number; anchor?: number | undefined } | null>(null);
-  const pressed = useRef<{ at: number; clientX: number } | null>(null);
+  const pressed = useRef<{ at: number; clientX: number; isDrag?: boolean } | null>(null);
   const help = useId();
   const within = (at: number) => Math.min(starts.length - 1, Math.max(0, at));
   const under = (event: PointerEvent) => within(Math.floor((event.clientX - event.currentTarget.getBoundingClientRect().left - MARGIN.left) / band));
@@ -139,7 +139,7 @@ export function Chart(props: ChartProps) {
     pressed.current = null;
     setCursor(null);
   };
-  const apply = () => (clear(), props.select(first, last));
+  const apply = (one: number, other: number) => (clear(), props.select(Math.min(one, other), Math.max(one, other)));
 
   const press = (event: PointerEvent) => {
     if (event.button !== 0) return;
@@ -149,18 +149,19 @@ export function Chart(props: ChartProps) {
   };
   const move = (event: PointerEvent) => {
     const start = pressed.current;
-    const isDrag = start !== null && (cursor?.anchor !== undefined || Math.abs(event.clientX - start.clientX) >= DRAG_PIXELS);
-    setCursor({ at: under(event), anchor: isDrag ? start.at : undefined });
+    if (start !== null) start.isDrag ||= Math.abs(event.clientX - start.clientX) >= DRAG_PIXELS;
+    setCursor({ at: under(event), anchor: start?.isDrag === true ? start.at : undefined });
   };
-  const release = () => {
-    if (pressed.current !== null && cursor?.anchor !== undefined) apply();
+  // By the event, because the last move may not have been rendered yet.
+  const release = (event: PointerEvent) => {
+    if (pressed.current?.isDrag === true) apply(within(pressed.current.at), under(event));
     pressed.current = null;
   };
   const key = (event: KeyboardEvent) => {
     const step = cursor === null ? 0 : 1;
     const to = { ArrowLeft: at - step, ArrowRight: at + step, PageUp: at - 10, PageDown: at + 10, Home: 0, End: starts.length - 1 }[event.key];
     if (to !== undefined) setCursor({ at: within(to), anchor: event.shiftKey ? anchor : undefined });
-    else if (event.key === "Enter" && cursor !== null) apply();
+    else if (event.key === "Enter" && cursor !== null) apply(first, last);
     else if (event.key === "Escape") clear();
     else return;
     event.preventDefault();

@@ -1,7 +1,7 @@
 // Figures of processed events over time. Every choice is in the URL.
 
 import "./ingest_charts.css";
-import { useState } from "react";
+import { Fragment, useState } from "react";
 import { query, useLoad } from "../api";
 import { Chart, figureText } from "./chart";
 import { intervalName, justBefore, moved, periodName, recent, RECENT, type Interval, type Period } from "./chart_time";
@@ -89,6 +89,11 @@ function Choice(props: { label: string; value: string; options: Options; set: (v
   );
 }
 
+/// Breaks between the two dates only.
+function PeriodName({ period }: { period: Period }) {
+  return periodName(period).split(/ (?=–)/).map((part, index) => <Fragment key={index}>{index > 0 && " "}<span className="nowrap">{part}</span></Fragment>);
+}
+
 function Totals({ report, figure }: { report: Report; figure: Figure }) {
   const { period, previousPeriod } = report;
   return (
@@ -97,8 +102,8 @@ function Totals({ report, figure }: { report: Report; figure: Figure }) {
         <thead>
           <tr>
             <th>{figure.title}{report.percentileError !== undefined && `, within ${report.percentileError * 100} %`}</th>
-            <th className="num">{period && periodName(period)}</th>
-            {previousPeriod && <><th className="num"><i className="chart-key previous" /> {periodName(previousPeriod)}</th><th className="num">Change</th></>}
+            <th className="num">{period && <PeriodName period={period} />}</th>
+            {previousPeriod && <><th className="num"><i className="chart-key previous" /> <PeriodName period={previousPeriod} /></th><th className="num">Change</th></>}
           </tr>
         </thead>
         <tbody>
@@ -106,7 +111,7 @@ function Totals({ report, figure }: { report: Report; figure: Figure }) {
             const [now, before] = [plain(figure.of(group)), plain(group.previous && figure.of(group.previous))];
             return (
               <tr key={index}>
-                <td className={`series-${index}`}><i className="chart-key" /> {groupName(group, { ...figure, title: "Whole period" })}</td>
+                <td className={`series-${index}`}><i className="chart-key" /> {groupName(group, { ...figure, title: "Overall" })}</td>
                 <td className="num" title={exact(figure.of(group))}>{figureText(now)}</td>
                 {previousPeriod && <><td className="num muted">{figureText(before)}</td><td className="num nowrap">{change(now, before)}</td></>}
               </tr>
