@@ -36,9 +36,11 @@ pub(super) fn table(
 ) -> Result<Vec<u8>, Unreadable> {
     // The libraries do not promise to survive every damaged file.
     let converted = catch_unwind(AssertUnwindSafe(|| {
-        let mut workbook = Workbook::new(Package::unpack(file, max_xml)?)?;
+        let package = Package::unpack(file, max_xml)?;
+        let is_uncalculated = package.is_uncalculated;
+        let mut workbook = Workbook::new(package)?;
         let sheet = choose(&mut workbook, sheet)?;
-        let width = measure(&mut workbook, &sheet)?;
+        let width = measure(&mut workbook, &sheet, is_uncalculated)?;
         write(&mut workbook, &sheet, width, max_text)
     }));
     converted.unwrap_or_else(|_| Err(damaged("it cannot be read")))
@@ -106,6 +108,14 @@ fn is_empty(value: &DataRef<'_>) -> bool {
     }
 }
 
+fn is_zero(value: &DataRef<'_>) -> bool {
+    match value {
+        DataRef::Float(number) => *number == 0.0,
+        DataRef::DateTime(moment) => moment.as_f64() == 0.0,
+        _ => false,
+    }
+}
+
 /// Names a cell as a spreadsheet does.
 fn place(sheet: &str, (row, column): (u32, u32)) -> String {
     let (mut letters, mut rest) = (String::new(), u64::from(column) + 1);
@@ -117,13 +127,15 @@ fn place(sheet: &str, (row, column): (u32, u32)) -> String {
 }
 
 /// Returns the number of columns, and checks that the cells are in order and that formulas have their values.
-fn measure(workbook: &mut Workbook, sheet: &str) -> Result<u32, Unreadable> {
+fn measure(workbook: &mut Workbook, sheet: &str, is_uncalculated: bool) -> Result<u32, Unreadable> {
     let mut cells = workbook.worksheet_cells_reader(sheet)?;
     // With a separator in each line, no table looks like JSON.
     let (mut width, mut last) = (2, None);
     while let Some(cell) = cells.next_cell_with_formula_metadata()? {
         let place = || place(sheet, cell.pos);
-        if cell.formula.is_some() && cell.value == DataRef::Empty {
+        // XlsxWriter and other libraries save 0 in place of a value that they cannot calculate.
+        let is_placeholder = is_uncalculated && is_zero(&cell.value);
+        if cell.formula.is_some() && (cell.value == DataRef::Empty || is_placeholder) {
             return Err(Invalid(format!(
                 "{} has a formula that was never calculated; open the workbook in a spreadsheet program and save it",
                 place()

@@ -21,12 +21,16 @@ const ENTRY_BYTES: usize = 512;
 const ENTRIES: [&[u8]; 8] =
     [b"xf", b"font", b"fill", b"border", b"numFmt", b"sheet", b"definedName", b"Relationship"];
 const COPIED: [&[u8]; 3] = [b"formatCode", b"val", b"Target"];
+/// The attribute of a workbook whose formulas have not been calculated.
+const RECALCULATE: [&[u8]; 2] = [br#"fullCalcOnLoad="1""#, br#"fullCalcOnLoad="true""#];
 
 /// An archive without compression, which can be read only a few times.
 pub(super) struct Package {
     archive: Cursor<Vec<u8>>,
     /// Bytes that may still be read.
     budget: u64,
+    /// Whether the workbook asks a spreadsheet program to calculate its formulas when it is opened.
+    pub(super) is_uncalculated: bool,
 }
 
 impl Package {
@@ -42,7 +46,7 @@ impl Package {
         check_kind(&names)?;
         let mut copy = ZipWriter::new(Cursor::new(Vec::new()));
         let stored = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);
-        let mut weight = Weight::default();
+        let (mut weight, mut is_uncalculated) = (Weight::default(), false);
         for (index, name) in names.iter().enumerate() {
             let lower = name.to_ascii_lowercase();
             if !lower.ends_with(".xml") && !lower.ends_with(".rels") {
@@ -56,6 +60,8 @@ impl Package {
                 return Err(too_large());
             }
             weight.add(&xml);
+            is_uncalculated |= lower.ends_with("workbook.xml")
+                && RECALCULATE.iter().any(|mark| xml.windows(mark.len()).any(|part| part == *mark));
             if weight.total() > most {
                 return Err(too_large());
             }
@@ -63,7 +69,11 @@ impl Package {
             copy.write_all(&xml).map_err(damaged)?;
         }
         let archive = copy.finish().map_err(damaged)?.into_inner();
-        Ok(Package { budget: READS * archive.len() as u64 + SPARE_BYTES, archive: Cursor::new(archive) })
+        Ok(Package {
+            budget: READS * archive.len() as u64 + SPARE_BYTES,
+            archive: Cursor::new(archive),
+            is_uncalculated,
+        })
     }
 }
 

@@ -127,6 +127,14 @@ fn a_cell_without_a_usable_value_is_refused_with_its_place() {
 }
 
 #[test]
+fn the_zero_of_a_formula_counts_only_if_it_was_calculated() {
+    let rows = format!(r#"{HEADER}<row r="4"><c r="C4"><f>1+1</f><v>0</v></c></row>"#);
+    let with = |properties| events(&archive(&parts(properties, &[(r#"name="Sales""#, &rows)])));
+    assert_eq!(with("").unwrap(), [r#"{"amount":"0"}"#]);
+    assert!(with(r#"<calcPr fullCalcOnLoad="1"/>"#).unwrap_err().contains("never calculated"));
+}
+
+#[test]
 fn other_archives_are_named() {
     for (name, why) in [
         ("META-INF/manifest.xml", ".ods"),
