@@ -127,7 +127,10 @@ fn two_tenants_with_equal_events_have_their_own_results_through_every_route() {
     admin.post("/api/events", &events([1])).expect(200);
     admin.post("/api/events?tenant=acme", &events([1])).expect(400);
     assert!(ann.get("/api/events").expect(403)["type"].to_string().contains("no-tenant"));
-    let hook = |name, tenant: Option<&str>| json!({ "name": name, "url": receiver, "secret": "key", "on": ["rejected"], "tenant": tenant });
+    let hook = |name: &str, tenant: Option<&str>| {
+        let url = receiver.as_str();
+        json!({ "name": name, "url": url, "secret": "key", "on": ["rejected"], "tenant": tenant })
+    };
     admin.set_rules(json!({
         "tenants": { "from_login": true, "field": "org", "named": { "acme": { "users": ["ann"] } } },
         "webhooks": [hook("all", None), hook("of-bob", Some("bob"))],
@@ -373,12 +376,10 @@ fn a_quota_holds_across_gateways_and_stops_no_other_tenant() {
 
     let gateway = cluster.gateway();
     let ann_there = User::of(gateway.address.clone(), "ann", "x");
+    let admin_there =
+        User { is_operator: true, ..User::of(gateway.address.clone(), "admin", ADMIN_PASSWORD) };
     wait_for("the other gateway to have all events", LIMIT, || {
-        let (admin, path) = (
-            User { is_operator: true, ..User::of(gateway.address.clone(), "admin", ADMIN_PASSWORD) },
-            "/get_status",
-        );
-        let status = admin.get(path);
+        let status = admin_there.get("/get_status");
         status.status == 200 && status.json()["counts"]["processed"] == 9
     });
     ann_there.post("/api/events", &events(9..=11)).expect(429);
