@@ -172,6 +172,26 @@ impl Question {
         Unanswered::TooManyPoints { asked, fitting: self.fitting(extent, most) }
     }
 
+    /// Whether the totals follow from the points, and the answer is small enough whatever the groups are.
+    fn needs_points_only(&self, found: &Findings) -> bool {
+        let SeriesQuery { by_client, by_metric, top, distinct_clients, percentiles, .. } = self.query;
+        let groups = if by_client || by_metric { top.map(|(count, _)| count) } else { Some(1) };
+        let fits = groups.is_some_and(|groups| groups * found.now.edges_ms.len() <= MAX_POINTS);
+        found.interval.is_some() && fits && !distinct_clients && !percentiles
+    }
+
+    async fn fill_from_points(&self, store: &dyn Store, found: &mut Findings) -> Result<(), StoreError> {
+        let edges_ms = found.now.edges_ms.clone();
+        let series = store.series(SeriesQuery { edges_ms, ..self.query.clone() }).await?;
+        found.keys = series.iter().map(|series| series.key.clone()).collect();
+        found.now.set_points(series);
+        if let Some(before) = &mut found.before {
+            let series = self.series_of(store, &found.keys, before.edges_ms.clone()).await?;
+            before.set_points(series);
+        }
+        Ok(())
+    }
+
     /// Queries the totals first. They decide the groups, and so the size of the answer.
     async fn fill(
         &self,
@@ -179,6 +199,9 @@ impl Question {
         found: &mut Findings,
         extent: Option<&Range<i64>>,
     ) -> Result<(), Unanswered> {
+        if self.needs_points_only(found) {
+            return Ok(self.fill_from_points(store, found).await?);
+        }
         let totals = self.totals(store, found.now.ends()).await?;
         found.keys = totals.iter().map(|series| series.key.clone()).collect();
         found.now.set_totals(totals);
