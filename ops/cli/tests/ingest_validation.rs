@@ -80,8 +80,7 @@ fn what_a_schema_rejects_is_kept_and_resubmitted_once() {
 
 fn events(cluster: &Cluster) {
     let address = &cluster.gateways[0];
-    let invalid =
-        json!({ "merge": true, "document": { "schemas": [{ "schema": { "$ref": "http://schemas.invalid/a.json" } }] } });
+    let invalid = json!({ "merge": true, "document": { "schemas": [{ "schema": { "$ref": "http://schemas.invalid/a.json" } }] } });
     http::post(address, "/api/rules", &invalid.to_string()).expect(422);
     let small = json!({ "properties": { "amount": { "maximum": 10 } } });
     cluster.set_rules(

@@ -40,7 +40,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
       {data !== undefined && problem === undefined && events.length === 0 && <Empty title={title ?? ""}>{more}</Empty>}
       {events.length > 0 && (
         <div className="scroll tall">
-          <table aria-label={`Events: ${props.status}`}>
+          <table className={props.status} aria-label={`Events: ${props.status}`}>
             <thead>
               <tr>
                 {props.status === "rejected" ? <th className="extra">Received</th> : <th>Time</th>}<th>Client</th>
