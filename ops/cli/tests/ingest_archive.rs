@@ -110,7 +110,15 @@ fn details_expire_sums_stay_and_events_come_back() {
     set_rules(cli, "[retention]\ndetails = '1s'\ntenants.acme = '1s'");
     listed(&one, "acme", 0);
     until(&one, "/api/archive", 200, |status| status["reasons"].to_string().contains("the group 'slow'"));
+    // And a webhook, here one that no gateway may call.
+    let webhook =
+        "[[webhooks]]\nname = 'late'\nurl = 'http://127.0.0.1:9/'\nsecret = 'none'\non = ['rejected']";
+    set_rules(cli, webhook);
+    until(&two, "/api/webhooks", 200, |list| list.to_string().contains("late"));
+    until(&one, "/api/webhooks", 200, |list| list.to_string().contains("late"));
     cli.ok(&["group", "delete", "slow"]);
+    until(&one, "/api/archive", 200, |status| status["reasons"].to_string().contains("the webhook 'late'"));
+    set_rules(cli, "webhooks = []");
     wait_until_trimmed(cli);
     assert_eq!(send(&two, "", &events(12))["duplicates"], 12);
     assert_sums(&two, "default", &sums);
