@@ -243,7 +243,9 @@ impl Round<'_> {
             let Some(entry) = entry.filter(|file| file.times.overlaps(&range)) else { continue };
             let mut rows = files.read(entry, Ok).await?;
             rows.retain(|row| range.contains(&row.event.time_ms));
-            events += rows.iter().filter(|row| Status::parse(&row.event.status).is_some()).count() as u64;
+            // A failed event does not expire, and has another row once it is redriven.
+            let counts = |row: &&Row| Status::parse(&row.event.status).is_some_and(|is| is != Status::Failed);
+            events += rows.iter().filter(counts).count() as u64;
             let span = &chunk.span;
             for slice in rows.chunks(SLICE) {
                 let records: Result<Vec<_>, _> = slice.iter().map(Row::to_record).collect();
