@@ -117,6 +117,7 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     assert!(!single.cli.ok(&["topic", "list"]).contains("ingest.webhooks"));
     let rules = [("picky", &picky), ("silent", &silent), ("forbidden", &forbidden)];
     let rules = rules.map(|(name, receiver)| rule(name, receiver, &["rejected", "failed"]));
+    post(one, "/api/rules", r#"{"merge":true,"document":{"tenants":{"field":"org"}}}"#);
     post(one, "/api/rules", &change(&rules));
 
     reject(two, 1..200);
