@@ -23,7 +23,7 @@ pub enum Work {
     Exclusive,
 }
 
-/// A database with the tables of [`schema`](super::schema).
+/// A database with the tables of [`schema`].
 #[async_trait]
 pub trait Database: Send + Sync + 'static {
     /// See [`Store::shared`].
