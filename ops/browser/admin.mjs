@@ -225,6 +225,16 @@ test("a tenant gets the ingest page alone", async () => {
   await page.close();
 });
 
+test("a user who may not read events gets the part of the ingest page that is allowed", async () => {
+  for (const [user, right, allowed] of [["sender", "write topic ingest.tenant", "Submit"], ["editor", "read topic ingest.rules", "Try and save…"]]) {
+    const page = await session(await addUser(user, right));
+    await button(page, allowed).waitFor();
+    await page.getByText("Ingested events are not visible to you").waitFor();
+    assert.deepEqual([page.refused, await page.getByRole("alert").count()], [[], 0], user);
+    await page.close();
+  }
+});
+
 test("settings that delete records say how many", async () => {
   await go(admin, "topics", "orders");
   let dialog = await open(admin, "Change settings");

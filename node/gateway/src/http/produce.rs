@@ -185,12 +185,12 @@ pub(crate) async fn export_logs(
     answer(app, Target { topic: topic.into(), is_fixed: true, content: Content::Logs }, request).await
 }
 
-async fn answer(app: AppState, target: Target, request: WriteRequest) -> Response {
+async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Response {
     let arrived = Instant::now();
     let meters = app.clone();
     let outcome = match key_of(&request.headers) {
         Err(problem) => Err(problem),
-        Ok(None) => carry_out(&app, &target, &request).await,
+        Ok(None) => carry_out(&app, &target, &mut request).await,
         Ok(Some(key)) => {
             let named = ["content-type", "ce-id", "ce-source", "ce-type", "ce-specversion"]
                 .map(|name| request.headers.get(name).map_or(&b""[..], HeaderValue::as_bytes));
@@ -198,7 +198,7 @@ async fn answer(app: AppState, target: Target, request: WriteRequest) -> Respons
             let digest = digest_of(named.into_iter().chain([&kind[..], &request.body]));
             let key = Key { caller: access::principal(), scope: target.topic.clone(), key };
             let own = app.clone();
-            let work = async move { carry_out(&own, &target, &request).await };
+            let work = async move { carry_out(&own, &target, &mut request).await };
             once(app.idempotency.clone(), key, digest, access::for_caller(work)).await
         }
     };
@@ -208,9 +208,15 @@ async fn answer(app: AppState, target: Target, request: WriteRequest) -> Respons
     outcome.into_response()
 }
 
-async fn carry_out(app: &App, target: &Target, request: &WriteRequest) -> Outcome {
+async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Outcome {
     let Parsed { mut records, single, partitions, unencoded } =
         parse(target, &request.headers, &request.body)?;
+    if target.content == Content::Logs {
+        // Each record repeats its resource, so a small export may need much memory. Half of the limit counts at most,
+        // so that a large one is admitted by a gateway that is not idle.
+        let bytes: usize = records.iter().filter_map(|record| record.value.as_ref()).map(Bytes::len).sum();
+        app.admission.grow(&mut request.permit, bytes.min(app.config.max_inflight_bytes / 2))?;
+    }
     let topic = &target.topic;
     // Consecutive records nearly always have the same topic, which is then looked up once.
     let (mut looked, mut is_checked, mut wants_ids) = (None, false, false);
@@ -448,4 +454,25 @@ fn failed(app: &App, topic: &str, error: Error) -> Problem {
         app.topic_is_gone(topic);
     }
     Problem::from(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::extract::{FromRequest, Request};
+
+    #[tokio::test]
+    async fn the_records_of_an_export_count_among_the_bytes_in_flight() {
+        let app = App::without_cluster();
+        let export = format!(
+            r#"{{"resourceLogs":[{{"resource":{{"name":"{}"}},"scopeLogs":[{{"logRecords":[{}]}}]}}]}}"#,
+            "x".repeat(1_000),
+            ["{}"; 100].join(",")
+        );
+        let request = Request::new(axum::body::Body::from(export));
+        let mut request = WriteRequest::from_request(request, &app).await.unwrap();
+        let target = Target { topic: "no topic".into(), is_fixed: true, content: Content::Logs };
+        assert!(carry_out(&app, &target, &mut request).await.is_err());
+        assert!(app.admission.in_use().bytes > 100_000);
+    }
 }

@@ -88,6 +88,7 @@ function AddDialog({ users, me, close }: { users: string[]; me: Me | undefined; 
     denies && <>Takes this from {who} at once, whatever other rules allow.{rules.some((rule) => isAbout(rule, me)) && " That includes you, unless you are in super.users."}</>,
     !denies && rules.some(administers) && <>Makes {who} an administrator, who can set every password and grant every right.</>,
     !denies && covers("ingest.events") && operations.some((operation) => ["read", "write", "all"].includes(operation)) && <>Includes <code>ingest.events</code>, and so the ingested events of all tenants.</>,
+    !denies && covers("ingest.rules") && operations.some((operation) => ["write", "all"].includes(operation)) && <>Includes <code>ingest.rules</code>, which decide about the tenant of each user and the retention of events.</>,
   ];
   const typed = locksOut ? userOf(me?.principal ?? "") : principal === EVERYBODY && (denies || rules.some(administers)) ? "everybody" : undefined;
   const submit = async () => {

@@ -19,7 +19,7 @@ import { compact, count } from "../format";
 import { useRights } from "../rights";
 import { go, link } from "../route";
 import type { IngestStatus, IngestTenants } from "../types";
-import { Panel, Stat, Tabs, ProblemMessage } from "../ui";
+import { Empty, Panel, Stat, Tabs, ProblemMessage } from "../ui";
 
 interface Tab {
   /// The value of `tab` in the URL.
@@ -60,6 +60,26 @@ function TenantChoice({ own, tenants, now = own }: IngestTenants & { now: string
 }
 
 export function IngestPage({ theme }: { theme: TabProps["theme"] }) {
+  const [all, own, rules] = [useRights("topic", "ingest.events"), useRights("topic", "ingest.tenant"), useRights("topic", "ingest.rules")];
+  const tenant = useParameters()("tenant") || undefined;
+  if (all.may("read") || own.may("read")) return <Events theme={theme} />;
+  if (![all, own, rules].every((rights) => rights.known)) return null;
+  // Figures and tabs would be refused.
+  const writes = all.may("write") || own.may("write");
+  return (
+    <>
+      <h1 className="sr">Ingest</h1>
+      {(rules.may("read") || rules.may("write")) && <Panel title="Rules"><Boundary><Rules /></Boundary></Panel>}
+      {writes && <Submit tenant={tenant} done={() => {}} />}
+      <Panel>
+        <Empty title="Ingested events are not visible to you">{own.refusal("read")}, or on ingest.events for all tenants.</Empty>
+      </Panel>
+    </>
+  );
+}
+
+/// The page of a user who may read events.
+function Events({ theme }: { theme: TabProps["theme"] }) {
   const parameter = useParameters();
   const tenant = parameter("tenant") || undefined;
   const [sent, setSent] = useState(0);

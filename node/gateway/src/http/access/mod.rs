@@ -204,8 +204,8 @@ async fn unchecked(app: &App, request: Request, next: Next) -> Response {
 
 fn check_origin_without_login(app: &App, request: &Request) -> Result<(), Problem> {
     let Some(route) = request.extensions().get::<MatchedPath>() else { return Ok(()) };
-    let is_for_applications = || rules::is_for_applications(request.method(), route.as_str(), &app.host);
-    origin::check_without_login(request.method(), request.headers(), is_for_applications)
+    let purpose = || rules::purpose(request.method(), route.as_str(), &app.host);
+    origin::check_without_login(request.method(), request.headers(), purpose)
 }
 
 fn unknown_demands() -> Problem {

@@ -3,8 +3,9 @@
 //! host in the same domain. Where callers need no login, such a page needs no cookie either.
 
 use crate::http::problem::Problem;
-use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, ORIGIN};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use std::net::Ipv4Addr;
 
 const PROXY: &str = "a proxy in front of the gateway must pass on the browser's Host with its port, as Host or X-Forwarded-Host";
 
@@ -19,20 +20,31 @@ pub(super) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem>
     Err(Problem::new(StatusCode::FORBIDDEN, "cross-site", detail).hint(hint))
 }
 
-/// Refuses a write of a foreign page in a cluster whose callers need no login. Other pages of the same site, and those
-/// that a proxy admits with CORS, may use the routes for applications.
+/// The use of a route, which decides about other pages than the gateway's in a cluster without logins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Records, consumers and schemas: for pages of the same site, and those that a proxy admits with CORS.
+    Application,
+    /// Other changes: only for pages that a proxy admits.
+    Administration,
+    /// Users and access rules, which still count when logins are turned on: only for admitted pages with a login.
+    Access,
+}
+
+/// Refuses a write of a foreign page in a cluster whose callers need no login.
 pub(super) fn check_without_login(
     method: &Method,
     headers: &HeaderMap,
-    is_for_applications: impl FnOnce() -> bool,
+    purpose: impl FnOnce() -> Purpose,
 ) -> Result<(), Problem> {
     if reads(method) || is_own_page(headers) {
         return Ok(());
     }
-    let allowed = match is_for_applications() {
-        true => needs_preflight(method, headers) || is_same_site(headers),
+    let allowed = match purpose() {
+        Purpose::Application => needs_preflight(method, headers) || is_same_site(headers),
+        Purpose::Administration => needs_preflight(method, headers),
         // The header alone proves nothing: browsers repeat a password that a proxy has asked for.
-        false => needs_preflight(method, headers) && headers.contains_key(AUTHORIZATION),
+        Purpose::Access => needs_preflight(method, headers) && headers.contains_key(AUTHORIZATION),
     };
     if allowed {
         return Ok(());
@@ -55,16 +67,21 @@ fn needs_preflight(method: &Method, headers: &HeaderMap) -> bool {
     *method != Method::POST || !kinds.any(|kind| of_forms.iter().any(|form| form.eq_ignore_ascii_case(kind)))
 }
 
-/// Without the browser's word, only another port of the same host is known to be of the same site.
+/// Without the browser's word, a site is an IP address or the last two labels of a name. That is too wide below a
+/// suffix such as `co.uk`, but never refuses a page of the same site.
 fn is_same_site(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return site == "same-site";
     }
-    let host_in = |name| {
+    let site_in = |name: &str| {
         let uri: Uri = headers.get(name)?.to_str().ok()?.parse().ok()?;
-        uri.host().map(str::to_ascii_lowercase)
+        let host = uri.host()?.trim_end_matches('.').to_ascii_lowercase();
+        let is_address = host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok();
+        let start = host.rmatch_indices('.').nth(1).filter(|_| !is_address).map_or(0, |(dot, _)| dot + 1);
+        Some(host[start..].to_owned())
     };
-    host_in(ORIGIN).is_some_and(|origin| Some(origin) == host_in(HOST))
+    let Some(origin) = site_in("origin") else { return false };
+    ["host", "x-forwarded-host"].into_iter().filter_map(site_in).any(|own| own == origin)
 }
 
 fn is_own_page(headers: &HeaderMap) -> bool {
@@ -98,26 +115,42 @@ mod tests {
 
     #[test]
     fn without_logins_a_foreign_page_changes_nothing() {
-        // Whether an application's route and an administrator's are allowed.
+        // Whether the routes of each purpose are allowed.
         let allows = |method: Method, all: &[(&'static str, &'static str)]| {
-            [true, false].map(|is| check_without_login(&method, &headers(all), || is).is_ok())
+            [Purpose::Application, Purpose::Administration, Purpose::Access]
+                .map(|purpose| check_without_login(&method, &headers(all), || purpose).is_ok())
         };
         let (foreign, json) = (("origin", "http://wiki.example"), ("content-type", "application/json"));
         let login = ("authorization", "Basic YTpi");
-        assert_eq!(allows(Method::POST, &[]), [true; 2], "curl");
-        assert_eq!(allows(Method::POST, &[("origin", "http://node-1:8080")]), [true; 2]);
-        assert_eq!(allows(Method::GET, &[foreign]), [true; 2]);
-        assert_eq!(allows(Method::POST, &[foreign]), [false; 2]);
-        assert_eq!(allows(Method::POST, &[("origin", "null")]), [false; 2]);
+        assert_eq!(allows(Method::POST, &[]), [true; 3], "curl");
+        assert_eq!(allows(Method::POST, &[("origin", "http://node-1:8080")]), [true; 3]);
+        assert_eq!(allows(Method::GET, &[foreign]), [true; 3]);
+        assert_eq!(allows(Method::POST, &[foreign]), [false; 3]);
+        assert_eq!(allows(Method::POST, &[("origin", "null")]), [false; 3]);
         for kind in ["TEXT/plain ; a=application/json", "multipart/form-data", "application/json, text/plain"]
         {
-            assert_eq!(allows(Method::POST, &[foreign, login, ("content-type", kind)]), [false; 2], "{kind}");
+            assert_eq!(allows(Method::POST, &[foreign, login, ("content-type", kind)]), [false; 3], "{kind}");
         }
-        assert_eq!(allows(Method::POST, &[("origin", "http://node-1:3000")]), [true, false]);
-        assert_eq!(allows(Method::POST, &[foreign, ("sec-fetch-site", "same-site")]), [true, false]);
-        assert_eq!(allows(Method::POST, &[foreign, json]), [true, false], "a proxy has allowed it");
-        assert_eq!(allows(Method::DELETE, &[foreign]), [true, false]);
-        assert_eq!(allows(Method::POST, &[foreign, json, login]), [true; 2]);
+        assert_eq!(allows(Method::POST, &[("origin", "http://node-1:3000")]), [true, false, false]);
+        assert_eq!(allows(Method::POST, &[foreign, ("sec-fetch-site", "same-site")]), [true, false, false]);
+        assert_eq!(allows(Method::POST, &[foreign, json]), [true, true, false], "a proxy has allowed it");
+        assert_eq!(allows(Method::DELETE, &[foreign]), [true, true, false]);
+        assert_eq!(allows(Method::POST, &[foreign, json, login]), [true; 3]);
+    }
+
+    #[test]
+    fn without_https_the_names_tell_the_site() {
+        for (origin, host, is_same) in [
+            ("http://shop.corp.example", "events.eu.corp.example:8080", true),
+            ("http://corp.example:3000", "Events.Corp.example", true),
+            ("http://wiki.example", "corp.example", false),
+            ("http://wiki", "events", false),
+            ("http://10.0.0.1:3000", "10.0.0.1:8080", true),
+            ("http://10.9.0.1", "10.0.0.1:8080", false),
+            ("null", "corp.example", false),
+        ] {
+            assert_eq!(is_same_site(&headers(&[("origin", origin), ("host", host)])), is_same, "{origin}");
+        }
     }
 
     #[test]

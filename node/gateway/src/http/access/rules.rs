@@ -1,6 +1,7 @@
 //! The right that each route needs: the same operations and resources as the Kafka request that does the
 //! same.
 
+use super::origin::Purpose;
 use crate::app::Host;
 use crate::extension::Right;
 use crate::http::{quota, registry};
@@ -110,11 +111,15 @@ pub(super) fn find(method: &Method, route: Option<&str>, host: &Host) -> Rule {
     }
 }
 
-/// Whether a route is one that applications use for their records and schemas, and not for administration.
-pub(super) fn is_for_applications(method: &Method, route: &str, host: &Host) -> bool {
-    quota::traffic(method, route, host).is_some()
+/// Returns the use of a route.
+pub(super) fn purpose(method: &Method, route: &str, host: &Host) -> Purpose {
+    if route.starts_with("/v1/users") || route.starts_with("/v1/acls") {
+        return Purpose::Access;
+    }
+    let is_for_applications = quota::traffic(method, route, host).is_some()
         || route.starts_with("/v1/groups/{group}/consumers")
-        || registry::has_route(route)
+        || registry::has_route(route);
+    if is_for_applications { Purpose::Application } else { Purpose::Administration }
 }
 
 /// The questions that are known before the handler runs.

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use strandline_client::Admin;
 use utoipa::ToSchema;
 
 #[derive(Serialize, ToSchema)]
@@ -94,7 +95,9 @@ pub(super) async fn alter(
     if let Some(key) = unset.iter().find(|key| set.contains_key(*key)) {
         return Err(Problem::invalid(format!("{key} is in both set and unset")));
     }
-    app.client.admin().alter_topic(&name, set, unset).await?;
+    let admin = app.client.admin();
+    admin.alter_topic(&name, set, unset).await?;
+    refresh(&admin, &name).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -118,9 +121,13 @@ pub(super) async fn add_partitions(
     let AddPartitions { partitions } = request.json()?;
     let admin = app.client.admin();
     admin.add_partitions(&name, partitions).await?;
-    // Refreshes the gateway's own view, so that the next record may name a new partition.
-    if let Err(error) = admin.describe_topic(&name).await {
-        tracing::debug!(%error, topic = %name, "the new partitions are not known yet");
-    }
+    refresh(&admin, &name).await;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Refreshes the gateway's own view of a topic, so that a change applies to the next record.
+async fn refresh(admin: &Admin, name: &str) {
+    if let Err(error) = admin.describe_topic(name).await {
+        tracing::debug!(%error, topic = %name, "the change of the topic is not known yet");
+    }
 }

@@ -145,4 +145,21 @@ fn without_logins_a_page_of_another_site_changes_nothing() {
     }
     expect(post("/v1/topics/t/records", "http://127.0.0.1:3000", r#"{"value":1}"#), 200);
     assert_eq!(http::get(&address, "/v1/me").expect(200)["principal"], Value::Null);
+    // A browser sends JSON to another origin only if a proxy has admitted the page.
+    let admitted = ["origin: http://wiki.example", "content-type: application/json"];
+    http::request(&address, "POST", "/v1/topics", &admitted, r#"{"name":"u"}"#).expect(201);
+    http::request(&address, "POST", "/v1/acls", &admitted, rule).expect(403);
+}
+
+#[test]
+fn a_setting_applies_to_the_next_record_of_the_gateway_that_changed_it() {
+    let dev = Dev::start(1);
+    let address = dev.http(1);
+    let post = |path: &str, body: &str| http::request(&address, "POST", path, &[], body);
+    let deliver =
+        || post("/v1/topics/t/records?body=value", r#"{"id":"evt_1","object":"event"}"#).expect(200);
+    post("/v1/topics", r#"{"name":"t","partitions":1}"#).expect(201);
+    deliver();
+    expect(post("/v1/topics/t/configs", r#"{"set":{"dedup.key":"header:sender-id"}}"#), 204);
+    wait_for("a duplicate", std::time::Duration::from_secs(20), || deliver()["duplicate"] == true);
 }
