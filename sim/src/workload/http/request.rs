@@ -15,6 +15,9 @@ use std::time::Duration;
 /// Time limits for connecting and for a response. The gateway's own limits are shorter.
 const CONNECTING: Duration = Duration::from_secs(3);
 const ANSWERING: Duration = Duration::from_secs(20);
+/// A connection is not used again after a response this slow. A fault that has ended meanwhile may have silenced
+/// the direction of the requests, and the healed cluster would get the blame.
+const SLOW: Duration = Duration::from_secs(1);
 
 /// Why there is no response.
 #[derive(Debug)]
@@ -63,11 +66,12 @@ impl GatewayConnection {
             let body = answer.into_body().collect().await?.to_bytes();
             Ok::<_, hyper::Error>((status, body))
         };
+        let sent = tokio::time::Instant::now();
         match tokio::time::timeout(ANSWERING, answer).await {
             Err(_) => Err(RequestError::NoResponse(format!("no answer within {ANSWERING:?}"))),
             Ok(Err(error)) => Err(RequestError::NoResponse(error.to_string())),
             Ok(Ok((status, body))) => {
-                self.open = Some(gateway);
+                self.open = Some(gateway).filter(|_| sent.elapsed() < SLOW);
                 let document = serde_json::from_slice(&body).unwrap_or_else(|error| {
                     panic!("a response {status} without valid JSON ({error}): {body:?}")
                 });
