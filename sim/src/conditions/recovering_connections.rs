@@ -55,6 +55,11 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
             .schedule
             .retain(|planned| matches!(planned.kind, FaultKind::ClientCrash | FaultKind::ClientCut));
     }
+    // A late commit matters only within its generation, which the usual faults would end before it arrives.
+    let is_steady = rng.random_bool(0.4);
+    if is_steady {
+        harness.schedule.retain(|planned| planned.kind == FaultKind::SlowDisk);
+    }
     let until_us = harness.world.now_us() + LASTS_US;
     let mut ends: BTreeMap<String, (u64, FaultId)> = BTreeMap::new();
     while harness.world.now_us() < until_us {
@@ -69,7 +74,9 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         if let Some(client) = free.choose(&mut rng).filter(|_| free.len() > ends.len()) {
             let shortest_us = if rng.random_bool(0.3) { 0 } else { 11_000_000 };
             let lasts_us = rng.random_range(shortest_us..20_000_000);
-            ends.insert((*client).to_owned(), (now_us + lasts_us, disturb(harness, client, &mut rng)));
+            let fault =
+                if is_steady { harness.hold_connections(client) } else { disturb(harness, client, &mut rng) };
+            ends.insert((*client).to_owned(), (now_us + lasts_us, fault));
         }
     }
     Ok(())

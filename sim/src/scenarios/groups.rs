@@ -92,19 +92,22 @@ pub const LATE_COMMIT: Scenario = Scenario {
     hazard: 27,
     about: "a replaced coordinator forwards a commit, which reaches the leader of Raft after other members \
         got the partitions",
-    setup: |plan: &mut RunPlan| {
-        small_cluster(plan, 3, 2);
-        plan.members = 2;
-        plan.overrides.node = |config| {
-            no_auto_rebalance(config);
-            config.broker_session_timeout = seconds(1);
-        };
-        plan.overrides.member = |_, plan| {
-            (plan.session_timeout, plan.work, plan.commits) = (seconds(1), ms(10), 1.0);
-        };
-    },
+    setup: short_sessions,
     script: |harness| harness.provoke(8, "a forwarded commit arrived too late", late_commit),
 };
+
+/// Two members, and sessions of members and brokers that end long before a proposal times out.
+fn short_sessions(plan: &mut RunPlan) {
+    small_cluster(plan, 3, 2);
+    plan.members = 2;
+    plan.overrides.node = |config| {
+        no_auto_rebalance(config);
+        config.broker_session_timeout = seconds(1);
+    };
+    plan.overrides.member = |_, plan| {
+        (plan.session_timeout, plan.work, plan.commits) = (seconds(1), ms(10), 1.0);
+    };
+}
 
 fn late_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let Some(old) = harness.coordinator(&harness.agreed(), GROUP) else { return Ok(false) };
@@ -213,6 +216,34 @@ fn offset_rewind(harness: &mut Harness<'_>) -> Result<(), Failure> {
         true => Ok(()),
         false => Err(not_provoked(&format!("offsets were read from {hits} successors only"))),
     }
+}
+
+pub const LATE_GENERATION: Scenario = Scenario {
+    name: "late-generation",
+    hazard: 29,
+    about: "a replaced coordinator proposes a generation, which reaches the leader of Raft after the new \
+        coordinator has used its number",
+    setup: short_sessions,
+    script: |harness| harness.provoke(8, "a new coordinator began the next generation", late_generation),
+};
+
+fn late_generation(harness: &mut Harness<'_>) -> Result<bool, Failure> {
+    let Some(old) = harness.coordinator(&harness.agreed(), GROUP) else { return Ok(false) };
+    let Some(controller) = controller_except(harness, &[old])? else { return Ok(false) };
+    let away = harness.crash_client("member-1");
+    let is_alone = harness.wait(seconds(10), |harness| members(&harness.agreed()) == 1)?;
+    harness.run_for(ms(500))?;
+    let before = generation(&harness.agreed());
+    // Both coordinators remove the first member. The old one does not learn that it was replaced, and lets the
+    // second member join.
+    let gone = harness.crash_client("member-0");
+    let held = [harness.hold(&host(old), &host(controller)), harness.hold(&host(controller), &host(old))];
+    harness.repair(away);
+    let went_on = harness.wait(seconds(6), |harness| generation(&harness.agreed()) > before)?;
+    held.into_iter().for_each(|held| harness.repair(held));
+    harness.run_for(seconds(2))?;
+    harness.repair(gone);
+    Ok(is_alone && went_on)
 }
 
 pub const TWO_COORDINATORS: Scenario = Scenario {

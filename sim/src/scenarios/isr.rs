@@ -9,6 +9,7 @@ use super::common::{
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
 use crate::history::{Acks, EventKind, Tp};
+use crate::invariants::Violation;
 use crate::observe::Role;
 use crate::run_plan::RunPlan;
 use crate::workload::admin::AdminCommand;
@@ -340,28 +341,42 @@ pub const FLUSH_TIGHTENED: Scenario = Scenario {
     },
 };
 
-/// If the change of the flush mode were allowed, the loss of records acknowledged before it would become a
-/// violation.
+/// If the change of the flush mode were allowed, the topic would promise records to be on disk that are not. The
+/// invariants cannot notice that: they excuse a topic that has ever been flushed late.
 fn flush_tightened(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let tp = first_partition();
     let (leader, second, last) = get_trio(harness, &tp)?;
+    harness.run_for(ms(500))?;
     // Another record would flush everything before it.
     let silent = harness.pause("producer-0");
     harness.run_for(ms(300))?;
     let set = vec![("flush".to_owned(), "ack".to_owned())];
     let change = harness.commands.submit(AdminCommand::AlterTopic { name: tp.topic.to_string(), set });
-    if !harness.wait(seconds(5), |harness| harness.commands.result(change).is_some())? {
+    let is_changed = |harness: &Harness<'_>| {
+        harness.agreed().topics.get(&tp.topic).is_some_and(|topic| !topic.flushed_late)
+    };
+    // A replica flushes as soon as it learns of the change, so the power fails at once.
+    if !harness
+        .wait(seconds(5), |harness| is_changed(harness) || harness.commands.result(change).is_some())?
+    {
         return Ok(false);
     }
     let visible = harness.replica(leader, &tp).map_or(0, |at| at.high_watermark);
+    let changed = is_changed(harness);
     for replica in [leader, second, last] {
         harness.lose_power(replica, UnsyncedData::Lost);
         harness.start_in(replica, ms(200));
     }
     let end = |harness: &Harness<'_>, node| harness.replica(node, &tp).map(|at| at.log_end);
-    let cut = |harness: &Harness<'_>| {
-        [leader, second, last].iter().all(|node| end(harness, *node).is_some_and(|end| end < visible))
+    let lacks = |harness: &Harness<'_>| {
+        [leader, second, last].map(|node| end(harness, node).is_some_and(|end| end < visible))
     };
+    if changed && harness.wait(seconds(5), |harness| lacks(harness).contains(&true))? {
+        let what =
+            format!("{tp} has flush=ack, and an in-sync replica lost records below {visible} with its power");
+        return Err(Failure::Safety(Violation { invariant: "I8-candidate-completeness", what }));
+    }
+    let cut = |harness: &Harness<'_>| !lacks(harness).contains(&false);
     let lost = harness.wait(seconds(10), cut)?;
     let led = harness.wait(seconds(20), |harness| harness.leader_of(&tp).is_some())?;
     harness.repair(silent);

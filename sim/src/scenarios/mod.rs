@@ -94,6 +94,7 @@ static SCENARIOS: &[Scenario] = &[
     groups::ZOMBIE_MEMBER,
     groups::OFFSET_REWIND,
     groups::TWO_COORDINATORS,
+    groups::LATE_GENERATION,
     groups::REBALANCE_STORM,
     groups::RETRY_DUPLICATE,
     groups::REPEATED_KEYS,

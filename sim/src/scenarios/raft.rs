@@ -16,7 +16,7 @@ use crate::world::{ClientWorld, Failure, software};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::NewTopic;
+use strandline_client::{Admin, ErrorCode, NewTopic};
 use strandline_node::config::NodeConfig;
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 
@@ -132,49 +132,56 @@ fn metadata_rewind(harness: &mut Harness<'_>) -> Result<bool, Failure> {
 pub const METADATA_BEHIND: Scenario = Scenario {
     name: "metadata-behind",
     hazard: 17,
-    about: "a node with outdated metadata is asked to create a topic whose replicas need a broker that has \
-        just returned",
+    about: "a node with outdated metadata is asked to create a topic that has just been deleted",
     setup: |plan| small_cluster(plan, 3, 1),
     script: |harness| {
-        harness.provoke(6, "the node with the request did not know of the broker yet", metadata_behind)
+        harness.provoke(6, "the node with the request did not know of the deletion yet", metadata_behind)
     },
 };
 
-fn metadata_behind(harness: &mut Harness<'_>) -> Result<bool, Failure> {
-    let Some(controller) = harness.controller() else { return Ok(false) };
-    let others = nodes_except(harness, &[controller]);
-    let (behind, back) = (others[0], others[1]);
-    harness.crash(back);
-    let serves = |harness: &Harness<'_>, according_to: u64| {
-        let view = harness.world.views().get(&according_to);
-        view.and_then(|view| view.image.brokers.get(&back)).is_some_and(|broker| !broker.fenced)
-    };
-    if !harness.wait(seconds(20), |harness| !serves(harness, behind))? {
-        return Ok(false);
-    }
-    let slow = harness.slow_link(&host(controller), &host(behind), ms(400));
-    harness.start(back);
-    let came_back = harness.wait(seconds(20), |harness| serves(harness, controller))?;
-    let provoked = came_back && !serves(harness, behind);
-    let told: Arc<Mutex<Option<Result<(), String>>>> = Arc::default();
-    let (asked, answer) = (harness.world.address_of(behind), told.clone());
+/// Makes one request with a new client that knows only this node, and returns the answer.
+fn ask(
+    harness: &mut Harness<'_>,
+    node: u64,
+    request: impl AsyncFnOnce(Admin) -> strandline_client::Result<()> + Clone + 'static,
+) -> Result<strandline_client::Result<()>, Failure> {
+    let told: Arc<Mutex<Option<strandline_client::Result<()>>>> = Arc::default();
+    let (address, answer) = (harness.world.address_of(node), told.clone());
     let code = async move |world: ClientWorld| {
-        // This client knows only the node that it asks. The request only validates the topic, because the
-        // oracle follows only the topics of the plan.
-        let client = world.sdk(&asked).build().expect("the options are usable");
-        let topic = NewTopic::new("would-be").partitions(1).replication_factor(3).validate_only();
-        let result = client.admin().create_topic(topic).await;
-        *answer.lock() = Some(result.map(|_| ()).map_err(|error| error.to_string()));
+        let client = world.sdk(&address).build().expect("the options are usable");
+        let result = request.clone()(client.admin()).await;
+        *answer.lock() = Some(result);
     };
     harness.world.add_client(&format!("asker-{}", harness.world.now_us()), software(code));
     harness.require(seconds(40), "an answer", |_| told.lock().is_some())?;
+    Ok(told.lock().take().expect("it was just there"))
+}
+
+fn metadata_behind(harness: &mut Harness<'_>) -> Result<bool, Failure> {
+    let Some(controller) = harness.controller() else { return Ok(false) };
+    let behind = nodes_except(harness, &[controller])[0];
+    let name = format!("short-lived-{}", harness.world.now_us());
+    let knows = |harness: &Harness<'_>| {
+        let view = harness.world.views().get(&behind);
+        view.is_some_and(|view| view.image.partitions.keys().any(|tp| *tp.topic == *name))
+    };
+    let topic = NewTopic::new(&name).partitions(1);
+    let create = |topic: NewTopic| async move |admin: Admin| admin.create_topic(topic).await.map(drop);
+    if ask(harness, controller, create(topic.clone()))?.is_err() || !harness.wait(seconds(10), knows)? {
+        return Ok(false);
+    }
+    let slow = harness.slow_link(&host(controller), &host(behind), ms(400));
+    let deleted = name.clone();
+    let delete = async move |admin: Admin| admin.delete_topic(&deleted).await;
+    let provoked = ask(harness, controller, delete)?.is_ok() && knows(harness);
+    let answer = ask(harness, behind, create(topic.validate_only()))?;
     harness.repair(slow);
-    match (provoked, told.lock().take()) {
-        (true, Some(Err(why))) => {
-            let what = format!("all three brokers serve, and node {behind} refuses three replicas: {why}");
+    match answer {
+        Err(error) if provoked && error.code() == Some(ErrorCode::TopicExists) => {
+            let what = format!("the topic was deleted, and node {behind} refuses its name: {error}");
             Err(Failure::Safety(Violation { invariant: "I13-metadata", what }))
         }
-        (provoked, _) => Ok(provoked),
+        _ => Ok(provoked),
     }
 }
 
@@ -279,7 +286,14 @@ pub const SNAPSHOT_CATCH_UP: Scenario = Scenario {
     name: "snapshot-catch-up",
     hazard: 19,
     about: "a node returns from a crash or a pause after the log entries that it lacks were purged",
-    setup: |plan| stormy(plan, 3),
+    setup: |plan| {
+        stormy(plan, 3);
+        // A purge is then due before the stream to a paused node fails, and the snapshot follows at once.
+        plan.overrides.node = |config| {
+            frequent_snapshots(config);
+            config.raft_snapshot_entries = 20;
+        };
+    },
     script: snapshot_catch_up,
 };
 
@@ -293,25 +307,33 @@ fn snapshot_catch_up(harness: &mut Harness<'_>) -> Result<(), Failure> {
 fn catch_up(harness: &mut Harness<'_>, stands_still: bool) -> Result<(), Failure> {
     let controller = all_three(harness)?;
     let late = nodes_except(harness, &[controller])[0];
+    let stop = start_storm(harness);
+    harness.run_for(ms(300))?;
     let last = harness.world.views()[&late].raft.last;
     let pause = stands_still.then(|| harness.pause(&host(late)));
     if pause.is_none() {
         harness.crash(late);
     }
-    let stop = start_storm(harness);
     let purged = |harness: &Harness<'_>| {
         let leader = harness.controller();
         leader.is_some_and(|id| harness.world.views()[&id].raft.purged > last)
     };
     harness.require(SNAPSHOT_WITHIN, "the entries that the node lacks were purged", purged)?;
-    stop.set();
     match pause {
         Some(pause) => harness.repair(pause),
         None => harness.start(late),
     }
+    // The changes go on, so that the leader has entries to send after the snapshot.
     harness.require(seconds(30), "it got a snapshot", |harness| {
         harness.world.views().get(&late).is_some_and(|view| view.raft.snapshot > last)
     })?;
+    stop.set();
+    if !stands_still {
+        // The node has purged its log, and has nothing but the snapshot to start from.
+        harness.run_for(ms(50))?;
+        harness.crash(late);
+        harness.start(late);
+    }
     let newest = harness.world.views().values().map(|view| view.raft.committed).max();
     harness.until(seconds(15), "the node that got a snapshot did not get the entries after it", |harness| {
         match harness.world.views().get(&late).map(|view| view.raft.committed) {
@@ -324,7 +346,7 @@ fn catch_up(harness: &mut Harness<'_>, stands_still: bool) -> Result<(), Failure
 pub const MEMBERSHIP_IN_PARTITION: Scenario = Scenario {
     name: "membership-in-partition",
     hazard: 22,
-    about: "a node joins while the leader of Raft is in a minority",
+    about: "a node joins while the leader of Raft is in a minority, and the leader dies while the voters change",
     setup: |plan| small_cluster(plan, 3, 1),
     script: membership_in_partition,
 };
@@ -345,7 +367,18 @@ fn membership_in_partition(harness: &mut Harness<'_>) -> Result<(), Failure> {
     harness.run_for(seconds(1))?;
     harness.repair(minority);
     harness.repair(cut);
-    Ok(())
+    harness.settle()?;
+
+    // With a fifth node there are five voters. The next leader must complete the change to them.
+    let fifth = harness.plan.joining(5);
+    harness.world.add_node(fifth);
+    harness.require(seconds(60), "a follower learned of the new voters", |harness| {
+        harness.world.views().values().any(|view| view.raft.voters.count_ones() > 3 && !view.raft.leader)
+    })?;
+    if let Some(leader) = harness.controller() {
+        harness.crash(leader);
+    }
+    harness.run_for(seconds(2))
 }
 
 pub const DISRUPTIVE_SERVER: Scenario = Scenario {

@@ -2,10 +2,12 @@
 
 use super::Scenario;
 use super::common::{
-    files, first_partition, get_trio, incompressible_values, nodes_except, not_provoked, seconds,
+    files, first_partition, get_trio, incompressible_values, ms, nodes_except, not_provoked, seconds,
     small_cluster,
 };
+use super::raft::start_storm;
 use crate::harness::Harness;
+use crate::harness::controls::host;
 use crate::history::Acks;
 use crate::run_plan::RunPlan;
 use crate::workload::admin::AdminCommand;
@@ -42,9 +44,18 @@ fn bit_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     if harness.rot(id, &oldest, 3) == 0 {
         return Ok(false);
     }
-    harness.wait(seconds(30), |harness| {
+    // Until its report is agreed the replica counts as complete, so it must keep what it has, whichever other
+    // changes of the topic it learns meanwhile.
+    let stop = start_storm(harness);
+    let controller = harness.controller().filter(|controller| *controller != id);
+    let slow = controller.map(|to| harness.slow_link(&host(id), &host(to), ms(100)));
+    let noticed = harness.wait(seconds(30), |harness| {
         !harness.partition(&tp).isr.contains(&id) || harness.replica(id, &tp).is_some_and(|at| at.damaged)
-    })
+    })?;
+    harness.run_for(ms(500))?;
+    stop.set();
+    slow.into_iter().for_each(|slow| harness.repair(slow));
+    Ok(noticed)
 }
 
 pub const JOURNAL_ROT: Scenario = Scenario {
