@@ -76,6 +76,7 @@ fn what_a_schema_rejects_is_kept_and_resubmitted_once() {
     records(&cluster);
     abandoned_claims(&cluster);
     many(&cluster);
+    ownerless(&cluster);
 }
 
 fn events(cluster: &Cluster) {
@@ -185,6 +186,22 @@ fn abandoned_claims(cluster: &Cluster) {
     let answer = cluster.resubmit("", json!({ "ids": ids }));
     assert_eq!([&answer["already"], &answer["resubmitted"], &answer["failed"]], [&json!(1); 3], "{answer}");
     assert_eq!(cluster.dev.cli().read("claimed"), "1\n2\n");
+}
+
+/// A record with an invalid tenant must not become an event of the default tenant.
+fn ownerless(cluster: &Cluster) {
+    let address = &cluster.gateways[0];
+    let ownerless =
+        json!({ "value": { "client": "ownerless" }, "headers": { "ingest-tenant": "x".repeat(2_000) } });
+    http::post(address, "/produce?topic=ingest.events", &ownerless.to_string()).expect(200);
+    let mut id = None;
+    wait_for("the record to be rejected", LIMIT, || {
+        let listed = cluster.list("status=rejected&limit=5");
+        let found = listed.iter().find(|event| event["reason"].to_string().contains("invalid_tenant"));
+        id = found.map(|event| event["id"].clone());
+        id.is_some()
+    });
+    assert_eq!(cluster.resubmit("", json!({ "ids": [id] }))["rejected"], 1);
 }
 
 fn many(cluster: &Cluster) {

@@ -99,7 +99,7 @@ fn with_tenant(record: Record, tenant: &Tenant) -> Record {
 }
 
 /// The tenant in the header of a record, or why it is invalid.
-fn tenant_in(headers: &[Header]) -> Result<Option<Tenant>, String> {
+pub(super) fn tenant_in(headers: &[Header]) -> Result<Option<Tenant>, String> {
     header(headers, TENANT).map(|name| Tenant::parse(&name)).transpose()
 }
 

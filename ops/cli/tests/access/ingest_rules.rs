@@ -45,6 +45,7 @@ fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
     ["ingest.events", "ingest.rejected", "ingest.dlq"]
         .into_iter()
         .for_each(|topic| allow("web", topic, "all"));
+    cluster.refuses("web", "x", &["ingest", "resubmit", "--all"], 6, &["ingest.rules"]);
     let (password, rules) = (
         file(directory, "web", "x"),
         file(directory, "ingest.toml", "ingest.rules.default_client = \"file\""),

@@ -8,6 +8,11 @@ use crate::tenant::TenantRules;
 use crate::webhooks::WebhookRule;
 use serde::{Deserialize, Serialize};
 
+/// Maximum size of a document as JSON, in bytes.
+pub(super) const MAX_DOCUMENT_BYTES: usize = 256 << 10;
+/// Maximum number of entries in `schemas` and in each list of `rules`. Each is tried on every event.
+const MAX_ENTRIES: usize = 1_000;
+
 /// The settings that all gateways of a cluster share. Missing keys have their default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -48,12 +53,29 @@ impl ClusterRules {
         serde_json::to_value(self).expect("all keys are strings")
     }
 
+    /// Checks that the document may be a revision. The error is as that of [`compile`](Self::compile).
+    pub(super) fn check(&self) -> Result<(), String> {
+        let json = self.to_json();
+        let bytes = json.to_string().len();
+        if bytes > MAX_DOCUMENT_BYTES {
+            return Err(too_large(bytes));
+        }
+        let of_rules = json["rules"].as_object().into_iter().flatten();
+        let lists = of_rules.filter_map(|(key, list)| Some((format!("rules.{key}"), list.as_array()?.len())));
+        for (key, count) in lists.chain([("schemas".to_owned(), self.schemas.len())]) {
+            if count > MAX_ENTRIES {
+                return Err(format!("ingest.{key} has {count} entries, the maximum is {MAX_ENTRIES}"));
+            }
+        }
+        self.compile().map(drop)
+    }
+
     /// Checks every key and compiles the rules in every version.
     ///
     /// # Errors
     /// The first invalid key, and why it is invalid.
     pub fn compile(&self) -> Result<[Rules; RulesVersion::ALL.len()], String> {
-        self.schemas.iter().try_for_each(SchemaRule::check)?;
+        SchemaRule::check_all(&self.schemas)?;
         self.tenants.check()?;
         WebhookRule::check_all(&self.webhooks)?;
         self.retention.check()?;
@@ -63,6 +85,12 @@ impl ClusterRules {
         };
         Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
     }
+}
+
+pub(super) fn too_large(bytes: usize) -> String {
+    format!(
+        "the rules have {bytes} bytes, the maximum is {MAX_DOCUMENT_BYTES}; keep large schemas in the registry"
+    )
 }
 
 /// The parts of the rules that a gateway's file can have.

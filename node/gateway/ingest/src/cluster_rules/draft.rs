@@ -1,12 +1,9 @@
 //! Rules as people write them: a whole document, some of its keys, or the file of a gateway.
 
 use super::ClusterRules;
-use super::document::FileRules;
+use super::document::{FileRules, MAX_DOCUMENT_BYTES, too_large};
 use crate::config::IngestConfig;
 use serde_json::{Map, Value};
-
-/// Maximum size of a document as JSON, in bytes.
-pub(super) const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// Rules that are not a revision yet.
 #[derive(Clone, Debug)]
@@ -88,10 +85,7 @@ impl Draft {
         for default in [&mut rules.default_client, &mut rules.default_metric, &mut rules.default_amount] {
             default.get_or_insert_default();
         }
-        match document.to_json().to_string().len() {
-            bytes if bytes > MAX_DOCUMENT_BYTES => Err(too_large(bytes)),
-            _ => document.compile().map(|_| document),
-        }
+        document.check().map(|()| document)
     }
 }
 
@@ -119,12 +113,6 @@ fn merge(target: &mut Value, patch: &Value) {
         }
     }
     *target = Value::Object(table);
-}
-
-fn too_large(bytes: usize) -> String {
-    format!(
-        "the rules have {bytes} bytes, the maximum is {MAX_DOCUMENT_BYTES}; keep large schemas in the registry"
-    )
 }
 
 #[cfg(test)]
@@ -171,6 +159,7 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         let large = format!("[rules]\npayload_fields = [\"{}\"]", "x".repeat(MAX_DOCUMENT_BYTES));
+        let long = format!("[rules]\npayload_fields = [{}]", "'x',".repeat(1_001));
         for (text, says) in [
             ("", "the rules are empty"),
             ("{}", "the rules are empty"),
@@ -179,6 +168,7 @@ mod tests {
             ("[rules]\nclient_fields = []", "client_fields must contain"),
             ("[ingest.rules]\n[tenants]", "other tables"),
             (&large, "the maximum is 262144"),
+            (&long, "rules.payload_fields has 1001 entries"),
         ] {
             let error = applied(text, false, &ClusterRules::default()).unwrap_err();
             assert!(error.contains(says), "{error}");

@@ -68,7 +68,7 @@ impl Announcement {
                 return Err(format!("the {name} must be one line of at most {MAX_TEXT_BYTES} bytes"));
             }
         }
-        self.document.compile().map(drop)
+        self.document.check()
     }
 }
 
@@ -320,6 +320,7 @@ mod tests {
             Bytes::from_static(br#"{"format":7}"#),
             edited("\"max_name_bytes\":256", "\"max_name_bytes\":1"),
             edited("max_name_bytes", "unknown"),
+            edited("\"payload_fields\":[", &format!("\"payload_fields\":[\"{}\",", "x".repeat(256 << 10))),
             edited("ann", "\\u001b[2J"),
             revision(2, "b"),
         ]);

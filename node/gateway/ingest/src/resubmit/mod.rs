@@ -20,7 +20,7 @@ pub use scan::{Scan, ScanError, Selection};
 use crate::cluster_rules::ActiveRules;
 use crate::normalise::{EventId, Sender};
 use crate::pipeline::Ingest;
-use crate::record::{self, DELIVERY, REASON, REJECTED, header};
+use crate::record::{self, DELIVERY, REASON, REJECTED, TENANT, header};
 use crate::schemas::{Found, KeptRecord, RECORD_MISMATCH, Rejected};
 use crate::submit::{NotSubmitted, identify};
 use crate::tenant::Tenant;
@@ -179,6 +179,12 @@ impl Ingest {
                 outcomes.insert(*id, Outcome::Rejected("the event is not JSON in UTF-8".into()));
                 continue;
             };
+            // Its owner is unknown under any rules, and is not the tenant that lists the rejection.
+            if let Err(why) = record::tenant_in(&record.headers) {
+                outcomes
+                    .insert(*id, Outcome::Rejected(format!("invalid_tenant: the header {TENANT}: {why}")));
+                continue;
+            }
             let is_own = &*record.topic == REJECTED;
             let delivery = header(&record.headers, DELIVERY).filter(|_| is_own);
             let name = || if is_own { id.to_string() } else { record::name_of_foreign(record) };

@@ -1,6 +1,7 @@
 //! Resubmission for programs without a store: it finds the rejected events by reading the topics.
 
 use super::{Outcomes, Rejects, STEP};
+use crate::cluster_rules::RulesError;
 use crate::config::{IngestConfig, StoreLocation};
 use crate::normalise::{EventId, composed};
 use crate::pipeline::Ingest;
@@ -75,11 +76,16 @@ impl Scan {
     /// Looks up the topics. It writes nothing yet.
     ///
     /// # Errors
-    /// If the cluster does not answer.
+    /// If the cluster does not answer, or the client may not read the rules.
     pub async fn begin(client: Client, selection: Selection) -> Result<Scan, ScanError> {
         let ingest =
             Ingest::new(IngestConfig::default(), StoreLocation::Sqlite(Default::default()), client.clone());
         let ingest = ingest.map_err(ScanError::Unavailable)?;
+        // Without the right to the rules, a pipeline goes on with the defaults and without schemas.
+        ingest.cluster_rules.history().await.map_err(|error| match error {
+            RulesError::Cluster(error) => ScanError::Cluster(error),
+            other => ScanError::Unavailable(other.to_string()),
+        })?;
         let topics = ingest.topics.get().await.map_err(NotSubmitted::from)?;
         let partitions: Vec<_> = topics.iter().flat_map(|topics| topics.partitions()).collect();
         let admin = client.admin();

@@ -4,6 +4,7 @@
 //! it can be resubmitted. Unlike an event, it is a new one at each arrival.
 
 use super::Rejected;
+use super::rule::OWN_TOPICS;
 use crate::normalise::EventId;
 use crate::pipeline::{Ingest, Stage};
 use crate::record;
@@ -88,6 +89,10 @@ impl KeptRecord {
 
     /// The record as it would have been written.
     pub(crate) fn draft(&self) -> Result<Draft, String> {
+        // No rule covers these. Another program has written the record, and must not borrow the resubmitter's rights.
+        if self.topic.starts_with(OWN_TOPICS) {
+            return Err("its topic belongs to the pipeline".into());
+        }
         let bytes = |blob: &Option<Blob>| blob.as_ref().map(Blob::bytes).transpose();
         let json = self.value.as_ref().map(|json| Bytes::from(json.get().to_owned()));
         let headers = self.headers.iter().map(|(name, value)| Ok(Header::new(name.bytes()?, bytes(value)?)));
@@ -199,5 +204,11 @@ mod tests {
             let text = serde_json::to_string(&KeptRecord::new(&draft, 9, ("r".into(), 0))).unwrap();
             assert_eq!(serde_json::from_str::<KeptRecord>(&text).unwrap().draft(), Ok(draft), "{text}");
         }
+    }
+
+    #[test]
+    fn a_kept_record_never_goes_to_a_topic_of_the_pipeline() {
+        let forged = Draft { topic: "ingest.rules".into(), ..Draft::default() };
+        assert!(KeptRecord::new(&forged, 9, ("r".into(), 0)).draft().is_err());
     }
 }

@@ -3,12 +3,15 @@
 use crate::normalise::{Normalised, composed};
 use crate::tenant::Tenant;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use strandline_gateway::input::trimmed;
 use strandline_schema::{Schema, SchemaType};
 
 /// Beginning of the names of the pipeline's own topics.
-const OWN_TOPICS: &str = "ingest.";
+pub(super) const OWN_TOPICS: &str = "ingest.";
+/// Maximum number of rules with their own schema. Every gateway keeps all of these compiled.
+const MAX_INLINE: usize = 100;
 
 /// An entry of `[[ingest.schemas]]`. It has either a `subject` or a `schema`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +41,19 @@ pub struct SchemaRule {
 }
 
 impl SchemaRule {
+    /// Like [`check`](Self::check), for all rules of a document.
+    pub(crate) fn check_all(rules: &[SchemaRule]) -> Result<(), String> {
+        let inline: Vec<&Value> = rules.iter().filter_map(|rule| rule.schema.as_ref()).collect();
+        if inline.len() > MAX_INLINE {
+            return Err(format!(
+                "ingest.schemas has {} rules with a schema, the maximum is {MAX_INLINE}; keep others in the registry",
+                inline.len()
+            ));
+        }
+        check_patterns(&inline)?;
+        rules.iter().try_for_each(SchemaRule::check)
+    }
+
     /// Returns the first invalid key, and why it is invalid.
     pub(crate) fn check(&self) -> Result<(), String> {
         let subject = Some(&self.subject).filter(|subject| !subject.is_empty());
@@ -115,6 +131,54 @@ impl SchemaRule {
     }
 }
 
+/// Applies the limits for the patterns of one schema to those of all schemas together. A pattern of a few bytes may
+/// take megabytes when it is compiled.
+fn check_patterns(schemas: &[&Value]) -> Result<(), String> {
+    let of_schema = |schema: &&Value| {
+        let parsed = schema.as_str().map(serde_json::from_str::<Value>).transpose();
+        let parsed = parsed.map_err(|error| format!("ingest.schemas.schema is not usable: {error}"))?;
+        let mut found = BTreeSet::new();
+        find_patterns(parsed.as_ref().unwrap_or(*schema), &mut found);
+        Ok(found)
+    };
+    let mut each = schemas.iter().map(of_schema).collect::<Result<Vec<BTreeSet<String>>, String>>()?;
+    each.retain(|found| !found.is_empty());
+    if each.len() < 2 {
+        return Ok(());
+    }
+    let mut all = BTreeSet::new();
+    for (number, pattern) in each.into_iter().flatten().enumerate() {
+        // Each schema compiles its own copy, so a repeated pattern takes another share of the memory.
+        if !all.insert(pattern) {
+            all.insert(format!("repeated {number}"));
+        }
+    }
+    let all: Vec<Value> = all.iter().map(|pattern| json!({ "type": "string", "pattern": pattern })).collect();
+    let text = json!({ "anyOf": all }).to_string();
+    let unusable = |why: &str| {
+        format!(
+            "the patterns of ingest.schemas are not usable together: {why}; keep large schemas in the registry"
+        )
+    };
+    let joined = Schema::parse(SchemaType::Json, &text, &[]).map_err(|error| unusable(&error.to_string()))?;
+    joined.encoding_obstacle().map_or(Ok(()), |obstacle| Err(unusable(obstacle)))
+}
+
+/// Collects patterns at any place, because a `$ref` can make a subschema of any. The parsers limit the depth.
+fn find_patterns(value: &Value, found: &mut BTreeSet<String>) {
+    match value {
+        Value::Array(items) => items.iter().for_each(|item| find_patterns(item, found)),
+        Value::Object(members) => {
+            found.extend(members.get("pattern").and_then(Value::as_str).map(str::to_owned));
+            if let Some(Value::Object(patterns)) = members.get("patternProperties") {
+                found.extend(patterns.keys().cloned());
+            }
+            members.values().for_each(|member| find_patterns(member, found));
+        }
+        _ => {}
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,6 +211,23 @@ mod tests {
         ] {
             let found = check(text).expect_err(text);
             assert!(found.contains(why), "{text}: {found}");
+        }
+    }
+
+    #[test]
+    fn the_schemas_of_a_document_share_their_limits() {
+        let check = |schema: Value, count: usize| {
+            SchemaRule::check_all(&vec![SchemaRule { schema: Some(schema), ..SchemaRule::default() }; count])
+        };
+        assert_eq!(check(json!({ "properties": { "a": { "pattern": "^[A-Z]{3}$" } } }), 3), Ok(()));
+        let large = json!({ "items": [{ "patternProperties": { "a{90000}": true } }] });
+        for (schema, count, why) in [
+            (json!(true), MAX_INLINE + 1, "the maximum is 100"),
+            (json!(large.to_string()), MAX_INLINE, "not usable together"),
+            (large, MAX_INLINE, "not usable together"),
+        ] {
+            let found = check(schema, count).expect_err(why);
+            assert!(found.contains(why), "{found}");
         }
     }
 }
