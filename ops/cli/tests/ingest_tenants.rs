@@ -266,8 +266,8 @@ fn dead_letters(cluster: &Secured, ann: &User, bob: &User) {
     );
     ann.await_sum("", 6, 43);
     assert_eq!((letters(ann).len(), letters(bob).len()), (0, 1));
-    for _ in 0..2 {
-        bob.post(&format!("/api/dead-letters/{id}/redrive"), "").expect(200);
+    for count in [1, 0] {
+        assert_eq!(bob.post(&format!("/api/dead-letters/{id}/redrive"), "").expect(200)["redriven"], count);
     }
     bob.await_sum("", 7, 143);
 }

@@ -75,9 +75,10 @@ pub(super) async fn aggregations(mounted: Mounted, uri: Uri, _: ReadRequest) -> 
     let dialect = choice(&parameters, "format", &formats)?.flatten();
     let ingest = pipeline(&mounted)?;
     let tenant = parameters.text("tenant")?;
-    question.query.tenant = scope(ingest, AclOperation::Read, tenant.as_deref()).await?.tenant;
-    let store = complete_store(ingest).await?;
-    let report = question.answer(store.as_deref()).await?;
+    let scope = scope(ingest, AclOperation::Read, tenant.as_deref()).await?;
+    question.query.tenant = scope.tenant.clone();
+    let store = complete_store(ingest).await.map_err(|problem| scope.shown(problem))?;
+    let report = question.answer(store.as_deref()).await.map_err(|error| scope.shown(error))?;
     let Some(dialect) = dialect else { return Ok(Json(report).into_response()) };
     let headers = [
         (CONTENT_TYPE, "text/csv; charset=utf-8"),

@@ -2,6 +2,7 @@
 
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
+use super::turns::{Turn, Turns};
 use super::{Mounted, pipeline};
 use crate::archive::{Archive, ArchiveError, Format, ListedFile, Period, Restore};
 use crate::normalise::format_time;
@@ -17,13 +18,14 @@ use std::time::Duration;
 use strandline_client::AclOperation::{self, Read, Write};
 use strandline_gateway::http::extract::{ReadRequest, WriteRequest};
 use strandline_gateway::http::problem::Problem;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::ToSchema;
 
 /// Maximum number of files in an answer.
 const MAX_LIMIT: u32 = 200;
 /// Number of downloads that the process holds in memory.
 const MAX_DOWNLOADS: usize = 4;
+/// Time for which a download waits for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Deadline for reading the ledger and the files for one request.
 const TIMEOUT: Duration = Duration::from_secs(25);
 /// What a tenant learns about an error, whose text may have offsets and the names of other tenants.
@@ -213,7 +215,7 @@ pub(super) async fn files(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<
 /// A body that counts as a download until it is sent.
 struct Download {
     lines: Bytes,
-    _turn: SemaphorePermit<'static>,
+    _turn: Turn,
 }
 
 impl AsRef<[u8]> for Download {
@@ -237,14 +239,16 @@ impl AsRef<[u8]> for Download {
     responses((status = 200, description = "One event a line", content_type = "application/x-ndjson"))
 )]
 pub(super) async fn events(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Response, Problem> {
-    static DOWNLOADS: Semaphore = Semaphore::const_new(MAX_DOWNLOADS);
+    static DOWNLOADS: Turns = Turns::new(MAX_DOWNLOADS);
     let (ingest, parameters, scope) =
         begin(&mounted, &uri, Read, &["file", "tenant", "startDate", "endDate"]).await?;
     let id = parameters.text("file")?.filter(|id| id.bytes().all(|b| b.is_ascii_hexdigit()));
     let id = id.ok_or_else(|| Problem::invalid("file must be an id from GET /api/archive/files"))?;
-    let turn = DOWNLOADS
-        .try_acquire()
-        .map_err(|_| unavailable(format!("{MAX_DOWNLOADS} downloads are under way")))?;
+    let turn = tokio::time::timeout(TURN_TIMEOUT, DOWNLOADS.take(&scope)).await.map_err(|_| {
+        unavailable(format!(
+            "a gateway serves {MAX_DOWNLOADS} downloads at once, and half as many of one tenant"
+        ))
+    })?;
     let lines = within(&scope, ingest.archive.events(&scope.tenant, &id, range(&parameters)?)).await?;
     let headers = [
         (CONTENT_TYPE, "application/x-ndjson".to_owned()),

@@ -7,6 +7,7 @@ use super::events::{EventDocument, json_or_text};
 use super::parameters::Parameters;
 use super::queries::page;
 use super::scope::{Scope, scope};
+use super::turns::{Turn, Turns};
 use super::{Mounted, pipeline};
 use crate::dead_letters::{FoundLetter, Letters, Selection, read_letters, redrive};
 use crate::normalise::{EventId, format_time};
@@ -21,7 +22,6 @@ use std::time::Duration;
 use strandline_client::AclOperation::{self, Read, Write};
 use strandline_gateway::http::extract::{PathParams, ReadRequest, WriteRequest};
 use strandline_gateway::http::problem::Problem;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::ToSchema;
 
 /// Maximum number of letters on a page.
@@ -31,7 +31,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which a request reads the topic.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests of this process that may hold letters in memory at the same time.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static TURNS: Turns = Turns::new(2);
 
 /// Failed events, the newest first.
 #[derive(Serialize, ToSchema)]
@@ -140,7 +140,8 @@ pub(super) async fn show(
 
 /// Send a failed event through the pipeline again
 ///
-/// It counts once, however often it is redriven.
+/// It counts once, however often it is redriven. Only operators can redrive the same failure twice; others get
+/// `redriven: 0`.
 #[utoipa::path(
     post,
     path = "/api/dead-letters/{id}/redrive",
@@ -159,8 +160,13 @@ pub(super) async fn redrive_one(
     _request: WriteRequest,
 ) -> Result<Json<RedriveAnswer>, Problem> {
     let ingest = pipeline(&mounted)?;
-    let (_, letters, _turn) = read(ingest, Write, &uri, Some(&id)).await?;
-    redrive(&ingest.client, &[&latest(&letters, &id)?.letter]).await?;
+    let (scope, letters, _turn) = read(ingest, Write, &uri, Some(&id)).await?;
+    let found = latest(&letters, &id)?;
+    // Redrives count for no quota, so repeating one would fill the log of all tenants.
+    if found.redriven && !scope.is_operator {
+        return Ok(Json(RedriveAnswer { redriven: 0, more: false }));
+    }
+    redrive(&ingest.client, &[&found.letter]).await?;
     Ok(Json(RedriveAnswer { redriven: 1, more: false }))
 }
 
@@ -191,19 +197,19 @@ pub(super) async fn redrive_all(
     Ok(Json(RedriveAnswer { redriven: open.len(), more: letters.more }))
 }
 
-/// Checks the caller's right, and reads the letters of its tenant: all, or those of one event. The permit must be
+/// Checks the caller's right, and reads the letters of its tenant: all, or those of one event. The turn must be
 /// held as long as the letters.
 async fn read(
     ingest: &Ingest,
     operation: AclOperation,
     uri: &Uri,
     id: Option<&str>,
-) -> Result<(Scope, Letters, SemaphorePermit<'static>), Problem> {
+) -> Result<(Scope, Letters, Turn), Problem> {
     let requested = Parameters::parse(uri, &["tenant"])?.text("tenant")?;
     let scope = scope(ingest, operation, requested.as_deref()).await?;
     let invalid = || Problem::invalid("the id of an event has 64 hexadecimal digits");
     let event = id.map(|id| EventId::parse(id).ok_or_else(invalid)).transpose()?;
-    let Ok(Ok(turn)) = tokio::time::timeout(TURN_TIMEOUT, TURNS.acquire()).await else {
+    let Ok(turn) = tokio::time::timeout(TURN_TIMEOUT, TURNS.take(&scope)).await else {
         return Err(busy("other requests are reading the dead letters"));
     };
     let selection = Selection { tenant: Some(scope.tenant.clone()), event };

@@ -57,11 +57,13 @@ pub(super) struct EventDocument {
     /// True if the event was rejected, and has been resubmitted since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) resubmitted: bool,
-    /// Topic of the event's first record. Only operators get the position.
+    /// Topic of the event's first record, or of the redrive that counted it. Only operators get the position.
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
+    /// Partition of that record. An event that was counted by a redrive has the redrive's position.
     #[serde(skip_serializing_if = "Option::is_none")]
     partition: Option<i32>,
+    /// Offset of that record. An event that was counted by a redrive has the redrive's position.
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<i64>,
 }
@@ -218,7 +220,7 @@ async fn ingest_and_wait(
     let events = parse(&body, ingest.config.max_events, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let options = Options { sender, simulate_failure, wait: true, delivery: delivery(&request, rules) };
-    let submitted = ingest.submit(&events, options).await?;
+    let submitted = ingest.submit(&events, options).await.map_err(|error| scope.shown(error))?;
     let hint = hints::of(&events, &submitted, rules.version(), rules.in_force.rules_of(RulesVersion::LATEST));
     let error = submitted.iter().find_map(|one| match &one.outcome {
         Outcome::Unwritten(error) => Some(error.clone()),
@@ -362,7 +364,7 @@ async fn register_one(
     let events = parse(&body, 1, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let options = Options { sender, simulate_failure, wait: false, delivery: delivery(&request, rules) };
-    let Some(one) = ingest.submit(&events, options).await?.pop() else {
+    let Some(one) = ingest.submit(&events, options).await.map_err(|error| scope.shown(error))?.pop() else {
         return Err(no_events());
     };
     let Submitted { id, rejection, outcome } = one;

@@ -13,6 +13,7 @@ mod scope;
 mod status;
 mod stream;
 mod tenants;
+mod turns;
 mod webhooks;
 
 use super::cluster_rules::RULES;

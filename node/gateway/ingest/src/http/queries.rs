@@ -93,8 +93,8 @@ pub(super) async fn page(
     let limit = filter.limit as usize;
     // One more event shows whether there is another page.
     let filter = EventFilter { tenant: scope.tenant.clone(), before, limit: filter.limit + 1, ..filter };
-    let mut found = match complete_store(ingest).await? {
-        Some(store) => store.list(filter).await.map_err(of_store)?,
+    let mut found = match complete_store(ingest).await.map_err(|problem| scope.shown(problem))? {
+        Some(store) => store.list(filter).await.map_err(|error| scope.shown(of_store(error)))?,
         None => Vec::new(),
     };
     let has_more = found.len() > limit;

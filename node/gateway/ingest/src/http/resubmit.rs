@@ -3,6 +3,7 @@
 use super::parameters::Parameters;
 use super::queries::{cursor_of, parse_cursor};
 use super::scope::scope;
+use super::turns::Turns;
 use super::{Mounted, complete_store, of_store, pipeline};
 use crate::normalise::EventId;
 use crate::pipeline::Ingest;
@@ -18,7 +19,6 @@ use strandline_client::{AclOperation, ErrorCode, OffsetSpec, ReadOptions, TopicP
 use strandline_gateway::extension::{Requester, Right};
 use strandline_gateway::http::extract::WriteRequest;
 use strandline_gateway::http::problem::Problem;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
@@ -27,7 +27,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(45);
 /// Bytes of the log that are fetched at once. A record keeps its page in memory.
 const PAGE_BYTES: u32 = 64 << 10;
 /// Requests of this process that may hold rejected events in memory at the same time.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static TURNS: Turns = Turns::new(2);
 /// The parameters that select among all rejected events.
 const FILTERS: [&str; 4] = ["clientId", "startDate", "endDate", "before"];
 
@@ -102,8 +102,9 @@ pub(super) async fn resubmit(
     let may_read = caller.has(Right::Topic(AclOperation::Read, events)).await?;
     let ids = chosen_ids(&request.json()?, &parameters)?;
     let step = async {
-        let _turn = TURNS.acquire().await;
-        let (rows, next) = find(ingest, &scope.tenant, &ids, &parameters).await?;
+        let _turn = TURNS.take(&scope).await;
+        let (rows, next) =
+            find(ingest, &scope.tenant, &ids, &parameters).await.map_err(|problem| scope.shown(problem))?;
         let failed = |id: EventId, why: &str| (id, Outcome::Failed(why.to_owned()));
         let mut outcomes: Outcomes =
             ids.iter().map(|id| failed(*id, "the tenant has no such rejected event")).collect();
@@ -112,7 +113,7 @@ pub(super) async fn resubmit(
         );
         let rejects = fetch(ingest, rows).await?;
         let tried = ingest.resubmit(&scope.tenant, &rejects, Some(&caller)).await;
-        outcomes.extend(tried.map_err(|error| repeatable(error.into()))?);
+        outcomes.extend(tried.map_err(|error| repeatable(scope.shown(error)))?);
         Ok::<_, Problem>((outcomes, next))
     };
     let (outcomes, next) = timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|_| {
