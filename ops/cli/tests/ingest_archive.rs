@@ -176,8 +176,15 @@ fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
     // Without its topic, the cluster learns from the files what is archived.
     let chunks = || cli.run(&["--json", "ingest", "archive", "list"]).stdout.len();
     let before = chunks();
+    set_rules(cli, "[retention]\ndetails = 'forever'");
     cli.ok(&["topic", "delete", "ingest.archive"]);
     wait_for("the chunks to be found again", LIMIT, || chunks() == before);
+    set_rules(cli, "[retention]\ndetails = '1s'");
+    // An older copy of the archive has the right id, but is not written to.
+    let (manifests, aside) = (directory.join("archive/manifests"), directory.join("aside"));
+    std::fs::rename(&manifests, &aside).unwrap();
+    until(&first, "/api/archive", 200, |status| status["reasons"].to_string().contains("is missing"));
+    std::fs::rename(&aside, &manifests).unwrap();
     // The archive also has the events of topics that were deleted.
     cli.ok(&["topic", "delete", "ingest.events"]);
     send(&first, "", &events(15));

@@ -72,11 +72,13 @@ pub async fn expired(place: &Location) {
     assert_eq!(until(60_000).await.unwrap()[&(None, None)].count, 1);
     assert_eq!(until(65_000).await.unwrap()[&(None, None)].count, 1, "nothing has expired in the cut part");
     assert_eq!(until(80_000).await.unwrap_err(), StoreError::Expired { minute_ms: 60_000 });
-    // Any record of an event restores it, with the time and the offset of the first. Unknown events are ignored.
+    // Any record of a dated event restores it, with the time and the offset of the first. Unknown events are ignored.
     let records =
         [sent(4).to_vec(), batch(1, 0, 1, vec![write(0, event("new", "m", "1", 5))]).to_vec()].concat();
-    assert_eq!(store.restore(records.clone().into()).await.unwrap(), 3);
+    assert_eq!(store.restore(records.clone().into()).await.unwrap(), 2);
     assert_eq!(store.restore(records.into()).await.unwrap(), 0);
+    // The duplicate of an event with an id of its own may have another amount.
+    assert_eq!(store.restore(sent(0)).await.unwrap(), 1);
     assert_eq!((list().await, store.totals().await.unwrap()), (before, totals));
     assert_eq!(until(80_000).await.unwrap()[&(None, None)].sum.to_string(), "5");
 }

@@ -91,6 +91,7 @@ pub(crate) async fn examine(
     let is_behind = |source: &Source| offsets.get(source).unwrap_or(&0) < archived.get(source).unwrap_or(&0);
     let behind: BTreeMap<TopicPartition, Source> =
         topics.partitions().filter(|(_, source)| is_behind(source)).collect();
+    let ends = if behind.is_empty() { None } else { ingest.topics.ends(topics).await }.unwrap_or_default();
     let starts = log_starts(ingest, behind).await;
     let current = topics.shape().0.map(|(id, _)| id);
     let mut needs = ingest.archive.needs.lock();
@@ -103,7 +104,9 @@ pub(crate) async fn examine(
         } else if offsets.get(&source).is_none_or(|next| *next == 0) {
             need.complete = archived;
         }
-        let need = Need { replay: need.replay.min(archived), complete: need.complete.min(archived) };
+        // After an unclean election the log may end before the archive does.
+        let reachable = ends.get(&source).map_or(archived, |end| archived.min(*end));
+        let need = Need { replay: need.replay.min(archived), complete: need.complete.min(reachable) };
         needs.sources.insert(source, need);
     }
     Ok(())

@@ -120,10 +120,22 @@ impl Row {
             (&*stored.topic, stored.partition, stored.offset, stored.received_ms)
                 == (&*record.topic, record.partition, record.offset, write.received_ms)
         };
+        // Stores read the partitions in any order, and different ones archive them. If each called the record of its
+        // partition the duplicate, the files would lack the event.
+        let is_first_elsewhere = |stored: &StoredEvent| match &write.verdict {
+            Verdict::Processed(event) => {
+                stored.status == Status::Processed
+                    && stored.partition != record.partition
+                    && (write.received_ms, record.partition) < (stored.received_ms, stored.partition)
+                    && stored.amount.as_ref().is_none_or(|amount| *amount == event.amount)
+            }
+            _ => false,
+        };
         let status = match stored {
             Some(stored) if is_this(stored) => Some(stored.status),
             // The first record may be in the archive as failed.
             Some(stored) if write.redriven && stored.status == Status::Processed => Some(Status::Processed),
+            Some(stored) if is_first_elsewhere(stored) => Some(Status::Processed),
             Some(_) => None,
             // The store has refused even the report of the failure.
             None if write.verdict.status() == Status::Processed => Some(Status::Failed),

@@ -62,7 +62,9 @@ async fn rounds(ingest: &Ingest) {
         };
         let synced = archive.ledger.sync().await;
         let retention = &rules.document.retention;
-        let now = Some((rules.revision, archive.ledger.with(|catalog| catalog.restores.last().cloned())));
+        let ledger =
+            archive.ledger.with(|catalog| (catalog.archive.is_some(), catalog.restores.last().cloned()));
+        let now = Some((rules.revision, ledger));
         if Instant::now() < next_round && now == seen {
             continue;
         }
@@ -152,14 +154,47 @@ impl Round<'_> {
                 Err(error) => self.problems.push(format!("restore {}: {error}", restore.id)),
             }
         }
-        let Some(period_ms) = self.retention.shortest().ms() else { return Ok(()) };
-        let archived = self.archive_logs(Schedule { now_ms: self.now_ms, period_ms }).await?;
+        let Some(period_ms) = self.retention.shortest().ms() else { return self.adopt(files).await };
+        let archived = self.archive_logs(files, Schedule { now_ms: self.now_ms, period_ms }).await?;
         self.expire(archived, &restores).await?;
         files.sweep().await
     }
 
+    /// Fills the ledger again if it was deleted. The log may have been trimmed under earlier rules.
+    async fn adopt(&mut self, files: &Files) -> Result<(), ArchiveError> {
+        let Some(topics) = self.ingest.topics.get().await? else { return Ok(()) };
+        let sources: Vec<Source> = topics.partitions().map(|(_, source)| source).collect();
+        for source in sources {
+            self.more |= self.ingest.archive.adopt(files, source).await?;
+        }
+        Ok(())
+    }
+
+    /// The sources whose last chunk the files do not have. A copy of the archive has its id, but may be older.
+    async fn lacking(&mut self, files: &Files, sources: Vec<Source>) -> Result<Vec<Source>, ArchiveError> {
+        let mut lacking = Vec::new();
+        for source in sources {
+            let Some(last) = self.ingest.archive.ledger.with(|catalog| catalog.last(source)) else {
+                continue;
+            };
+            match files.entries(&last).await {
+                Ok(_) => {}
+                Err(error @ ArchiveError::Damaged(_)) => {
+                    self.problems.push(format!("{}-{}: {error}", last.span.topic, source.partition));
+                    lacking.push(source);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(lacking)
+    }
+
     /// Takes one step in every log. Returns the offsets below which the store may drop details.
-    async fn archive_logs(&mut self, schedule: Schedule) -> Result<BTreeMap<Source, i64>, ArchiveError> {
+    async fn archive_logs(
+        &mut self,
+        files: &Files,
+        schedule: Schedule,
+    ) -> Result<BTreeMap<Source, i64>, ArchiveError> {
         let (ingest, archive) = (self.ingest, &self.ingest.archive);
         let Some(topics) = ingest.topics.get().await? else { return Ok(BTreeMap::new()) };
         let processed = self.store.offsets().await?;
@@ -169,6 +204,10 @@ impl Round<'_> {
         partitions.rotate_left(first);
         let mut trimmer = Trimmer { ingest, retention: self.retention, now_ms: self.now_ms, groups: None };
         let mut archived = archive.ledger.with(Catalog::ends);
+        let sources = archived.keys().copied().collect();
+        let lacking = self.lacking(files, sources).await?;
+        archived.retain(|source, _| !lacking.contains(source));
+        partitions.retain(|(_, source)| !lacking.contains(source));
         for (partition, source) in partitions {
             let log = Log { client: &ingest.client, partition, source };
             let processed = processed.get(&source).copied().unwrap_or(0);

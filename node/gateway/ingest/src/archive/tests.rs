@@ -228,6 +228,12 @@ fn only_the_record_that_counts_is_processed() {
     assert_eq!(row(false, stored(9, Status::Processed)), ("duplicate".into(), None));
     assert_eq!(row(true, stored(9, Status::Processed)), ("processed".into(), None));
     assert_eq!(row(true, stored(9, Status::Processed)), ("duplicate".into(), None));
+    // The earliest record of an event is processed, even if this store has read another partition first.
+    for (later_ms, status) in [(1, "processed"), (-1, "duplicate")] {
+        let received_ms = write.received_ms + later_ms;
+        let other = StoredEvent { partition: 0, received_ms, ..stored(9, Status::Processed) };
+        assert_eq!(Row::new(&record, &write, Some(&other), &mut BTreeSet::new()).event.status, status);
+    }
 }
 
 fn chunk(offsets: Range<i64>, has_hole: bool) -> Chunk {

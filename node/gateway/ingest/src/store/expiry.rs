@@ -5,7 +5,7 @@
 
 use super::events::{self, BY_KEY, KEY, STUB, Stub};
 use super::sql::{Sql, Value, collect, collect_each, values};
-use super::{Batch, EventId, Expiry, Status, StoreError, Tenant, sources};
+use super::{Batch, EventId, Expiry, Status, StoreError, Tenant, Write, sources};
 
 /// Number of events that one step looks at.
 const STEP: usize = 2_000;
@@ -65,6 +65,14 @@ pub(super) fn steps(batches: &[Batch]) -> std::iter::StepBy<std::ops::Range<usiz
     (0..batches.iter().map(|batch| batch.writes.len()).sum::<usize>()).step_by(STEP)
 }
 
+/// Whether a write has the details that the row of its event had. If the identity does not depend on the content, a
+/// duplicate may have another client, metric or amount than the record that was counted.
+fn has_details(write: &Write, stub: &Stub) -> bool {
+    let was_counted =
+        write.offset == stub.offset && (write.redriven || write.received_ms == stub.received_ms);
+    stub.status == write.verdict.status() && (!write.undated || was_counted)
+}
+
 /// One of the [`steps`] of [`Store::restore`](super::Store::restore).
 pub(super) fn restore(sql: &dyn Sql, batches: &[Batch], skip: usize) -> Result<u64, StoreError> {
     let writes = || batches.iter().flat_map(|batch| &batch.writes).skip(skip).take(STEP);
@@ -72,7 +80,7 @@ pub(super) fn restore(sql: &dyn Sql, batches: &[Batch], skip: usize) -> Result<u
     let mut rows = Vec::new();
     for write in writes() {
         let key = (write.tenant.clone(), write.id);
-        if found.get(&key).is_some_and(|row| row.event.expired && row.stub.status == write.verdict.status()) {
+        if found.get(&key).is_some_and(|row| row.event.expired && has_details(write, &row.stub)) {
             rows.extend(found.remove(&key).map(|row| (row.stub, write)));
         }
     }

@@ -329,6 +329,7 @@ pub trait Store: Send + Sync + 'static {
     async fn expire(&self, expiry: Expiry) -> Result<bool, StoreError>;
 
     /// Brings back the details of expired events without counting them, and returns their number. Other
-    /// writes are ignored, and so are the sources and offsets of the batches.
+    /// writes are ignored, and so are the sources and offsets of the batches. An undated event comes back only
+    /// by the record that was counted.
     async fn restore(&self, batches: Arc<[Batch]>) -> Result<u64, StoreError>;
 }
