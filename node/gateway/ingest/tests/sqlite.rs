@@ -54,3 +54,33 @@ async fn sqlite_merges_by_itself_and_reports_damaged_aggregates() {
     // An outage: no event becomes a dead letter because of it.
     assert!(matches!(store.apply(one(2_000)).await, Err(StoreError::OutOfOrder(_))));
 }
+
+/// An event without a time has that of its record, which a producer may have given in microseconds.
+#[tokio::test]
+async fn a_range_with_an_open_end_includes_times_beyond_the_calendar() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Location::File(directory.path().join("ingest.sqlite")).open().await;
+    let times = [i64::MIN, i64::MAX, 1_705_276_800_000_000, 0];
+    let writes = times.into_iter().zip(0..).map(|(time_ms, at)| write(at, event("a", "m", "1", time_ms)));
+    store.apply(batch(0, 0, 4, writes.collect())).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(all(&store).await.count, 4);
+        let until_the_year_10000 =
+            AggregateQuery { from_ms: Some(0), to_ms: Some(253_402_300_800_000), ..Default::default() };
+        assert_eq!(store.aggregate(until_the_year_10000).await.unwrap()[&(None, None)].count, 1);
+        store.merge(Default::default()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_redrive_of_a_later_copy_of_an_undated_event_does_not_count_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Location::File(directory.path().join("ingest.sqlite")).open().await;
+    let first = Write { undated: true, ..write(0, event("a", "m", "1", 1_000)) };
+    let (id, later) = (first.id, event("a", "m", "1", 2_000));
+    let copy = Write { id, undated: true, ..failed(1, later.clone()) };
+    store.apply(batch(0, 0, 2, vec![first, copy])).await.unwrap();
+    store.apply(batch(0, 2, 3, vec![Write { id, redriven: true, ..write(2, later) }])).await.unwrap();
+    assert_eq!(all(&store).await.count, 1);
+    assert_eq!(store.totals().await.unwrap(), Totals { processed: 1, duplicates: 2, ..Totals::default() });
+}

@@ -10,8 +10,8 @@ use std::ops::Range;
 const DAY_MS: i64 = 86_400_000;
 /// Lengths of the intervals in each step. Each divides a window into at most 2 048.
 const STEPS_MS: [i64; 3] = [2048 * DAY_MS, DAY_MS, 60_000];
-/// More than the years 1 to 9999.
-const ALL_TIME: Range<i64> = -352 * STEPS_MS[0]..1433 * STEPS_MS[0];
+/// A little more than the years 1 to 9999. A record's timestamp can be beyond them, but a calendar cannot.
+const ALL_TIME: Range<i64> = -719_168 * DAY_MS..2_932_928 * DAY_MS;
 
 /// Replaces the open ends of a range (`i64::MIN`, `i64::MAX`) by the start of the first and the end of the last minute
 /// with events. `None` if an end is open and there are no events.

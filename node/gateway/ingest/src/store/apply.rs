@@ -28,7 +28,10 @@ pub(super) fn apply(sql: &dyn Sql, batches: &[Batch]) -> Result<Applied, StoreEr
     owners.extend(new_writes(batches, &locked).map(|write| &write.tenant));
     let states = tenants::states(sql, owners)?;
     let state = |tenant: &Tenant| states.get(tenant).copied().unwrap_or_default();
-    let sought = new_writes(batches, &locked).map(events::sought).collect();
+    // A redrive does not tell whether its event is undated, and may have the time of a later arrival than the row.
+    let redriven = new_writes(batches, &locked).filter(|write| write.redriven);
+    let undated = redriven.map(|write| (&write.tenant, None, &write.id));
+    let sought = new_writes(batches, &locked).map(events::sought).chain(undated).collect();
     let found = events::find(sql, sought, |tenant, time_ms| state(tenant).may_have_expired(time_ms))?;
     let plan = plan(batches, &locked, found.into_iter().map(|(key, found)| (key, found.stub)).collect());
     sources::advance(sql, batches, &locked)?;

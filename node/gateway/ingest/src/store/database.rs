@@ -74,13 +74,16 @@ async fn merge_due(database: &impl Database) -> Result<(), StoreError> {
                     *chores.merge_step.lock() = (step + step / 8).min(rollup::MERGE_STEP);
                     left = if is_due { left.saturating_sub(step) } else { 0 };
                 }
-                Err(error @ StoreError::Late(_)) => {
+                Err(error) => {
+                    // Besides the deadline, a limit of the server or of a pooler may end a large transaction.
                     *chores.merge_step.lock() = (step / 4).max(rollup::ROW_EVENTS);
-                    return Err(StoreError::OutOfOrder(format!("cannot update the aggregates: {error}")));
+                    let why = match error {
+                        StoreError::Unavailable(why) | StoreError::OutOfOrder(why) => why,
+                        error => error.to_string(),
+                    };
+                    // The events that wait to be written are not the cause.
+                    return Err(StoreError::OutOfOrder(format!("cannot update the aggregates: {why}")));
                 }
-                // The events that wait to be written are not the cause.
-                Err(StoreError::Unavailable(why)) => return Err(StoreError::OutOfOrder(why)),
-                Err(error) => return Err(error),
             }
         }
         chores.due.lock().remove(&tenant);
@@ -177,5 +180,45 @@ impl<D: Database> Store for D {
             restored += self.run(Work::Exclusive, move |sql| expiry::restore(sql, &batches, skip)).await?;
         }
         Ok(restored)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Failing(Chores, StoreError);
+
+    #[async_trait]
+    impl Database for Failing {
+        const SHARED: bool = true;
+
+        fn chores(&self) -> &Chores {
+            &self.0
+        }
+
+        async fn run<T, F>(&self, _: Work, _: F) -> Result<T, StoreError>
+        where
+            T: Send + 'static,
+            F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
+        {
+            Err(self.1.clone())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_merge_that_fails_is_an_outage_and_becomes_smaller() {
+        for error in [
+            StoreError::Late(Duration::from_secs(1)),
+            StoreError::OutOfOrder("transaction timeout".into()),
+            StoreError::Unavailable("invalid memory alloc request size".into()),
+        ] {
+            let database = Failing(Chores::default(), error);
+            database.0.due.lock().insert(Tenant::default());
+            for _ in 0..4 {
+                assert!(matches!(merge_due(&database).await, Err(StoreError::OutOfOrder(_))));
+            }
+            assert_eq!(*database.0.merge_step.lock(), rollup::ROW_EVENTS);
+        }
     }
 }

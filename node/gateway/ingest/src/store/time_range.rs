@@ -14,9 +14,15 @@ const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
 const MONTH_MS: i64 = 32 * DAY_MS;
 
-/// All times that an event can have (the years 1 to 9999) with a margin, in milliseconds. Both ends are
+/// All times that an event can state (the years 1 to 9999) with a margin, in milliseconds. Both ends are
 /// multiples of a month, so an open end needs no shorter periods.
 const ALL_TIME: Range<i64> = -22_500 * MONTH_MS..91_700 * MONTH_MS;
+
+/// The time under which an event is aggregated. An event that has only the timestamp of its record can have any
+/// time, and a range with an open end must include it.
+pub(super) fn within_all_time(time_ms: i64) -> i64 {
+    time_ms.clamp(ALL_TIME.start, ALL_TIME.end - 1)
+}
 
 /// Length of a period. Its number is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

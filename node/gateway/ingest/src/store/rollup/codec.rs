@@ -33,6 +33,9 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Marks an amount whose digits need more than 64 bits.
 const WIDE: u8 = 0x20;
 
+/// The highest power of ten that fits in 64 bits.
+const MAX_SHORT_ZEROS: u8 = 18;
+
 /// Appends an amount: one byte with its number of trailing zeros, and the other digits as a signed number or,
 /// with [`WIDE`], as 16 bytes.
 pub(super) fn put_units(out: &mut Vec<u8>, units: i128) {
@@ -105,6 +108,10 @@ impl<'a> Reader<'a> {
     #[inline]
     pub(super) fn units(&mut self) -> Option<i128> {
         let [tag] = self.array()?;
+        if tag <= MAX_SHORT_ZEROS {
+            // Nearly all amounts: a product of two 64-bit numbers is one instruction, and cannot overflow.
+            return Some(i128::from(self.signed()?) * i128::from(POWERS[usize::from(tag)] as i64));
+        }
         let digits = if tag & WIDE == 0 { self.signed()?.into() } else { i128::from_le_bytes(self.array()?) };
         digits.checked_mul(*POWERS.get(usize::from(tag & !WIDE))?)
     }

@@ -9,6 +9,7 @@ use super::{Sample, damaged};
 use crate::normalise::Event;
 use crate::store::sql::{Sql, Value, values};
 use crate::store::tenants::State;
+use crate::store::time_range::within_all_time;
 use crate::store::{StoreError, Tenant};
 use std::collections::{BTreeMap, HashMap};
 
@@ -73,8 +74,9 @@ fn pack(events: &[(i64, &Event)]) -> Result<Vec<u8>, StoreError> {
             });
             put(&mut body, *index);
         }
-        put_signed(&mut body, time_ms.wrapping_sub(previous_ms));
-        previous_ms = *time_ms;
+        let time_ms = within_all_time(*time_ms);
+        put_signed(&mut body, time_ms - previous_ms);
+        previous_ms = time_ms;
         let too_long = || StoreError::Unavailable(format!("the amount {} has too many digits", event.amount));
         put_units(&mut body, event.amount.units().ok_or_else(too_long)?);
     }

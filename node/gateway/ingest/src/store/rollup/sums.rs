@@ -25,7 +25,7 @@ impl Default for Bucket {
 impl Bucket {
     /// Merges another aggregate into this one. The order of merges does not matter.
     pub fn merge(&mut self, other: &Bucket) {
-        self.count += other.count;
+        self.count = self.count.saturating_add(other.count);
         self.sum.add(&other.sum);
         self.min = self.min.iter().chain(&other.min).min().cloned();
         self.max = self.max.iter().chain(&other.max).max().cloned();
