@@ -2,7 +2,7 @@
 
 use super::normalise::{Rules, RulesConfig, RulesVersion};
 use super::schemas::SchemaRule;
-use super::webhooks::WebhooksConfig;
+use super::webhooks::{WebhooksConfig, without_secrets};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -123,8 +123,9 @@ impl IngestConfig {
         }
         // The text may begin with a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let document: Document = toml::from_str(text).map_err(|error| error.to_string())?;
-        let tables: toml::Table = toml::from_str(text).map_err(|error| error.to_string())?;
+        let shown = |error: toml::de::Error| without_secrets(&error.to_string());
+        let document: Document = toml::from_str(text).map_err(shown)?;
+        let tables: toml::Table = toml::from_str(text).map_err(shown)?;
         let has = |key: &str| tables.get("ingest").is_some_and(|ingest| ingest.get(key).is_some());
         let has_rules = has("rules") || has("schemas");
         match document.ingest.map(|config| IngestConfig { has_rules, ..config }) {

@@ -149,4 +149,13 @@ mod tests {
             assert!(error.contains(says) && !error.contains("hunter2"), "{error}");
         }
     }
+
+    #[test]
+    fn a_line_that_cannot_be_parsed_is_shown_without_its_secrets() {
+        for line in ["secrets.a = KEY", "secrets = 'KEY'", "secret = 'KEY'", "secrets.a = ['KEY' 'KEY']"] {
+            let text = format!("[ingest.webhooks]\n{}", line.replace("KEY", SECRET));
+            let error = IngestConfig::from_toml(&text).unwrap_err();
+            assert!(error.contains("line 2") && !error.contains(&SECRET[6..14]), "{error}");
+        }
+    }
 }

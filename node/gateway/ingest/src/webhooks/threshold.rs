@@ -6,14 +6,17 @@ use super::message::{Crossing, Message};
 use super::outbox::{Alarm, Key, MAX_ALARMS, MAX_PENDING, Undelivered, add_message};
 use super::rule::{Measure, Threshold};
 use crate::pipeline::Stage;
-use crate::store::Totals;
+use crate::progress::Progress;
+use crate::store::{Source, Totals};
 use crate::tenant::Tenant;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 /// Interval between evaluations.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Lag of the store from which on only whole minutes are evaluated.
+const MAX_LAG: Duration = Duration::from_secs(10);
 const MINUTE_MS: i64 = 60_000;
 /// Time after a recovery in which a limit is not reported as exceeded, so that a share close to it causes at most
 /// two messages a minute.
@@ -60,16 +63,48 @@ pub(super) async fn watch(webhook: &Webhook) -> ! {
     }
 }
 
+/// Waits until the store has all records that the log has now. `ends` looks up the end offsets; `None` if it fails.
+async fn catch_up<F>(progress: &Progress, ends: impl Fn() -> F) -> Option<()>
+where
+    F: Future<Output = Option<BTreeMap<Source, i64>>>,
+{
+    let mut wanted = ends().await?;
+    wanted.retain(|_, end| *end > 0);
+    while let Some((source, end)) = wanted.pop_first() {
+        while tokio::time::timeout(INTERVAL, progress.reach(source, end)).await.is_err() {
+            // The topic may have been truncated or deleted.
+            if ends().await?.get(&source).is_none_or(|now| *now < end) {
+                return None;
+            }
+        }
+    }
+    Some(())
+}
+
 async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String> {
     let (ingest, rule) = (&webhook.ingest, &webhook.rule);
     let Stage::Open(store) = ingest.stage() else { return Ok(()) };
-    // An empty window in a store that lacks events is no recovery.
+    // An empty window in a store that lacks events is no recovery. And a store that lags gets the few rejected events
+    // sooner than the many others, which is no alarm.
+    let window = threshold.window(ingest.client.now_ms());
+    let ends = move || async move {
+        let topics = ingest.topics.get().await.ok()??;
+        ingest.topics.ends(&topics).await
+    };
+    let caught_up = match tokio::time::timeout(MAX_LAG, catch_up(&ingest.progress, ends)).await {
+        Ok(caught_up) => caught_up,
+        Err(_) => {
+            let rest_ms = (window.end - ingest.client.now_ms()).clamp(0, MINUTE_MS);
+            tokio::time::sleep(Duration::from_millis(rest_ms.unsigned_abs())).await;
+            catch_up(&ingest.progress, ends).await
+        }
+    };
+    caught_up.ok_or("the ends of the topics are unknown")?;
     if ingest.store_is_up() != Some(true) || ingest.progress.missing_records() > 0 {
         return Ok(());
     }
     let now_ms = ingest.client.now_ms();
-    let totals =
-        store.tenant_totals(Some(threshold.window(now_ms))).await.map_err(|error| error.to_string())?;
+    let totals = store.tenant_totals(Some(window)).await.map_err(|error| error.to_string())?;
     webhook.outbox().refresh().await.map_err(|error| error.to_string())?;
     let records = webhook.outbox().inspect(&rule.name, |state| {
         let mut records = Vec::new();
@@ -122,6 +157,23 @@ mod tests {
             alarm = threshold.next(alarm, (count, total), second * 1000).unwrap_or(alarm);
             assert_eq!(alarm.sequence, sequence, "{why}");
         }
+    }
+
+    #[tokio::test]
+    async fn an_evaluation_waits_for_the_store_but_not_for_empty_or_deleted_partitions() {
+        let source = |partition| Source { topic_id: [0; 16], partition };
+        let ends = BTreeMap::from([(source(0), 0), (source(1), 5), (source(2), 900)]);
+        let progress = Progress::default();
+        progress.advance([(source(1), 5), (source(2), 100)]);
+        let once = std::cell::Cell::new(Some(ends.clone()));
+        assert_eq!(
+            catch_up(&progress, || std::future::ready(Some(once.take().unwrap_or_default()))).await,
+            None
+        );
+        let mut waiting = std::pin::pin!(catch_up(&progress, || std::future::ready(Some(ends.clone()))));
+        assert!(tokio::time::timeout(Duration::from_millis(10), &mut waiting).await.is_err());
+        progress.advance([(source(2), 900)]);
+        assert_eq!(waiting.await, Some(()));
     }
 
     #[test]

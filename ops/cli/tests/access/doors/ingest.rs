@@ -101,7 +101,7 @@ async fn add_user(cluster: &Secured, user: &str, rights: &[Right]) {
         cluster.client("admin", ADMIN_PASSWORD).connect().await.expect("the password is right").admin();
     admin.add_user(user, "x").await.expect("it is new");
     let rules =
-        rights.iter().map(|(operation, topic)| AclRule::allow(user, *operation, AclResource::Topic, *topic));
+        rights.iter().map(|(operation, topic)| AclRule::allow(user, *operation, AclResource::Topic, topic));
     admin.add_acls(&rules.collect::<Vec<_>>()).await.expect("they are valid");
 }
 

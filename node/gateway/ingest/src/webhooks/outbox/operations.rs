@@ -118,8 +118,8 @@ pub struct Selection<'a> {
     pub id: Option<&'a str>,
 }
 
-impl<'a> Selection<'a> {
-    fn of<'s>(self, state: &'s WebhookState) -> impl Iterator<Item = (&'s String, &'s Undelivered)> {
+impl Selection<'_> {
+    fn of(self, state: &WebhookState) -> impl Iterator<Item = (&String, &Undelivered)> {
         state.messages.iter().filter(move |(id, message)| {
             self.id.is_none_or(|wanted| wanted == *id) && self.tenant.is_none_or(|own| *own == message.tenant)
         })
