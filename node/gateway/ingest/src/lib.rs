@@ -19,6 +19,7 @@ pub mod archive;
 pub mod cluster_rules;
 mod config;
 pub mod dead_letters;
+mod expansion;
 mod extension;
 mod http;
 mod metrics;

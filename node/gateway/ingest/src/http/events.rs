@@ -204,7 +204,7 @@ pub(super) async fn post(
     };
     let tenant = submission.scope.tenant.clone();
     once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
-        ingest_and_wait(mounted, submission, request)
+        ingest_and_wait(mounted, submission, request, app.config.max_inflight_bytes)
     })
     .await
 }
@@ -213,12 +213,15 @@ async fn ingest_and_wait(
     mounted: Mounted,
     Submission { scope, sender, simulate_failure }: Submission,
     request: WriteRequest,
+    max_inflight_bytes: usize,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let ingest = pipeline(&mounted)?;
     let rules = &ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, ingest.config.max_events, rules)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
+    let bytes: usize = events.iter().map(|event| event.get().len()).sum();
+    let _held = ingest.expansion.hold(bytes.saturating_sub(request.body.len()), max_inflight_bytes)?;
     let options = Options { sender, simulate_failure, wait: true, delivery: delivery(&request, rules) };
     let submitted = ingest.submit(&events, options).await.map_err(|error| scope.shown(error))?;
     let hint = hints::of(&events, &submitted, rules.version(), rules.in_force.rules_of(RulesVersion::LATEST));
@@ -254,6 +257,7 @@ async fn ingest_and_wait(
     responses((status = 200, description = "All log records are durable, as events or as rejected events", body = LogsExported))
 )]
 pub(super) async fn export_logs(
+    State(app): State<AppState>,
     mounted: Mounted,
     uri: Uri,
     Upload(request): Upload,
@@ -271,7 +275,8 @@ pub(super) async fn export_logs(
         }
         _ => return Ok(Json(LogsExported::default())),
     }
-    let (_, Json(answer)) = ingest_and_wait(mounted, submission, request).await?;
+    let (_, Json(answer)) =
+        ingest_and_wait(mounted, submission, request, app.config.max_inflight_bytes).await?;
     let rejected = answer.results.into_iter().filter(|result| result.status == Status::Rejected.name());
     Ok(Json(LogsExported::rejecting(rejected.filter_map(|result| result.reason))))
 }
