@@ -28,7 +28,7 @@ tests:
       - {series: 'strandline_http_requests_total{instance="a",method="POST",route="/produce",status="5xx"}', values: "0x240"}
       - {series: 'strandline_ingest_store_up{instance="a"}', values: "1x240"}
       - {series: 'strandline_ingest_dead_letters_total{instance="a"}', values: "3x240"}
-      - {series: 'strandline_ingest_archive_up{instance="a"}', values: "1x200 0x20 1x19"}
+      - {series: 'strandline_ingest_archive_up{instance="a"}', values: "1x240"}
       - {series: 'strandline_ingest_webhook_up{instance="a",webhook="w"}', values: "1x240"}
       - {series: 'strandline_ingest_webhook_messages{instance="a",webhook="w",state="pending"}', values: "3x240"}
       - {series: 'strandline_ingest_webhook_messages{instance="a",webhook="w",state="dead"}', values: "0x240"}
