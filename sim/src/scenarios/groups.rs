@@ -234,13 +234,14 @@ fn late_generation(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let is_alone = harness.wait(seconds(10), |harness| members(&harness.agreed()) == 1)?;
     harness.run_for(ms(500))?;
     let before = generation(&harness.agreed());
-    // Both coordinators remove the first member. The old one does not learn that it was replaced, and lets the
-    // second member join.
+    // The second member's join ends with the session of the first. That generation gets stuck on its way to the
+    // leader of Raft.
     let gone = harness.crash_client("member-0");
-    let held = [harness.hold(&host(old), &host(controller)), harness.hold(&host(controller), &host(old))];
     harness.repair(away);
+    harness.run_for(ms(750))?;
+    let held = harness.hold(&host(old), &host(controller));
     let went_on = harness.wait(seconds(6), |harness| generation(&harness.agreed()) > before)?;
-    held.into_iter().for_each(|held| harness.repair(held));
+    harness.repair(held);
     harness.run_for(seconds(2))?;
     harness.repair(gone);
     Ok(is_alone && went_on)
