@@ -47,7 +47,7 @@ export async function pictures(page, directory, name) {
     for (const [kind, colorScheme, size] of [["light", "light", DESKTOP], ["dark", "dark", DESKTOP], ["phone", "light", PHONE]]) {
       await page.emulateMedia({ colorScheme });
       await page.setViewportSize(size);
-      if (fullPage) await page.evaluate(() => scrollTo(0, 0));
+      if (fullPage) await page.evaluate(() => window.scrollTo(0, 0));
       // Charts draw themselves again in the frame after a change.
       await page.evaluate(() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))));
       await page.screenshot({ path: join(directory, `${name}-${kind}.png`), fullPage });

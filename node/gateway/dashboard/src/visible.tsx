@@ -17,10 +17,10 @@ export function useVisiblePages(all: string[]): string[] | undefined {
   const tenant = useRights(isLimited ? "topic" : "cluster", "ingest.tenant");
   const editor = useRights(isLimited ? "topic" : "cluster", "ingest.rules");
   const ingests = [operator, tenant, editor].some((rights) => rights.may("read") || rights.may("write"));
-  const load = <T,>(path: string) => useLoad<T>(isLimited && ingests ? path : null, RELOAD_MS).data;
-  const topics = load<{ topics: unknown[] }>("/v1/topics")?.topics;
-  const groups = load<{ groups: unknown[] }>("/v1/groups")?.groups;
-  const subjects = load<unknown[]>("/subjects?limit=1");
+  const useList = <T,>(path: string) => useLoad<T>(isLimited && ingests ? path : null, RELOAD_MS).data;
+  const topics = useList<{ topics: unknown[] }>("/v1/topics")?.topics;
+  const groups = useList<{ groups: unknown[] }>("/v1/groups")?.groups;
+  const subjects = useList<unknown[]>("/subjects?limit=1");
   if ([cluster, operator, tenant, editor].some((rights) => !rights.known)) return undefined;
   if (!isLimited) return all;
   if (!ingests) return ["topics", "groups", "schemas"];
