@@ -70,7 +70,7 @@ fn a_file_of_events_is_written_as_a_whole_or_not_at_all() {
         assert!(!output.status.success() && error.contains(says), "{says}: {error}");
     }
     let workbook = produce_file(cli, &["ingest.events"], b"PK\x03\x04\x14\0\x06\0\x08\0[Content_Types].xml");
-    assert!(String::from_utf8_lossy(&workbook.stderr).contains("an Excel workbook"), "{workbook:?}");
+    assert!(String::from_utf8_lossy(&workbook.stderr).contains("workbook is damaged"), "{workbook:?}");
     assert_eq!(cli.read("ingest.events").lines().count(), end, "nothing of these files was written");
 
     // For other topics every column is known, so a title looks like a header.
