@@ -2,7 +2,7 @@
 //!
 //! An extension implements [`GatewayExtension`] and is listed in [`Host::extensions`](crate::Host::extensions). Its
 //! handlers take [`extract`](crate::http::extract)'s requests, answer with a
-//! [`Problem`](crate::http::problem::Problem) on errors, and may use the functions of this module.
+//! [`Problem`] on errors, and may use the functions of this module.
 
 pub use crate::app::is_topic_name;
 pub use crate::draft::Draft;
