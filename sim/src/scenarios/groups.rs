@@ -239,12 +239,19 @@ fn late_generation(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let gone = harness.crash_client("member-0");
     harness.repair(away);
     harness.run_for(ms(750))?;
+    let is_in_time = generation(&harness.agreed()) == before;
     let held = harness.hold(&host(old), &host(controller));
     let went_on = harness.wait(seconds(6), |harness| generation(&harness.agreed()) > before)?;
+    let (next, size) = (generation(&harness.agreed()), members(&harness.agreed()));
     harness.repair(held);
-    harness.run_for(seconds(2))?;
+    let is_replaced =
+        |harness: &Harness<'_>| generation(&harness.agreed()) == next && members(&harness.agreed()) != size;
+    if harness.wait(seconds(2), is_replaced)? {
+        let what = format!("generation {next:?} of group {GROUP} was agreed twice, with different members");
+        return Err(Failure::Safety(Violation { invariant: "I15-groups", what }));
+    }
     harness.repair(gone);
-    Ok(is_alone && went_on)
+    Ok(is_alone && is_in_time && went_on)
 }
 
 pub const TWO_COORDINATORS: Scenario = Scenario {
