@@ -48,6 +48,27 @@ impl Partition {
 
     /// Reads visible records.
     pub async fn read(&self, request: &ReadRequest) -> Result<Fetched, ServeError> {
+        let fetched = self.read_as_leader(request).await?;
+        let current = fetched.leader_epoch;
+        match request.last_fetched_epoch {
+            // The client has read from a successor of this leader, or its epoch is that of another log. Only in the
+            // second case has it diverged; in the first it would go back and read records again.
+            Some(asked) if asked > current && !Box::pin(self.is_newest_epoch(current)).await => {
+                Err(ServeError::UnknownLeaderEpoch { asked, current })
+            }
+            _ => Ok(fetched),
+        }
+    }
+
+    /// Whether the cluster confirms in time that the partition has no later leader epoch.
+    async fn is_newest_epoch(&self, epoch: LeaderEpoch) -> bool {
+        const DEADLINE: std::time::Duration = std::time::Duration::from_secs(1);
+        let confirmed = tokio::time::timeout(DEADLINE, self.context.metadata.linearize()).await;
+        matches!(confirmed, Ok(Ok(_)))
+            && self.context.image().partition(self.tp).is_some_and(|agreed| agreed.leader_epoch == epoch)
+    }
+
+    async fn read_as_leader(&self, request: &ReadRequest) -> Result<Fetched, ServeError> {
         let (end, mut fetched) = {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, request.leader_epoch)?;
