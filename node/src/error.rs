@@ -135,6 +135,31 @@ pub enum ServeError {
     NotCoordinator(Option<BrokerId>),
     #[error("{0}")]
     Group(GroupError),
+    /// The cluster's metadata version is below the first one with transactions.
+    #[error("transactions need metadata version 6; upgrade every node of the cluster")]
+    TransactionsUnavailable,
+    /// A transactional batch belongs to no open transaction of its partition; nothing was appended.
+    #[error("{0}")]
+    NotInTransaction(String),
+    /// The leader could not learn whether a batch belongs to an open transaction.
+    #[error("the transaction cannot be verified: {0}; nothing was appended, try again")]
+    TransactionUnverified(String),
+    /// The transactional id has expired, or has another producer id.
+    #[error("producer id {producer} does not belong to transactional id '{id}'; start the producer again")]
+    WrongProducerId { id: Arc<str>, producer: i64 },
+    #[error("there is no transactional id '{0}'")]
+    UnknownTransactionalId(String),
+    #[error("the markers of the previous transaction are not written yet; try again")]
+    ConcurrentTransactions,
+    #[error("the transaction time-out is {asked_ms} ms; use 1 to {max_ms} (transaction.max.timeout.ms)")]
+    InvalidTransactionTimeout { asked_ms: i64, max_ms: u64 },
+    /// The key of an aborted record would suppress the record's repetition.
+    #[error(
+        "a topic with dedup.key accepts no transactions; remove the key, or produce without a transaction"
+    )]
+    TransactionWithDedup,
+    #[error("an open transaction has offsets for this partition; try again")]
+    UnstableOffsets,
 }
 
 /// Reason why a node did not start or had to stop.

@@ -30,6 +30,7 @@ pub mod replica;
 mod replicate;
 mod restore;
 mod schema_ids;
+pub mod transactions;
 mod wait;
 
 pub use following::NextFetch;
@@ -38,6 +39,7 @@ pub use offsets::{PartitionOffsets, ReplicaRole};
 pub use produce::{Acks, Completion, ProduceCall, ProduceResult, Produced};
 pub use read::{Fetched, ReadRequest};
 pub use schema_ids::CatchUp;
+pub use transactions::TransactionFlow;
 pub use wait::FetchWaiter;
 
 use crate::context::Context;

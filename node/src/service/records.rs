@@ -6,7 +6,7 @@
 use super::{Caller, Service, TopicRef};
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::partition::{Acks, CatchUp, FetchWaiter, Partition, ProduceCall};
+use crate::partition::{Acks, CatchUp, FetchWaiter, Partition, ProduceCall, TransactionFlow};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +53,19 @@ impl<'a> Appends<'a> {
     pub fn new(service: &'a Service, acks: Acks, timeout: Duration, results: Arc<ProduceCall>) -> Self {
         let deadline_ms = service.produce_deadline_ms(timeout);
         Appends { service, acks, deadline_ms, results, catch_up: CatchUp::default(), appended: 0 }
+    }
+
+    /// Prepares the batches of a request that names a transactional id. Call it once, before the first
+    /// [`Appends::append`], with the batches that the client may write. A failure is reported by each `append`.
+    ///
+    /// The front must not begin a later request of the same connection until the batches are appended.
+    pub async fn enlist<'b>(
+        &mut self,
+        flow: TransactionFlow,
+        transactional_id: &str,
+        batches: impl Iterator<Item = (TopicPartition, &'b Bytes)>,
+    ) {
+        let _ = (flow, transactional_id, batches);
     }
 
     /// Appends the next batch to a partition that the client may write to, or fails it with the error.

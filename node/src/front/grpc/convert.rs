@@ -90,6 +90,14 @@ fn code(error: &ServeError) -> ErrorCode {
         ServeError::Rejected(rejection) => rejection_code(rejection),
         ServeError::NotCoordinator(_) | ServeError::NotController(_) => ErrorCode::NotCoordinator,
         ServeError::Group(error) => group_code(error),
+        ServeError::TransactionsUnavailable
+        | ServeError::NotInTransaction(_)
+        | ServeError::UnknownTransactionalId(_)
+        | ServeError::TransactionWithDedup => ErrorCode::Rejected,
+        ServeError::TransactionUnverified(_) => ErrorCode::NotEnoughReplicas,
+        ServeError::WrongProducerId { .. } => ErrorCode::ProducerFenced,
+        ServeError::ConcurrentTransactions | ServeError::UnstableOffsets => ErrorCode::CoordinatorLoading,
+        ServeError::InvalidTransactionTimeout { .. } => ErrorCode::InvalidRequest,
     }
 }
 

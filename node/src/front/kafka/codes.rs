@@ -48,6 +48,16 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::NotCoordinator(_) => NotCoordinator,
         ServeError::NotController(_) => NotController,
         ServeError::Group(error) => of_group(error),
+        ServeError::TransactionsUnavailable => TransactionalIdAuthorizationFailed,
+        ServeError::NotInTransaction(_) => InvalidTxnState,
+        // Every client repeats a batch after this code, and none looks for a coordinator.
+        ServeError::TransactionUnverified(_) => NotEnoughReplicas,
+        ServeError::WrongProducerId { .. } => InvalidProducerIdMapping,
+        ServeError::UnknownTransactionalId(_) => TransactionalIdNotFound,
+        ServeError::ConcurrentTransactions => ConcurrentTransactions,
+        ServeError::InvalidTransactionTimeout { .. } => InvalidTransactionTimeout,
+        ServeError::TransactionWithDedup => PolicyViolation,
+        ServeError::UnstableOffsets => UnstableOffsetCommit,
     }
 }
 
