@@ -390,6 +390,17 @@ pub fn stamp_producer(batch: &mut [u8], stamp: Option<ProducerStamp>) {
     write_crc(batch);
 }
 
+/// Takes one whole batch of records out of its transaction and recomputes its checksum.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn clear_transactional(batch: &mut [u8]) {
+    assert!(batch.len() >= HEADER_BYTES, "a batch has a header");
+    let attributes = i16::from_be_bytes(field(batch, at::ATTRIBUTES)) & !TRANSACTIONAL;
+    batch[at::ATTRIBUTES..at::ATTRIBUTES + 2].copy_from_slice(&attributes.to_be_bytes());
+    write_crc(batch);
+}
+
 pub(crate) fn write_producer_fields(batch: &mut [u8], stamp: Option<ProducerStamp>) {
     let (id, epoch, sequence) =
         stamp.map_or((-1, -1, NO_SEQUENCE), |s| (s.id.get(), s.epoch.get(), s.base_sequence));
