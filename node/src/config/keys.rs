@@ -473,6 +473,14 @@ node_config! {
         /// Interval between checks for expired committed offsets.
         offsets_retention_check_interval: Duration = ms(600_000), "offsets.retention.check.interval.ms", "600000" [1000, 3_600_000] same_everywhere;
     }
+    "Transactions" {
+        /// Longest time-out that a producer may ask for its transactions. Readers of committed records may wait
+        /// this long behind a producer that has died.
+        transaction_max_timeout: Duration = ms(900_000), "transaction.max.timeout.ms", "900000" [1, 2_147_483_647] same_everywhere;
+        /// Time for which a transactional id without an open transaction is kept after its last use; time in which
+        /// no node runs does not count. The metadata leader applies its own value.
+        transactional_id_expiration: Duration = ms(604_800_000), "transactional.id.expiration.ms", "604800000" [1000] same_everywhere;
+    }
     "HTTP gateway" {
         /// Topic of `POST /produce` and `GET /consume` when the request names none. It is created on first
         /// use.
