@@ -200,6 +200,20 @@ groups:
           summary: "group {{ $labels.group }} is {{ $value }} records behind, and the lag grows"
           description: "Its consumers are too slow, too few or gone: `strandline group describe {{ $labels.group }}`."
 
+      - alert: StrandlineTransactionOverdue
+        expr: max(strandline_transactions_overdue_seconds) > 30
+        labels: {severity: critical}
+        annotations:
+          summary: "a transaction is still open {{ $value | humanizeDuration }} after its time-out"
+          description: "Readers of committed records wait behind it. A transaction can only end while the metadata has a majority: `strandline cluster doctor`, then `strandline txn list`."
+
+      - alert: StrandlineTransactionSwept
+        expr: increase(strandline_transactions_swept_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} ended a transaction whose marker was missing in a log"
+          description: "Expected after an unclean election or `strandline cluster recover`; otherwise report it as a bug. The node's log names partition, producer and outcome."
+
       - alert: StrandlineGatewayRefuses
         expr: >-
           sum by (instance) (rate(strandline_http_refused_total[5m]))

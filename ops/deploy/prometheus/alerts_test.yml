@@ -23,6 +23,8 @@ tests:
       - {series: 'strandline_journal_flush_duration_seconds_bucket{instance="a",le="0.5"}', values: "0+100x240"}
       - {series: 'strandline_journal_flush_duration_seconds_bucket{instance="a",le="+Inf"}', values: "0+100x240"}
       - {series: 'strandline_group_lag_records{group="g",topic="t",instance="a"}', values: "900000-100x240"}
+      - {series: 'strandline_transactions_overdue_seconds{instance="a"}', values: "0.5x240"}
+      - {series: 'strandline_transactions_swept_total{instance="a"}', values: "1x240"}
       - {series: 'strandline_http_refused_total{instance="a",reason="rate-limited"}', values: "0+1x240"}
       - {series: 'strandline_http_requests_total{instance="a",method="POST",route="/produce",status="2xx"}', values: "0+100x240"}
       - {series: 'strandline_http_requests_total{instance="a",method="POST",route="/produce",status="5xx"}', values: "0x240"}
@@ -182,6 +184,25 @@ tests:
       - expr: ALERTS{alertname="StrandlineGroupLagGrows",alertstate="firing"}
         eval_time: 59m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineGroupLagGrows",alertstate="firing",group="g",severity="warning"}', value: 1}]
+
+  - name: StrandlineTransactionOverdue
+    interval: 15s
+    input_series:
+      - {series: 'strandline_transactions_overdue_seconds{instance="a"}', values: "0+15x240"}
+      - {series: 'strandline_transactions_overdue_seconds{instance="b"}', values: "0+15x240"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineTransactionOverdue",alertstate="firing"}
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineTransactionOverdue",alertstate="firing",severity="critical"}', value: 1}]
+
+  - name: StrandlineTransactionSwept
+    interval: 15s
+    input_series:
+      - {series: 'strandline_transactions_swept_total{instance="a"}', values: "0x100 1x140"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineTransactionSwept",alertstate="firing"}
+        eval_time: 59m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineTransactionSwept",alertstate="firing",instance="a",severity="warning"}', value: 1}]
 
   - name: StrandlineGatewayRefuses
     interval: 15s
