@@ -4,6 +4,7 @@ use crate::backoff::{Backoff, BackoffPolicy};
 use crate::connection::{Connector, Pool};
 use crate::error::{Error, Result};
 use crate::inner::{Clock, Inner, Options};
+use crate::isolation::Isolation;
 use crate::login::{Credentials, Login};
 use crate::metadata::TopicDescription;
 use crate::tls::{Tls, TlsClient};
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 #[derive(Clone)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
+    pub(crate) isolation: Isolation,
 }
 
 impl fmt::Debug for Client {
@@ -202,6 +204,7 @@ impl ClientBuilder {
                 pool,
                 self.clock,
             )),
+            isolation: Isolation::default(),
         })
     }
 
@@ -221,7 +224,7 @@ impl ClientBuilder {
 impl Client {
     /// Returns a copy for use in another runtime, if that is possible.
     pub(crate) fn for_new_runtime(&self) -> Option<Client> {
-        Some(Client { inner: Arc::new(self.inner.for_new_runtime()?) })
+        Some(Client { inner: Arc::new(self.inner.for_new_runtime()?), isolation: self.isolation })
     }
 
     /// Fetches the cluster's metadata, with retries. [`ClientBuilder::connect`] does this for a new client.

@@ -12,6 +12,7 @@ mod consumer;
 mod doctor;
 mod error;
 mod inner;
+mod isolation;
 mod login;
 mod metadata;
 #[cfg(test)]
@@ -54,6 +55,7 @@ pub use consumer::{
 pub use doctor::{Diagnosis, FINDING_KINDS, Finding, FindingKind, Urgency};
 pub use error::{Error, ErrorCode, ErrorKind, LeaderHint, Result};
 pub use inner::Clock;
+pub use isolation::Isolation;
 pub use login::{Credentials, Token};
 pub use metadata::{Broker, PartitionDescription, TopicDescription};
 pub use producer::{Acks, Compression, DeliveryHandle, Producer, ProducerBuilder};

@@ -234,7 +234,9 @@ impl From<i64> for OffsetAndMetadata {
 pub enum OffsetSpec {
     /// The log start offset, which is the first offset that can be read.
     Earliest,
-    /// The high watermark, which is the offset after the last record that can be read.
+    /// The offset at which the next record becomes readable: the stable end or, with
+    /// [`Isolation::Uncommitted`](crate::Isolation::Uncommitted), the high watermark. They differ only while a
+    /// transaction is open in the partition.
     Latest,
     /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch; the end of
     /// the log if there is none.

@@ -117,7 +117,7 @@ fn offsets_committed_over_one_protocol_are_visible_over_the_other() {
         wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["a", "b"]))).await;
         let answer = wire.ask(7, &commit("", -1, "t", 1)).await;
         assert_eq!(answer.topics[0].partitions[0].error_code, 0, "a simple consumer's commit");
-        let all = v1::OffsetFetchRequest { group: "g".into(), topics: vec![], all: true };
+        let all = v1::OffsetFetchRequest { group: "g".into(), all: true, ..Default::default() };
         let seen = sdk.offset_fetch(all).await.unwrap().into_inner().offsets;
         assert_eq!((seen[0].offset, &*seen[0].metadata), (1, "a note"));
 

@@ -99,6 +99,7 @@ async fn read(nodes: &[Node], topic: &TopicInfo, partition: i32) -> BTreeMap<i64
             min_bytes: 1,
             max_bytes: 1 << 20,
             partitions: vec![wanted],
+            ..Default::default()
         };
         let mut client = client(&nodes[leader as usize - 1], 3).await;
         let mut answers = client.fetch(tokio_stream::once(request)).await.unwrap().into_inner();

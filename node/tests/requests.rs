@@ -151,11 +151,11 @@ fn lists_are_limited_before_they_are_answered() {
 
         let partitions = vec![ListOffsetsPartition::default(); TOO_MANY];
         let refused =
-            client.list_offsets(ListOffsetsRequest { partitions, with_sizes: false }).await.unwrap_err();
+            client.list_offsets(ListOffsetsRequest { partitions, ..Default::default() }).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
 
         let topics = vec![TopicPartitions { topic_id, partitions: vec![0; TOO_MANY] }];
-        let request = OffsetFetchRequest { group: "g".to_owned(), topics, all: false };
+        let request = OffsetFetchRequest { group: "g".to_owned(), topics, ..Default::default() };
         let refused = client.offset_fetch(request).await.unwrap().into_inner().error;
         assert_eq!(refused.map(|error| error.code()), Some(ErrorCode::InvalidRequest));
         // This is not even decoded, because the numbers would take sixteen times their size.
@@ -214,7 +214,7 @@ fn a_late_commit_of_a_member_does_not_replace_its_newer_one() {
                 ..Default::default()
             };
             assert_eq!(client.offset_commit(commit).await.unwrap().into_inner().error, None);
-            let fetch = OffsetFetchRequest { group: group(), topics: vec![], all: true };
+            let fetch = OffsetFetchRequest { group: group(), all: true, ..Default::default() };
             let offsets = client.offset_fetch(fetch).await.unwrap().into_inner().offsets;
             assert_eq!(offsets[0].offset, expected, "after commit {sequence}");
         }

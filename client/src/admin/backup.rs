@@ -5,6 +5,7 @@
 use super::Admin;
 use crate::call::{Effect, Via};
 use crate::error::Result;
+use crate::isolation::{Aborted, readable_end};
 use crate::metadata::TopicDescription;
 use crate::read::out_of_range;
 use crate::types::{TopicPartition, id_bytes, millis};
@@ -19,7 +20,8 @@ pub struct StoredBatches {
     /// Whole Kafka record batches (version 2), back to back. The first may begin before the requested offset.
     /// Their checksums have not been verified.
     pub batches: Bytes,
-    /// Offset after the last record that could be read.
+    /// Offset up to which the partition could be read: the stable end or the high watermark, by the
+    /// [isolation](crate::Client::with_isolation).
     pub high_watermark: i64,
     /// First offset in the log.
     pub log_start_offset: i64,
@@ -63,7 +65,8 @@ impl Admin {
     }
 
     /// Reads about `max_bytes` of batches from `offset` on, as they are stored. Waits for at most `max_wait`
-    /// if there is none yet.
+    /// if there is none yet. With [`Isolation::Committed`](crate::Isolation::Committed), a control batch without
+    /// records stands in place of each batch of an aborted transaction.
     ///
     /// # Errors
     /// [`ErrorKind::OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) if the offset is not in the log.
@@ -74,12 +77,12 @@ impl Admin {
         max_bytes: u32,
         max_wait: Duration,
     ) -> Result<StoredBatches> {
-        let result = self.client.inner.fetch_batches(partition, offset, max_bytes, max_wait).await?;
+        let result = self.client.fetch_batches(partition, offset, max_bytes, max_wait).await?;
         match out_of_range(partition, offset, &result) {
             Some(error) => Err(error),
             None => Ok(StoredBatches {
-                batches: result.batches,
-                high_watermark: result.high_watermark,
+                high_watermark: readable_end(&result),
+                batches: Aborted::new(result.aborted).blank(result.batches),
                 log_start_offset: result.log_start_offset,
             }),
         }

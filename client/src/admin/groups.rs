@@ -3,9 +3,10 @@
 use super::Admin;
 use crate::call::{Effect, Via};
 use crate::error::{Error, ErrorCode, Result};
+use crate::isolation::Isolation;
 use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition, id_bytes, id_from};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_wire::assign;
 use strandline_wire::v1;
 
@@ -62,6 +63,14 @@ pub struct CommittedOffset {
     pub position: OffsetAndMetadata,
     /// Time of the commit in milliseconds since the Unix epoch; -1 if unknown.
     pub commit_time_ms: i64,
+}
+
+/// A group's offsets of some partitions.
+#[derive(Debug, Default)]
+pub(crate) struct FetchedCommits {
+    pub(crate) offsets: BTreeMap<TopicPartition, CommittedOffset>,
+    /// Partitions that were left out, because an open transaction has offsets for them.
+    pub(crate) unstable: BTreeSet<TopicPartition>,
 }
 
 fn parse_commit(committed: v1::CommittedOffset) -> CommittedOffset {
@@ -161,7 +170,7 @@ impl Admin {
                 Effect::ReadOnly,
                 |mut wire, _| {
                     let request =
-                        v1::OffsetFetchRequest { group: group.to_owned(), topics: Vec::new(), all: true };
+                        v1::OffsetFetchRequest { group: group.to_owned(), all: true, ..Default::default() };
                     Box::pin(async move { wire.offset_fetch(request).await })
                 },
             )
@@ -236,7 +245,12 @@ impl Admin {
     ) -> Result<BTreeMap<TopicPartition, i64>> {
         let all = |spec| partitions.iter().map(move |tp| (tp.clone(), spec)).collect::<Vec<_>>();
         let found = self.list_offsets(all(to)).await?;
-        let ends = self.list_offsets(all(OffsetSpec::Latest)).await?;
+        // An offset that is named may lie among the records of open transactions.
+        let isolation = match to {
+            OffsetSpec::Offset(_) => Isolation::Uncommitted,
+            _ => self.client.isolation,
+        };
+        let ends = self.with_isolation(isolation).list_offsets(all(OffsetSpec::Latest)).await?;
         let starts = match to {
             OffsetSpec::Offset(_) => self.list_offsets(all(OffsetSpec::Earliest)).await?,
             _ => BTreeMap::new(),
@@ -305,16 +319,18 @@ impl crate::inner::Inner {
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, OffsetAndMetadata>> {
-        let commits = self.fetch_commits(group, partitions).await?;
+        let commits = self.fetch_commits(group, partitions, false).await?.offsets;
         Ok(commits.into_iter().map(|(tp, commit)| (tp, commit.position)).collect())
     }
 
-    /// Like [`fetch_offsets`](Self::fetch_offsets), with the time of each commit.
+    /// Like [`fetch_offsets`](Self::fetch_offsets), with the time of each commit. With `require_stable`, no offset is
+    /// returned that an open transaction may still replace (KIP-447).
     pub(crate) async fn fetch_commits(
         &self,
         group: &str,
         partitions: &[TopicPartition],
-    ) -> Result<BTreeMap<TopicPartition, CommittedOffset>> {
+        require_stable: bool,
+    ) -> Result<FetchedCommits> {
         let topics = self.by_topic_id(partitions).await?;
         let answer = self
             .call(
@@ -326,22 +342,26 @@ impl crate::inner::Inner {
                         group: group.to_owned(),
                         topics: topics.clone(),
                         all: false,
+                        require_stable,
                     };
                     Box::pin(async move { wire.offset_fetch(request).await })
                 },
             )
             .await?;
-        let mut offsets = BTreeMap::new();
+        let named = |topic_id: &Bytes, partition| {
+            let topic = self.metadata.lock().topic_by_id(id_from(topic_id)?)?;
+            Some(TopicPartition { topic: topic.name.clone(), partition })
+        };
+        let mut fetched = FetchedCommits::default();
         for committed in answer.offsets.into_iter().filter(|o| o.offset >= 0) {
-            let Some(topic) =
-                id_from(&committed.topic_id).and_then(|id| self.metadata.lock().topic_by_id(id))
-            else {
-                continue;
-            };
-            let tp = TopicPartition { topic: topic.name.clone(), partition: committed.partition };
-            offsets.insert(tp, parse_commit(committed));
+            if let Some(tp) = named(&committed.topic_id, committed.partition) {
+                fetched.offsets.insert(tp, parse_commit(committed));
+            }
         }
-        Ok(offsets)
+        for topic in &answer.unstable {
+            fetched.unstable.extend(topic.partitions.iter().filter_map(|p| named(&topic.topic_id, *p)));
+        }
+        Ok(fetched)
     }
 
     /// Commits offsets, with retries. Committing the same offsets twice is harmless, so this is repeated

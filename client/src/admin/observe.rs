@@ -124,7 +124,11 @@ impl Admin {
                 let mut results = Vec::with_capacity(partitions.len());
                 let Ok(wire) = self.client.inner.wire(&address) else { return results };
                 for some in partitions.chunks(PARTITIONS_A_REQUEST) {
-                    let request = v1::ListOffsetsRequest { partitions: some.to_vec(), with_sizes };
+                    let request = v1::ListOffsetsRequest {
+                        partitions: some.to_vec(),
+                        with_sizes,
+                        isolation: crate::Isolation::Uncommitted.wire(),
+                    };
                     let mut wire = wire.clone();
                     match tokio::time::timeout(within, wire.list_offsets(request)).await {
                         Ok(Ok(answer)) => results.extend(answer.into_inner().partitions),

@@ -270,7 +270,8 @@ impl Admin {
             .map(drop)
     }
 
-    /// Looks up the offset that each [`OffsetSpec`] refers to, by asking the leaders of the partitions.
+    /// Looks up the offset that each [`OffsetSpec`] refers to, by asking the leaders of the partitions. The
+    /// [isolation](crate::Client::with_isolation) decides where a partition ends.
     ///
     /// # Errors
     /// Returns the first error. There is no partial result.
@@ -281,10 +282,9 @@ impl Admin {
         // Maximum number of concurrent lookups.
         const CONCURRENCY: usize = 32;
         use futures::stream::{StreamExt, TryStreamExt};
-        let inner = &self.client.inner;
         futures::stream::iter(partitions)
             .map(|(tp, spec)| async move {
-                let listed = inner.list_offset(&tp, spec).await?;
+                let listed = self.client.list_offset(&tp, spec).await?;
                 Ok((tp, listed))
             })
             .buffered(CONCURRENCY)
@@ -377,19 +377,29 @@ impl Admin {
     }
 }
 
-impl crate::inner::Inner {
+impl crate::Client {
+    /// Returns the offset that `spec` refers to, or the end if there is no record at or after a timestamp.
+    pub(crate) async fn offset_or_end(&self, tp: &TopicPartition, spec: OffsetSpec) -> Result<i64> {
+        match self.list_offset(tp, spec).await?.offset {
+            Some(offset) => Ok(offset),
+            None => Ok(self.list_offset(tp, OffsetSpec::Latest).await?.offset.unwrap_or(0)),
+        }
+    }
+
     /// Looks up one offset at the partition's leader.
     pub(crate) async fn list_offset(&self, tp: &TopicPartition, spec: OffsetSpec) -> Result<ListedOffset> {
         if let OffsetSpec::Offset(offset) = spec {
             return Ok(ListedOffset { offset: Some(offset), timestamp_ms: None, leader_epoch: None });
         }
+        let isolation = self.isolation.wire();
         let answer = self
+            .inner
             .call(
                 format!("look up an offset of {tp}"),
                 Via::Leader(&tp.topic, tp.partition),
                 Effect::ReadOnly,
                 |mut wire, leader_epoch| {
-                    let topic = self.metadata.lock().topic(&tp.topic);
+                    let topic = self.inner.metadata.lock().topic(&tp.topic);
                     let partition = v1::ListOffsetsPartition {
                         topic_id: topic.map(|t| id_bytes(t.id)).unwrap_or_default(),
                         partition: tp.partition,
@@ -397,8 +407,11 @@ impl crate::inner::Inner {
                         timestamp_ms: spec.wire(),
                     };
                     Box::pin(async move {
-                        let request =
-                            v1::ListOffsetsRequest { partitions: vec![partition], with_sizes: false };
+                        let request = v1::ListOffsetsRequest {
+                            partitions: vec![partition],
+                            with_sizes: false,
+                            isolation,
+                        };
                         wire.list_offsets(request).await
                     })
                 },

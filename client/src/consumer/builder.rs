@@ -7,6 +7,7 @@ use super::progress::AutoOffsetReset;
 use crate::client::Client;
 use crate::connection::current_runtime;
 use crate::error::{Error, Result};
+use crate::isolation::Isolation;
 use crate::types::bounded;
 use std::fmt;
 use std::sync::Arc;
@@ -80,6 +81,13 @@ impl ConsumerBuilder {
     /// Default: [`AutoOffsetReset::Latest`].
     pub fn auto_offset_reset(mut self, reset: AutoOffsetReset) -> Self {
         self.reset = reset;
+        self
+    }
+
+    /// Sets which records of transactions the consumer reads. Default: that of the
+    /// [client](Client::with_isolation), which is [`Isolation::Committed`] unless it was changed.
+    pub fn isolation(mut self, isolation: Isolation) -> Self {
+        self.client.isolation = isolation;
         self
     }
 

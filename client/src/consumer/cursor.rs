@@ -1,8 +1,9 @@
 //! Decodes one chunk, record by record. The checksum of a batch is verified before its first record is handed
-//! out (hazard 36). Control batches and records before the position are skipped.
+//! out (hazard 36). Control batches, aborted batches and records before the position are skipped.
 
 use super::progress::{Chunk, Progress};
 use crate::error::{Error, ErrorKind};
+use crate::isolation::Aborted;
 use crate::types::{ConsumerRecord, DECODE_LIMITS, TopicPartition};
 use std::sync::Arc;
 use strandline_record::{BatchError, RecordIter, SharedBatchIter, decode_batch};
@@ -14,6 +15,7 @@ pub(crate) struct Cursor {
     pub(crate) bytes: usize,
     progress: Arc<Progress>,
     batches: SharedBatchIter,
+    aborted: Aborted,
     records: Option<RecordIter>,
     leader_epoch: i32,
     /// Offset after the current batch.
@@ -45,6 +47,7 @@ impl Cursor {
             bytes: chunk.bytes.len(),
             progress,
             batches: SharedBatchIter::new(chunk.bytes),
+            aborted: chunk.aborted,
             records: None,
             leader_epoch: -1,
             batch_end: -1,
@@ -78,7 +81,7 @@ impl Cursor {
                 Some(Ok((header, batch))) => {
                     self.batch_end = header.next_offset().get();
                     match decode_batch(batch, DECODE_LIMITS) {
-                        Ok(_) if header.is_control() => {}
+                        Ok(_) if self.aborted.hides(&header) => {}
                         Ok(decoded) => {
                             self.leader_epoch = header.leader_epoch().get();
                             self.records = Some(decoded.iter());

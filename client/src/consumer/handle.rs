@@ -181,14 +181,16 @@ impl ConsumerHandle {
         self.offset_at(partition, OffsetSpec::Earliest).await.map(|offset| offset.unwrap_or(0))
     }
 
-    /// Returns the high watermark of a partition, which is the offset after the last record that can be read.
+    /// Returns the offset up to which the consumer can read a partition now ([`OffsetSpec::Latest`]). The offset
+    /// before it need not be a record, so compare the [`position`](Self::position) with it to see whether everything
+    /// was read.
     pub async fn end_offset(&self, partition: &TopicPartition) -> Result<i64> {
         self.offset_at(partition, OffsetSpec::Latest).await.map(|offset| offset.unwrap_or(0))
     }
 
     /// Returns the offset that `spec` refers to in a partition, or `None` if there is no such record.
     pub async fn offset_at(&self, partition: &TopicPartition, spec: OffsetSpec) -> Result<Option<i64>> {
-        Ok(self.shared.client.inner.list_offset(partition, spec).await?.offset)
+        Ok(self.shared.client.list_offset(partition, spec).await?.offset)
     }
 
     /// Returns the member id and the generation of this consumer in its group, or `None` while it is not a

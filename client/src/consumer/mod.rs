@@ -172,9 +172,7 @@ impl Consumer {
 
     /// Marks everything handed out before as processed, and returns the next record.
     fn poll_one(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
-        for progress in self.handed_out.drain(..) {
-            progress.consume();
-        }
+        self.consume_handed_out();
         self.handle.shared.polls.fetch_add(1, Ordering::Relaxed);
         // Buffered records must not keep the task from yielding: on a runtime with one thread, heartbeats and
         // commits need that thread, too.
@@ -183,6 +181,9 @@ impl Consumer {
             if let Some(record) = self.next_at_hand() {
                 break Some(Ok(record));
             }
+            // The position may have passed markers or aborted records. Commits must follow it now, because the next
+            // record may never come.
+            self.consume_handed_out();
             match self.look(cx) {
                 Availability::Error(error) => break Some(Err(error)),
                 Availability::Closed => break None,
@@ -192,6 +193,12 @@ impl Consumer {
         };
         budget.made_progress();
         Poll::Ready(answer)
+    }
+
+    fn consume_handed_out(&mut self) {
+        for progress in self.handed_out.drain(..) {
+            progress.consume();
+        }
     }
 
     /// Returns the next record of the current chunk, unless the shared state has changed since it was last
@@ -219,8 +226,8 @@ impl Consumer {
                 Some(record)
             }
             Next::End { offset, epoch } => {
-                // The offsets at the end of the chunk may belong to control batches or to records that
-                // compaction removed.
+                // The offsets at the end of the chunk may belong to control batches, to aborted records or to
+                // records that compaction removed.
                 cursor.progress().hand_out(offset, epoch);
                 self.handed_out.push(cursor.progress().clone());
                 self.cursor_done();
@@ -311,9 +318,7 @@ impl Consumer {
     /// Returns the error of the last commit. The consumer is closed nevertheless.
     pub async fn close(mut self) -> Result<()> {
         self.leave_poll();
-        for progress in self.handed_out.drain(..) {
-            progress.consume();
-        }
+        self.consume_handed_out();
         self.end().await
     }
 

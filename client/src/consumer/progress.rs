@@ -1,6 +1,7 @@
 //! Progress in a partition, and the values that [`super::positions`] exchanges with the fetcher and the
 //! application's side.
 
+use crate::isolation::Aborted;
 use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -168,6 +169,7 @@ pub(crate) struct Chunk {
     pub(crate) end: i64,
     /// Leader epoch of its last batch.
     pub(crate) epoch: i32,
+    pub(crate) aborted: Aborted,
 }
 
 /// A fetch that is due.
@@ -186,6 +188,8 @@ pub(crate) struct PlannedFetch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fetched {
     pub(crate) batches: Bytes,
+    pub(crate) aborted: Aborted,
+    /// The stable end, for a consumer of committed records.
     pub(crate) high_watermark: i64,
     pub(crate) log_start: i64,
     /// Epoch and end offset at which the leader's log diverges from what the consumer read (KIP-320).
@@ -193,12 +197,13 @@ pub(crate) struct Fetched {
 }
 
 /// The consumer's progress in a partition. The number of records behind is `high_watermark - position`, if
-/// none were removed.
+/// none were removed and there are no transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
     /// Next offset to be handed out.
     pub position: i64,
-    /// Offset after the last record that could be read at the last fetch.
+    /// Offset up to which the partition could be read at the last fetch: the stable end or the high watermark, by
+    /// the consumer's [isolation](super::ConsumerBuilder::isolation).
     pub high_watermark: i64,
     /// First offset in the log at the last fetch.
     pub log_start_offset: i64,

@@ -3,7 +3,7 @@
 
 use super::membership::Step;
 use super::progress::Fetched;
-use super::testing::batches;
+use super::testing::{batches, interleaved};
 use super::*;
 use crate::types::OffsetSpec;
 use async_trait::async_trait;
@@ -34,13 +34,18 @@ fn consumer() -> Consumer {
 
 /// Stores batches as the fetcher does with an answer.
 fn feed(consumer: &ConsumerHandle, base: i64, counts: &[usize]) {
-    let answer =
-        Fetched { batches: batches(base, 1, counts), high_watermark: 1000, log_start: 0, diverging: None };
+    store(
+        consumer,
+        &Fetched { batches: batches(base, 1, counts), high_watermark: 1000, ..Fetched::default() },
+    );
+}
+
+fn store(consumer: &ConsumerHandle, answer: &Fetched) {
     let fed = consumer.shared.change(|state| {
         let later = Instant::now() + Duration::from_secs(3600);
         let want = state.positions.due_fetches(later, 1 << 20).remove(0);
         assert_eq!(want.partition, tp());
-        state.positions.fetched(&want.partition, want.incarnation, &answer)
+        state.positions.fetched(&want.partition, want.incarnation, answer)
     });
     assert!(fed);
 }
@@ -253,4 +258,18 @@ async fn nothing_counts_as_processed_past_a_record_that_is_not_acknowledged() {
         consumer.acknowledge(&records[done]);
         assert_eq!(processed(&consumer), expected);
     }
+}
+
+#[tokio::test]
+async fn position_and_processed_offset_pass_markers_and_aborted_records_while_the_application_waits() {
+    let mut consumer = consumer();
+    let (batches, aborted) = interleaved();
+    let aborted = crate::isolation::Aborted::new(aborted);
+    store(&consumer, &Fetched { batches, aborted, high_watermark: 10, ..Fetched::default() });
+    for expected in [1, 2, 6] {
+        assert_eq!(next(&mut consumer).await, expected);
+    }
+    assert_eq!(processed(&consumer), 3, "the last record is not processed yet");
+    assert!(consumer.recv().now_or_never().is_none());
+    assert_eq!((consumer.position(&tp()), processed(&consumer)), (Some(10), 10));
 }

@@ -119,7 +119,7 @@ impl Strandline for Service {
                     })
                 })
             });
-            OffsetFetchResponse { error: None, offsets: found.collect() }
+            OffsetFetchResponse { offsets: found.collect(), ..Default::default() }
         };
         list_groups: ListGroupsRequest -> ListGroupsResponse;
         describe_group: DescribeGroupRequest -> DescribeGroupResponse = |state, asked| {

@@ -7,7 +7,7 @@
 use crate::call::{Answer, Effect, Via};
 use crate::client::Client;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
-use crate::inner::Inner;
+use crate::isolation::{Aborted, readable_end};
 use crate::types::{ConsumerRecord, DECODE_LIMITS, OffsetSpec, TopicPartition, bounded, id_bytes, millis};
 use futures::StreamExt;
 use std::time::Duration;
@@ -40,10 +40,11 @@ impl Default for ReadOptions {
 pub struct Page {
     /// Records in the order of their offsets; empty if none arrived in time.
     pub records: Vec<ConsumerRecord>,
-    /// Offset for the next read. It is past the last record, and past offsets without one (control batches,
-    /// records that compaction removed).
+    /// Offset for the next read. It is past the last record, and past offsets without one (markers of
+    /// transactions, aborted records, records that compaction removed).
     pub next_offset: i64,
-    /// Offset after the last record that could be read. If `next_offset` has reached it, everything was read.
+    /// Offset up to which the partition could be read: the stable end or the high watermark, by the
+    /// [isolation](Client::with_isolation). If `next_offset` has reached it, everything was read.
     pub high_watermark: i64,
     /// First offset in the log.
     pub log_start_offset: i64,
@@ -59,8 +60,8 @@ impl Answer for v1::FetchResponse {
 }
 
 impl Client {
-    /// Reads some records of a partition. Only committed records are returned, which are on every in-sync
-    /// replica.
+    /// Reads some records of a partition. They are on every in-sync replica and, unless the
+    /// [isolation](Self::with_isolation) was changed, belong to no open or aborted transaction.
     ///
     /// This suits programs that read now and then and keep no position. To read continuously, use a
     /// [`Consumer`](crate::Consumer), which fetches ahead.
@@ -78,14 +79,7 @@ impl Client {
         options: ReadOptions,
     ) -> Result<Page> {
         let end = Instant::now() + bounded(options.max_wait);
-        let mut offset = match from {
-            OffsetSpec::Offset(offset) => offset,
-            place => match self.inner.list_offset(partition, place).await?.offset {
-                Some(offset) => offset,
-                // There is no record at or after the timestamp: start at the end.
-                None => self.inner.list_offset(partition, OffsetSpec::Latest).await?.offset.unwrap_or(0),
-            },
-        };
+        let mut offset = self.offset_or_end(partition, from).await?;
         loop {
             // The broker must answer before the client's own time-out.
             let left = end.saturating_duration_since(Instant::now());
@@ -106,12 +100,10 @@ impl Client {
         options: ReadOptions,
         wait: Duration,
     ) -> Result<Page> {
-        let result = self.inner.fetch_batches(tp, offset, options.max_bytes, wait).await?;
+        let result = self.fetch_batches(tp, offset, options.max_bytes, wait).await?;
         page(tp, offset, options, result)
     }
-}
 
-impl Inner {
     /// Fetches batches of one partition from its leader. An offset outside of the log is an error in the
     /// result.
     pub(crate) async fn fetch_batches(
@@ -122,12 +114,13 @@ impl Inner {
         wait: Duration,
     ) -> Result<v1::FetchPartitionResult> {
         let answer = self
+            .inner
             .call(
                 format!("read {tp} from offset {offset}"),
                 Via::Leader(&tp.topic, tp.partition),
                 Effect::ReadOnly,
                 |mut wire, leader_epoch| {
-                    let topic = self.metadata.lock().topic(&tp.topic);
+                    let topic = self.inner.metadata.lock().topic(&tp.topic);
                     let request = v1::FetchRequest {
                         request_id: 0,
                         max_wait_ms: millis(wait),
@@ -141,6 +134,7 @@ impl Inner {
                             last_fetched_epoch: -1,
                             max_bytes,
                         }],
+                        isolation: self.isolation.wire(),
                     };
                     Box::pin(async move {
                         // The stream of requests must stay open until the answer has arrived, and must end then or
@@ -203,14 +197,15 @@ fn page(
     let mut page = Page {
         records: Vec::new(),
         next_offset: offset,
-        high_watermark: result.high_watermark,
+        high_watermark: readable_end(&result),
         log_start_offset: result.log_start_offset,
     };
+    let aborted = Aborted::new(result.aborted);
     for batch in SharedBatchIter::new(result.batches) {
         let (header, bytes) = batch.map_err(|error| damaged(tp, page.next_offset, &error))?;
         let decoded =
             decode_batch(bytes, DECODE_LIMITS).map_err(|error| damaged(tp, page.next_offset, &error))?;
-        if header.is_control() || header.next_offset().get() <= page.next_offset {
+        if aborted.hides(&header) || header.next_offset().get() <= page.next_offset {
             page.next_offset = page.next_offset.max(header.next_offset().get());
             continue;
         }

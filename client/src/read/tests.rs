@@ -1,5 +1,5 @@
 use super::*;
-use crate::consumer::testing::batches;
+use crate::consumer::testing::{batches, interleaved};
 
 fn answered(batches: bytes::Bytes) -> v1::FetchPartitionResult {
     v1::FetchPartitionResult { batches, high_watermark: 100, log_start_offset: 3, ..Default::default() }
@@ -43,4 +43,14 @@ fn an_out_of_range_error_has_the_bounds_of_the_log() {
         "{error:?}"
     );
     assert!(!error.is_retriable() && !error.may_have_happened());
+}
+
+#[test]
+fn a_page_passes_markers_and_aborted_records_and_ends_at_the_stable_end() {
+    let (batches, aborted) = interleaved();
+    let result =
+        v1::FetchPartitionResult { aborted, stable_end: Some(100), high_watermark: 120, ..answered(batches) };
+    assert_eq!(read(0, 500, result.clone()).unwrap(), (vec![1, 2, 6], 10));
+    assert_eq!(read(0, 2, result.clone()).unwrap(), (vec![1, 2], 6));
+    assert_eq!(read(7, 500, result).unwrap(), (vec![], 10));
 }

@@ -1,5 +1,7 @@
 //! Lookups of the offsets at which partitions start: the group's commits, or an offset in the log.
 
+use crate::admin::groups::FetchedCommits;
+use crate::client::Client;
 use crate::consumer::progress::AutoOffsetReset;
 use crate::error::Result;
 use crate::inner::Inner;
@@ -18,6 +20,8 @@ pub(super) struct Committed {
     pub(super) offsets: BTreeMap<TopicPartition, OffsetAndMetadata>,
     /// Partitions that were added after the group began, with a time before their first record.
     pub(super) added: BTreeMap<TopicPartition, i64>,
+    /// Partitions with offsets in an open transaction. Its outcome decides where they start.
+    pub(super) unstable: BTreeSet<TopicPartition>,
 }
 
 /// Looks up the offsets that the group has committed. The topic ids are read first. If a topic is created
@@ -35,13 +39,15 @@ pub(super) async fn committed(
         }
     }
     let partitions: Vec<_> = wanted.iter().map(|(tp, _)| tp.clone()).collect();
-    let offsets = inner.fetch_offsets(group, &partitions).await?;
-    let missing: Vec<_> = partitions.into_iter().filter(|tp| !offsets.contains_key(tp)).collect();
+    let FetchedCommits { offsets, unstable } = inner.fetch_commits(group, &partitions, true).await?;
+    let offsets: BTreeMap<_, _> = offsets.into_iter().map(|(tp, commit)| (tp, commit.position)).collect();
+    let is_missing = |tp: &TopicPartition| !offsets.contains_key(tp) && !unstable.contains(tp);
+    let missing: Vec<_> = partitions.into_iter().filter(is_missing).collect();
     let added = match reset {
         AutoOffsetReset::Latest if !missing.is_empty() => added_since(inner, group, &missing).await?,
         _ => BTreeMap::new(),
     };
-    Ok(Committed { topics, offsets, added })
+    Ok(Committed { topics, offsets, added, unstable })
 }
 
 /// Returns those of `missing` that were added to their topic after the group began to read it, with a time
@@ -64,7 +70,7 @@ async fn added_since(
     let all: Vec<_> = topics.into_iter().flat_map(all).collect();
     // By topic: the last partition with a commit, and the time of the oldest commit.
     let mut known: BTreeMap<Arc<str>, (i32, i64)> = BTreeMap::new();
-    for (tp, commit) in inner.fetch_commits(group, &all).await? {
+    for (tp, commit) in inner.fetch_commits(group, &all, false).await?.offsets {
         let (partition, time) = known.entry(tp.topic).or_insert((tp.partition, commit.commit_time_ms));
         *partition = tp.partition.max(*partition);
         *time = commit.commit_time_ms.min(*time);
@@ -78,12 +84,11 @@ async fn added_since(
 }
 
 /// Returns the offset that `spec` refers to, and the id of the topic in which it was looked up.
-pub(super) async fn look_up(inner: &Inner, tp: &TopicPartition, spec: OffsetSpec) -> Result<(TopicId, i64)> {
-    let topic = inner.topic(&tp.topic, false).await?.id;
-    let offset = match inner.list_offset(tp, spec).await?.offset {
-        Some(offset) => offset,
-        // There is no record at or after the timestamp: start at the end.
-        None => inner.list_offset(tp, OffsetSpec::Latest).await?.offset.unwrap_or(0),
-    };
-    Ok((topic, offset))
+pub(super) async fn look_up(
+    client: &Client,
+    tp: &TopicPartition,
+    spec: OffsetSpec,
+) -> Result<(TopicId, i64)> {
+    let topic = client.inner.topic(&tp.topic, false).await?.id;
+    Ok((topic, client.offset_or_end(tp, spec).await?))
 }

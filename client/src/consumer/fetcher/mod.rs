@@ -12,6 +12,7 @@ use super::shared::Shared;
 use crate::backoff::Backoff;
 use crate::connection::Connection;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
+use crate::isolation::{Aborted, readable_end};
 use crate::stream::{self, BrokerStream, Kind};
 use crate::types::{TopicId, TopicPartition, id_bytes, id_from, millis};
 use bytes::Bytes;
@@ -232,9 +233,9 @@ impl Fetcher {
         let room = LOOKUPS_MAX - self.lookups.len();
         let wanted = self.shared.state.lock().positions.take_lookups(now, room);
         for (tp, incarnation, spec) in wanted {
-            let inner = inner.clone();
+            let client = self.shared.client.clone();
             self.lookups.push(Box::pin(async move {
-                let found = look_up(&inner, &tp, spec).await;
+                let found = look_up(&client, &tp, spec).await;
                 (tp, incarnation, found)
             }));
         }
@@ -242,8 +243,13 @@ impl Fetcher {
 
     fn take_committed(&mut self, asked: Vec<(TopicPartition, u64)>, result: Result<Committed>, now: Instant) {
         match result {
-            Ok(Committed { topics, offsets, added }) => self.shared.change(|state| {
+            Ok(Committed { topics, offsets, added, unstable }) => self.shared.change(|state| {
                 for (tp, incarnation) in &asked {
+                    if unstable.contains(tp) {
+                        let delay = self.retry_delay(state.positions.failures(tp));
+                        state.positions.failed(tp, *incarnation, now + delay);
+                        continue;
+                    }
                     if let Some(topic) = topics.get(&tp.topic) {
                         state.positions.read_from(tp, *incarnation, *topic);
                     }
@@ -343,6 +349,7 @@ impl Fetcher {
                     min_bytes: options.fetch_min_bytes,
                     max_bytes: options.fetch_max_bytes,
                     partitions: Vec::with_capacity(wants.len()),
+                    isolation: self.shared.client.isolation.wire(),
                 };
                 self.next_request += 1;
                 let mut asked = Vec::with_capacity(wants.len());
@@ -460,8 +467,9 @@ impl Fetcher {
                 match Error::from_wire(result.error.as_ref()) {
                     None => {
                         let fetched = Fetched {
+                            high_watermark: readable_end(&result),
                             batches: result.batches,
-                            high_watermark: result.high_watermark,
+                            aborted: Aborted::new(result.aborted),
                             log_start: result.log_start_offset,
                             diverging: result.diverging.map(|end| (end.epoch, end.end_offset)),
                         };
@@ -497,6 +505,11 @@ impl Fetcher {
         }
     }
 
+    fn retry_delay(&self, failures: u32) -> Duration {
+        let retry = self.shared.client.inner.options.retry;
+        retry.first.saturating_mul(1 << failures.min(10)).min(retry.max)
+    }
+
     fn failed(&mut self, tp: &TopicPartition, incarnation: u64, error: Error, now: Instant) {
         let inner = &self.shared.client.inner;
         tracing::debug!(partition = %tp, %error, "fetch failed");
@@ -513,11 +526,7 @@ impl Fetcher {
             return;
         }
         inner.note_retry(&error.clone().context(format_args!("read {tp}")));
-        let mut state = self.shared.state.lock();
-        let retry = inner.options.retry;
-        let delay = retry.first.saturating_mul(1 << failures.min(10)).min(retry.max);
-        state.positions.failed(tp, incarnation, now + delay);
-        drop(state);
+        self.shared.state.lock().positions.failed(tp, incarnation, now + self.retry_delay(failures));
         if failures + 1 == FAILURES_BEFORE_ERROR {
             tracing::warn!(partition = %tp, %error, "partition cannot be read now; still trying");
         }

@@ -130,7 +130,7 @@ impl Positions {
             if slot.chunks.is_empty() {
                 self.ready.push_back(tp.clone());
             }
-            slot.chunks.push_back(Chunk { bytes, end, epoch });
+            slot.chunks.push_back(Chunk { bytes, end, epoch, aborted: answer.aborted.clone() });
             (slot.fetch_offset, slot.fetch_epoch) = (end, epoch);
         } else if let Some(error) = damaged {
             let error = Error::new(

@@ -10,7 +10,7 @@ fn tp(partition: i32) -> TopicPartition {
 }
 
 fn fetched(batches: Bytes) -> Fetched {
-    Fetched { batches, high_watermark: 1000, log_start: 0, diverging: None }
+    Fetched { batches, high_watermark: 1000, ..Fetched::default() }
 }
 
 fn at(reset: AutoOffsetReset, offset: i64) -> Positions {

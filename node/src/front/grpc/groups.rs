@@ -156,7 +156,7 @@ pub async fn committed(
             metadata: committed.metadata.as_deref().unwrap_or_default().to_owned(),
             commit_time_ms: committed.commit_time_ms,
         });
-    Ok(OffsetFetchResponse { error: None, offsets: offsets.collect() })
+    Ok(OffsetFetchResponse { error: None, offsets: offsets.collect(), unstable: Vec::new() })
 }
 
 pub async fn delete_offsets(caller: &Caller, request: DeleteOffsetsRequest) -> Result<(), ServeError> {
