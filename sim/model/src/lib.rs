@@ -22,6 +22,8 @@
 //! It also leaves out several partitions, torn writes and recovery (tested in `storage`), images that go back
 //! at a restart, clean stops (a power loss that keeps everything is the same), clocks (any timeout may fire
 //! at any time), sequence numbers of producers, and groups.
+//!
+//! [`transactions`] is a separate, small model of the leaders' rules for transactions.
 
 mod actions;
 mod follower;
@@ -36,6 +38,7 @@ mod rules;
 pub mod scenarios;
 pub mod search;
 mod state;
+pub mod transactions;
 
 pub use properties::to_reach;
 pub use rules::Rules;
