@@ -160,7 +160,7 @@ impl TopicManager {
         Ok(version)
     }
 
-    /// End offsets of all partitions; `None` if a leader does not answer in time.
+    /// Stable ends of all partitions, which the reader can reach; `None` if a leader does not answer in time.
     pub(super) async fn ends(&self, topics: &Topics) -> Option<BTreeMap<Source, i64>> {
         let sources: BTreeMap<TopicPartition, Source> = topics.partitions().collect();
         let admin = self.client.admin();

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{ConsumerRecord, OffsetSpec, Page, ReadOptions, TopicPartition};
+use strandline_client::{ConsumerRecord, Isolation, OffsetSpec, Page, ReadOptions, TopicPartition};
 use utoipa::{IntoParams, ToSchema};
 
 /// Default and maximum number of records in an answer.
@@ -56,6 +56,28 @@ pub(crate) struct ConsumeParams {
     /// Returns keys and values that name a schema of the registry as JSON.
     #[serde(default)]
     decode: bool,
+    /// `committed` (default) returns no records of open or aborted transactions; `uncommitted` returns all.
+    #[serde(default)]
+    #[param(inline)]
+    isolation: IsolationLevel,
+}
+
+/// The records of transactions that are read.
+#[derive(Clone, Copy, Debug, Default, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum IsolationLevel {
+    #[default]
+    Committed,
+    Uncommitted,
+}
+
+impl From<IsolationLevel> for Isolation {
+    fn from(level: IsolationLevel) -> Isolation {
+        match level {
+            IsolationLevel::Committed => Isolation::Committed,
+            IsolationLevel::Uncommitted => Isolation::Uncommitted,
+        }
+    }
 }
 
 /// Response body of `GET /consume`.
@@ -76,6 +98,8 @@ struct TopicEvents<'a> {
     #[schema(value_type = Vec<RecordDocument>)]
     events: Records<'a>,
     next_offset: i64,
+    /// Offset up to which this request could read. With `isolation=committed` it is the stable end, where the oldest
+    /// open transaction begins.
     high_watermark: i64,
     log_start_offset: i64,
 }
@@ -174,7 +198,7 @@ async fn read(
         return Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "unknown-partition", detail));
     }
     let partition = TopicPartition { topic, partition: params.partition };
-    let mut page = app.client.read(&partition, from, options).await?;
+    let mut page = app.client.with_isolation(params.isolation.into()).read(&partition, from, options).await?;
     let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
     app.meters.read(page.records.len());
     Ok((page, decoded))

@@ -2,7 +2,7 @@
 //! HTTP clients ([`super::instances`]).
 
 use super::access;
-use super::consume::{Records, guarded_json, max_records, wait};
+use super::consume::{IsolationLevel, Records, guarded_json, max_records, wait};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::problem::Problem;
 use super::typed::{DecodedRecord, Decoder};
@@ -123,6 +123,9 @@ pub(crate) struct JoinRequest {
     topics: Vec<String>,
     #[serde(default)]
     auto_offset_reset: OffsetReset,
+    #[serde(default)]
+    #[schema(inline)]
+    isolation: IsolationLevel,
 }
 
 /// Position at which to start in partitions without a committed offset.
@@ -317,6 +320,7 @@ pub(crate) async fn join(
         .consumer()
         .group(group.as_str())
         .auto_commit(false)
+        .isolation(join.isolation.into())
         .auto_offset_reset(match join.auto_offset_reset {
             OffsetReset::Earliest => AutoOffsetReset::Earliest,
             OffsetReset::Latest => AutoOffsetReset::Latest,

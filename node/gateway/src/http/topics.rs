@@ -10,8 +10,8 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_client::{
-    AclOperation, AclResource, Broker, NewTopic, OffsetSpec, PartitionDescription, TopicDescription,
-    TopicPartition,
+    AclOperation, AclResource, Broker, Isolation, NewTopic, OffsetSpec, PartitionDescription,
+    TopicDescription, TopicPartition,
 };
 use utoipa::{IntoParams, ToSchema};
 
@@ -87,6 +87,8 @@ struct PartitionEnds {
     partition: i32,
     log_start_offset: Option<i64>,
     high_watermark: Option<i64>,
+    /// Offset at which the oldest open transaction begins; the high watermark if there is none.
+    stable_end: Option<i64>,
     /// Offset of the first record at or after the requested timestamp.
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<i64>,
@@ -216,9 +218,12 @@ pub(crate) async fn offsets(
         let place = |p: &PartitionDescription| (TopicPartition::new(topic.name.clone(), p.partition), spec);
         topic.partitions.iter().map(place).collect()
     };
-    let admin = app.client.admin();
+    let admin = app.client.admin().with_isolation(Isolation::Uncommitted);
     let starts = admin.list_offsets(all(OffsetSpec::Earliest)).await?;
     let ends = admin.list_offsets(all(OffsetSpec::Latest)).await?;
+    // Asked later, so that it is lower only because of a transaction.
+    let stable_ends =
+        admin.with_isolation(Isolation::Committed).list_offsets(all(OffsetSpec::Latest)).await?;
     let found = match params.timestamp {
         Some(timestamp) => admin.list_offsets(all(OffsetSpec::Timestamp(timestamp))).await?,
         None => BTreeMap::new(),
@@ -227,6 +232,7 @@ pub(crate) async fn offsets(
         partition: tp.partition,
         log_start_offset: start.offset,
         high_watermark: ends.get(tp).and_then(|end| end.offset),
+        stable_end: [&stable_ends, &ends].iter().map(|ends| ends.get(tp)?.offset).min().flatten(),
         offset: found.get(tp).and_then(|found| found.offset),
     });
     Ok(Json(TopicOffsets { partitions: partitions.collect(), topic: name }))

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{
-    Client, Error, ErrorCode, ErrorKind, NewTopic, OffsetSpec, ReadOptions, Record, TopicDescription,
-    TopicPartition,
+    Client, Error, ErrorCode, ErrorKind, Isolation, NewTopic, OffsetSpec, ReadOptions, Record,
+    TopicDescription, TopicPartition,
 };
 use strandline_gateway::extension::run_schema_work;
 
@@ -252,7 +252,12 @@ impl RulesTopic {
                 .partitions
                 .iter()
                 .map(|each| (TopicPartition::new(EVENTS, each.partition), OffsetSpec::Latest));
-            let ends = self.client.admin().list_offsets(all.collect::<Vec<_>>()).await?;
+            let ends = self
+                .client
+                .admin()
+                .with_isolation(Isolation::Uncommitted)
+                .list_offsets(all.collect::<Vec<_>>())
+                .await?;
             start.topic_id = *events.id.0.as_bytes();
             start.offsets = ends.into_values().map(|end| end.offset.unwrap_or(0)).collect();
             Ok(())

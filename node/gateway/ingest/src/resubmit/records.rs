@@ -14,7 +14,7 @@ use crate::pipeline::Ingest;
 use crate::record::header;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use strandline_client::{Error, OffsetSpec, ReadOptions, Record, TopicPartition};
+use strandline_client::{Error, Isolation, OffsetSpec, ReadOptions, Record, TopicPartition};
 use strandline_gateway::extension::Draft;
 use tokio::time::{Instant, timeout};
 
@@ -118,9 +118,9 @@ impl Ingest {
         Ok(())
     }
 
-    /// The end offsets of a topic, by partition.
+    /// The high watermarks of a topic, by partition.
     async fn end_offsets(&self, topic: &str) -> Result<Vec<i64>, Error> {
-        let admin = self.client.admin();
+        let admin = self.client.admin().with_isolation(Isolation::Uncommitted);
         let count = admin.describe_topic(topic).await?.partitions.len() as i32;
         let all: Vec<_> =
             (0..count).map(|number| (TopicPartition::new(topic, number), OffsetSpec::Latest)).collect();
@@ -130,16 +130,16 @@ impl Ingest {
     /// The resubmitted records that a topic has got since a claim.
     async fn search(&self, topic: &str, claim: &Claim) -> Result<BTreeSet<EventId>, String> {
         let search = async {
+            // They are written outside of transactions, but may lie behind an open one of another producer.
+            let client = self.client.with_isolation(Isolation::Uncommitted);
             let mut found = BTreeSet::new();
             let starts = claim.ends.get(topic).into_iter().flatten().copied().chain(std::iter::repeat(0));
             let starts: Vec<(i64, i64)> = self.end_offsets(topic).await?.into_iter().zip(starts).collect();
             for (number, (end, mut next)) in (0..).zip(starts) {
                 let partition = TopicPartition::new(topic, number);
                 while next < end {
-                    let page = self
-                        .client
-                        .read(&partition, OffsetSpec::Offset(next), ReadOptions::default())
-                        .await?;
+                    let page =
+                        client.read(&partition, OffsetSpec::Offset(next), ReadOptions::default()).await?;
                     found.extend(
                         page.records
                             .iter()

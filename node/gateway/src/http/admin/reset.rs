@@ -10,7 +10,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
-use strandline_client::{OffsetAndMetadata, OffsetSpec};
+use strandline_client::{Isolation, OffsetAndMetadata, OffsetSpec};
 use utoipa::ToSchema;
 
 /// Request body for resetting the offsets of a group in one topic.
@@ -118,7 +118,8 @@ pub(super) async fn reset(
     // In this order, so that a log that grows has each target between its start and its end.
     let starts = admin.reset_targets(&chosen, OffsetSpec::Earliest).await?;
     let targets = admin.reset_targets(&chosen, to).await?;
-    let ends = admin.reset_targets(&chosen, OffsetSpec::Latest).await?;
+    let ends =
+        admin.with_isolation(Isolation::Uncommitted).reset_targets(&chosen, OffsetSpec::Latest).await?;
     if !dry_run {
         let commits = targets.iter().map(|(tp, offset)| (tp.clone(), OffsetAndMetadata::new(*offset)));
         admin.set_group_offsets(&group, commits.collect()).await?;

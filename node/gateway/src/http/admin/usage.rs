@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{
-    AclOperation, AclResource, Admin, GroupListing, OffsetSpec, TopicDescription, TopicPartition,
+    AclOperation, AclResource, Admin, GroupListing, Isolation, OffsetSpec, TopicDescription, TopicPartition,
 };
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::{IntoParams, ToSchema};
@@ -82,7 +82,7 @@ pub(super) async fn show(
     if params.before.is_some_and(|before| before < 0) {
         return Err(Problem::invalid("before must not be negative"));
     }
-    let admin = app.client.admin();
+    let admin = app.client.admin().with_isolation(Isolation::Uncommitted);
     let topic = admin.describe_topic(&name).await?;
     let sees_cluster = access::sees_cluster(AclOperation::Describe).await?;
     let before = async { offsets(&admin, &topic, OffsetSpec::Timestamp(params.before?)).await };
