@@ -10,7 +10,7 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use strandline_client::{
-    Admin, CommittedOffset, Error, ErrorCode, GroupDescription, OffsetSpec, TopicPartition,
+    Admin, CommittedOffset, Error, ErrorCode, GroupDescription, Isolation, OffsetSpec, TopicPartition,
 };
 
 /// Number of partitions whose end is looked up at the same time.
@@ -191,6 +191,8 @@ async fn progress(
             topic.partitions.iter().any(|p| p.partition == tp.partition && p.leader.is_some())
         })
     };
+    // Records that wait behind an open transaction count as lag.
+    let admin = &admin.with_isolation(Isolation::Uncommitted);
     // Each partition separately, so that one that does not answer leaves the others known.
     let asked = progress.iter_mut().filter(|(tp, _)| led(tp)).map(|(tp, entry)| async move {
         let listed = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await;

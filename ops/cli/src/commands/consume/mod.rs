@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_client::{
-    Assignor, AutoOffsetReset, Client, Consumer, ErrorCode, ErrorKind, OffsetSpec, TopicPartition,
+    Assignor, AutoOffsetReset, Client, Consumer, ErrorCode, ErrorKind, Isolation, OffsetSpec, TopicPartition,
 };
 use tokio::time::Instant;
 use writer::Writer;
@@ -92,6 +92,16 @@ pub struct ConsumeArgs {
     /// on standard error, or with --json in key_error and value_error
     #[arg(long)]
     pub decode: bool,
+    /// Records of transactions to read. Committed records end where the oldest open transaction of a partition begins
+    #[arg(long, value_name = "LEVEL", default_value = "committed")]
+    pub isolation: IsolationLevel,
+}
+
+/// The values of `--isolation`.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum IsolationLevel {
+    Committed,
+    Uncommitted,
 }
 
 pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), Failure> {
@@ -152,7 +162,10 @@ async fn prepare(
     global: &Global,
     out: Output,
 ) -> Result<(Consumer, Ends, Option<Decoder>), Failure> {
-    let client = connect(global).await?;
+    let client = connect(global).await?.with_isolation(match args.isolation {
+        IsolationLevel::Committed => Isolation::Committed,
+        IsolationLevel::Uncommitted => Isolation::Uncommitted,
+    });
     let topic = client.topic(&args.topic).await?;
     let partitions = partitions(args, topic.partitions.len())?;
     if let Some(group) = &args.group {
@@ -172,6 +185,9 @@ async fn prepare(
                 "offset {from} of {tp} is past the end of the log: the log starts at {start} and ends before {end}"
             ),
         ));
+    }
+    if let Some(remark) = ends.held_back() {
+        out.remark(&remark);
     }
     Ok((start(args, &client, &partitions)?, ends, args.decode.then(|| Decoder::new(&client, out))))
 }
@@ -376,6 +392,7 @@ mod tests {
             exit_at_end: false,
             format: None,
             decode: false,
+            isolation: IsolationLevel::Committed,
         };
         assert_eq!(partitions(&args(vec![]), 3).unwrap().len(), 3);
         assert_eq!(partitions(&args(vec![2]), 3).unwrap(), [TopicPartition::new("t", 2)]);

@@ -7,7 +7,8 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use strandline_client::{
-    Admin, ListedOffset, OffsetSpec, PartitionDescription, TopicConfig, TopicDescription, TopicPartition,
+    Admin, Isolation, ListedOffset, OffsetSpec, PartitionDescription, TopicConfig, TopicDescription,
+    TopicPartition,
 };
 use strandline_node::config::STORED_ONLY;
 
@@ -66,6 +67,7 @@ impl Offsets {
             }
         }
         let led: Vec<Vec<TopicPartition>> = led.into_values().collect();
+        let admin = admin.with_isolation(Isolation::Uncommitted);
         let ask = async |spec| {
             let of_leader = |partitions: &Vec<TopicPartition>| {
                 admin.list_offsets(partitions.iter().map(|tp| (tp.clone(), spec)).collect::<Vec<_>>())

@@ -38,9 +38,9 @@ pub async fn read(client: &Client, topic: &str, timeout: Duration) -> Result<Sna
     consumer.assign([partition.clone()])?;
     let mut state = State::default();
     let mut progress = Instant::now();
-    while consumer.position(&partition).unwrap_or(0) < end {
+    let mut position = 0;
+    while position < end {
         for record in consumer.poll(POLL_RECORDS, POLL_WAIT).await? {
-            progress = Instant::now();
             state.apply(record.key.as_deref().unwrap_or_default(), record.value.as_deref()).map_err(
                 |error| {
                     let offset = record.offset;
@@ -52,6 +52,10 @@ pub async fn read(client: &Client, topic: &str, timeout: Duration) -> Result<Sna
                     )
                 },
             )?;
+        }
+        // The position also moves past aborted records.
+        if let Some(next) = consumer.position(&partition).filter(|next| *next > position) {
+            (position, progress) = (next, Instant::now());
         }
         if progress.elapsed() > timeout {
             return Err(Failure::new(
