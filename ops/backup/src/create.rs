@@ -8,27 +8,23 @@ use super::{
     CONCURRENCY, Options, Pass, Progress, RETENTION, Report, access, count, passwords, replicas, schemas,
     settings,
 };
+use crate::copy::{End, PAUSE, copy, end_of, warn_of_open_transactions};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
-use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_client::{
-    Admin, Client, Error, ErrorCode, ErrorKind, OffsetSpec, TopicDescription, TopicPartition,
+    Admin, Client, Error, ErrorCode, ErrorKind, Isolation, TopicDescription, TopicPartition,
 };
-use strandline_record::{BatchError, BatchLimits, SharedBatchIter, validate_batch};
 use tokio::time::Instant;
 
-/// Bytes that are asked for at a time.
-const READ_BYTES: u32 = 4 << 20;
 /// Groups or topics that are asked for at the same time.
 const REQUESTS_AT_ONCE: usize = 16;
 /// How often the topics are counted before the difference counts as a missing right.
 const COUNTS: usize = 5;
 /// Time for partitions without a leader to elect one.
 const ELECTION: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(300);
 
 /// Copies the cluster into an empty directory. `patience`: how long one operation may take with all its retries.
 pub async fn create(
@@ -38,7 +34,7 @@ pub async fn create(
     patience: Duration,
     progress: &dyn Fn(Progress<'_>),
 ) -> Result<Report, Failure> {
-    let admin = &client.admin();
+    let admin = &client.admin().with_isolation(Isolation::Committed);
     let status = admin.cluster_status().await?;
     create_directory(directory)?;
     let mut manifest = Manifest::new(client.now_ms(), status.cluster_id);
@@ -77,11 +73,12 @@ pub async fn create(
     });
     let all: Vec<TopicPartition> = all.collect();
     let leaderless = &leaderless(admin, &all).await?;
-    let ends: BTreeMap<TopicPartition, Result<i64, Failure>> = stream::iter(all.clone())
+    let deadline = Instant::now() + patience;
+    let ends: BTreeMap<TopicPartition, Result<End, Failure>> = stream::iter(all.clone())
         .map(|tp| async move {
             let end = match leaderless.contains(&tp) {
                 true => Err(Failure::new(Cause::Unreachable, "no replica with all records runs")),
-                false => end_of(admin, &tp).await,
+                false => end_of(admin, &tp, deadline).await,
             };
             (tp, end)
         })
@@ -89,12 +86,13 @@ pub async fn create(
         .collect()
         .await;
     let ends = &ends;
+    warnings.extend(warn_of_open_transactions(ends, patience));
     progress(Progress::Began(Pass::Copy, all.len()));
     let copied: BTreeMap<TopicPartition, (PartitionBackup, Duration)> = stream::iter(all)
         .map(|tp| async move {
             let begun = Instant::now();
             let copied = match &ends[&tp] {
-                Ok(end) => copy(admin, &tp, *end, directory, patience).await,
+                Ok(end) => copy(admin, &tp, end.stable, directory, patience).await,
                 Err(failure) => Err(failure.clone()),
             };
             // One partition that cannot be read must not cost the backup of all others.
@@ -132,6 +130,13 @@ pub async fn create(
         .into_iter()
         .map(|mut group| {
             group.offsets.retain(is_kept);
+            for offset in &mut group.offsets {
+                // A group that reads uncommitted records may be ahead of the copy.
+                let tp = TopicPartition::new(offset.topic.as_str(), offset.partition);
+                if ends[&tp].as_ref().is_ok_and(End::is_held) {
+                    offset.offset = offset.offset.min(copied[&tp].0.end);
+                }
+            }
             group
         })
         .filter(|group| !group.offsets.is_empty())
@@ -286,100 +291,6 @@ async fn group_offsets(admin: &Admin) -> Result<Vec<GroupBackup>, Failure> {
         .await
 }
 
-/// Returns the high watermark of a partition.
-async fn end_of(admin: &Admin, tp: &TopicPartition) -> Result<i64, Failure> {
-    let latest = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await?;
-    Ok(latest[tp].offset.unwrap_or(0))
-}
-
-/// Copies the records of a partition below `end`, its high watermark, or a later one if it is being
-/// compacted.
-async fn copy(
-    admin: &Admin,
-    tp: &TopicPartition,
-    mut end: i64,
-    directory: &dyn Directory,
-    patience: Duration,
-) -> Result<PartitionBackup, Failure> {
-    let mut writer = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
-    let earliest = admin.list_offsets([(tp.clone(), OffsetSpec::Earliest)]).await?;
-    // Retention may have removed everything since the high watermark was read.
-    let mut start = earliest[tp].offset.unwrap_or(0).min(end);
-    let mut next = start;
-    while next < end {
-        let stored = match admin.read_batches(tp, next, READ_BYTES, patience / 2).await {
-            Ok(stored) => stored,
-            Err(error) => match error.kind() {
-                // Retention or DeleteRecords has overtaken the backup, so the records copied so far are gone,
-                // too.
-                ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > next => {
-                    writer = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
-                    start = (*log_start_offset).min(end);
-                    next = start;
-                    continue;
-                }
-                _ => return Err(error.into()),
-            },
-        };
-        let chunk = select(tp, stored.batches, next, end)?;
-        writer.append(&chunk.batches, chunk.records)?;
-        if chunk.next == next {
-            let message = format!(
-                "the leader of {tp} sends no records from offset {next} on, although it had some up to {end}"
-            );
-            return Err(Failure::new(Cause::Unreachable, message).hint("take a new backup"));
-        }
-        next = chunk.next;
-        end = end.max(next);
-        if chunk.compacted {
-            // The newest record of a key may be beyond `end`, and the one before `end` is gone.
-            let latest = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await?;
-            end = end.max(latest[tp].offset.unwrap_or(end));
-        }
-    }
-    writer.finish(start, end).await
-}
-
-/// Part of a partition's file.
-struct Chunk {
-    batches: Vec<u8>,
-    records: u64,
-    /// Offset after the last batch.
-    next: i64,
-    /// Whether records are missing between the others.
-    compacted: bool,
-}
-
-/// Selects the batches between the offsets `next` and `end` from what a leader has sent.
-fn select(tp: &TopicPartition, stored: Bytes, next: i64, end: i64) -> Result<Chunk, Failure> {
-    let batches = Vec::with_capacity(stored.len());
-    let mut chunk = Chunk { batches, records: 0, next, compacted: false };
-    for batch in SharedBatchIter::new(stored) {
-        let next = chunk.next;
-        let damaged = |error: BatchError| {
-            let message = format!("the batch of {tp} at offset {next} is damaged: {error}");
-            Failure::new(Cause::Other, message)
-        };
-        let (header, bytes) = batch.map_err(damaged)?;
-        validate_batch(&bytes, BatchLimits::log(usize::MAX)).map_err(damaged)?;
-        if next >= end {
-            break;
-        }
-        // Compaction may have put one batch without records in place of several, some of which were copied
-        // before.
-        if header.next_offset().get() <= next {
-            continue;
-        }
-        if header.count() > 0 && !header.is_control() {
-            chunk.batches.extend_from_slice(&bytes);
-            chunk.records += header.count() as u64;
-        }
-        chunk.compacted |= header.count() <= header.last_offset_delta();
-        chunk.next = header.next_offset().get();
-    }
-    Ok(chunk)
-}
-
 /// Returns the topics that were deleted while they were copied, and whether they were created again: the copy could have
 /// records of both.
 async fn replaced_topics(
@@ -394,28 +305,4 @@ async fn replaced_topics(
         None => Some((topic.name.to_string(), "deleted")),
     });
     Ok(replaced.collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use strandline_record::{BatchBuilder, Compression, LeaderEpoch, Offset, filler_batch};
-
-    #[test]
-    fn removed_records_are_noticed_because_newer_ones_must_then_be_copied_as_well() {
-        let batch = |base| {
-            let mut builder = BatchBuilder::new(Compression::None);
-            builder.set_base_offset(Offset(base));
-            builder.append(1, Some(b"key"), Some(b"value"), &[]);
-            builder.build()
-        };
-        let filler = |base, last| filler_batch(Offset(base), Offset(last), LeaderEpoch(0));
-        let select = |batches: &[Bytes], next, end| {
-            let chunk = select(&TopicPartition::new("t", 0), batches.concat().into(), next, end).unwrap();
-            (chunk.records, chunk.next, chunk.compacted)
-        };
-        assert_eq!(select(&[batch(0), batch(1), batch(2)], 0, 2), (2, 2, false));
-        assert_eq!(select(&[batch(0), filler(1, 8), batch(9)], 0, 5), (1, 9, true));
-        assert_eq!(select(&[filler(0, 3), batch(4)], 4, 5), (1, 5, false), "copied before the compaction");
-    }
 }

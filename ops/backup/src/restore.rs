@@ -11,8 +11,8 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use strandline_client::{
-    Admin, Client, Error, ErrorKind, NewTopic, OffsetAndMetadata, OffsetSpec, Restore, TopicDescription,
-    TopicPartition,
+    Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, Restore,
+    TopicDescription, TopicPartition,
 };
 
 /// Bytes of batches in one request. A larger batch has its own request.
@@ -279,7 +279,7 @@ async fn is_untouched(admin: &Admin, topic: &TopicBackup, known: &TopicDescripti
     }
     let partitions = known.partitions.iter().map(|p| TopicPartition::new(known.name.clone(), p.partition));
     let partitions: Vec<_> = partitions.map(|tp| (tp, OffsetSpec::Latest)).collect();
-    let ends = admin.list_offsets(partitions).await?;
+    let ends = admin.with_isolation(Isolation::Uncommitted).list_offsets(partitions).await?;
     Ok(ends.values().all(|end| end.offset == Some(0)))
 }
 
