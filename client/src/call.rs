@@ -224,10 +224,21 @@ impl Inner {
         effect: Effect,
         call: impl Fn(Channel) -> CallFuture<T>,
     ) -> Result<T> {
-        let deadline = Instant::now() + self.options.operation_timeout;
+        let done = self.call_service_within(self.options.operation_timeout, first, effect, call).await;
+        done.map_err(|error| error.context(what))
+    }
+
+    /// Like [`call_service_at`](Self::call_service_at), with retries for `timeout`.
+    pub(crate) async fn call_service_within<T: Answer>(
+        &self,
+        timeout: Duration,
+        first: Option<&str>,
+        effect: Effect,
+        call: impl Fn(Channel) -> CallFuture<T>,
+    ) -> Result<T> {
         let call = |connection: Connection, _| call(connection.channel);
-        let done = self.call_with(deadline, Via::Service(first), effect, call).await;
-        done.map_err(|error| error.reject_unsupported().context(what))
+        let done = self.call_with(Instant::now() + timeout, Via::Service(first), effect, call).await;
+        done.map_err(Error::reject_unsupported)
     }
 
     pub(crate) async fn call_until<T: Answer>(

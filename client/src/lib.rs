@@ -41,6 +41,7 @@ pub use admin::observe::NodeView;
 pub use admin::replicas::{MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};
 pub use admin::stop::StopCheck;
 pub use admin::topics::{CreatedTopic, ListedOffset, NewTopic, TopicConfig};
+pub use admin::transactions::{PendingOffset, TransactionDescription};
 pub use admin::users::{StoredCredential, StoredUser};
 pub use admin_access::{
     AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, CallerCheck, NameMatching,
@@ -58,7 +59,9 @@ pub use inner::Clock;
 pub use isolation::Isolation;
 pub use login::{Credentials, Token};
 pub use metadata::{Broker, PartitionDescription, TopicDescription};
-pub use producer::{Acks, Compression, DeliveryHandle, Producer, ProducerBuilder};
+pub use producer::{
+    Acks, Compression, DeliveryHandle, Producer, ProducerBuilder, Transaction, TransactionOutcome,
+};
 pub use read::{Page, ReadOptions};
 pub use settings::{SETTINGS, Settings};
 pub use tls::Tls;

@@ -6,6 +6,7 @@ fn main() {
         "proto/operations.proto",
         "proto/access.proto",
         "proto/registry.proto",
+        "proto/transactions.proto",
         "proto/peer.proto",
     ];
     let files = protox::compile(files, ["proto"]).expect("proto files compile");

@@ -43,7 +43,13 @@ async fn produce(nodes: &[Node], topic: &TopicInfo, value: &str) {
         leader_epoch: -1,
         batches: builder.build(),
     }];
-    let request = ProduceRequest { request_id: 1, acks: Acks::All as i32, timeout_ms: 5000, partitions };
+    let request = ProduceRequest {
+        request_id: 1,
+        acks: Acks::All as i32,
+        timeout_ms: 5000,
+        partitions,
+        ..Default::default()
+    };
     let leader = topic.partitions[0].leader.unwrap();
     let mut client = client(&nodes[leader as usize - 1], 3).await;
     let mut answers = client.produce(tokio_stream::once(request)).await.unwrap().into_inner();

@@ -51,8 +51,13 @@ async fn write(
                 leader_epoch: -1,
                 batches: batch(&value),
             }];
-            let request =
-                ProduceRequest { request_id: number, acks: Acks::All as i32, timeout_ms: 5000, partitions };
+            let request = ProduceRequest {
+                request_id: number,
+                acks: Acks::All as i32,
+                timeout_ms: 5000,
+                partitions,
+                ..Default::default()
+            };
             if tx.send(request).await.is_err() {
                 return;
             }

@@ -81,6 +81,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
                     leader_epoch: -1,
                     batches: batch(&[value]),
                 }],
+                ..Default::default()
             };
             for (user, is_limited) in [("alice", true), ("bob", false)] {
                 let mut client = StrandlineClient::new(log_in_by_grpc(node, user, "x").await);

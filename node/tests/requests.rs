@@ -25,7 +25,13 @@ async fn produce(
 ) -> ProducePartitionResult {
     let partitions =
         vec![ProducePartition { topic_id: topic_id.clone(), partition: 0, leader_epoch: -1, batches }];
-    let request = ProduceRequest { request_id: 7, acks: Acks::All as i32, timeout_ms: 5000, partitions };
+    let request = ProduceRequest {
+        request_id: 7,
+        acks: Acks::All as i32,
+        timeout_ms: 5000,
+        partitions,
+        ..Default::default()
+    };
     // The request stream must stay open until the response arrives.
     let (tx, rx) = tokio::sync::mpsc::channel(1);
     tx.send(request).await.unwrap();

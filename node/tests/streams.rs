@@ -27,7 +27,13 @@ fn write(request_id: u64, topic_id: &Bytes) -> ProduceRequest {
         leader_epoch: -1,
         batches: batch(&["a value"]),
     };
-    ProduceRequest { request_id, acks: Acks::All as i32, timeout_ms: 20_000, partitions: vec![partition] }
+    ProduceRequest {
+        request_id,
+        acks: Acks::All as i32,
+        timeout_ms: 20_000,
+        partitions: vec![partition],
+        ..Default::default()
+    }
 }
 
 async fn log_end(client: &mut StrandlineClient<Channel>, topic_id: &Bytes) -> i64 {

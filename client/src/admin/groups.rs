@@ -285,6 +285,20 @@ impl Admin {
     }
 }
 
+pub(crate) fn commit_partition(
+    topic: TopicId,
+    partition: i32,
+    offset: &OffsetAndMetadata,
+) -> v1::OffsetCommitPartition {
+    v1::OffsetCommitPartition {
+        topic_id: id_bytes(topic),
+        partition,
+        offset: offset.offset,
+        leader_epoch: offset.leader_epoch.unwrap_or(-1),
+        metadata: offset.metadata.clone(),
+    }
+}
+
 fn partitions_of(assignment: &Bytes) -> Vec<TopicPartition> {
     match assign::Assignment::decode(assignment) {
         Ok(assignment) => {
@@ -392,13 +406,7 @@ impl crate::inner::Inner {
                 },
             };
             asked.insert((topic, tp.partition), tp);
-            partitions.push(v1::OffsetCommitPartition {
-                topic_id: id_bytes(topic),
-                partition: tp.partition,
-                offset: offset.offset,
-                leader_epoch: offset.leader_epoch.unwrap_or(-1),
-                metadata: offset.metadata.clone(),
-            });
+            partitions.push(commit_partition(topic, tp.partition, offset));
         }
         if partitions.is_empty() {
             return Ok(refused);

@@ -1,5 +1,5 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
-//! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`users`] and [`backup`].
+//! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`] and [`backup`].
 
 pub mod backup;
 pub mod cluster;
@@ -11,6 +11,7 @@ mod operate;
 pub mod replicas;
 pub mod stop;
 pub mod topics;
+pub mod transactions;
 pub mod users;
 
 use crate::client::Client;

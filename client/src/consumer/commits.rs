@@ -164,7 +164,7 @@ impl ConsumerHandle {
     }
 
     /// Updates the membership after a refused commit. Returns the error for the application.
-    fn refused(&self, member: &Member, group: &str, error: Error) -> Error {
+    pub(super) fn refused(&self, member: &Member, group: &str, error: Error) -> Error {
         if self.shared.group.is_assigned() {
             return error.explain_non_member(group);
         }

@@ -28,6 +28,7 @@ mod options;
 mod positions;
 mod progress;
 mod shared;
+mod transactions;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
@@ -54,6 +55,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::coop;
+pub(crate) use transactions::GroupOffsets;
 
 /// Reads records. A consumer is a [stream] of them; [`recv`](Self::recv) returns one record and
 /// [`poll`](Self::poll) several. Created by [`ConsumerBuilder::build`].

@@ -38,6 +38,8 @@ impl AutoOffsetReset {
 /// while it hands out records; otherwise they are written under the lock.
 #[derive(Debug)]
 pub(crate) struct Progress {
+    /// The first position; -1 while it is looked up.
+    start: i64,
     position: AtomicI64,
     /// Leader epoch of the record before `position`; -1 if unknown.
     position_epoch: AtomicI32,
@@ -60,6 +62,7 @@ pub(crate) const UNACKNOWLEDGED_MAX: usize = 100_000;
 impl Progress {
     pub(super) fn new(offset: i64, epoch: i32, acknowledged_singly: bool) -> Arc<Self> {
         Arc::new(Progress {
+            start: offset,
             position: AtomicI64::new(offset),
             position_epoch: AtomicI32::new(epoch),
             consumed: AtomicI64::new(offset),
@@ -71,6 +74,15 @@ impl Progress {
 
     pub(crate) fn position(&self) -> i64 {
         self.position.load(Ordering::Acquire)
+    }
+
+    pub(super) fn start(&self) -> i64 {
+        self.start
+    }
+
+    /// Whether offsets were handed out that the group has not committed.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.position() > self.start.max(self.committed())
     }
 
     /// Returns `position` and the leader epoch of the record before it.

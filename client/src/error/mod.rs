@@ -1,6 +1,7 @@
 //! Errors, and the two questions that callers have: may I retry, and may it have happened?
 
 mod code;
+mod transactions;
 
 use crate::types::TopicPartition;
 pub use code::ErrorCode;
@@ -37,6 +38,7 @@ struct Inner {
     /// 0 for none.
     registry_code: u32,
     source: Option<Source>,
+    abort_cause: Option<Error>,
 }
 
 /// The broker to ask instead, as named by the broker that refused a request.
@@ -104,6 +106,11 @@ pub enum ErrorKind {
     Protocol,
     /// The producer or consumer was closed.
     Closed,
+    /// Nothing of the transaction counts, and the producer can begin the next one. [`Error::abort_cause`] has the
+    /// reason, and [`Error::is_retriable`] tells whether the same transaction may succeed then.
+    TransactionAborted,
+    /// Another producer has taken over the transactional id. This one can only be closed.
+    Fenced,
 }
 
 impl Error {
@@ -124,6 +131,7 @@ impl Error {
             unsupported: false,
             registry_code: 0,
             source: None,
+            abort_cause: None,
         }))
     }
 

@@ -11,6 +11,7 @@ mod exchange;
 mod partitioner;
 mod sender;
 mod shared;
+mod transaction;
 mod window;
 
 use crate::client::Client;
@@ -29,6 +30,8 @@ use std::time::Duration;
 pub use strandline_record::Compression;
 use strandline_wire::produce::MESSAGE_BYTES_MAX;
 use tokio::time::Instant;
+use transaction::TransactionalId;
+pub use transaction::{Transaction, TransactionOutcome};
 
 /// Size from which a batch is sent without lingering, unless the application sets another one.
 const DEFAULT_BATCH_BYTES: usize = 64 << 10;
@@ -89,6 +92,8 @@ pub struct ProducerBuilder {
     compression_level: Option<i32>,
     delivery_timeout: Duration,
     auto_create_topics: bool,
+    transactional_id: Option<String>,
+    transaction_timeout: Duration,
 }
 
 impl ProducerBuilder {
@@ -106,6 +111,8 @@ impl ProducerBuilder {
             compression_level: None,
             delivery_timeout: Duration::from_secs(120),
             auto_create_topics: false,
+            transactional_id: None,
+            transaction_timeout: Duration::from_secs(60),
         }
     }
 
@@ -190,6 +197,22 @@ impl ProducerBuilder {
         self
     }
 
+    /// Makes the producer write in [transactions](Producer::begin), and only in those. The id names one instance of
+    /// the application and stays the same when it restarts. A new producer takes the id over as soon as it is built:
+    /// it fences the producer that had it, and aborts its open transaction.
+    pub fn transactional_id(mut self, id: impl Into<String>) -> Self {
+        self.transactional_id = Some(id.into());
+        self
+    }
+
+    /// Sets the time after which the cluster aborts an open transaction, counted from its first record. A producer
+    /// that dies holds up consumers for this long, unless another one takes over its id. Default: 60 s. The
+    /// maximum is the nodes' `transaction.max.timeout.ms`.
+    pub fn transaction_timeout(mut self, timeout: Duration) -> Self {
+        self.transaction_timeout = bounded(timeout);
+        self
+    }
+
     /// Creates the producer and starts its background task on the current Tokio runtime.
     ///
     /// # Errors
@@ -219,6 +242,14 @@ impl ProducerBuilder {
         if self.delivery_timeout <= self.linger {
             return Err(Error::invalid("delivery_timeout must be longer than linger"));
         }
+        if self.transactional_id.is_some() && !idempotent {
+            return Err(Error::invalid("transactional_id needs acks(Acks::All) and idempotence"));
+        }
+        if self.transactional_id.as_deref() == Some("") || self.transaction_timeout.as_millis() == 0 {
+            return Err(Error::invalid(
+                "transactional_id must not be empty, and transaction_timeout not zero",
+            ));
+        }
         let runtime = current_runtime()?;
         let inner = &self.client.inner;
         let limits = Limits {
@@ -231,7 +262,19 @@ impl ProducerBuilder {
             compression_level: self.compression_level,
         };
         let shared = Shared::new(Accumulator::new(limits, inner.fork_rng()), self.buffer_bytes);
+        let transactional = self.transactional_id.map(|id| {
+            let (client, shared, runtime) = (self.client.clone(), shared.clone(), runtime.clone());
+            TransactionalId::start(
+                id,
+                client,
+                shared,
+                runtime,
+                self.transaction_timeout,
+                self.delivery_timeout,
+            )
+        });
         let options = SenderOptions {
+            transaction: transactional.as_ref().map(|id| id.link.clone()),
             acks: self.acks,
             idempotent,
             max_in_flight: self.max_in_flight,
@@ -246,6 +289,7 @@ impl ProducerBuilder {
                 buffer_bytes: self.buffer_bytes,
                 max_block: self.delivery_timeout,
                 auto_create_topics: self.auto_create_topics,
+                transactional,
             }),
         })
     }
@@ -290,6 +334,7 @@ struct Handle {
     buffer_bytes: usize,
     max_block: Duration,
     auto_create_topics: bool,
+    transactional: Option<Arc<TransactionalId>>,
 }
 
 impl Drop for Handle {
@@ -328,10 +373,19 @@ impl Producer {
     ///   accept. If it exceeds the limit of the protocol or of the topic, the handle returns the error
     ///   instead.
     /// * [`ErrorKind::TimedOut`]: the buffer stayed full for the delivery time-out.
-    /// * [`ErrorKind::Invalid`]: the topic has no such partition.
+    /// * [`ErrorKind::Invalid`]: the topic has no such partition, or the producer has a transactional id.
     /// * [`ErrorKind::Closed`]: the producer was closed.
     /// * The errors of [`topic`](Self::topic).
     pub async fn send(&self, record: Record) -> Result<DeliveryHandle> {
+        if self.inner.transactional.is_some() {
+            return Err(Error::invalid(
+                "a producer with a transactional id writes only in transactions; call begin, and send there",
+            ));
+        }
+        self.append(record).await
+    }
+
+    async fn append(&self, record: Record) -> Result<DeliveryHandle> {
         // A loop that only sends must yield now and then: on a runtime with one thread, the task that sends the
         // batches needs that thread, too.
         tokio::task::coop::consume_budget().await;
@@ -426,25 +480,11 @@ impl Producer {
     /// # Errors
     /// Returns [`ErrorKind::Closed`] if the producer's background task has ended.
     pub async fn flush(&self) -> Result<()> {
-        let shared = &self.inner.shared;
-        let below = shared.accumulator.lock().flush();
-        shared.signal();
-        loop {
-            let settled = shared.settled.notified();
-            tokio::pin!(settled);
-            settled.as_mut().enable();
-            if shared.accumulator.lock().is_settled_below(below) {
-                return Ok(());
-            }
-            if shared.ended.load(Ordering::Acquire) {
-                return Err(Error::closed("producer"));
-            }
-            settled.await;
-        }
+        self.inner.shared.flush().await
     }
 
     /// Stops accepting records, waits until all earlier ones are settled, and ends the background task. This
-    /// closes all clones.
+    /// closes all clones. It also waits for the abort of a [`Transaction`] that was dropped.
     ///
     /// A producer that is dropped instead delivers its remaining records in the background. If its runtime
     /// ends before that, as at the end of `main`, the program waits for up to 5 seconds. It then reports how
@@ -457,6 +497,9 @@ impl Producer {
         {
             let _no_send_between = self.inner.shared.accumulator.lock();
             self.inner.shared.closing.store(true, Ordering::Release);
+        }
+        if let Some(transactional) = &self.inner.transactional {
+            transactional.finish().await;
         }
         self.flush().await
     }

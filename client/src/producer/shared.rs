@@ -1,6 +1,7 @@
 //! State that `send` shares with the producer's background task.
 
 use super::accumulator::Accumulator;
+use crate::error::{Error, Result};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -37,6 +38,24 @@ impl Shared {
             abandoned: AtomicBool::new(false),
             ended: AtomicBool::new(false),
         })
+    }
+
+    /// Sends all open batches and waits until every record sent before is settled.
+    pub(super) async fn flush(&self) -> Result<()> {
+        let below = self.accumulator.lock().flush();
+        self.signal();
+        loop {
+            let settled = self.settled.notified();
+            tokio::pin!(settled);
+            settled.as_mut().enable();
+            if self.accumulator.lock().is_settled_below(below) {
+                return Ok(());
+            }
+            if self.ended.load(Ordering::Acquire) {
+                return Err(Error::closed("producer"));
+            }
+            settled.await;
+        }
     }
 
     pub(super) fn signal(&self) {

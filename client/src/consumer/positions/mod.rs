@@ -20,6 +20,7 @@
 //!   partitions start anew, because the old offsets mean nothing in the new topic.
 
 mod answers;
+mod transactions;
 
 use super::progress::{AutoOffsetReset, Chunk, Commit, Commits, Lag, Progress};
 use crate::error::{Error, ErrorKind};
@@ -118,6 +119,8 @@ pub(crate) struct Positions {
     errors: VecDeque<Error>,
     next_incarnation: u64,
     buffered: usize,
+    /// See [`has_released_uncommitted`](Self::has_released_uncommitted).
+    released_uncommitted: bool,
 }
 
 impl Positions {
@@ -130,6 +133,7 @@ impl Positions {
             errors: VecDeque::new(),
             next_incarnation: 0,
             buffered: 0,
+            released_uncommitted: false,
         }
     }
 
@@ -183,7 +187,7 @@ impl Positions {
     pub(crate) fn unassign<'a>(&mut self, partitions: impl IntoIterator<Item = &'a TopicPartition>) {
         for tp in partitions {
             self.drop_chunks(tp);
-            self.slots.remove(tp);
+            self.released_uncommitted |= self.slots.remove(tp).is_some_and(|slot| slot.progress.is_ahead());
         }
     }
 
@@ -484,13 +488,14 @@ impl Positions {
                 self.start_at(tp, offset.offset, offset.leader_epoch.unwrap_or(-1));
                 self.slots[tp].progress.committed_to(offset.offset);
             }
+            None if self.return_to_start(tp) => {}
             None => self.no_offset(tp),
         }
     }
 
     /// Handles a partition that was added after the group began, and later than `since_ms`.
     pub(crate) fn added_since(&mut self, tp: &TopicPartition, incarnation: u64, since_ms: i64) {
-        if self.current(tp, incarnation).is_some() {
+        if self.current(tp, incarnation).is_some() && !self.return_to_start(tp) {
             tracing::info!(partition = %tp, "partition added while the group was absent; reading its first records");
             self.unresolve(tp, OffsetSpec::Timestamp(since_ms));
         }

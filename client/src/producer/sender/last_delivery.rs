@@ -38,7 +38,10 @@ impl Drop for Sender {
         for pending in unsent {
             self.fail_pending(pending, Error::closed("producer"));
         }
-        self.log_losses();
+        match self.options.transaction {
+            Some(_) => self.discard_failed_transaction(),
+            None => self.log_losses(),
+        }
         self.report();
         self.shared.memory.close();
         self.shared.ended.store(true, Ordering::Release);
@@ -51,7 +54,8 @@ impl Sender {
     /// the old runtime.
     fn deliver_last(&mut self) {
         let abandoned = self.shared.abandoned.load(Ordering::Acquire);
-        if self.is_last || abandoned || std::thread::panicking() {
+        // The records of a transaction are of no use without its commit.
+        if self.is_last || abandoned || self.options.transaction.is_some() || std::thread::panicking() {
             return;
         }
         let Some(client) = self.client.for_new_runtime() else { return };

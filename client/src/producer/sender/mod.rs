@@ -10,6 +10,7 @@
 mod identity;
 mod last_delivery;
 mod refresh;
+mod transaction;
 mod transmit;
 mod unseen;
 
@@ -18,6 +19,7 @@ use super::accumulator::{PendingBatch, Slot};
 use super::delivery::{BatchDelivery, BatchReceipt};
 use super::exchange::{Produce, ended_unacknowledged, expired, too_large};
 use super::shared::Shared;
+use super::transaction::Link;
 use super::window::{Identity, Verdict, Window};
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -51,6 +53,8 @@ pub(super) struct SenderOptions {
     pub(super) max_in_flight: usize,
     pub(super) max_request_bytes: usize,
     pub(super) delivery_timeout: Duration,
+    /// Set for a transactional producer.
+    pub(super) transaction: Option<Arc<Link>>,
 }
 
 /// An encoded batch.
@@ -141,6 +145,7 @@ impl Sender {
             self.expire(now);
             self.recover(now);
             self.transmit(now);
+            self.discard_failed_transaction();
             self.report();
             self.unseen.log(now);
             if self.shared.closing.load(Ordering::Acquire) && self.shared.accumulator.lock().is_idle() {
@@ -214,7 +219,8 @@ impl Sender {
 
     /// Takes due batches out of the accumulator, encodes them and puts them into their windows.
     fn take_due_batches(&mut self, now: Instant) {
-        if self.options.idempotent && self.identity.current().is_none() {
+        let is_transactional = self.options.transaction.is_some();
+        if self.options.idempotent && !is_transactional && self.identity.current().is_none() {
             if let Some(error) = self.identity.take_refusal() {
                 self.fail_unsent(&error, now);
             }
@@ -249,7 +255,9 @@ impl Sender {
                 }
             }
         }
+        self.adopt_transaction();
         for (slot, mut pending) in taken {
+            pending.builder.set_transactional(is_transactional);
             let count = pending.builder.count();
             let mut encoded = None;
             if pending.builder.estimated_bytes() > BATCH_BYTES_MAX / 2 {
@@ -338,6 +346,10 @@ impl Sender {
 
     /// Gives a new identity to each window whose sequence has a gap, once none of its batches is outstanding.
     fn recover(&mut self, now: Instant) {
+        if self.options.transaction.is_some() {
+            // A new epoch would split the transaction, so it fails instead.
+            return;
+        }
         let mut needs_identity = false;
         for &slot in &self.active {
             let queue = &mut self.queues[slot];
@@ -370,7 +382,8 @@ impl Sender {
         let mut settled = Vec::with_capacity(self.ended.len());
         let mut weight = 0;
         for (batch, result) in self.ended.drain(..) {
-            if let Err(error) = &result {
+            // The commit reports the failures of a transaction.
+            if let (Err(error), None) = (&result, &self.options.transaction) {
                 self.unseen.count(&batch, error);
             }
             batch.delivery.settle(result);

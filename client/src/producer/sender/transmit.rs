@@ -122,6 +122,10 @@ impl Sender {
                 } as i32,
                 timeout_ms: millis(inner.options.request_timeout),
                 partitions: Vec::new(),
+                transactional_id: match &self.options.transaction {
+                    Some(link) => link.transactional_id.clone(),
+                    None => String::new(),
+                },
             };
             let mut batches: Vec<SentBatch> = Vec::new();
             let mut bytes = 0;

@@ -340,6 +340,13 @@ impl<B> Window<B> {
         ended
     }
 
+    /// Takes all batches out, when their transaction is aborted. Late answers find no entry, and the next batch
+    /// begins a new sequence.
+    pub(crate) fn abandon(&mut self) -> impl Iterator<Item = B> {
+        (self.broken, self.identity) = (false, None);
+        self.entries.drain(..).filter_map(|entry| entry.batch)
+    }
+
     /// Ends all batches, when the producer ends.
     pub(crate) fn drain(&mut self) -> Vec<(B, Verdict)> {
         let end = |e: Entry<B>| {

@@ -23,6 +23,7 @@ fn requests() -> impl Strategy<Value = Vec<ProduceRequest>> {
             acks,
             timeout_ms,
             partitions,
+            transactional_id: "t".repeat(request_id as usize % 3),
         });
     proptest::collection::vec(request, 0..4)
 }

@@ -1,0 +1,1 @@
+//! Tests of transactions against the broker in memory.
