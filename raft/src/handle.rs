@@ -319,6 +319,7 @@ impl Inner {
         let is_exposed = matches!(
             command,
             Command::CommitOffsets { .. }
+                | Command::AddTransactionOffsets { .. }
                 | Command::DeleteOffsets { .. }
                 | Command::DeleteGroup { .. }
                 | Command::UnfenceBroker { .. }

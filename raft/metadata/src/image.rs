@@ -12,6 +12,7 @@ use crate::node_configs::NodeConfigs;
 use crate::offset_clock::OffsetClock;
 use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::registry::{Registry, RegistryDelta};
+use crate::transactions::{Transactions, TransactionsDelta};
 use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
@@ -121,6 +122,12 @@ pub struct Image {
     /// The schema registry, from metadata version 5 on.
     #[serde(skip)]
     pub registry: Registry,
+    /// From metadata version 6 on.
+    #[serde(skip)]
+    pub transactions: Transactions,
+    /// Measures how long transactional ids have been idle. It only runs while there are some.
+    #[serde(skip)]
+    pub transaction_clock: OffsetClock,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.
@@ -302,6 +309,7 @@ pub struct Delta {
     /// Some configuration of a running node changed.
     pub node_configs: bool,
     pub registry: RegistryDelta,
+    pub transactions: TransactionsDelta,
 }
 
 impl Delta {
@@ -328,6 +336,7 @@ impl Delta {
         self.acls |= other.acls;
         self.node_configs |= other.node_configs;
         self.registry.merge(other.registry);
+        self.transactions.merge(other.transactions);
     }
 }
 

@@ -115,6 +115,7 @@ impl Image {
             return Err(format!("a committed offset of {tp}, which does not exist"));
         }
         self.registry.check(self.index)?;
+        self.check_transactions()?;
         self.check_consumer_groups()
     }
 

@@ -10,6 +10,7 @@
 //! * `node_configs`: configuration of nodes that changes while they run;
 //! * `registry`: schemas, subjects and contexts of the schema registry;
 //! * `snapshot`: the encoding of a whole image;
+//! * `transactions`: transactional ids, their open transactions and unconfirmed markers;
 //! * `version`: the metadata version that all nodes of a cluster support.
 
 pub mod access;
@@ -27,6 +28,7 @@ pub mod registry;
 pub mod rejection;
 pub mod snapshot;
 pub mod subscription;
+pub mod transactions;
 pub mod version;
 
 pub use access::{

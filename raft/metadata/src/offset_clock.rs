@@ -3,8 +3,10 @@
 //!
 //! Raft's leader proposes periodically how much time has passed since the last proposal
 //! (`Command::ExpireOffsets`). The sum is the time for which the cluster has been running. The Raft index is
-//! recorded at some of these times, so that the age of a change follows from its index.
+//! recorded at some of these times, so that the age of a change follows from its index. Transactional ids
+//! expire by a second clock of this kind (`Command::ExpireTransactionalIds`).
 
+use crate::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
 /// Number of times recorded within a retention time, which determines the precision of an age.
@@ -26,7 +28,23 @@ impl OffsetClock {
         self.now_ms
     }
 
-    pub(crate) fn advance(&mut self, elapsed_ms: u64, index: u64, retention_ms: u64) {
+    /// Adds the time for which a proposer has seen the value `clock_ms`. Returns the Raft index up to which changes are
+    /// older than the retention time.
+    pub(crate) fn count(
+        &mut self,
+        clock_ms: u64,
+        elapsed_ms: u64,
+        index: u64,
+        retention_ms: u64,
+    ) -> Result<Option<u64>, Rejection> {
+        if self.now_ms != clock_ms {
+            return Err(Rejection::Invalid("this time has already been counted".to_owned()));
+        }
+        self.advance(elapsed_ms, index, retention_ms);
+        Ok(self.expired_until(retention_ms))
+    }
+
+    fn advance(&mut self, elapsed_ms: u64, index: u64, retention_ms: u64) {
         self.now_ms = self.now_ms.saturating_add(elapsed_ms.min(MAX_STEP_MS));
         let last = self.ticks.last().map(|(at, _)| *at);
         if last.is_none_or(|at| self.now_ms.saturating_sub(at) >= retention_ms / TICKS) {
@@ -38,8 +56,7 @@ impl OffsetClock {
         }
     }
 
-    /// The Raft index up to which changes are older than the retention time.
-    pub(crate) fn expired_until(&self, retention_ms: u64) -> Option<u64> {
+    fn expired_until(&self, retention_ms: u64) -> Option<u64> {
         let past = self.ticks.iter().rev().find(|(at, _)| self.is_past(*at, retention_ms));
         past.map(|(_, index)| *index)
     }

@@ -2,6 +2,7 @@
 
 use crate::consumer_group::GroupEpoch;
 use crate::registry::Refusal;
+use crate::transactions::TransactionRejection;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, Generation, LeaderEpoch, PartitionEpoch};
@@ -85,4 +86,12 @@ pub enum Rejection {
     TooManyGroups(String),
     #[error("{0}")]
     Registry(Refusal),
+    #[error("{0}")]
+    Transaction(TransactionRejection),
+}
+
+impl From<TransactionRejection> for Rejection {
+    fn from(rejection: TransactionRejection) -> Self {
+        Rejection::Transaction(rejection)
+    }
 }

@@ -98,9 +98,10 @@ part_table! {
         10 standby,
         12 recoveries,
         13 node_configs,
+        14 transaction_clock,
     }
-    // These grow with the number of partitions, groups, topics, users, rules or schemas. The state store stores them
-    // with the items that they belong to.
+    // These grow with the number of partitions, groups, topics, users, rules, schemas or transactional ids. The state
+    // store stores them with the items that they belong to.
     large {
         2 former_members,
         11 new_replicas,
@@ -113,6 +114,7 @@ part_table! {
         107 given_up,
         108 inherited_configs,
         109 registry,
+        110 transactions,
     }
 }
 

@@ -15,8 +15,10 @@ impl MetadataVersion {
     pub const V3: Self = Self(3);
     pub const V4: Self = Self(4);
     pub const V5: Self = Self(5);
+    /// Transactions.
+    pub const V6: Self = Self(6);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V5;
+    pub const LATEST: Self = Self::V6;
 }
 
 impl Default for MetadataVersion {

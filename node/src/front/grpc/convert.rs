@@ -135,6 +135,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::AlreadyAssigned
         | Rejection::StaleGroupVersion(_)
         | Rejection::Registry(_)
+        | Rejection::Transaction(_)
         | Rejection::Invalid(_) => ErrorCode::Rejected,
     }
 }

@@ -127,6 +127,7 @@ fn of_rejection(rejection: &Rejection) -> ResponseError {
         | Rejection::AlreadyAssigned
         | Rejection::StaleGroupVersion(_)
         | Rejection::Registry(_)
+        | Rejection::Transaction(_)
         | Rejection::Invalid(_) => InvalidRequest,
     }
 }

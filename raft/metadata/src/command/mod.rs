@@ -41,13 +41,15 @@ use crate::consumer_group::ConsumerGroupChange;
 use crate::image::{BrokerEndpoints, BrokerProcess, CommittedOffset, Group, Partition, TopicConfigs};
 use crate::quotas::QuotaEntity;
 use crate::registry::{NewVersion, ScopeChange, Subject, Versions};
+use crate::transactions::{EndReason, ProducerIdentity, TransactionFlow, TransactionReply, WrittenMarker};
 use crate::version::MetadataVersion;
 use encoding::{AddedField, added_field, decode_all};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_record::{
-    BrokerEpoch, BrokerId, Generation, LeaderEpoch, PartitionEpoch, PartitionId, TopicId, TopicPartition,
+    BrokerEpoch, BrokerId, Generation, LeaderEpoch, PartitionEpoch, PartitionId, ProducerId, TopicId,
+    TopicPartition, TransactionNumber, TransactionOutcome,
 };
 use uuid::Uuid;
 
@@ -306,6 +308,92 @@ pub enum Command {
         seen: u64,
         max_bytes: u64,
     },
+    /// Gives a producer the transactional id: creates it, or raises its epoch and aborts its open transaction. The
+    /// answer of this and the next four commands is `Response::Transaction`; `Fenced` and the like are variants of
+    /// [`TransactionRejection`](crate::transactions::TransactionRejection).
+    ///
+    /// With `current`, the id's previous identity gets the present one without a change, and any other that is not
+    /// the present one is `Fenced`; an unknown id is created. Without it, the command is `Outdated` if another
+    /// producer has begun after `seen`: a proposer whose client still waits proposes it again from a newer image.
+    /// Also rejected with `InvalidName`, `Invalid` (a time-out of 0) and `Full`.
+    BeginProducer {
+        id: Arc<str>,
+        /// The proposer has checked it against `transaction.max.timeout.ms`.
+        timeout_ms: u32,
+        /// The identity that the producer has had so far (KIP-360).
+        current: Option<ProducerIdentity>,
+        /// Raft index of the proposer's image.
+        seen: u64,
+    },
+    /// Opens a transaction if none is open, and adds all of the partitions or none. An older client's AddOffsetsToTxn
+    /// is this command without partitions.
+    ///
+    /// Rejected, in this order, with `UnknownProducer`, `Fenced` or `Aborted`; `LateRequest`; `UnknownTopic` or
+    /// `UnknownPartition`; `MarkersPending`; `Full`.
+    AddToTransaction {
+        id: Arc<str>,
+        identity: ProducerIdentity,
+        flow: TransactionFlow,
+        partitions: Vec<TopicPartition>,
+        /// The Raft index at which the client's connection was accepted, or that of its last reply about this id if
+        /// it is later. Ignored in the implicit flow.
+        seen: u64,
+        now_ms: i64,
+    },
+    /// Keeps offsets of a group as pending until the transaction ends. Partitions that do not exist are skipped. The
+    /// implicit flow opens a transaction if none is open; the explicit one is rejected with `NotOpen`, so that a late
+    /// request cannot open one.
+    ///
+    /// Rejected with `UnknownProducer`, `Fenced` or `Aborted`; `Full`; and as `CommitOffsets` is, but never with
+    /// `GroupNotEmpty` or `RebalanceInProgress`. Within `Ordered`, which `RaftHandle::propose` adds, it is `Outdated`
+    /// if the proposer's image lacks the end of an older client's last transaction, or another proposer's pending
+    /// offset in this one: a proposer whose client still waits proposes it again from a newer image.
+    AddTransactionOffsets {
+        id: Arc<str>,
+        identity: ProducerIdentity,
+        flow: TransactionFlow,
+        group: Arc<str>,
+        /// `None` for producers that name no member (before KIP-447), whether or not the group has members.
+        member: Option<CommitMember>,
+        offsets: Vec<(TopicPartition, CommittedOffset)>,
+        now_ms: i64,
+    },
+    /// Decides the outcome, commits or drops the pending offsets, and orders a marker for each partition. The implicit
+    /// flow raises the epoch, also if nothing is open.
+    ///
+    /// A repetition gets the same answer, or `OtherOutcome`; in the explicit flow, any end while nothing is open is
+    /// one, unless the identity has ended nothing yet. After `AbortTransaction`, an implicit abort succeeds with the
+    /// new identity, and every other end is rejected with `Aborted`. Also rejected with `UnknownProducer`, `Fenced`
+    /// and `LateRequest`.
+    EndTransaction {
+        id: Arc<str>,
+        identity: ProducerIdentity,
+        flow: TransactionFlow,
+        outcome: TransactionOutcome,
+        /// As in `AddToTransaction`.
+        seen: u64,
+    },
+    /// Aborts exactly this transaction without its producer, and raises the epoch. Rejected with `NotOpen` unless it is
+    /// the open one.
+    AbortTransaction {
+        id: Arc<str>,
+        producer: ProducerId,
+        number: TransactionNumber,
+        /// `Timeout` or `Operator`.
+        reason: EndReason,
+    },
+    /// Confirms markers. Those that nobody waits for are skipped, so the answer is always `Done`.
+    MarkersWritten {
+        markers: Vec<WrittenMarker>,
+    },
+    /// Advances [`Image::transaction_clock`](crate::Image::transaction_clock) as `ExpireOffsets` advances its clock, and
+    /// removes ids that have had nothing open for `expiration_ms` and have no unconfirmed markers. Raft's leader
+    /// proposes it periodically while there are transactional ids.
+    ExpireTransactionalIds {
+        clock_ms: u64,
+        elapsed_ms: u64,
+        expiration_ms: u64,
+    },
 }
 
 /// Position of a proposal relative to others. A proposal can stay in the queue or the log of an isolated
@@ -353,6 +441,7 @@ pub enum Response {
     Rejected(Rejection),
     SchemaRegistered { id: u32, version: u32 },
     SchemasDeleted(Vec<u32>),
+    Transaction(TransactionReply),
 }
 
 impl Command {
@@ -405,6 +494,13 @@ impl Command {
             Command::RegisterSchema { .. }
             | Command::DeleteSchemas { .. }
             | Command::AlterRegistryScope { .. } => MetadataVersion::V5,
+            Command::BeginProducer { .. }
+            | Command::AddToTransaction { .. }
+            | Command::AddTransactionOffsets { .. }
+            | Command::EndTransaction { .. }
+            | Command::AbortTransaction { .. }
+            | Command::MarkersWritten { .. }
+            | Command::ExpireTransactionalIds { .. } => MetadataVersion::V6,
         }
     }
 

@@ -6,10 +6,11 @@
 //!   never had members            the last commit
 //!   with members                 the last commit, and only for topics to which no member subscribes
 //! ```
-//! A group without members and offsets is removed too.
+//! A group without members and offsets is removed too. An offset that an open transaction is about to replace stays,
+//! and so does its group.
 
 use super::store::Applied;
-use crate::command::{Rejection, Response};
+use crate::command::Response;
 use crate::image::{Delta, Image};
 use crate::subscription::{Subscription, subscription};
 use std::collections::BTreeSet;
@@ -25,11 +26,8 @@ pub(super) fn expire(
     retention_ms: u64,
     delta: &mut Delta,
 ) -> Applied {
-    if image.offset_clock.now_ms() != clock_ms {
-        return Err(Rejection::Invalid("this time has already been counted".to_owned()));
-    }
-    image.offset_clock.advance(elapsed_ms, image.index, retention_ms);
-    let Some(until) = image.offset_clock.expired_until(retention_ms) else { return Ok(Response::Done) };
+    let until = image.offset_clock.count(clock_ms, elapsed_ms, image.index, retention_ms)?;
+    let Some(until) = until else { return Ok(Response::Done) };
 
     let mut expired = Vec::new();
     let mut kept: BTreeSet<Arc<str>> = BTreeSet::new();
@@ -40,7 +38,9 @@ pub(super) fn expire(
         }
         let (_, subscription, abandoned_at) = current.as_ref().expect("set above");
         let is_old = offset.origin.index.max(*abandoned_at) <= until;
-        if is_old && !subscription.may_contain(tp.topic) && expired.len() < MAX_EXPIRED {
+        let is_used =
+            || subscription.may_contain(tp.topic) || image.transactions.has_pending_offset(group, *tp);
+        if is_old && !is_used() && expired.len() < MAX_EXPIRED {
             expired.push((group.clone(), *tp));
         } else if !kept.contains(group) {
             kept.insert(group.clone());
@@ -56,6 +56,7 @@ pub(super) fn expire(
     let unused: Vec<Arc<str>> = classic
         .chain(consumers)
         .filter(|name| !kept.contains(*name) && abandoned_at(image, name) <= until)
+        .filter(|name| image.transactions.pending_offsets(name).next().is_none())
         .cloned()
         .collect();
     for group in unused {

@@ -113,11 +113,14 @@ pub(super) fn replace_member(
 }
 
 /// Deletes a group without members, together with its committed offsets. This includes groups that consist
-/// only of offsets (simple consumers).
+/// only of offsets (simple consumers). A group with pending offsets of a transaction counts as not empty.
 pub(super) fn delete(image: &mut Image, id: &Arc<str>, delta: &mut Delta) -> Applied {
     let group = image.groups.get(id);
     let consumers = image.consumer_groups.get(id);
     if group.is_some_and(|g| !g.members.is_empty()) || consumers.is_some_and(|g| !g.members.is_empty()) {
+        return Err(Rejection::GroupNotEmpty);
+    }
+    if image.transactions.pending_offsets(id).next().is_some() {
         return Err(Rejection::GroupNotEmpty);
     }
     let offsets: Vec<_> = image.group_offsets(id).map(|(tp, _)| tp).collect();

@@ -15,6 +15,8 @@
 //!   access      AlterCredentials  AlterAcls
 //!   node_configs  AlterNodeConfigs
 //!   registry    RegisterSchema  DeleteSchemas  AlterRegistryScope
+//!   transactions  BeginProducer  AddToTransaction  AddTransactionOffsets  EndTransaction  AbortTransaction
+//!                 MarkersWritten  ExpireTransactionalIds
 //!   order, access_order  Ordered
 //!   here        FormCluster  AllocateProducerIds  SetMetadataVersion
 //! ```
@@ -44,17 +46,20 @@ mod registry;
 mod replication;
 mod store;
 mod topics;
+mod transactions;
 
 pub use groups::{ASSIGNMENT_RESERVE_BYTES, MAX_GROUP_BYTES, MAX_GROUP_ID_BYTES, MAX_GROUPS, check_group_id};
 pub use offsets::{MAX_OFFSET_BYTES, MAX_OFFSET_METADATA_BYTES};
 pub use replication::MAX_REPLICAS;
 pub use topics::{MAX_TOPIC_NAME_BYTES, MAX_TOPIC_PARTITIONS, altered_configs, check_topic_name};
+pub use transactions::fence_all_producers;
 
 use crate::command::{Command, ProposalOrder, Rejection, Response};
 use crate::configs::MIN_INSYNC_LIMITED_SINCE;
 use crate::image::{Delta, Image};
 use crate::version::MetadataVersion;
 use store::Applied;
+use transactions::Sender;
 
 /// Largest block of producer ids that one command allocates.
 pub const MAX_PRODUCER_ID_BLOCK: u32 = 1_000_000;
@@ -149,7 +154,9 @@ fn decide(
         Command::CommitOffsets { group, member, offsets } => {
             offsets::commit(image, group, member.as_ref(), offsets, order, delta)
         }
-        Command::DeleteOffsets { group, partitions } => offsets::delete(image, group, partitions, delta),
+        Command::DeleteOffsets { group, partitions } => {
+            offsets::delete(image, group, partitions, order, delta)
+        }
         Command::DeleteGroup { group } => groups::delete(image, group, delta),
         Command::PutAssignment { group, generation, assignments } => {
             groups::put_assignment(image, group, *generation, assignments, delta)
@@ -187,6 +194,27 @@ fn decide(
         Command::AlterRegistryScope { scope, change, seen, max_bytes } => {
             registry::alter_scope(image, scope, change, *seen, *max_bytes, delta)
         }
+        Command::BeginProducer { id, timeout_ms, current, seen } => {
+            transactions::begin(image, id, *timeout_ms, *current, *seen, delta)
+        }
+        Command::AddToTransaction { id, identity, flow, partitions, seen, now_ms } => {
+            let sender = Sender { id, identity: *identity, flow: *flow };
+            transactions::add_partitions(image, sender, partitions, *seen, *now_ms, delta)
+        }
+        Command::AddTransactionOffsets { id, identity, flow, group, member, offsets, now_ms } => {
+            let sender = Sender { id, identity: *identity, flow: *flow };
+            transactions::add_offsets(image, sender, (group, member.as_ref()), offsets, *now_ms, order, delta)
+        }
+        Command::EndTransaction { id, identity, flow, outcome, seen } => {
+            transactions::end(image, Sender { id, identity: *identity, flow: *flow }, *outcome, *seen, delta)
+        }
+        Command::AbortTransaction { id, producer, number, reason } => {
+            transactions::abort(image, id, (*producer, *number), *reason, delta)
+        }
+        Command::MarkersWritten { markers } => transactions::confirm_markers(image, markers, delta),
+        Command::ExpireTransactionalIds { clock_ms, elapsed_ms, expiration_ms } => {
+            transactions::expire(image, *clock_ms, *elapsed_ms, *expiration_ms, delta)
+        }
         Command::Batch(_) | Command::Ordered { .. } => {
             Err(Rejection::Invalid("commands are nested too deeply".to_owned()))
         }
@@ -221,9 +249,14 @@ fn allocate_producer_ids(image: &mut Image, count: u32) -> Applied {
             "a block must have 1 to {MAX_PRODUCER_ID_BLOCK} producer ids"
         )));
     }
+    Ok(Response::ProducerIds { first: take_producer_ids(image, count)?, count })
+}
+
+/// Returns the first of `count` unused producer ids.
+fn take_producer_ids(image: &mut Image, count: u32) -> Result<i64, Rejection> {
     let first = image.next_producer_id;
     image.next_producer_id = first
         .checked_add(i64::from(count))
         .ok_or_else(|| Rejection::Invalid("no producer ids are left".to_owned()))?;
-    Ok(Response::ProducerIds { first, count })
+    Ok(first)
 }

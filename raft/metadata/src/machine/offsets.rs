@@ -1,9 +1,9 @@
 //! CommitOffsets and DeleteOffsets. The generation and the member are checked when the command is applied, so
 //! that a member that was replaced meanwhile cannot change a group's offsets.
 
-use super::groups;
-use super::order::is_newer;
+use super::order::{is_newer, origin};
 use super::store::Applied;
+use super::{groups, transactions};
 use crate::command::{CommitMember, ProposalOrder, Rejection, Response};
 use crate::consumer_group::ConsumerGroup;
 use crate::image::{CommitOrigin, CommittedOffset, Delta, Group, Image, offset_cost};
@@ -50,8 +50,28 @@ pub(super) fn commit(
     check_offsets(image.metadata_version, offsets)?;
     // All keys of a group share one `Arc` for its id.
     let key = image.intern_group_id(id);
+    let replaced = replaced_by_newer(offsets, order, |tp| Some(image.committed_offset(&key, tp)?.origin))?;
+    check_capacity(image, &key, offsets)?;
+    let origin = origin(image, order);
+    for (tp, offset) in offsets {
+        if image.partitions.get(tp).is_none() || replaced.contains(tp) {
+            continue;
+        }
+        store(image, &key, *tp, CommittedOffset { origin, ..offset.clone() }, delta);
+        transactions::supersede_pending(image, &key, *tp, order, delta);
+    }
+    Ok(Response::Done)
+}
+
+/// Returns the partitions for which the same proposer has a newer offset. `present` gives the origin of the offset
+/// that a partition has. A newer one of another proposer rejects the command.
+pub(super) fn replaced_by_newer(
+    offsets: &[(TopicPartition, CommittedOffset)],
+    order: Option<&ProposalOrder>,
+    present: impl Fn(TopicPartition) -> Option<CommitOrigin>,
+) -> Result<BTreeSet<TopicPartition>, Rejection> {
     let newer = |tp: &TopicPartition| {
-        let origin = image.committed_offset(&key, *tp)?.origin;
+        let origin = present(*tp)?;
         order.filter(|order| is_newer(&origin, order)).map(|order| (origin, order))
     };
     let mut replaced = BTreeSet::new();
@@ -63,28 +83,39 @@ pub(super) fn commit(
             replaced.insert(*tp);
         }
     }
-    check_capacity(image, &key, offsets)?;
-    let origin = order.map_or_else(CommitOrigin::default, |order| CommitOrigin {
-        proposer: order.proposer,
-        sequence: order.sequence,
-        index: image.index,
-    });
-    for (tp, offset) in offsets {
-        if image.partitions.get(tp).is_none() || replaced.contains(tp) {
-            continue;
-        }
-        if offset.offset >= Offset::ZERO {
-            image.put_offset(key.clone(), *tp, CommittedOffset { origin, ..offset.clone() });
-        } else if !image.remove_offset(&key, *tp) {
-            continue;
-        }
-        delta.offset(&key, *tp);
+    Ok(replaced)
+}
+
+/// Sets a committed offset, or removes it if the new one is negative.
+pub(super) fn store(
+    image: &mut Image,
+    group: &Arc<str>,
+    tp: TopicPartition,
+    offset: CommittedOffset,
+    delta: &mut Delta,
+) {
+    if offset.offset >= Offset::ZERO {
+        image.put_offset(group.clone(), tp, offset);
+    } else if !image.remove_offset(group, tp) {
+        return;
     }
-    Ok(Response::Done)
+    delta.offset(group, tp);
+}
+
+/// Checks the member for which a transaction commits. Unlike a plain commit it need not have its assignment yet:
+/// Kafka's producers treat REBALANCE_IN_PROGRESS as fatal, and the next owner waits for pending offsets.
+pub(super) fn check_member(image: &Image, id: &Arc<str>, member: &CommitMember) -> Result<(), Rejection> {
+    match image.consumer_groups.get(id) {
+        Some(group) => check_consumer(group, Some(member)),
+        None => match check_classic(image.groups.get(id), Some(member)) {
+            Err(Rejection::RebalanceInProgress) => Ok(()),
+            checked => checked,
+        },
+    }
 }
 
 /// Refuses offsets of partitions for which the group had none, if the limit is exceeded.
-fn check_capacity(
+pub(super) fn check_capacity(
     image: &Image,
     group: &Arc<str>,
     offsets: &[(TopicPartition, CommittedOffset)],
@@ -138,7 +169,7 @@ fn check_consumer(group: &ConsumerGroup, member: Option<&CommitMember>) -> Resul
     }
 }
 
-fn check_offsets(
+pub(super) fn check_offsets(
     version: MetadataVersion,
     offsets: &[(TopicPartition, CommittedOffset)],
 ) -> Result<(), Rejection> {
@@ -161,6 +192,7 @@ pub(super) fn delete(
     image: &mut Image,
     id: &Arc<str>,
     partitions: &[TopicPartition],
+    order: Option<&ProposalOrder>,
     delta: &mut Delta,
 ) -> Applied {
     let group = image.groups.get(id);
@@ -173,13 +205,16 @@ pub(super) fn delete(
     if is_in_use {
         return Err(Rejection::GroupNotEmpty);
     }
-    if group.is_none() && consumers.is_none() && image.group_offsets(id).next().is_none() {
+    let has_offsets =
+        image.group_offsets(id).next().is_some() || image.transactions.pending_offsets(id).next().is_some();
+    if group.is_none() && consumers.is_none() && !has_offsets {
         return Err(Rejection::UnknownGroup);
     }
     for tp in partitions {
         if image.remove_offset(id, *tp) {
             delta.offset(id, *tp);
         }
+        transactions::supersede_pending(image, id, *tp, order, delta);
     }
     Ok(Response::Done)
 }

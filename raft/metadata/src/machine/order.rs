@@ -18,6 +18,15 @@ pub(super) fn is_newer(origin: &CommitOrigin, order: &ProposalOrder) -> bool {
     }
 }
 
+/// The origin of an offset that this proposal commits.
+pub(super) fn origin(image: &Image, order: Option<&ProposalOrder>) -> CommitOrigin {
+    order.map_or_else(CommitOrigin::default, |order| CommitOrigin {
+        proposer: order.proposer,
+        sequence: order.sequence,
+        index: image.index,
+    })
+}
+
 /// Rejects a command that would undo a newer change. `offsets` checks `CommitOffsets` for each partition, and
 /// `access_order` the changes of users and rules.
 pub(super) fn check(image: &Image, order: &ProposalOrder, command: &Command) -> Result<(), Rejection> {

@@ -35,8 +35,13 @@ pub(super) fn stale(partition: &Partition) -> Rejection {
 
 /// Returns a copy of the partition that a command names, to be changed and passed to [`put_partition`].
 pub(super) fn find_partition(image: &Image, tp: TopicPartition) -> Result<Partition, Rejection> {
+    existing_partition(image, tp).cloned()
+}
+
+/// Returns the partition that a command names.
+pub(super) fn existing_partition(image: &Image, tp: TopicPartition) -> Result<&Partition, Rejection> {
     match image.partitions.get(&tp) {
-        Some(partition) => Ok(Partition::clone(partition)),
+        Some(partition) => Ok(partition),
         None if image.topics.get(&tp.topic).is_some() => Err(Rejection::UnknownPartition),
         None => Err(Rejection::UnknownTopic),
     }

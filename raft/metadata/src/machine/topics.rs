@@ -1,7 +1,7 @@
 //! CreateTopic, DeleteTopic, AddPartitions, AlterTopicConfigs.
 
 use super::store::{Applied, put_partition};
-use super::{election, partitions, replication};
+use super::{election, partitions, replication, transactions};
 use crate::command::{Rejection, Response};
 use crate::configs;
 use crate::image::{Delta, Image, Partition, Topic, TopicConfigs};
@@ -66,7 +66,7 @@ pub(super) fn create(
     Ok(Response::TopicCreated { id })
 }
 
-/// Deletes a topic with its partitions and every group's committed offsets for them.
+/// Deletes a topic with its partitions and every group's committed offsets for them. Transactions go on without it.
 pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Applied {
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     for number in 0..topic.partitions {
@@ -82,6 +82,7 @@ pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Appli
         image.remove_offset(&key.0, key.1);
         delta.offset(&key.0, key.1);
     }
+    transactions::remove_topic(image, id, delta);
     if image.metadata_version >= MetadataVersion::V2 {
         if image.deleted_topics.len() == DELETED_TOPICS {
             image.deleted_topics.remove(0);

@@ -1,0 +1,125 @@
+//! AddTransactionOffsets, and the rules between pending and committed offsets.
+//!
+//! Of two offsets for one group and partition, the one that was sent later holds, whichever is decided first. So a
+//! commit removes the pending offsets that were sent before it.
+
+use super::{Sender, opened, put, removal, reply};
+use crate::command::{CommitMember, ProposalOrder, Rejection};
+use crate::image::{CommitOrigin, CommittedOffset, Delta, Image};
+use crate::machine::order::{is_newer, origin};
+use crate::machine::store::Applied;
+use crate::machine::{groups, offsets};
+use crate::transactions::{
+    OpenTransaction, PendingOffset, TransactionFlow, TransactionRejection, Transactions,
+};
+use std::sync::Arc;
+use strandline_record::{TopicPartition, TransactionOutcome};
+
+pub(in crate::machine) fn add_offsets(
+    image: &mut Image,
+    sender: Sender<'_>,
+    (group, member): (&Arc<str>, Option<&CommitMember>),
+    offsets: &[(TopicPartition, CommittedOffset)],
+    now_ms: i64,
+    order: Option<&ProposalOrder>,
+    delta: &mut Delta,
+) -> Applied {
+    let Sender { id, identity, flow } = sender;
+    let producer = image.transactions.held_by(id, identity)?;
+    if flow == TransactionFlow::Explicit {
+        // The proposer may have taken the request during the transaction before this one.
+        if let (Some(order), Some(last)) = (order, producer.last)
+            && last.identity == identity
+            && last.index > order.seen
+        {
+            return Err(Rejection::Outdated { seen: order.seen, changed: last.index });
+        }
+        if producer.open.is_none() {
+            return Err(TransactionRejection::NotOpen.into());
+        }
+    }
+    groups::check_group_id(group).map_err(Rejection::InvalidName)?;
+    if let Some(member) = member {
+        offsets::check_member(image, group, member)?;
+    }
+    offsets::check_offsets(image.metadata_version, offsets)?;
+    let group = image.intern_group_id(group);
+    let pending = |tp| Some(producer.open.as_ref()?.offsets.get(&(group.clone(), tp))?.origin);
+    let replaced = offsets::replaced_by_newer(offsets, order, pending)?;
+    offsets::check_capacity(image, &group, offsets)?;
+    let more = offsets.iter().map(|(_, offset)| Transactions::offset_bytes(&group, offset)).sum();
+    removal::check_room(image, id, more)?;
+
+    let id = &image.transactions.intern(id);
+    let mut producer = producer.clone();
+    let open = opened(&mut producer, flow, now_ms);
+    let origin = CommitOrigin { index: image.index, ..origin(image, order) };
+    for (tp, offset) in offsets {
+        if !image.partitions.contains_key(tp) || replaced.contains(tp) {
+            continue;
+        }
+        let key = (group.clone(), *tp);
+        if let Some(before) = open.offsets.get(&key) {
+            image.transactions.unlist_pending(id, &key, before);
+        }
+        let offset = CommittedOffset { origin: CommitOrigin::default(), ..offset.clone() };
+        let pending = PendingOffset { offset, origin };
+        image.transactions.list_pending(id, &key, &pending);
+        open.offsets.insert_mut(key, pending);
+    }
+    put(image, id, producer, delta);
+    removal::make_room(image, id, delta);
+    reply(image, identity, None)
+}
+
+/// Commits or drops the offsets of a transaction that ends.
+pub(super) fn settle(
+    image: &mut Image,
+    id: &Arc<str>,
+    open: &OpenTransaction,
+    outcome: TransactionOutcome,
+    delta: &mut Delta,
+) {
+    for (key, pending) in &open.offsets {
+        image.transactions.unlist_pending(id, key, pending);
+        if outcome == TransactionOutcome::Committed {
+            let (group, tp) = key;
+            // Its age counts from now, and a commit whose proposer has not seen this end is late.
+            let origin = CommitOrigin { index: image.index, ..pending.origin };
+            offsets::store(image, group, *tp, CommittedOffset { origin, ..pending.offset.clone() }, delta);
+            drop_pending(image, group, *tp, |other| other.index < pending.origin.index, delta);
+        }
+    }
+}
+
+/// Removes the pending offsets that a plain commit or a deletion replaces: all but those that are newer than it.
+pub(in crate::machine) fn supersede_pending(
+    image: &mut Image,
+    group: &Arc<str>,
+    tp: TopicPartition,
+    order: Option<&ProposalOrder>,
+    delta: &mut Delta,
+) {
+    drop_pending(image, group, tp, |pending| order.is_none_or(|order| !is_newer(pending, order)), delta);
+}
+
+fn drop_pending(
+    image: &mut Image,
+    group: &Arc<str>,
+    tp: TopicPartition,
+    is_older: impl Fn(&CommitOrigin) -> bool,
+    delta: &mut Delta,
+) {
+    let holders = image.transactions.pending_from(group, tp).take_while(|(other, _)| *other == tp);
+    let holders: Vec<Arc<str>> = holders.map(|(_, id)| id.clone()).collect();
+    for id in holders {
+        let key = (group.clone(), tp);
+        let mut producer = image.transactions.get(&id).expect("a pending offset has a holder").clone();
+        let open = producer.open.as_mut().expect("a pending offset has an open transaction");
+        if is_older(&open.offsets[&key].origin) {
+            image.transactions.unlist_pending(&id, &key, &open.offsets[&key]);
+            open.offsets.remove_mut(&key);
+            put(image, &id, producer, delta);
+        }
+    }
+}
