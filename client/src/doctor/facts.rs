@@ -1,6 +1,7 @@
 //! Gathers the facts for [`super::examine`].
 
 use super::groups::{self, GroupFacts};
+use super::transactions::{self, TransactionFacts};
 use crate::admin::Admin;
 use crate::admin::cluster::{ClusterStatus, MetadataVersions};
 use crate::admin::nodes::NodeStatus;
@@ -35,6 +36,7 @@ pub(super) struct Facts {
     pub minimums: BTreeMap<String, usize>,
     pub moves: Vec<MoveProgress>,
     pub groups: Vec<GroupFacts>,
+    pub transactions: Vec<TransactionFacts>,
     /// Wall clock of this program.
     pub now_ms: i64,
     /// Parts that could not be examined.
@@ -133,11 +135,26 @@ pub(super) async fn gather(admin: &Admin) -> Result<Facts> {
     let needed = replication.iter().map(|(topic, known)| (topic.clone(), known.minimums.clone())).collect();
     let intended = replication.into_iter().map(|(topic, known)| (topic, known.intended)).collect();
     let minimums = minimums(admin, &topics).await;
-    let groups = part("consumer groups", &skipped, groups::gather(admin, &status.brokers, &topics)).await;
+    let (groups, transactions) = futures::join!(
+        part("consumer groups", &skipped, groups::gather(admin, &status.brokers, &topics)),
+        part("transactions", &skipped, transactions::gather(admin))
+    );
     let skipped = skipped.into_inner();
     let now_ms = admin.client.now_ms();
-    let mut facts =
-        Facts { status, versions, nodes, topics, intended, needed, minimums, moves, groups, now_ms, skipped };
+    let mut facts = Facts {
+        status,
+        versions,
+        nodes,
+        topics,
+        intended,
+        needed,
+        minimums,
+        moves,
+        groups,
+        transactions,
+        now_ms,
+        skipped,
+    };
     let hidden = facts.hidden_partitions();
     // Without an answer about topics, the reason is there already.
     if hidden > 0 && !facts.skipped.iter().any(|part| part.starts_with("topics: ")) {

@@ -5,7 +5,7 @@ use super::kinds::{GROUP_ABANDONED, GROUP_STUCK};
 use crate::admin::Admin;
 use crate::error::Result;
 use crate::metadata::{Broker, TopicDescription};
-use crate::read::ReadOptions;
+use crate::read::{Page, ReadOptions};
 use crate::types::{OffsetSpec, TopicPartition};
 use futures::StreamExt;
 use std::time::Duration;
@@ -14,8 +14,9 @@ use std::time::Duration;
 const MAX_GROUPS: usize = 500;
 /// Number of groups that are asked at the same time.
 const CONCURRENCY: usize = 16;
-/// Maximum number of groups whose next record is looked at.
+/// Maximum number of next records that are looked at, for groups with members and for those without.
 const MAX_READS: usize = 50;
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for the ends of the partitions.
 const ENDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A group makes no progress if a record has waited for so long, and no offset of its partition was committed
@@ -61,14 +62,24 @@ pub(super) async fn gather(
     });
     let answers: Vec<_> = asked.buffered(CONCURRENCY).filter_map(std::future::ready).collect().await;
     let mut behind: Vec<GroupFacts> = Vec::new();
+    let mut reads_left = MAX_READS;
     for (group, offsets) in answers {
         let mut facts =
             GroupFacts { name: group.group, has_members: group.state != "Empty", lag: 0, waiting: None };
         let mut most = 0;
+        let mut is_read = !facts.has_members;
         for (partition, committed) in offsets {
             let Some(end) = ends.get(&partition) else { continue };
             let lag = (end - committed.position.offset).max(0);
             facts.lag += lag;
+            // Most clients commit the offset after their last record, which is before the marker of its transaction.
+            if is_read && lag > 0 {
+                is_read = reads_left > 0 && {
+                    reads_left -= 1;
+                    let page = read_one(admin, &partition, committed.position.offset).await;
+                    page.is_some_and(|page| page.records.is_empty() && page.next_offset >= *end)
+                };
+            }
             if lag > most && committed.commit_time_ms >= 0 && now_ms - committed.commit_time_ms > STUCK_MS {
                 most = lag;
                 facts.waiting = Some(Waiting {
@@ -79,18 +90,24 @@ pub(super) async fn gather(
                 });
             }
         }
-        if facts.lag > 0 {
+        if facts.lag > 0 && !is_read {
             behind.push(facts);
         }
     }
     // In a quiet topic the last commit is old, too, so only the time that a record has waited since counts.
     let suspects = behind.iter_mut().filter(|group| group.has_members).filter_map(|g| g.waiting.as_mut());
     for waiting in suspects.take(MAX_READS) {
-        let one = ReadOptions { max_records: 1, max_bytes: 1, max_wait: Duration::ZERO };
-        let read = admin.client.read(&waiting.partition, OffsetSpec::Offset(waiting.offset), one).await;
-        waiting.record_ms = read.ok().and_then(|page| Some(page.records.first()?.timestamp_ms));
+        let page = read_one(admin, &waiting.partition, waiting.offset).await;
+        waiting.record_ms = page.and_then(|page| Some(page.records.first()?.timestamp_ms));
     }
     Ok(behind)
+}
+
+/// Reads the next record at or after an offset; `None` if that fails or takes too long.
+async fn read_one(admin: &Admin, partition: &TopicPartition, offset: i64) -> Option<Page> {
+    let one = ReadOptions { max_records: 1, max_bytes: 1, max_wait: Duration::ZERO };
+    let read = admin.client.read(partition, OffsetSpec::Offset(offset), one);
+    tokio::time::timeout(READ_TIMEOUT, read).await.ok()?.ok()
 }
 
 pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {

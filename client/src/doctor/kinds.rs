@@ -68,6 +68,7 @@ kinds! {
     CERTIFICATE_EXPIRES: "certificate-expires-soon", "Certificate expires soon", Warning;
     OPEN_TO_STRANGERS: "open-to-strangers", "Open to strangers", Warning;
     GROUP_STUCK: "group-makes-no-progress", "Group makes no progress", Warning;
+    TRANSACTION_OVERDUE: "transaction-overdue", "Transaction overdue", Warning;
     CONFIG_DIFFERS: "configuration-differs", "Configuration differs", Warning;
     REPLACEMENT_SUSPENDED: "replacement-suspended", "Replacement suspended", Warning;
     VERSIONS_DIFFER: "versions-differ", "Versions differ", Notice;

@@ -13,6 +13,7 @@ mod facts;
 mod groups;
 mod kinds;
 mod partitions;
+mod transactions;
 
 pub use kinds::{FINDING_KINDS, FindingKind, Urgency};
 
@@ -57,7 +58,7 @@ impl Diagnosis {
 }
 
 impl Admin {
-    /// Examines nodes, partitions and consumer groups. [`Diagnosis::skipped`] lists those that did not answer in
+    /// Examines nodes, partitions, groups and transactions. [`Diagnosis::skipped`] lists those that did not answer in
     /// time and those that the user may not see.
     ///
     /// # Errors
@@ -66,6 +67,7 @@ impl Admin {
         let facts = facts::gather(self).await?;
         let mut findings = examine::all(&facts);
         findings.extend(groups::examine(&facts.groups, facts.now_ms));
+        findings.extend(transactions::examine(&facts.transactions, facts.now_ms));
         // Stable, so that findings of one kind keep the order of their subjects.
         findings.sort_by_key(|finding| kinds::rank(finding.kind));
         Ok(Diagnosis { findings, skipped: facts.skipped, nodes: facts.nodes, moves: facts.moves })

@@ -87,7 +87,10 @@ impl Client {
             let page = self.fetch_once(partition, offset, options, wait).await?;
             let progress = page.next_offset > offset;
             offset = page.next_offset;
-            if !page.records.is_empty() || (wait == left && !progress) || options.max_records == 0 {
+            // A producer may add aborted records as fast as they are skipped.
+            let is_over = wait == left && !progress
+                || Instant::now().saturating_duration_since(end) >= self.inner.options.operation_timeout;
+            if !page.records.is_empty() || is_over || options.max_records == 0 {
                 return Ok(page);
             }
         }
