@@ -4,6 +4,7 @@
 //! * `partition`: one replica as leader or follower, and which of the two it should be;
 //! * `group`: consumer groups of both protocols, at their coordinator;
 //! * `controller`: sessions, fencing, placement, reassignment, voters (runs on the Raft leader);
+//! * `transaction_timeouts`: which open transactions to abort;
 //! * `clock`: whether a node's wall clock agrees with the others;
 //! * `disk`: whether a node's disk is well enough to lead;
 //! * `access`: who a client is and what it may do.
@@ -17,3 +18,4 @@ pub mod controller;
 pub mod disk;
 pub mod group;
 pub mod partition;
+pub mod transaction_timeouts;

@@ -15,3 +15,4 @@ mod group_world;
 mod leader;
 mod replica;
 mod sessions;
+mod transactions;

@@ -29,6 +29,7 @@ mod leader;
 mod progress;
 mod replica;
 mod role;
+pub mod transactions;
 
 pub use flush::{Durability, FlushToken};
 pub use follower::{
