@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use strandline_record::{BatchError, BrokerId, InvalidRecord, Offset, ProducerEpoch};
+use strandline_record::{BatchError, BrokerId, InvalidRecord, Offset, ProducerEpoch, ProducerId};
 use thiserror::Error;
 use uuid::Uuid;
 
@@ -99,6 +99,14 @@ pub enum AppendError {
     TooManyProducers { max: usize },
     #[error("producer epoch {found} is fenced, {current} is current")]
     ProducerFenced { current: ProducerEpoch, found: ProducerEpoch },
+    /// The producer's open transaction must end before it writes outside of it or with a new epoch.
+    #[error(
+        "producer {producer} has an open transaction from offset {first_offset}; commit or abort it first"
+    )]
+    TransactionOpen { producer: ProducerId, first_offset: Offset },
+    /// The log has `dedup.key`, where the key of an aborted record would suppress its repetition.
+    #[error("a topic with dedup.key accepts no transactions; write without one, or remove dedup.key")]
+    TransactionWithDedup,
     /// The disk is full; retry later.
     #[error("the disk is full")]
     StorageFull,

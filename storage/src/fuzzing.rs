@@ -86,6 +86,7 @@ fn made_up_checkpoint(numbers: &mut Numbers) -> Vec<u8> {
             damaged: (flags & 1 != 0).then(|| Offset(numbers.small())),
             journaled: flags & 2 != 0,
             compacted_to: Offset(numbers.small()),
+            transactions_from: None,
             ends_whole: flags & 4 != 0,
         }
     });

@@ -4,9 +4,10 @@
 //! File layout (`<base>-<number>.index`), little-endian:
 //!
 //! ```text
-//!   0   8  magic "SLINDEX1"
+//!   0   8  magic "SLINDEX1", or "SLINDEX2" if the state of the producers includes transactions
 //!   8   4  CRC-32C of the rest
 //!  12      postcard of `IndexFile`
+//!          version 2 only: postcard of `Transactions`, with those that were aborted in the indexed part
 //! ```
 //!
 //! The file is a cache. It is written when a segment is closed, at a clean stop and occasionally in between.
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use strandline_record::{BatchHeader, Offset, crc32c};
 
 const MAGIC: &[u8; 8] = b"SLINDEX1";
+const MAGIC_WITH_TRANSACTIONS: &[u8; 8] = b"SLINDEX2";
 /// Largest number of entries. At this number every other entry is dropped and the interval doubled, which
 /// keeps an index below 256 KiB.
 const ENTRIES_MAX: usize = 16_384;
@@ -116,9 +118,12 @@ impl SparseIndex {
             && self.entries.windows(2).all(|p| p[0].offset < p[1].offset && p[0].position < p[1].position)
             && self.entries.last().is_none_or(|e| u64::from(e.position) < self.covered)
     }
+}
 
-    /// Approximate size in memory.
-    pub fn bytes(&self) -> usize {
+impl Cached for SparseIndex {
+    const CACHE_BYTES: usize = 4 << 20;
+
+    fn bytes(&self) -> usize {
         self.entries.len() * size_of::<Entry>() + 64
     }
 }
@@ -144,12 +149,18 @@ pub fn write(
 ) -> io::Result<()> {
     assert_eq!(index.covered(), segment.bytes, "the index covers the segment");
     // The fields of `IndexFile`, in the same order.
-    let body =
-        postcard::to_stdvec(&(segment.number, index, segment.end, producers)).map_err(io::Error::other)?;
+    let fields = (segment.number, index, segment.end, producers);
+    let (magic, body) = match producers.map(|producers| &producers.transactions) {
+        Some(transactions) if !transactions.is_empty() => {
+            (MAGIC_WITH_TRANSACTIONS, postcard::to_stdvec(&(fields, transactions)))
+        }
+        _ => (MAGIC, postcard::to_stdvec(&fields)),
+    };
+    let body = body.map_err(io::Error::other)?;
     let file = disk.open(path, OpenMode::ReadWriteCreate)?;
     file.set_len(0)?;
     file.write_all_at(
-        &[IoSlice::new(MAGIC), IoSlice::new(&crc32c(&body).to_le_bytes()), IoSlice::new(&body)],
+        &[IoSlice::new(magic), IoSlice::new(&crc32c(&body).to_le_bytes()), IoSlice::new(&body)],
         0,
     )
 }
@@ -157,12 +168,16 @@ pub fn write(
 /// Reads the index of `segment`, if there is one that is intact and covers a prefix of the segment's bytes.
 pub fn read(disk: &dyn Disk, path: &Path, segment: &Segment) -> Option<IndexFile> {
     let bytes = disk.read_file(path, FILE_BYTES_MAX).ok()?;
-    let body = bytes.strip_prefix(MAGIC)?;
+    let body = bytes.strip_prefix(MAGIC).or_else(|| bytes.strip_prefix(MAGIC_WITH_TRANSACTIONS))?;
     let (crc, body) = body.split_first_chunk::<4>()?;
     if crc32c(body) != u32::from_le_bytes(*crc) {
         return None;
     }
-    let file: IndexFile = postcard::from_bytes(body).ok()?;
+    let (mut file, rest): (IndexFile, &[u8]) = postcard::take_from_bytes(body).ok()?;
+    // The checksum covers these bytes, but not the magic.
+    if !rest.is_empty() {
+        file.producers.as_mut()?.transactions = postcard::from_bytes(rest).ok()?;
+    }
     let covered = file.index.covered();
     let prefix = covered <= segment.bytes
         && file.end <= segment.end
@@ -171,22 +186,35 @@ pub fn read(disk: &dyn Disk, path: &Path, segment: &Segment) -> Option<IndexFile
 }
 
 /// Indexes of closed segments; the least recently used ones are dropped beyond a size limit.
-#[derive(Debug, Default)]
-pub(crate) struct IndexCache {
-    indexes: Mutex<Indexes>,
+#[derive(Debug)]
+pub(crate) struct IndexCache<T> {
+    indexes: Mutex<Indexes<T>>,
 }
 
-#[derive(Debug, Default)]
-struct Indexes {
+/// A kind of index that an [`IndexCache`] holds.
+pub(crate) trait Cached {
+    /// Size limit of the cache.
+    const CACHE_BYTES: usize;
+
+    /// Approximate size in memory.
+    fn bytes(&self) -> usize;
+}
+
+#[derive(Debug)]
+struct Indexes<T> {
     /// Each index with the time of its last use.
-    by_file: BTreeMap<FileKey, (Arc<SparseIndex>, u64)>,
+    by_file: BTreeMap<FileKey, (Arc<T>, u64)>,
     clock: u64,
 }
 
-impl IndexCache {
-    const BYTES_MAX: usize = 4 << 20;
+impl<T> Default for IndexCache<T> {
+    fn default() -> Self {
+        IndexCache { indexes: Mutex::new(Indexes { by_file: BTreeMap::new(), clock: 0 }) }
+    }
+}
 
-    pub fn get(&self, key: FileKey) -> Option<Arc<SparseIndex>> {
+impl<T: Cached> IndexCache<T> {
+    pub fn get(&self, key: FileKey) -> Option<Arc<T>> {
         let Indexes { by_file, clock } = &mut *self.indexes.lock();
         *clock += 1;
         let (index, used) = by_file.get_mut(&key)?;
@@ -194,12 +222,12 @@ impl IndexCache {
         Some(index.clone())
     }
 
-    pub fn put(&self, key: FileKey, index: Arc<SparseIndex>) {
+    pub fn put(&self, key: FileKey, index: Arc<T>) {
         let Indexes { by_file, clock } = &mut *self.indexes.lock();
         *clock += 1;
         by_file.insert(key, (index, *clock));
         let mut bytes: usize = by_file.values().map(|(index, _)| index.bytes()).sum();
-        while bytes > Self::BYTES_MAX && by_file.len() > 1 {
+        while bytes > T::CACHE_BYTES && by_file.len() > 1 {
             let Some(oldest) = by_file.iter().min_by_key(|(_, (_, used))| *used).map(|(key, _)| *key) else {
                 break;
             };

@@ -47,6 +47,7 @@ mod shared;
 mod space;
 mod store;
 mod time;
+mod transactions;
 mod volumes;
 pub mod worker;
 
@@ -57,8 +58,8 @@ pub use deletion::{Deletion, RecordSpan, RetentionRule};
 pub use error::{AppendError, BindError, LogError, OpenError, ReadError};
 pub use high_watermarks::KnownHighWatermark;
 pub use log::{
-    AppendOutcome, BackupBatches, CheckedBackup, CheckedBatches, FlushListener, FlushedEnd, PartitionLog,
-    ReadBatches,
+    AppendOutcome, BackupBatches, BatchesAndAborted, CheckedBackup, CheckedBatches, FlushListener,
+    FlushedEnd, OpenTransaction, PartitionLog, ProducerTransaction, ReadBatches,
 };
 pub use meta::Meta;
 pub use meters::StoreMetrics;

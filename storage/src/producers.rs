@@ -12,19 +12,29 @@
 //! batch again, which would then be written twice. While all [`PRODUCERS_MAX`] producers are that recent, new
 //! ones are refused. Idle time is measured with [`crate::Store::set_uptime`], so a change of the wall clock
 //! forgets nobody.
+//!
+//! A producer whose transaction is open, or whose last marker is not below the high watermark, counts as having just
+//! written. A marker raises its producer's epoch but never lowers it.
 
 use crate::error::AppendError;
 use crate::time::{TIME_UNKNOWN, age_ms};
+use crate::transactions::Transactions;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use strandline_record::{
-    BatchHeader, Offset, ProducerEpoch, ProducerId, ProducerStamp, TimestampType, sequence_plus,
+    BatchHeader, Offset, ProducerEpoch, ProducerId, ProducerStamp, TimestampType, TransactionNumber,
+    sequence_plus,
 };
 
 /// Batches remembered for each producer: as many as it may have in flight.
 const WINDOW: usize = 5;
 /// Producers remembered for each log; beyond that the one idle for longest is forgotten.
 const PRODUCERS_MAX: usize = 50_000;
+/// Producers remembered for a log with transactions, whose markers cannot be refused. Beyond that only an open
+/// transaction protects a producer.
+const PRODUCERS_WITH_MARKERS_MAX: usize = 2 * PRODUCERS_MAX;
+/// Producers that are looked at to make room for one more.
+const EVICTION_TRIES: usize = 4;
 /// Time during which a producer may repeat a batch. Longer than clients try to deliver one
 /// (`delivery.timeout.ms`: 2 minutes in Java, 5 in librdkafka).
 const RETRY_MS: i64 = 10 * 60_000;
@@ -65,6 +75,10 @@ pub struct KnownProducer {
     pub last_sequence: Option<i32>,
     /// Time of its last batch, ms since the Unix epoch; -1 while it is unknown.
     pub last_seen_ms: i64,
+    /// First offset of its open transaction.
+    pub first_open_offset: Option<Offset>,
+    /// Number in its last marker.
+    pub last_number: Option<TransactionNumber>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +91,9 @@ pub struct Producers {
     uses: u64,
     #[serde(skip)]
     uptime_ms: i64,
+    /// Stored separately in an index, and only if the log has transactions.
+    #[serde(skip)]
+    pub transactions: Transactions,
 }
 
 impl Producer {
@@ -91,7 +108,8 @@ impl Producer {
     }
 
     fn append(&mut self, header: &BatchHeader, stamp: &ProducerStamp, now_ms: i64) {
-        if stamp.epoch.get() != self.epoch {
+        let is_late_marker = header.is_control() && stamp.epoch.get() < self.epoch;
+        if stamp.epoch.get() != self.epoch && !is_late_marker {
             self.epoch = stamp.epoch.get();
             self.batches.clear();
         }
@@ -169,8 +187,7 @@ impl Producers {
 
     /// Checks that one more producer fits without forgetting one that may still repeat its last batch.
     fn check_room(&self) -> Result<(), AppendError> {
-        let idlest = self.by_use.first_key_value().and_then(|(_, id)| self.known.get(id));
-        let busy = idlest.is_some_and(|idlest| self.uptime_ms - idlest.active_ms < RETRY_MS);
+        let busy = self.idlest().is_some_and(|(_, idle_ms)| idle_ms < RETRY_MS);
         if busy && self.known.len() >= PRODUCERS_MAX {
             return Err(AppendError::TooManyProducers { max: PRODUCERS_MAX });
         }
@@ -201,6 +218,7 @@ impl Producers {
                     }
                     checked => checked?,
                 }
+                self.transactions.check(header, stamp.id, stamp.epoch.get() > producer.epoch)?;
             }
             if at + 1 < headers.len() {
                 let unknown = || Producer::new(&stamp);
@@ -216,18 +234,60 @@ impl Producers {
     pub fn append(&mut self, header: &BatchHeader, now_ms: i64) {
         let Some(stamp) = header.producer() else { return };
         let id = stamp.id.get();
-        if !self.known.contains_key(&id)
-            && self.known.len() >= PRODUCERS_MAX
-            && let Some((_, idlest)) = self.by_use.pop_first()
-        {
-            self.known.remove(&idlest);
+        if self.known.len() >= PRODUCERS_MAX && !self.known.contains_key(&id) {
+            self.make_room(header.is_control() || !self.transactions.is_empty());
         }
+        self.touch(id, || Producer::new(&stamp)).append(header, &stamp, now_ms);
+    }
+
+    /// Makes a producer the one that wrote last; `unknown` creates it if need be.
+    fn touch(&mut self, id: i64, unknown: impl FnOnce() -> Producer) -> &mut Producer {
         self.uses += 1;
-        let producer = self.known.entry(id).or_insert_with(|| Producer::new(&stamp));
+        let producer = self.known.entry(id).or_insert_with(unknown);
         self.by_use.remove(&producer.used);
         self.by_use.insert(self.uses, id);
         (producer.used, producer.active_ms) = (self.uses, self.uptime_ms);
-        producer.append(header, &stamp, now_ms);
+        producer
+    }
+
+    /// The producer idle for longest, and its idle time.
+    fn idlest(&self) -> Option<(i64, i64)> {
+        let (_, id) = self.by_use.first_key_value()?;
+        Some((*id, self.uptime_ms - self.known.get(id)?.active_ms))
+    }
+
+    /// Forgets the producers idle for longest. With transactions, [`Producers::check_room`] has not made sure that they
+    /// are idle enough, so the table grows rather than forget one that may repeat its last batch.
+    fn make_room(&mut self, with_transactions: bool) {
+        for _ in 0..EVICTION_TRIES {
+            let Some((id, idle_ms)) = self.idlest().filter(|_| self.known.len() >= PRODUCERS_MAX) else {
+                return;
+            };
+            let may_grow = with_transactions && self.known.len() < PRODUCERS_WITH_MARKERS_MAX;
+            if may_grow && idle_ms < RETRY_MS {
+                return;
+            }
+            self.forget_unless_needed(id, may_grow);
+        }
+    }
+
+    /// Forgets a known producer, or renews it if its transaction is open or, with `keep_undecided`, its marker may be
+    /// above the high watermark.
+    fn forget_unless_needed(&mut self, id: i64, keep_undecided: bool) {
+        let (transactions, producer) = (&mut self.transactions, ProducerId(id));
+        if transactions.of(producer).open.is_some()
+            || keep_undecided && transactions.has_undecided_marker(producer)
+        {
+            self.touch(id, || unreachable!("the producer is known"));
+        } else if let Some(forgotten) = self.known.remove(&id) {
+            self.by_use.remove(&forgotten.used);
+            transactions.forget(producer);
+        }
+    }
+
+    /// Returns the epoch of a producer, if it is known.
+    pub fn epoch_of(&self, id: ProducerId) -> Option<ProducerEpoch> {
+        self.known.get(&id.get()).map(|producer| ProducerEpoch(producer.epoch))
     }
 
     /// Returns the offset after the last batch of a producer, if that batch is remembered.
@@ -236,19 +296,19 @@ impl Producers {
         Some(Offset(last.last_offset).plus(1))
     }
 
-    /// Base offsets of the remembered batches.
+    /// Base offsets of the remembered batches and markers.
     pub fn remembered(&self) -> impl Iterator<Item = Offset> {
-        self.known.values().flat_map(|producer| &producer.batches).map(|batch| Offset(batch.base_offset))
+        let batches = self.known.values().flat_map(|producer| &producer.batches);
+        batches.map(|batch| Offset(batch.base_offset)).chain(self.transactions.last_markers())
     }
 
     /// Forgets producers that have written nothing for `idle_ms`.
     pub fn expire(&mut self, idle_ms: i64) {
-        while let Some((used, id)) = self.by_use.first_key_value().map(|(used, id)| (*used, *id)) {
-            if self.known.get(&id).is_some_and(|idlest| self.uptime_ms - idlest.active_ms < idle_ms) {
+        for _ in 0..self.known.len() {
+            let Some((id, _)) = self.idlest().filter(|(_, idle_for_ms)| *idle_for_ms >= idle_ms) else {
                 return;
-            }
-            self.by_use.remove(&used);
-            self.known.remove(&id);
+            };
+            self.forget_unless_needed(id, true);
         }
     }
 
@@ -270,6 +330,8 @@ impl Producers {
                 last_seen_ms: Some(producer.last_seen_ms)
                     .filter(|at_ms| *at_ms != TIME_UNKNOWN)
                     .unwrap_or(-1),
+                first_open_offset: self.transactions.of(ProducerId(*id)).open,
+                last_number: self.transactions.of(ProducerId(*id)).last_ended.map(|(number, _)| number),
             })
             .collect()
     }

@@ -93,6 +93,7 @@ enum ScrubStep {
 
 impl PartitionLog {
     fn maintain(self: &Arc<Self>, now_ms: Option<i64>, leads: bool) -> Option<Deletion> {
+        self.restore_transactions();
         let mut inner = self.lock();
         inner.usable().ok()?;
         let tp = self.topic_partition();
@@ -226,6 +227,7 @@ impl Inner {
     fn expire_producers(&mut self, shared: &Shared) {
         if let Some(loaded) = &mut self.loaded {
             loaded.producers.set_uptime(shared.uptime_ms());
+            loaded.producers.transactions.decide_to(self.transactions.decided_to);
             loaded.producers.expire(shared.config.producer_id_expiration_ms);
         }
     }
@@ -250,7 +252,7 @@ impl Inner {
         let (mut start, mut rule) = (self.start, None);
         let mut bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
         for segment in &self.segments {
-            if !segment.closed || segment.end > self.retention_bound {
+            if !segment.closed || segment.end > self.removal_bound() {
                 break;
             }
             if self.has_expired(segment, ages) {

@@ -5,13 +5,14 @@ use crate::checkpoint::{self, Progress};
 use crate::compaction::Compaction;
 use crate::config::StoreConfig;
 use crate::disk::{Disk, DiskLock};
-use crate::files::FileCache;
+use crate::files::{FileCache, FileKey};
 use crate::high_watermarks::SavedHighWatermarks;
-use crate::index::IndexCache;
+use crate::index::{IndexCache, SparseIndex};
 use crate::journal::{Journal, JournalFiles};
 use crate::log::PartitionLog;
 use crate::segment::LOGS;
 use crate::space::Space;
+use crate::transactions::SegmentTransactions;
 use crate::volumes::{IDENTITY, Volumes};
 use crate::worker::Waker;
 use parking_lot::Mutex;
@@ -82,7 +83,8 @@ pub(crate) struct Shared {
     pub journal: Journal,
     pub journal_files: JournalFiles,
     pub files: FileCache,
-    pub indexes: IndexCache,
+    pub indexes: IndexCache<SparseIndex>,
+    pub aborted: IndexCache<SegmentTransactions>,
     pub cache: Arc<CacheBudget>,
     pub space: Space,
     pub volumes: Volumes,
@@ -133,6 +135,12 @@ pub(crate) struct SharedParts {
 }
 
 impl Shared {
+    /// Drops the cached indexes of a segment that was cut or removed.
+    pub fn forget_indexes(&self, key: FileKey) {
+        self.indexes.forget(key);
+        self.aborted.forget(key);
+    }
+
     pub fn new(disk: Arc<dyn Disk>, root: &Path, config: StoreConfig, parts: SharedParts) -> Arc<Shared> {
         Arc::new(Shared {
             root: root.to_owned(),
@@ -142,6 +150,7 @@ impl Shared {
             journal_files: parts.journal_files,
             files: FileCache::new(config.open_files_max),
             indexes: IndexCache::default(),
+            aborted: IndexCache::default(),
             cache: Arc::new(CacheBudget::new(config.tail_cache_bytes)),
             space: Space::default(),
             volumes: parts.volumes,

@@ -180,6 +180,7 @@ impl Store {
             journaled: true,
             compacted_to: Offset::ZERO,
             ends_whole: true,
+            transactions_from: None,
         };
         let create = Op::Create { start: record.start, next_number: record.next_number };
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, Some(config.clone())));
@@ -204,7 +205,7 @@ impl Store {
         inner.cache.clear(&self.shared.cache);
         for segment in &inner.segments {
             self.shared.files.forget(&(tp, segment.number));
-            self.shared.indexes.forget((tp, segment.number));
+            self.shared.forget_indexes((tp, segment.number));
         }
         logs.next_number = logs.next_number.max(inner.numbers_end());
         self.shared.journal.push(tp, inner.applied_seq, Op::Delete, None);

@@ -348,16 +348,22 @@ fn a_directory_of_a_newer_release_is_refused_with_both_versions() {
     };
     let newer_checkpoint = |mut bytes: Vec<u8>| {
         assert!(bytes.starts_with(b"SLCHECK1"));
-        bytes[7] = b'2';
+        bytes[7] = b'3';
         bytes
     };
-    let changes: [(&str, &Change); 2] = [("meta", &newer_meta), ("checkpoint", &newer_checkpoint)];
-    for (name, change) in changes {
+    let changes: [(&str, u32, &Change); 2] = [("meta", 2, &newer_meta), ("checkpoint", 3, &newer_checkpoint)];
+    for (name, newer, change) in changes {
         let disk = disk.fork(1);
         rewrite(&disk, name, change);
         let error = Node::try_open(&disk).map(|_| ()).unwrap_err();
-        assert!(matches!(&error, OpenError::NewerVersion { found: 2, known: 1, .. }), "{error}");
-        assert!(error.to_string().contains(name) && error.to_string().contains("version 2"), "{error}");
+        assert!(
+            matches!(&error, OpenError::NewerVersion { found, known, .. } if (*found, *known) == (newer, newer - 1)),
+            "{error}"
+        );
+        assert!(
+            error.to_string().contains(name) && error.to_string().contains(&format!("version {newer}")),
+            "{error}"
+        );
     }
 }
 

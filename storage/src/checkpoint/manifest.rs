@@ -5,6 +5,9 @@
 //! was compacted (absent in files written before there was compaction); postcard of
 //! [`Manifest::timestamps_count_from_ms`] and then of [`Additions`] (both absent in older files). The copy exists because everything rests
 //! on this file. The one with the higher sequence is used; either one is enough.
+//!
+//! If a log has transactions, the magic is "SLCHECK2", and postcard of a map from each such log to its first
+//! transactional offset follows. A release that would drop the map refuses that version.
 
 use crate::disk::{Disk, PatientReads, may_pass};
 use crate::log::LogRecord;
@@ -17,8 +20,9 @@ use strandline_record::{Offset, TopicPartition, crc32c};
 
 pub const FILES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
 const MAGIC: &[u8; 8] = b"SLCHECK1";
-/// The version that this release reads and writes: the last digit of the magic.
-pub const VERSION: u32 = 1;
+const MAGIC_WITH_TRANSACTIONS: &[u8; 8] = b"SLCHECK2";
+/// The newest version that this release reads and writes: the last digit of the magic.
+pub const VERSION: u32 = 2;
 /// Far above what the segments of any disk need. A file that is written must also be read.
 const BYTES_MAX: u64 = 1 << 36;
 /// Upper bound for counters read from disk. No node ever counts this far, and higher values could overflow.
@@ -52,7 +56,7 @@ pub struct Manifest {
     pub marked: bool,
 }
 
-/// The last part of the file. Older releases neither read nor keep it.
+/// The last part of version 1. Older releases neither read nor keep it.
 #[derive(Default, Serialize, Deserialize)]
 struct Additions {
     /// See [`Manifest::marked`].
@@ -72,18 +76,25 @@ impl Manifest {
         let ending_whole = self.logs.iter().filter(|log| log.damaged.is_some() && log.ends_whole);
         let additions =
             Additions { marked: self.marked, ending_whole: ending_whole.map(|log| log.tp).collect() };
+        let transactional: BTreeMap<TopicPartition, Offset> =
+            self.logs.iter().filter_map(|log| Some((log.tp, log.transactions_from?))).collect();
+        let magic = if transactional.is_empty() { MAGIC } else { MAGIC_WITH_TRANSACTIONS };
         let body = postcard::to_stdvec(self)
             .and_then(|body| postcard::to_extend(&compacted, body))
             .and_then(|body| match &self.timestamps_count_from_ms {
-                Some(from_ms) => postcard::to_extend(&(from_ms, &additions), body),
+                Some(from_ms) if transactional.is_empty() => {
+                    postcard::to_extend(&(from_ms, &additions), body)
+                }
+                Some(from_ms) => postcard::to_extend(&(from_ms, &additions, &transactional), body),
                 None => Ok(body),
             })
             .map_err(io::Error::other)?;
-        Ok([MAGIC.as_slice(), &crc32c(&body).to_le_bytes(), &body].concat())
+        Ok([magic.as_slice(), &crc32c(&body).to_le_bytes(), &body].concat())
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
-        let body = bytes.strip_prefix(MAGIC).ok_or("not a checkpoint of this version")?;
+        let body = bytes.strip_prefix(MAGIC).or_else(|| bytes.strip_prefix(MAGIC_WITH_TRANSACTIONS));
+        let body = body.ok_or("not a checkpoint of this version")?;
         let (crc, body) = body.split_first_chunk::<4>().ok_or("the file is truncated")?;
         if crc32c(body) != u32::from_le_bytes(*crc) {
             return Err("the checksum does not match".to_owned());
@@ -100,11 +111,16 @@ impl Manifest {
                 let (from_ms, rest) = postcard::take_from_bytes(rest).map_err(|error| error.to_string())?;
                 manifest.timestamps_count_from_ms = Some(from_ms);
                 if !rest.is_empty() {
-                    let additions: Additions =
-                        postcard::from_bytes(rest).map_err(|error| error.to_string())?;
+                    let (additions, rest): (Additions, &[u8]) =
+                        postcard::take_from_bytes(rest).map_err(|error| error.to_string())?;
+                    let transactional: BTreeMap<TopicPartition, Offset> = match rest {
+                        [] => BTreeMap::new(),
+                        rest => postcard::from_bytes(rest).map_err(|error| error.to_string())?,
+                    };
                     manifest.marked = additions.marked;
                     for log in &mut manifest.logs {
                         log.ends_whole = additions.ending_whole.contains(&log.tp);
+                        log.transactions_from = transactional.get(&log.tp).copied();
                     }
                 }
             }

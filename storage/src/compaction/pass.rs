@@ -91,7 +91,7 @@ pub struct Pass {
 /// Returns what a pass over the log would cover, if one is due.
 pub fn due(inner: &Inner, now_ms: i64) -> Option<Candidate> {
     let config = inner.config.compaction.as_ref().filter(|_| inner.usable().is_ok())?;
-    let view = LogView { start: inner.start, compacted_to: inner.compacted_to, bound: inner.retention_bound };
+    let view = LogView { start: inner.start, compacted_to: inner.compacted_to, bound: inner.removal_bound() };
     candidate(inner.segments.iter(), view, config, now_ms)
 }
 

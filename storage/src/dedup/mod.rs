@@ -103,7 +103,8 @@ pub(crate) fn for_each_key(
 ) -> bool {
     let limits = DecodeLimits { max_decompressed_bytes: KEYED_DECOMPRESSED_MAX };
     let Ok(decoded) = decode_verified_batch(batch.clone(), limits) else { return false };
-    if decoded.header().is_control() {
+    // Transactions were written before `dedup.key` was set. An aborted record must not suppress its repetition.
+    if decoded.header().is_control() || decoded.header().is_transactional() {
         return true;
     }
     let hasher = SipHasher13::new_with_key(secret.as_bytes());

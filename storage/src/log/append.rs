@@ -10,9 +10,10 @@ use crate::journal::Op;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{
-    BatchError, BatchHeader, BatchIter, BatchLimits, InvalidRecord, LeaderEpoch, Offset, RecordRules,
-    RecordsError, SchemaIdJudge, TimestampType, check_records, check_records_and_schema_ids, filler_batch,
-    stamp_log_append_time, validate_batch, write_base_offset, write_leader_epoch, write_max_timestamp,
+    BatchError, BatchHeader, BatchIter, BatchLimits, InvalidRecord, LeaderEpoch, Offset, ProducerStamp,
+    RecordRules, RecordsError, SchemaIdJudge, TimestampType, check_records, check_records_and_schema_ids,
+    filler_batch, stamp_log_append_time, validate_batch, write_base_offset, write_leader_epoch,
+    write_max_timestamp,
 };
 
 /// Largest batch accepted from a leader: the largest that the format allows.
@@ -34,6 +35,13 @@ pub struct CheckedBatches {
     /// Records with a wrong schema id. Their batch is never appended, but if it is a retry, it gets the answer of
     /// its first copy: the rules may have changed since that was accepted.
     refused: Vec<InvalidRecord>,
+}
+
+impl CheckedBatches {
+    /// The producer, if the batches are transactional: then they all are, with one producer id and epoch.
+    pub fn transactional(&self) -> Option<ProducerStamp> {
+        self.headers[0].producer().filter(|_| self.headers[0].is_transactional())
+    }
 }
 
 /// Result of an append.
@@ -83,6 +91,19 @@ pub(super) fn validate(bytes: &[u8], limits: BatchLimits) -> Result<Vec<BatchHea
     Ok(headers)
 }
 
+/// Checks that all batches belong to one transaction or none to any, so that one decision holds for all of them.
+fn check_one_transaction(headers: &[BatchHeader]) -> Result<(), AppendError> {
+    let transaction = |header: &BatchHeader| {
+        header.producer().filter(|_| header.is_transactional()).map(|stamp| (stamp.id, stamp.epoch))
+    };
+    if headers.windows(2).all(|pair| transaction(&pair[0]) == transaction(&pair[1])) {
+        return Ok(());
+    }
+    Err(AppendError::Invalid(
+        "the batches of a transaction cannot be appended together with others".to_owned(),
+    ))
+}
+
 /// Splits consecutive batches into runs that span at most [`SPAN_MAX`] offsets, or a single batch. One batch
 /// may span more than that in any size: fillers of compacted logs do, and so do batches accepted by releases
 /// without this check.
@@ -118,6 +139,7 @@ impl PartitionLog {
         };
         self.shared.admit(batches.len())?;
         let headers = validate(batches, BatchLimits::producer(max_message_bytes))?;
+        check_one_transaction(&headers)?;
         let rules = RecordRules {
             max_decompressed_bytes: if compacted { KEYED_DECOMPRESSED_MAX } else { DECOMPRESSED_MAX },
             keys_required: compacted,
@@ -149,6 +171,8 @@ impl PartitionLog {
     /// bytes for readers at the tail. If one batch is a duplicate or out of order, none is appended. The
     /// batches are durable once the flushed end passes the last offset.
     ///
+    /// A transactional batch opens a transaction unless its producer has one. The caller decides whether it may.
+    ///
     /// # Panics
     /// If `epoch` is older than that of the last batch. A leader's epoch is never older than its log's.
     pub fn append_as_leader(
@@ -164,6 +188,7 @@ impl PartitionLog {
             (inner.config.message_timestamp_type, inner.dedup_in_force())
         };
         let keys = match &dedup {
+            Some(_) if headers[0].is_transactional() => return Err(AppendError::TransactionWithDedup),
             Some(_) if headers.len() > 1 => {
                 return Err(AppendError::Invalid(
                     "a topic with dedup.key accepts one batch at a time".to_owned(),
@@ -282,6 +307,10 @@ impl PartitionLog {
         inner.begin_keys_of_empty(&self.shared.dedup);
         let written = inner.write(&self.shared, self.tp, bytes, headers, now_ms);
         written.map_err(|fault| self.append_error(inner, fault))?;
+        if self.publish_transactions(inner) {
+            // From that checkpoint on, releases without transactions refuse the directory.
+            self.shared.request_checkpoint();
+        }
         inner.dedup.appended(self.shared.directory_id, bytes, headers, now_ms, key_ages);
         inner.led = keep;
         if keep {

@@ -8,6 +8,7 @@
 //! Methods take one short lock, write to the page cache and never wait for the disk to finish. The workers of
 //! the journal and of the checkpoint make the bytes durable.
 
+mod aborted;
 mod append;
 mod doubt;
 mod read;
@@ -16,6 +17,7 @@ mod state;
 #[cfg(test)]
 pub(crate) mod testing;
 mod timestamps;
+mod transactions;
 mod truncate;
 
 use crate::cache::TailCache;
@@ -34,8 +36,10 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use strandline_record::{FlushMode, LeaderEpoch, LogConfig, Offset, TopicPartition};
 
+pub use aborted::BatchesAndAborted;
 pub use append::{AppendOutcome, CheckedBatches};
 pub(crate) use doubt::Doubt;
 pub use read::ReadBatches;
@@ -43,6 +47,8 @@ pub use restore::{BackupBatches, CheckedBackup};
 pub(crate) use state::{
     LeftOver, StorageFault, closed_index, index_path, open_segment, read_fault, segment_path, unreadable_page,
 };
+use transactions::TransactionBounds;
+pub use transactions::{OpenTransaction, ProducerTransaction};
 
 /// The end up to which a log is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +88,9 @@ pub(crate) struct LogRecord {
     /// See [`Inner::ends_whole`]. Stored separately in the checkpoint, for logs that are marked as damaged.
     #[serde(skip)]
     pub ends_whole: bool,
+    /// Offset of the first transactional batch or marker. Stored separately in the checkpoint.
+    #[serde(skip)]
+    pub transactions_from: Option<Offset>,
 }
 
 impl LogRecord {
@@ -138,6 +147,8 @@ pub(crate) struct Inner {
     pub next_number: u64,
     /// Number of the next file that compaction writes.
     pub next_compacted: u64,
+    /// Segments that compaction puts into the log from now on have at least this number.
+    pub next_replacement: u64,
     /// Offset below which everything has been compacted; at most the log end.
     pub compacted_to: Offset,
     pub segments: VecDeque<Segment>,
@@ -161,6 +172,9 @@ pub(crate) struct Inner {
     pub retention_bound: Offset,
     /// Compaction removes no tombstone at or above this offset.
     pub tombstone_bound: Offset,
+    pub transactions: TransactionBounds,
+    /// Retention and compaction remove nothing at or above this offset.
+    pub unconfirmed_marker: Option<Offset>,
     pub loaded: Option<AppendState>,
     /// Idempotency keys (`dedup.key`).
     pub dedup: DedupRule,
@@ -183,6 +197,8 @@ pub struct PartitionLog {
     pub(crate) shared: Arc<Shared>,
     inner: Mutex<Inner>,
     listener: Mutex<Option<FlushListener>>,
+    /// See [`PartitionLog::has_transactions`]. Set under the lock, and never cleared.
+    transactional: AtomicBool,
 }
 
 impl std::fmt::Debug for PartitionLog {
@@ -212,6 +228,7 @@ impl PartitionLog {
             applied_seq: record.applied_seq,
             next_number: record.next_number,
             next_compacted,
+            next_replacement: next_compacted,
             compacted_to: record.compacted_to.min(record.end),
             segments: record.segments.into(),
             epochs: record.epochs,
@@ -225,6 +242,8 @@ impl PartitionLog {
             held: None,
             retention_bound: Offset::ZERO,
             tombstone_bound: Offset::ZERO,
+            transactions: TransactionBounds { first: record.transactions_from, decided_to: Offset::ZERO },
+            unconfirmed_marker: None,
             loaded: None,
             dedup,
             cache: TailCache::default(),
@@ -234,7 +253,14 @@ impl PartitionLog {
             dropped: 0,
             led: false,
         };
-        PartitionLog { tp: record.tp, shared, inner: Mutex::new(inner), listener: Mutex::new(None) }
+        let transactional = AtomicBool::new(record.transactions_from.is_some());
+        PartitionLog {
+            tp: record.tp,
+            shared,
+            inner: Mutex::new(inner),
+            listener: Mutex::new(None),
+            transactional,
+        }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -285,10 +311,7 @@ impl PartitionLog {
     /// Returns the idempotent producers of this log, at most `max`, ordered by id.
     pub fn producers(self: &Arc<Self>, max: usize) -> Result<Vec<KnownProducer>, ReadError> {
         self.load_unlocked()?;
-        let mut inner = self.lock();
-        inner.check_readable(inner.start)?;
-        let known = inner.load(&self.shared, self.tp).map(|loaded| loaded.producers.list(max));
-        known.map_err(|fault| self.read_error(&mut inner, fault))
+        self.with_producers(&mut self.lock(), |producers| producers.list(max))
     }
 
     /// Returns the offset of the first batch with an epoch above this one.
@@ -341,9 +364,12 @@ impl PartitionLog {
         *self.listener.lock() = Some(listener);
     }
 
-    /// Limits retention to records below `bound` (the high watermark).
+    /// Limits retention to records below `bound` (the high watermark), and below the stable end that follows from
+    /// it. Transactions whose markers are below it count as decided from now on, unless the markers are truncated.
     pub fn set_retention_bound(&self, bound: Offset) {
-        self.lock().retention_bound = bound;
+        let mut inner = self.lock();
+        inner.retention_bound = bound;
+        inner.transactions.decided_to = inner.transactions.decided_to.max(bound.min(inner.end));
     }
 
     /// Limits the removal of tombstones to those below `bound`, which every replica is known to have.
@@ -456,6 +482,7 @@ impl Inner {
             journaled: self.journaled && self.config.flush == FlushMode::Ack,
             compacted_to: self.compacted_to,
             ends_whole: self.ends_whole,
+            transactions_from: self.transactions.first,
         }
     }
 

@@ -22,6 +22,11 @@ const READ_BYTES_MIN: usize = 16 << 10;
 /// Number of times a read is started when truncation or retention interferes with it.
 pub(super) const ATTEMPTS: usize = 4;
 
+/// The error after [`ATTEMPTS`] attempts.
+pub(super) fn kept_changing() -> ReadError {
+    ReadError::Failed("the log kept changing during the read; try again".to_owned())
+}
+
 /// Result of a read: whole consecutive batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadBatches {
@@ -182,7 +187,7 @@ impl PartitionLog {
                 Err(fault) => self.judge(&chosen, fault)?,
             }
         }
-        Err(ReadError::Failed("the log kept changing during the read; try again".to_owned()))
+        Err(kept_changing())
     }
 
     /// Chooses a segment, and the position in it if its index is in memory. `None`: there is no such segment.
@@ -233,15 +238,16 @@ impl PartitionLog {
     /// Does the reading of [`Inner::load`] without the lock. If another caller finishes first, its result is
     /// kept.
     pub(super) fn load_unlocked(self: &Arc<Self>) -> Result<(), ReadError> {
-        let (segments, end, truncations, interval) = {
+        let (segments, end, truncations, interval, bounds) = {
             let inner = self.lock();
             inner.check_readable(inner.start)?;
             if inner.loaded.is_some() {
                 return Ok(());
             }
-            (inner.segments.clone(), inner.end, inner.truncations, inner.config.index_interval_bytes)
+            let interval = inner.config.index_interval_bytes;
+            (inner.segments.clone(), inner.end, inner.truncations, interval, inner.transactions)
         };
-        let built = build_loaded(&self.shared, self.tp, &segments, end, interval);
+        let built = build_loaded(&self.shared, self.tp, &segments, end, interval, bounds);
         let mut inner = self.lock();
         let same = inner.end == end && inner.truncations == truncations && inner.segments == segments;
         match built {

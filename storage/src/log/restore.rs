@@ -3,7 +3,8 @@
 //! A restored batch keeps its offsets, timestamps, codec and records. Two fields of its header change:
 //! * The leader epoch becomes the current one, because the epochs of the old log mean nothing here.
 //! * The producer becomes that of the restore. Ids that another cluster gave out may belong to other
-//!   producers in this one, whose sequences would then be compared with those of the backup.
+//!   producers in this one, whose sequences would then be compared with those of the backup. For the same reason a
+//!   batch leaves its transaction: a backup holds committed records only, and no markers.
 //!
 //! Offsets without a record are covered by empty batches of the same producer, so the log is contiguous, and
 //! followers copy it like any other.
@@ -20,8 +21,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{
     BatchHeader, BatchLimits, DecodeLimits, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ProducerStamp,
-    RecordRules, RecordsError, check_records, decode_verified_batch, filler_batch, stamp_producer,
-    write_leader_epoch,
+    RecordRules, RecordsError, check_records, clear_transactional, decode_verified_batch, filler_batch,
+    stamp_producer, write_leader_epoch,
 };
 
 /// Consecutive batches of a backup.
@@ -50,7 +51,11 @@ impl CheckedBackup {
     fn push(&mut self, batch: &[u8]) -> Result<(), AppendError> {
         let at = self.bytes.len();
         self.bytes.extend_from_slice(batch);
-        let base = BatchHeader::parse(batch).map_err(rejected)?.base_offset();
+        let header = BatchHeader::parse(batch).map_err(rejected)?;
+        if header.is_transactional() {
+            clear_transactional(&mut self.bytes[at..]);
+        }
+        let base = header.base_offset();
         // Sequences count like offsets, so they are continuous.
         let base_sequence = (base.get() & i64::from(i32::MAX)) as i32;
         let stamp = ProducerStamp { id: self.producer, epoch: ProducerEpoch(0), base_sequence };

@@ -1,7 +1,7 @@
 //! The state of a log that appending, reading and recovery share: its files, the state derived from them, and
 //! writing batches. Everything in `impl Inner` runs under the log's lock.
 
-use super::{AppendState, Inner};
+use super::{AppendState, Inner, TransactionBounds};
 use crate::disk::{BLOCK, DiskFile, OpenMode, is_device_error, may_pass};
 use crate::index::{self, SparseIndex};
 use crate::numbers;
@@ -102,33 +102,50 @@ pub(crate) fn closed_index(
         found.unwrap_or_else(|| (SparseIndex::new(segment.base, interval_bytes), segment.base));
     if index.covered() < segment.bytes {
         let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, end))?;
-        scan(shared, &*file, segment, index.covered(), end, |header| index.append(header))?;
-        // Only saves work next time, so an error is not passed on.
-        if let Err(error) = index::write(&*shared.disk, &path, segment, &index, None) {
-            tracing::warn!(log = %tp, %error, "cannot write the index of a segment");
-        }
+        scan(shared, &*file, segment, index.covered(), end, false, |header, _| index.append(header))?;
+        store_index(shared, tp, segment, &index, None);
     }
     let index = Arc::new(index);
     shared.indexes.put((tp, segment.number), index.clone());
     Ok(index)
 }
 
+/// Writes the index of a closed segment. That only saves work next time, so an error is not passed on.
+pub(crate) fn store_index(
+    shared: &Shared,
+    tp: TopicPartition,
+    segment: &Segment,
+    index: &SparseIndex,
+    producers: Option<&Producers>,
+) {
+    if let Err(error) =
+        index::write(&*shared.disk, &index_path(shared, tp, segment), segment, index, producers)
+    {
+        tracing::warn!(log = %tp, %error, "cannot write the index of a segment");
+    }
+}
+
 /// Iterates over the headers of a segment from a position on. Where two batches do not fit together, the
-/// first of them may be the one with the wrong header, so the damage includes it.
+/// first of them may be the one with the wrong header, so the damage includes it. With `whole`, the batches are
+/// checked and their bytes are passed too; otherwise those are empty.
 fn scan(
     shared: &Shared,
     file: &dyn DiskFile,
     segment: &Segment,
     position: u64,
     from: Offset,
-    mut visit: impl FnMut(&BatchHeader),
+    whole: bool,
+    mut visit: impl FnMut(&BatchHeader, &[u8]),
 ) -> Result<(), StorageFault> {
     let (mut last, mut end) = (from, from);
-    let mut scanner = Scanner::new(file, position, segment.bytes, from, false);
+    let mut scanner = Scanner::new(file, position, segment.bytes, from, whole);
     while let Some(next) = scanner.next_batch().map_err(|error| read_fault(shared, error, last))? {
         match next {
-            Ok((_, header)) => {
-                visit(&header);
+            Ok((position, header)) => {
+                visit(
+                    &header,
+                    if whole { scanner.batch_bytes(position, header.size_in_bytes()) } else { &[] },
+                );
                 (last, end) = (header.base_offset(), header.next_offset());
             }
             Err(bad) => {
@@ -141,18 +158,29 @@ fn scan(
 }
 
 /// Builds the state that [`Inner::load`] needs from these segments. Takes no lock.
+///
+/// Segments that may have transactions are read whole, because one wrong bit could change an outcome. Closed ones get a new
+/// index file, which their readers need.
 pub(super) fn build_loaded(
     shared: &Shared,
     tp: TopicPartition,
     segments: &VecDeque<Segment>,
     end: Offset,
     interval: u32,
+    bounds: TransactionBounds,
 ) -> Result<AppendState, StorageFault> {
     let mut producers = Producers::default();
     let mut index = SparseIndex::new(end, interval);
     // Position from which the batches must be scanned.
     let (mut at, mut position, mut from) = (0, 0, segments.front().map_or(end, |s| s.base));
+    // An index knows the transactions that were open when it was written. Compaction may since have removed their markers
+    // from a later segment, so the scan of such a segment must begin before the first transaction.
+    let mut scans_compacted = false;
     for (n, segment) in segments.iter().enumerate().rev() {
+        if scans_compacted && bounds.begin_below(segment.end) {
+            continue;
+        }
+        scans_compacted |= numbers::is_compacted(segment.number);
         let Some(file) = index::read(&*shared.disk, &index_path(shared, tp, segment), segment) else {
             continue;
         };
@@ -162,25 +190,33 @@ pub(super) fn build_loaded(
         // Restores the order by idle time, so that the batches scanned below can replace the producers idle
         // for longest.
         producers.resume(0);
-        if !segment.closed {
-            index = file.index;
-        }
+        index = file.index;
         break;
     }
+    producers.transactions.decide_to(bounds.decided_to);
     for segment in segments.iter().skip(at) {
-        if !segment.closed && position == 0 {
+        let transactional = bounds.begin_below(segment.end);
+        if position == 0 {
             index = SparseIndex::new(segment.base, interval);
+            producers.transactions.clear_aborted();
         }
         if position < segment.bytes {
             let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, from))?;
-            scan(shared, &*file, segment, position, from, |header| {
+            scan(shared, &*file, segment, position, from, transactional, |header, batch| {
                 producers.append(header, segment.newest_append_ms);
-                if !segment.closed {
-                    index.append(header);
+                if bounds.begin_below(header.next_offset()) {
+                    producers.transactions.append(header, batch);
                 }
+                index.append(header);
             })?;
+            if transactional && segment.closed {
+                store_index(shared, tp, segment, &index, Some(&producers));
+            }
         }
         (position, from) = (0, segment.end);
+    }
+    if segments.back().is_some_and(|last| last.closed) {
+        index = SparseIndex::new(end, interval);
     }
     producers.resume(shared.uptime_ms());
     Ok(AppendState { index, producers })
@@ -196,10 +232,12 @@ impl Inner {
     pub fn load(&mut self, shared: &Shared, tp: TopicPartition) -> Result<&mut AppendState, StorageFault> {
         if self.loaded.is_none() {
             let interval = self.config.index_interval_bytes;
-            self.loaded = Some(build_loaded(shared, tp, &self.segments, self.end, interval)?);
+            self.loaded =
+                Some(build_loaded(shared, tp, &self.segments, self.end, interval, self.transactions)?);
         }
         let loaded = self.loaded.as_mut().expect("it was just set");
         loaded.producers.set_uptime(shared.uptime_ms());
+        loaded.producers.transactions.decide_to(self.transactions.decided_to);
         Ok(loaded)
     }
 
@@ -227,6 +265,10 @@ impl Inner {
                 if index.covered() == segment.bytes {
                     shared.indexes.put((tp, segment.number), Arc::new(index));
                 }
+                if self.transactions.begin_below(segment.end) {
+                    let listed = loaded.producers.transactions.of_segment(segment.end);
+                    shared.aborted.put((tp, segment.number), Arc::new(listed));
+                }
             }
         }
         if self.segments.back().is_some_and(|segment| segment.bytes == 0) {
@@ -239,7 +281,7 @@ impl Inner {
         let segment = self.segments.remove(at).expect("the caller knows the segment");
         self.dirty.remove(&segment.number);
         shared.files.forget(&(tp, segment.number));
-        shared.indexes.forget((tp, segment.number));
+        shared.forget_indexes((tp, segment.number));
         shared.discard(Garbage::Segment { tp, base: segment.base, number: segment.number });
     }
 
@@ -271,6 +313,7 @@ impl Inner {
         }
         old.iter().for_each(|_| self.drop_segment_at(shared, tp, at));
         self.segments.insert(at, new);
+        self.next_replacement = numbers::after(new.number);
         self.cache.drop_below(&shared.cache, new.end);
         self.new_names = true;
         true
@@ -281,6 +324,10 @@ impl Inner {
         active.bytes > 0
             && (active.bytes + bytes > self.config.segment_bytes
                 || end.get() - active.base.get() > i64::from(i32::MAX)
+                || self
+                    .loaded
+                    .as_ref()
+                    .is_some_and(|loaded| loaded.producers.transactions.aborted().is_full())
                 || age_ms(now_ms, active.first_append_ms) >= self.config.roll_ms(tp, active.base))
     }
 
@@ -323,6 +370,7 @@ impl Inner {
         }
         if let Some(loaded) = &mut self.loaded {
             loaded.index = SparseIndex::new(base, self.config.index_interval_bytes);
+            loaded.producers.transactions.clear_aborted();
         }
         Ok(file)
     }
@@ -363,8 +411,13 @@ impl Inner {
             self.close_active(shared, tp);
             return Err(fault);
         }
+        let mut at = 0;
         for header in headers {
             self.take_in(header, now_ms);
+            if let Some(loaded) = &mut self.loaded {
+                loaded.producers.transactions.append(header, &bytes[at..]);
+            }
+            at += header.size_in_bytes();
         }
         Ok(())
     }
@@ -384,6 +437,9 @@ impl Inner {
         if let Some(loaded) = &mut self.loaded {
             loaded.index.append(header);
             loaded.producers.append(header, now_ms);
+        }
+        if header.is_transactional() {
+            self.transactions.first.get_or_insert(header.base_offset());
         }
         let sound = self.epochs.assign(header.leader_epoch(), header.base_offset().max(self.start));
         assert!(sound, "the caller has checked that epochs do not decrease");

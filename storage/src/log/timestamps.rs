@@ -1,7 +1,7 @@
 //! Lookups by timestamp: the first record at or after a time, and the record with the largest timestamp.
 
 use super::PartitionLog;
-use super::read::ATTEMPTS;
+use super::read::{ATTEMPTS, kept_changing};
 use crate::error::ReadError;
 use crate::index::SparseIndex;
 use crate::segment::Segment;
@@ -51,7 +51,7 @@ impl PartitionLog {
                 Err(fault) => self.judge(&chosen, fault)?,
             }
         }
-        Err(ReadError::Failed("the log kept changing during the read; try again".to_owned()))
+        Err(kept_changing())
     }
 
     /// Returns offset and timestamp of the first record with the largest timestamp (KIP-734).

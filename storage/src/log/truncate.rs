@@ -229,7 +229,7 @@ impl Inner {
         }
         if keep {
             kept.closed = true;
-            shared.indexes.forget((tp, kept.number));
+            shared.forget_indexes((tp, kept.number));
             self.segments[at] = kept;
         }
         self.end = end;
@@ -250,6 +250,8 @@ impl Inner {
         self.damaged = self.damaged.map(|from| from.min(end));
         self.compacted_to = self.compacted_to.min(end);
         self.restored.end = self.restored.end.min(end);
+        self.transactions.first = self.transactions.first.filter(|first| *first < end);
+        self.transactions.decided_to = self.transactions.decided_to.min(end);
     }
 
     pub(crate) fn reset(&mut self, shared: &Shared, tp: TopicPartition, start: Offset) {
@@ -263,6 +265,7 @@ impl Inner {
         (self.start, self.end) = (start, start);
         self.cache.clear(&shared.cache);
         self.lower_end(shared, start);
+        self.transactions.first = None;
         self.epochs.clear();
         self.dedup.clear();
         // The reset is not on disk yet, so a power loss may bring the old log back. Until the reset's journal

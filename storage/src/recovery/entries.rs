@@ -84,6 +84,7 @@ impl Replay<'_> {
             journaled: true,
             compacted_to: Offset::ZERO,
             ends_whole: true,
+            transactions_from: None,
         };
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, None));
         let new = RecoveringLog {

@@ -214,6 +214,7 @@ impl Replay<'_> {
             if let Some(from) = log.log.damaged() {
                 self.report.damaged.push(DamagedLog { tp, from });
             }
+            log.log.publish_transactions(&log.log.lock());
             self.shared.insert(log.log);
         }
         for (tp, files) in &self.dirs {

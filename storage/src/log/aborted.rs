@@ -1,0 +1,202 @@
+//! Finds the aborted transactions that a reader of committed records must skip.
+//!
+//! The list of the active segment is in memory. That of a closed one comes from a cache, from its index file, or from
+//! its batches, and no lock is held while a file is read.
+
+use super::read::{ATTEMPTS, kept_changing};
+use super::state::{build_loaded, index_path};
+use super::{Inner, PartitionLog, ReadBatches, StorageFault};
+use crate::error::ReadError;
+use crate::segment::Segment;
+use crate::transactions::SegmentTransactions;
+use crate::{index, numbers};
+use parking_lot::MutexGuard;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use strandline_record::{AbortedTransaction, Offset};
+
+/// Batches, and the aborted transactions that overlap them.
+pub type BatchesAndAborted = (ReadBatches, Vec<AbortedTransaction>);
+
+/// The places where a search may look.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reach {
+    Memory,
+    Disk,
+}
+
+/// The state of a log's bytes at one moment.
+#[derive(Clone, Copy, Debug)]
+struct Revision {
+    truncations: u64,
+    /// See [`Inner::next_replacement`].
+    next_replacement: u64,
+}
+
+impl PartitionLog {
+    /// Returns the aborted transactions with a record or their marker in `range`, in the order of their markers. It may
+    /// also list some whose records were removed. The list is complete for a range below the stable end. Takes no lock for
+    /// a log without transactions.
+    ///
+    /// Compaction removes aborted records together with their entries. So the answer may not fit batches that were read
+    /// before: [`read_with_aborted`](Self::read_with_aborted) returns both.
+    ///
+    /// # Errors
+    /// [`ReadError::OutOfRange`] if the segment in which the range begins was deleted.
+    pub fn aborted(self: &Arc<Self>, range: Range<Offset>) -> Result<Vec<AbortedTransaction>, ReadError> {
+        self.find_aborted(range, Reach::Disk)?.ok_or_else(kept_changing)
+    }
+
+    /// Returns what [`aborted`](Self::aborted) would, if that needs no file; `None` otherwise. Never waits for the disk.
+    pub fn aborted_cached(
+        self: &Arc<Self>,
+        range: Range<Offset>,
+    ) -> Result<Option<Vec<AbortedTransaction>>, ReadError> {
+        self.find_aborted(range, Reach::Memory)
+    }
+
+    /// Calls `read`, which reads this log up to its stable end, and adds the aborted transactions of the batches that it
+    /// returns. Calls it again if truncation or compaction came between the two.
+    pub fn read_with_aborted(
+        self: &Arc<Self>,
+        mut read: impl FnMut() -> Result<ReadBatches, ReadError>,
+    ) -> Result<BatchesAndAborted, ReadError> {
+        for _ in 0..ATTEMPTS {
+            if let Some(found) = self.read_once(|| read().map(Some), Reach::Disk)? {
+                return Ok(found);
+            }
+        }
+        Err(kept_changing())
+    }
+
+    /// Like [`read_with_aborted`](Self::read_with_aborted), for a `read` that never waits for the disk. `None`: the
+    /// batches or their transactions are not in memory.
+    pub fn read_cached_with_aborted(
+        self: &Arc<Self>,
+        read: impl FnOnce() -> Result<Option<ReadBatches>, ReadError>,
+    ) -> Result<Option<BatchesAndAborted>, ReadError> {
+        self.read_once(read, Reach::Memory)
+    }
+
+    /// `None`: something is out of reach, or the log has changed.
+    fn read_once(
+        self: &Arc<Self>,
+        read: impl FnOnce() -> Result<Option<ReadBatches>, ReadError>,
+        reach: Reach,
+    ) -> Result<Option<BatchesAndAborted>, ReadError> {
+        let before = self.has_transactions().then(|| self.lock().revision());
+        let Some(batches) = read()? else { return Ok(None) };
+        if batches.bytes.is_empty() || !self.has_transactions() {
+            return Ok(Some((batches, Vec::new())));
+        }
+        let Some(before) = before else { return Ok(None) };
+        let range = batches.base_offset..batches.next_offset;
+        let aborted = self.find_aborted(range.clone(), reach);
+        if self.lock().has_changed(before, &range) {
+            return Ok(None);
+        }
+        Ok(aborted?.map(|aborted| (batches, aborted)))
+    }
+
+    /// `None`: something is out of reach, or the log has changed.
+    fn find_aborted(
+        self: &Arc<Self>,
+        mut range: Range<Offset>,
+        reach: Reach,
+    ) -> Result<Option<Vec<AbortedTransaction>>, ReadError> {
+        let mut found = Vec::new();
+        if !self.has_transactions() || range.is_empty() {
+            return Ok(Some(found));
+        }
+        let (mut truncations, mut retries) = (None, 0);
+        // The start of the range moves to the next segment in each round, and may pass its end.
+        while retries < ATTEMPTS {
+            let inner = self.lock();
+            // The first segment may begin below the log start, and so may a batch that was read from it.
+            let first = inner.segments.front().map_or(inner.start, |first| first.base);
+            inner.check_readable(if range.start < first { range.start } else { inner.start })?;
+            if *truncations.get_or_insert(inner.truncations) != inner.truncations {
+                break;
+            }
+            let transactions_from = inner.transactions.first.filter(|first| *first < range.end);
+            let Some(segment) = transactions_from.and_then(|from| inner.segment_of(range.start.max(from)))
+            else {
+                return Ok(Some(found));
+            };
+            if let (false, Some(loaded)) = (segment.closed, &inner.loaded) {
+                loaded.producers.transactions.aborted().collect(&range, &mut found);
+                return Ok(Some(found));
+            }
+            let cached = self.shared.aborted.get((self.tp, segment.number));
+            let listed = match cached.filter(|listed| segment.closed && listed.end == segment.end) {
+                Some(listed) => Some(listed),
+                None if reach == Reach::Memory => break,
+                None if segment.closed => self.read_transactions(inner, &segment)?,
+                None => {
+                    drop(inner);
+                    self.load_unlocked()?;
+                    None
+                }
+            };
+            match listed {
+                Some(listed) if listed.collect(&range, &mut found) => return Ok(Some(found)),
+                Some(_) => range.start = segment.end,
+                None => retries += 1,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads the transactions of a closed segment into the cache, after releasing the lock. `None`: a file that they
+    /// depend on was truncated or removed meanwhile.
+    fn read_transactions(
+        self: &Arc<Self>,
+        inner: MutexGuard<'_, Inner>,
+        segment: &Segment,
+    ) -> Result<Option<Arc<SegmentTransactions>>, ReadError> {
+        let (shared, tp) = (&self.shared, self.tp);
+        let upto = inner.segments.iter().take_while(|earlier| earlier.end <= segment.end);
+        let segments: VecDeque<Segment> = upto.copied().collect();
+        let (bounds, interval) = (inner.transactions, inner.config.index_interval_bytes);
+        let truncations = inner.truncations;
+        drop(inner);
+        let stored = index::read(&*shared.disk, &index_path(shared, tp, segment), segment);
+        let producers: Result<_, StorageFault> =
+            match stored.filter(|file| file.end == segment.end).and_then(|file| file.producers) {
+                Some(producers) => Ok(producers),
+                None => build_loaded(shared, tp, &segments, segment.end, interval, bounds)
+                    .map(|built| built.producers),
+            };
+        match producers {
+            Ok(producers) => {
+                let listed = Arc::new(producers.transactions.of_segment(segment.end));
+                shared.aborted.put((tp, segment.number), listed.clone());
+                Ok(Some(listed))
+            }
+            Err(fault) => {
+                let mut inner = self.lock();
+                let same = inner.segments.iter().take(segments.len()).eq(&segments);
+                match same && inner.truncations == truncations {
+                    true => Err(self.read_error(&mut inner, fault)),
+                    false => Ok(None),
+                }
+            }
+        }
+    }
+}
+
+impl Inner {
+    fn revision(&self) -> Revision {
+        Revision { truncations: self.truncations, next_replacement: self.next_replacement }
+    }
+
+    /// Whether the batches of `range` may be other ones than at `before`.
+    fn has_changed(&self, before: Revision, range: &Range<Offset>) -> bool {
+        let first = self.segments.partition_point(|segment| segment.end <= range.start);
+        let mut overlapping = self.segments.iter().skip(first).take_while(|segment| segment.base < range.end);
+        self.truncations != before.truncations
+            || overlapping
+                .any(|new| numbers::is_compacted(new.number) && new.number >= before.next_replacement)
+    }
+}

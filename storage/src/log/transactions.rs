@@ -1,0 +1,204 @@
+//! Transactions as the node uses them: markers, the state of producers, and the stable end. [`crate::transactions`] has
+//! the terms, and [`super::aborted`] the reads.
+//!
+//! The state is loaded with that of the producers. A call that finds it missing, after a start or a truncation, reads
+//! the newest index and the batches after it; [`PartitionLog::prepare_append`] does that ahead of time.
+
+use super::append::{AppendOutcome, rejected};
+use super::{Inner, PartitionLog};
+use crate::error::{AppendError, ReadError};
+use crate::producers::Producers;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use strandline_record::{
+    BatchHeader, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, TransactionNumber,
+    write_base_offset, write_leader_epoch,
+};
+
+/// The transactions of one producer in one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerTransaction {
+    /// The highest epoch of its batches and markers. While a transaction is open, that of its batches.
+    pub epoch: ProducerEpoch,
+    /// First offset of its open transaction; may be below the log start.
+    pub open: Option<Offset>,
+    /// Number and offset of its last marker. A replica that began to copy the log after that marker does not know it.
+    pub last_ended: Option<(TransactionNumber, Offset)>,
+}
+
+/// A transaction that has batches in a log, but no marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenTransaction {
+    pub producer: ProducerId,
+    /// The epoch of its batches.
+    pub epoch: ProducerEpoch,
+    /// Offset of its first record; may be below the log start.
+    pub first_offset: Offset,
+    /// Number and offset of the producer's last marker, which ended an earlier transaction.
+    pub last_ended: Option<(TransactionNumber, Offset)>,
+}
+
+/// The offsets that building the state of transactions depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TransactionBounds {
+    /// Offset of the first transactional batch or marker; `None` if the log never had one.
+    pub first: Option<Offset>,
+    /// The highest offset that the high watermark has reached in this process, at most the log end.
+    pub decided_to: Offset,
+}
+
+impl TransactionBounds {
+    /// Whether a batch below `end` may be transactional.
+    pub fn begin_below(&self, end: Offset) -> bool {
+        self.first.is_some_and(|first| first < end)
+    }
+}
+
+impl PartitionLog {
+    /// Whether the log ever had a transactional batch or a marker. Takes no lock.
+    pub fn has_transactions(&self) -> bool {
+        self.transactional.load(Ordering::Acquire)
+    }
+
+    /// Makes [`has_transactions`](Self::has_transactions) agree with the batches. Returns whether it has changed.
+    pub(crate) fn publish_transactions(&self, inner: &Inner) -> bool {
+        inner.transactions.first.is_some() && !self.transactional.swap(true, Ordering::AcqRel)
+    }
+
+    /// Appends a marker as the leader of `epoch`. It ends the producer's open transaction, if there is one, and raises
+    /// the producer's epoch to the marker's; it never lowers it. The caller decides whether the marker is due: the log
+    /// compares no numbers.
+    ///
+    /// A marker may use the reserve of a full disk, because an open transaction keeps retention from making room.
+    ///
+    /// # Panics
+    /// If `epoch` is older than that of the last batch. A leader's epoch is never older than its log's.
+    pub fn append_marker(
+        self: &Arc<Self>,
+        marker: &Marker,
+        epoch: LeaderEpoch,
+        now_ms: i64,
+    ) -> Result<AppendOutcome, AppendError> {
+        if marker.producer.get() < 0 || marker.epoch.get() < 0 {
+            return Err(AppendError::Invalid("a marker needs a producer id and an epoch".to_owned()));
+        }
+        let mut bytes = marker.to_batch(now_ms).to_vec();
+        match self.shared.admit(bytes.len()) {
+            Ok(()) | Err(AppendError::StorageFull) => {}
+            Err(error) => return Err(error),
+        }
+        write_leader_epoch(&mut bytes, epoch);
+        let mut inner = self.lock();
+        inner.usable()?;
+        assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
+        let offset = inner.end;
+        write_base_offset(&mut bytes, offset);
+        let header = BatchHeader::parse(&bytes).map_err(rejected)?;
+        self.write_batches(&mut inner, &Bytes::from(bytes), &[header], self.shared.time(now_ms), &[], true)?;
+        drop(inner);
+        self.after_append();
+        Ok(AppendOutcome {
+            base_offset: offset,
+            last_offset: offset,
+            log_append_time: None,
+            written: true,
+            repeats: Vec::new(),
+        })
+    }
+
+    /// Returns the transactions of a producer; `None` if the log has never seen it or has forgotten it. A producer is
+    /// not forgotten while its transaction is open or its last marker is at or above the high watermark.
+    pub fn producer_transaction(
+        self: &Arc<Self>,
+        id: ProducerId,
+    ) -> Result<Option<ProducerTransaction>, ReadError> {
+        self.with_producers(&mut self.lock(), |producers| {
+            let progress = producers.transactions.of(id);
+            let epoch = producers.epoch_of(id)?;
+            Some(ProducerTransaction { epoch, open: progress.open, last_ended: progress.last_ended })
+        })
+    }
+
+    /// Returns the open transactions, oldest first. Takes no lock for a log without transactions.
+    pub fn open_transactions(self: &Arc<Self>) -> Result<Vec<OpenTransaction>, ReadError> {
+        if !self.has_transactions() {
+            return Ok(Vec::new());
+        }
+        self.with_producers(&mut self.lock(), |producers| {
+            let describe = |(first_offset, producer)| {
+                let last_ended = producers.transactions.of(producer).last_ended;
+                Some(OpenTransaction {
+                    producer,
+                    epoch: producers.epoch_of(producer)?,
+                    first_offset,
+                    last_ended,
+                })
+            };
+            producers.transactions.open().filter_map(describe).collect()
+        })
+    }
+
+    /// Returns the end of what readers of committed records may read: the first offset of the oldest transaction that is
+    /// open or whose marker is not below `high_watermark`. It is at most the high watermark, and no transaction holds it
+    /// below the log start. Takes no lock for a log without transactions.
+    ///
+    /// While the state of a log with transactions cannot be read, it is the log start. Do not hand that out as an
+    /// offset to begin at: use [`try_stable_end`](Self::try_stable_end).
+    pub fn stable_end(self: &Arc<Self>, high_watermark: Offset) -> Offset {
+        self.try_stable_end(high_watermark).unwrap_or_else(|_| self.log_start().min(high_watermark))
+    }
+
+    /// Like [`stable_end`](Self::stable_end), but fails if the log has transactions and cannot be read.
+    pub fn try_stable_end(self: &Arc<Self>, high_watermark: Offset) -> Result<Offset, ReadError> {
+        if !self.has_transactions() {
+            return Ok(high_watermark);
+        }
+        let mut inner = self.lock();
+        self.with_producers(&mut inner, |_| ())?;
+        Ok(inner.stable_end(high_watermark))
+    }
+
+    /// Keeps retention and compaction below the oldest marker that this leader has not yet confirmed to the cluster, so
+    /// that every replica that may lead next has it. `None`: all are confirmed, or this node does not lead.
+    pub fn set_unconfirmed_marker(&self, oldest: Option<Offset>) {
+        self.lock().unconfirmed_marker = oldest;
+    }
+
+    /// Loads the state of a log with transactions without holding its lock. A failure is noted in the log, and
+    /// [`Inner::removal_bound`] then allows nothing.
+    pub(crate) fn restore_transactions(self: &Arc<Self>) {
+        if self.has_transactions() {
+            let _ = self.load_unlocked();
+        }
+    }
+
+    /// Calls `read` with the producers, which are loaded first if need be.
+    pub(super) fn with_producers<T>(
+        self: &Arc<Self>,
+        inner: &mut Inner,
+        read: impl FnOnce(&Producers) -> T,
+    ) -> Result<T, ReadError> {
+        inner.check_readable(inner.start)?;
+        let found = inner.load(&self.shared, self.tp).map(|loaded| read(&loaded.producers));
+        found.map_err(|fault| self.read_error(inner, fault))
+    }
+}
+
+impl Inner {
+    /// The stable end; the log start while the state of the transactions is not loaded.
+    fn stable_end(&self, high_watermark: Offset) -> Offset {
+        let stable = match &self.loaded {
+            _ if self.transactions.first.is_none() => high_watermark,
+            Some(loaded) => loaded.producers.transactions.stable_end(high_watermark),
+            None => self.start,
+        };
+        stable.max(self.start).min(high_watermark)
+    }
+
+    /// The offset below which retention and compaction may remove batches.
+    pub(crate) fn removal_bound(&self) -> Offset {
+        let stable = self.stable_end(self.retention_bound);
+        self.unconfirmed_marker.map_or(stable, |marker| marker.min(stable))
+    }
+}

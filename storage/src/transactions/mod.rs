@@ -1,0 +1,186 @@
+//! Transactions of one log (KIP-98): the open ones, the last marker of each producer, and the aborted ones of the
+//! newest segment. Pure. Derived from the batches as they are appended, on followers too; stored with the producers in
+//! the segments' indexes (see [`crate::index`]) and truncated with the log.
+//!
+//! A producer's first transactional batch opens a transaction, and its next marker ends it. A transaction is *decided*
+//! once that marker is below the high watermark; until then another leader may not have it. The *stable end* is the
+//! first offset of the oldest transaction that is not decided, or else the high watermark.
+//!
+//! ```text
+//!   a1  b1  a2  commit(a)  c1  abort(b)  c2 │ commit(c)        stable end: c1
+//!                                     high watermark
+//! ```
+
+mod aborted;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use aborted::{AbortedIndex, SegmentTransactions};
+
+use crate::error::AppendError;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use strandline_record::{
+    AbortedTransaction, BatchHeader, Marker, Offset, ProducerId, TransactionNumber, TransactionOutcome,
+};
+
+/// Ended transactions that are tracked one by one until they are decided. Beyond that the oldest two count as one,
+/// which only delays the stable end.
+const UNDECIDED_MAX: usize = 4096;
+
+/// The transactions of one producer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// First offset of the open transaction.
+    pub open: Option<Offset>,
+    /// Number and offset of the last marker.
+    pub last_ended: Option<(TransactionNumber, Offset)>,
+}
+
+/// A transaction whose marker is not known to be below the high watermark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Undecided {
+    first_offset: Offset,
+    marker_offset: Offset,
+}
+
+/// The transactions of a log at one offset.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transactions {
+    /// A subset of the producers in [`crate::producers::Producers`].
+    producers: BTreeMap<ProducerId, Progress>,
+    /// The open transactions by their first offsets.
+    open: BTreeMap<Offset, ProducerId>,
+    /// Both offsets increase. A transaction is left out if another began earlier and ended later.
+    undecided: VecDeque<Undecided>,
+    /// The transactions aborted in the newest segment.
+    aborted: AbortedIndex,
+    /// An offset that the high watermark has reached.
+    #[serde(skip)]
+    decided_to: Offset,
+}
+
+impl Transactions {
+    /// Whether this is the state of a log that never had a transaction.
+    pub fn is_empty(&self) -> bool {
+        self.producers.is_empty() && self.undecided.is_empty() && self.aborted.is_empty()
+    }
+
+    pub fn of(&self, producer: ProducerId) -> Progress {
+        self.producers.get(&producer).copied().unwrap_or_default()
+    }
+
+    /// Checks that a producer's batch does not get mixed into its open transaction. `new_epoch`: the batch has a higher
+    /// epoch than the producer had.
+    pub fn check(
+        &self,
+        header: &BatchHeader,
+        producer: ProducerId,
+        new_epoch: bool,
+    ) -> Result<(), AppendError> {
+        match self.of(producer).open {
+            Some(first_offset) if new_epoch || !header.is_transactional() => {
+                Err(AppendError::TransactionOpen { producer, first_offset })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Records a batch that was appended, without checks: the leader has done them. `batch` is read only if it is a
+    /// control batch.
+    pub fn append(&mut self, header: &BatchHeader, batch: &[u8]) {
+        let Some(stamp) = header.producer().filter(|_| header.is_transactional()) else { return };
+        let offset = header.base_offset();
+        if !header.is_control() {
+            let progress = self.producers.entry(stamp.id).or_default();
+            if progress.open.is_none() {
+                progress.open = Some(offset);
+                self.open.insert(offset, stamp.id);
+            }
+        } else if let Some(marker) = Marker::from_batch(batch) {
+            self.end(&marker, offset);
+        }
+    }
+
+    fn end(&mut self, marker: &Marker, marker_offset: Offset) {
+        let progress = self.producers.entry(marker.producer).or_default();
+        progress.last_ended = Some((marker.number, marker_offset));
+        let Some(first_offset) = progress.open.take() else { return };
+        self.open.remove(&first_offset);
+        if marker.outcome == TransactionOutcome::Aborted {
+            let aborted = AbortedTransaction { producer: marker.producer, first_offset, marker_offset };
+            self.aborted.push(aborted, self.oldest_open().unwrap_or(marker_offset.plus(1)));
+        }
+        if marker_offset < self.decided_to {
+            return;
+        }
+        while self.undecided.back().is_some_and(|last| last.first_offset >= first_offset) {
+            self.undecided.pop_back();
+        }
+        self.undecided.push_back(Undecided { first_offset, marker_offset });
+        if self.undecided.len() > UNDECIDED_MAX
+            && let Some(oldest) = self.undecided.pop_front()
+        {
+            self.undecided[0].first_offset = oldest.first_offset;
+        }
+    }
+
+    /// Notes that the high watermark has reached `offset`.
+    pub fn decide_to(&mut self, offset: Offset) {
+        self.decided_to = offset;
+        while self.undecided.front().is_some_and(|oldest| oldest.marker_offset < offset) {
+            self.undecided.pop_front();
+        }
+    }
+
+    /// Returns the stable end for a high watermark.
+    pub fn stable_end(&self, high_watermark: Offset) -> Offset {
+        let decided = self.undecided.partition_point(|ended| ended.marker_offset < high_watermark);
+        let ended = self.undecided.get(decided).map(|ended| ended.first_offset);
+        ended.into_iter().chain(self.oldest_open()).fold(high_watermark, Offset::min)
+    }
+
+    fn oldest_open(&self) -> Option<Offset> {
+        self.open.keys().next().copied()
+    }
+
+    /// First offset and producer of each open transaction, oldest first.
+    pub fn open(&self) -> impl Iterator<Item = (Offset, ProducerId)> {
+        self.open.iter().map(|(first_offset, producer)| (*first_offset, *producer))
+    }
+
+    /// Whether the last marker of a producer may still be at or above the high watermark.
+    pub fn has_undecided_marker(&self, producer: ProducerId) -> bool {
+        self.of(producer).last_ended.is_some_and(|(_, offset)| offset >= self.decided_to)
+    }
+
+    /// Offsets of the producers' last markers.
+    pub fn last_markers(&self) -> impl Iterator<Item = Offset> {
+        self.producers.values().filter_map(|progress| Some(progress.last_ended?.1))
+    }
+
+    /// Forgets a producer, which must have no open transaction.
+    pub fn forget(&mut self, producer: ProducerId) {
+        let forgotten = self.producers.remove(&producer);
+        assert!(forgotten.is_none_or(|progress| progress.open.is_none()), "an open transaction is kept");
+    }
+
+    /// The transactions aborted in the newest segment.
+    pub fn aborted(&self) -> &AbortedIndex {
+        &self.aborted
+    }
+
+    /// Empties the list of aborted transactions, for another segment.
+    pub fn clear_aborted(&mut self) {
+        self.aborted = AbortedIndex::default();
+    }
+
+    /// Returns what readers need of the newest segment, which ends at `end`.
+    pub fn of_segment(&self, end: Offset) -> SegmentTransactions {
+        SegmentTransactions {
+            aborted: self.aborted.clone(),
+            end,
+            ended_to: self.oldest_open().unwrap_or(end),
+        }
+    }
+}
