@@ -2,10 +2,10 @@
 //!
 //! A follower serves records below the high watermark that its current leader has sent it: up to there all
 //! replicas agree. It never answers that an offset is out of range, because only the leader knows that
-//! (hazard 12). An offset that it lacks may still arrive, or the leader has it.
+//! (hazard 12). An offset that it lacks may still arrive, or the leader has it. It computes the stable end from its
+//! own log, which has every marker below that high watermark.
 
 use super::{Fetched, Partition, ReadRequest, RoleState, ServeError};
-use bytes::Bytes;
 use strandline_record::{BrokerId, LeaderEpoch, Offset};
 
 /// Position of this replica under one leader.
@@ -38,25 +38,22 @@ impl Partition {
         if diverges {
             return Err(ask_leader());
         }
-        let fetched = Fetched {
-            batches: Bytes::new(),
-            next_offset: request.from,
-            high_watermark,
-            log_start,
-            leader_epoch: epoch,
-            diverging: None,
-        };
-        if request.from == high_watermark || request.max_bytes == 0 && !request.min_one_batch {
+        let stable_end =
+            self.stable_end_for(request.isolation, high_watermark).await.map_err(|_| ask_leader())?;
+        let mut fetched =
+            Fetched { stable_end, ..Fetched::empty(request.from, log_start, high_watermark, epoch) };
+        if request.from >= fetched.end(request.isolation) || request.max_bytes == 0 && !request.min_one_batch
+        {
             return Ok(fetched);
         }
-        let read = self.read_log(request, high_watermark).await;
+        let read = self.read_log(request, &mut fetched).await;
         // The result is valid only if the log was not truncated during the read.
         let now = self.following(request.leader_epoch)?;
         if (now.epoch, now.truncations) != (epoch, following.truncations) {
             return Err(ServeError::OffsetNotAvailable);
         }
         match read {
-            Ok(read) => Ok(Fetched { batches: read.bytes, next_offset: read.next_offset, ..fetched }),
+            Ok(()) => Ok(fetched),
             Err(strandline_storage::ReadError::Damaged { .. }) => {
                 self.check_for_damage();
                 Err(ask_leader())

@@ -1,11 +1,11 @@
 //! Reads from the leader: records, offsets by time, leader epochs and idempotent producers.
 
-use super::{FetchWaiter, Partition, ServeError};
+use super::{FetchWaiter, Partition, PartitionOffsets, ServeError};
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::{Leader, ReadCheck};
-use strandline_record::{LeaderEpoch, Offset};
-use strandline_storage::{KnownProducer, PartitionLog, ReadBatches, ReadError};
+use strandline_record::{AbortedTransaction, BatchIter, Isolation, LeaderEpoch, Offset};
+use strandline_storage::{KnownProducer, PartitionLog, ReadError};
 
 const MAX_LISTED_PRODUCERS: usize = 10_000;
 const LATEST: i64 = -1;
@@ -24,15 +24,22 @@ pub struct ReadRequest {
     pub min_one_batch: bool,
     /// Leave out batches without records, which Kafka clients cannot all read past.
     pub only_records: bool,
+    pub isolation: Isolation,
 }
 
-/// Whole batches below the high watermark. The first one may begin before the requested offset.
+/// Whole batches below the high watermark or, for committed records, the stable end. The first one may begin before
+/// the requested offset.
 #[derive(Clone, Debug)]
 pub struct Fetched {
     pub batches: Bytes,
     /// Offset at which to continue. With `only_records` it may have advanced although `batches` is empty.
     pub next_offset: Offset,
     pub high_watermark: Offset,
+    /// First offset of the oldest transaction that is undecided at the high watermark; at most the high watermark.
+    pub stable_end: Offset,
+    /// For committed records: the aborted transactions that have a batch or their marker in `batches`. The reader
+    /// skips their batches.
+    pub aborted: Vec<AbortedTransaction>,
     pub log_start: Offset,
     pub leader_epoch: LeaderEpoch,
     /// Set if the client's log diverges from this one: the largest epoch at or below the one that the client
@@ -40,8 +47,33 @@ pub struct Fetched {
     pub diverging: Option<(Option<LeaderEpoch>, Offset)>,
 }
 
+impl Fetched {
+    /// A result without batches, as for a log without transactions.
+    pub fn empty(from: Offset, log_start: Offset, high_watermark: Offset, leader_epoch: LeaderEpoch) -> Self {
+        Fetched {
+            batches: Bytes::new(),
+            next_offset: from,
+            high_watermark,
+            stable_end: high_watermark,
+            aborted: Vec::new(),
+            log_start,
+            leader_epoch,
+            diverging: None,
+        }
+    }
+
+    /// The offset below which a reader with this isolation gets records.
+    pub(super) fn end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::Uncommitted => self.high_watermark,
+            Isolation::Committed => self.stable_end,
+        }
+    }
+}
+
 impl Partition {
-    /// Registers a waiter that is woken once, when the high watermark advances or the role ends.
+    /// Registers a waiter that is woken once, when the high watermark advances or the role ends. The stable end
+    /// waits for markers to be below the high watermark, so it needs no event of its own.
     pub fn wake_on_change(&self, waiter: &Arc<FetchWaiter>) {
         self.state.lock().waiters.add(waiter);
     }
@@ -69,66 +101,99 @@ impl Partition {
     }
 
     async fn read_as_leader(&self, request: &ReadRequest) -> Result<Fetched, ServeError> {
-        let (end, mut fetched) = {
+        let (check, is_current, mut fetched) = {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, request.leader_epoch)?;
             let core = &leading.core;
             let fetched = Fetched {
-                batches: Bytes::new(),
-                next_offset: request.from,
-                high_watermark: core.high_watermark(),
-                log_start: core.log_start(),
-                leader_epoch: core.epoch(),
-                diverging: None,
+                diverging: self.divergence(core, request),
+                ..Fetched::empty(request.from, core.log_start(), core.high_watermark(), core.epoch())
             };
-            if let Some(diverging) = self.divergence(core, request) {
-                return Ok(Fetched { diverging: Some(diverging), ..fetched });
-            }
-            match core.read_check(request.from) {
-                ReadCheck::Ready { end } => (end, fetched),
-                ReadCheck::AtEnd => return Ok(fetched),
-                ReadCheck::NotAvailable => return Err(ServeError::OffsetNotAvailable),
-                ReadCheck::OutOfRange { log_start, .. } => {
-                    return Err(ServeError::OffsetOutOfRange { log_start, end: core.high_watermark() });
-                }
-            }
+            (core.read_check(request.from), core.offsets_available(), fetched)
         };
+        fetched.stable_end = self.stable_end_for(request.isolation, fetched.high_watermark).await?;
+        match check {
+            _ if fetched.diverging.is_some() => return Ok(fetched),
+            ReadCheck::Ready { .. } if request.from < fetched.end(request.isolation) => {}
+            // As at the high watermark: the leader before may have shown a later stable end (KIP-207).
+            ReadCheck::Ready { .. } if !is_current => return Err(ServeError::OffsetNotAvailable),
+            ReadCheck::Ready { .. } | ReadCheck::AtEnd => return Ok(fetched),
+            ReadCheck::NotAvailable => return Err(ServeError::OffsetNotAvailable),
+            ReadCheck::OutOfRange { log_start, .. } => {
+                return Err(ServeError::OffsetOutOfRange { log_start, end: fetched.high_watermark });
+            }
+        }
         if request.max_bytes == 0 && !request.min_one_batch {
             return Ok(fetched);
         }
         // Below the high watermark nothing changes within a leader epoch, so this needs no lock. The result
         // counts only if the epoch still holds afterwards: otherwise the log may have been truncated and have
         // grown again.
-        let read = self.read_log(request, end).await;
+        let read = self.read_log(request, &mut fetched).await;
         self.still_leads(fetched.leader_epoch)?;
-        match read {
-            Ok(read) => {
-                (fetched.batches, fetched.next_offset) = (read.bytes, read.next_offset);
-                Ok(fetched)
+        read.map(|()| fetched).map_err(|error| self.read_error(error))
+    }
+
+    /// Returns the stable end at a high watermark. Only a reader of committed records gets an error if the log cannot
+    /// tell it; others are told the log start.
+    pub(super) async fn stable_end_for(
+        &self,
+        isolation: Isolation,
+        high_watermark: Offset,
+    ) -> Result<Offset, ServeError> {
+        if !self.log.has_transactions() {
+            return Ok(high_watermark);
+        }
+        // Otherwise the log would load its transactions on this thread.
+        self.prepare_append().await;
+        match isolation {
+            Isolation::Uncommitted => Ok(self.log.stable_end(high_watermark)),
+            Isolation::Committed => {
+                self.log.try_stable_end(high_watermark).map_err(|error| self.read_error(error))
             }
-            Err(error) => Err(self.read_error(error)),
         }
     }
 
-    /// Reads from memory if possible, otherwise on a thread that may wait for the disk.
+    /// Returns the offsets of this replica, and the stable end at their high watermark.
+    pub fn offsets_with_stable_end(&self) -> (PartitionOffsets, Offset) {
+        let offsets = self.offsets();
+        let stable_end = self.log.stable_end(offsets.high_watermark);
+        (offsets, stable_end)
+    }
+
+    /// Adds the batches to `fetched`: from memory if possible, otherwise on a thread that may wait for the disk.
     pub(super) async fn read_log(
         &self,
         request: &ReadRequest,
-        upto: Offset,
-    ) -> Result<ReadBatches, ReadError> {
-        let &ReadRequest { from, max_bytes, min_one_batch, only_records, .. } = request;
-        let cached = match only_records {
-            true => self.log.read_cached_records(from, max_bytes, min_one_batch, upto)?,
-            false => self.log.read_cached(from, max_bytes, min_one_batch, upto)?,
+        fetched: &mut Fetched,
+    ) -> Result<(), ReadError> {
+        let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
+        let upto = fetched.end(isolation);
+        let in_memory = || match only_records {
+            true => self.log.read_cached_records(from, max_bytes, min_one_batch, upto),
+            false => self.log.read_cached(from, max_bytes, min_one_batch, upto),
         };
-        if let Some(read) = cached {
-            return Ok(read);
-        }
-        let read = move |log: &Arc<PartitionLog>| match only_records {
-            true => log.read_records(from, max_bytes, min_one_batch, upto),
-            false => log.read(from, max_bytes, min_one_batch, upto),
+        let cached = match isolation {
+            Isolation::Uncommitted => in_memory()?.map(|read| (read, Vec::new())),
+            Isolation::Committed => self.log.read_cached_with_aborted(in_memory)?,
         };
-        self.on_reader(read).await
+        let anywhere = move |log: &Arc<PartitionLog>| {
+            let read = || match only_records {
+                true => log.read_records(from, max_bytes, min_one_batch, upto),
+                false => log.read(from, max_bytes, min_one_batch, upto),
+            };
+            match isolation {
+                Isolation::Uncommitted => Ok((read()?, Vec::new())),
+                Isolation::Committed => log.read_with_aborted(read),
+            }
+        };
+        let (read, mut aborted) = match cached {
+            Some(cached) => cached,
+            None => self.on_reader(anywhere).await?,
+        };
+        retain_present(&mut aborted, &read.bytes);
+        (fetched.batches, fetched.next_offset, fetched.aborted) = (read.bytes, read.next_offset, aborted);
+        Ok(())
     }
 
     /// Runs a read that may wait for the disk on a reader thread.
@@ -169,13 +234,15 @@ impl Partition {
 
     /// Finds the first visible record at or after a timestamp; `-1` stands for the latest, `-2` for the
     /// earliest offset, `-3` for the record with the largest timestamp. Returns offset, timestamp and leader
-    /// epoch.
+    /// epoch. For committed records the log ends at the stable end; the record that is found may be an aborted one
+    /// or a marker, as in Kafka.
     pub async fn list_offset(
         &self,
         timestamp_ms: i64,
         leader_epoch: Option<LeaderEpoch>,
+        isolation: Isolation,
     ) -> Result<(Option<Offset>, i64, LeaderEpoch), ServeError> {
-        let (epoch, end) = {
+        let (epoch, mut end) = {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, leader_epoch)?;
             let (epoch, end) = (leading.core.epoch(), leading.core.high_watermark());
@@ -185,11 +252,15 @@ impl Partition {
             if !leading.core.offsets_available() {
                 return Err(ServeError::OffsetNotAvailable);
             }
-            if timestamp_ms == LATEST {
-                return Ok((Some(end), -1, epoch));
-            }
             (epoch, end)
         };
+        if isolation == Isolation::Committed && self.log.has_transactions() {
+            end = self.stable_end_for(isolation, end).await?;
+            self.still_leads(epoch)?;
+        }
+        if timestamp_ms == LATEST {
+            return Ok((Some(end), -1, epoch));
+        }
         let find = move |log: &Arc<PartitionLog>| match timestamp_ms {
             MAX_TIMESTAMP => log.max_timestamp(),
             _ => log.offset_for_timestamp(timestamp_ms),
@@ -231,5 +302,52 @@ impl Partition {
     pub async fn producers(&self) -> Result<Vec<KnownProducer>, ServeError> {
         let known = self.on_reader(|log| log.producers(MAX_LISTED_PRODUCERS)).await;
         known.map_err(|error| self.read_error(error))
+    }
+}
+
+/// Keeps the transactions that have a batch or their marker in `batches`, which bounds the list by the batches.
+///
+/// A Kafka client skips all batches of a listed producer until it meets the marker. If compaction has removed a
+/// transaction that is still listed, it would skip the producer's next transaction instead.
+fn retain_present(aborted: &mut Vec<AbortedTransaction>, batches: &[u8]) {
+    if aborted.is_empty() {
+        return;
+    }
+    let headers = BatchIter::new(batches).flatten().map(|(header, _)| header);
+    let transactional = headers.filter(|header| header.is_transactional());
+    let mut present: Vec<_> =
+        transactional.filter_map(|header| Some((header.producer()?.id, header.base_offset()))).collect();
+    present.sort_unstable();
+    aborted.retain(|it| {
+        let first = present.partition_point(|batch| *batch < (it.producer, it.first_offset));
+        present.get(first).is_some_and(|batch| *batch <= (it.producer, it.marker_offset))
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline_record::{BatchBuilder, ProducerEpoch, ProducerId, ProducerStamp};
+
+    #[test]
+    fn only_aborted_transactions_with_a_batch_in_the_result_are_listed() {
+        let batch = |producer, offset| {
+            let stamp = ProducerStamp { id: ProducerId(producer), epoch: ProducerEpoch(0), base_sequence: 0 };
+            let mut builder = BatchBuilder::default();
+            builder.set_base_offset(Offset(offset)).set_producer(Some(stamp)).set_transactional(true);
+            builder.append(0, None, None, &[]);
+            builder.build()
+        };
+        let aborted = |producer, first, marker| AbortedTransaction {
+            producer: ProducerId(producer),
+            first_offset: Offset(first),
+            marker_offset: Offset(marker),
+        };
+        let batches = [batch(2, 10), batch(1, 14), batch(3, 15)].concat();
+        let (ends, begins) = (aborted(2, 3, 10), aborted(3, 15, 40));
+        let (removed, around) = (aborted(1, 11, 13), aborted(4, 0, 50));
+        let mut listed = vec![ends, removed, begins, around];
+        retain_present(&mut listed, &batches);
+        assert_eq!(listed, [ends, begins]);
     }
 }

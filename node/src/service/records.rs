@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::AclOperation::{self, IdempotentWrite, Write};
-use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use strandline_record::{Isolation, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -153,9 +153,11 @@ impl Replicas<'_> {
         number: i32,
         timestamp_ms: i64,
         epoch: Option<LeaderEpoch>,
+        isolation: Isolation,
     ) -> Result<ListedOffset, ServeError> {
         let partition = self.get(number)?;
-        let (offset, timestamp_ms, leader_epoch) = partition.list_offset(timestamp_ms, epoch).await?;
+        let (offset, timestamp_ms, leader_epoch) =
+            partition.list_offset(timestamp_ms, epoch, isolation).await?;
         Ok(ListedOffset { offset, timestamp_ms, leader_epoch, partition })
     }
 

@@ -6,7 +6,7 @@ use crate::error::ServeError;
 use crate::service::TopicRef;
 use strandline_core::group::GroupError;
 use strandline_metadata::{Image, Rejection};
-use strandline_record::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
+use strandline_record::{BrokerId, Isolation, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use strandline_wire::v1::{self, ErrorCode};
 use uuid::Uuid;
 
@@ -32,6 +32,14 @@ pub fn topic_id_bytes(id: TopicId) -> bytes::Bytes {
 /// Converts a leader epoch; `-1` means "unknown" on the wire.
 pub fn epoch_of(wire: i32) -> Option<LeaderEpoch> {
     (wire >= 0).then_some(LeaderEpoch(wire))
+}
+
+/// Converts an isolation. An unknown one is read as the strictest that this node has.
+pub fn isolation(wire: i32) -> Isolation {
+    match v1::Isolation::try_from(wire) {
+        Ok(v1::Isolation::ReadUncommitted) => Isolation::Uncommitted,
+        Ok(v1::Isolation::ReadCommitted) | Err(_) => Isolation::Committed,
+    }
 }
 
 /// Converts an error. "Not leader" contains the leader and its address.

@@ -14,7 +14,7 @@ use crate::service::{Caller, FetchWait, Service};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::AclOperation;
-use strandline_record::{LeaderEpoch, Offset};
+use strandline_record::{Isolation, LeaderEpoch, Offset};
 use strandline_wire::v1;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
@@ -188,7 +188,7 @@ async fn read_all(broker: &Broker, request: &v1::FetchRequest) -> (v1::FetchResp
     let mut partitions = Vec::with_capacity(request.partitions.len());
     for wanted in &request.partitions {
         let room = limit.saturating_sub(total);
-        let result = read_one(broker, wanted, room, total == 0).await;
+        let result = read_one(broker, wanted, convert::isolation(request.isolation), room, total == 0).await;
         enough |= result.error.is_some() || result.diverging.is_some();
         total += result.batches.len();
         partitions.push(result);
@@ -200,6 +200,7 @@ async fn read_all(broker: &Broker, request: &v1::FetchRequest) -> (v1::FetchResp
 async fn read_one(
     broker: &Broker,
     wanted: &v1::FetchPartition,
+    isolation: Isolation,
     room: usize,
     first: bool,
 ) -> v1::FetchPartitionResult {
@@ -214,6 +215,7 @@ async fn read_one(
         min_one_batch: first,
         // The SDK knows batches without records.
         only_records: false,
+        isolation,
     };
     let partition = convert::topic_partition(&wanted.topic_id, wanted.partition)
         .and_then(|tp| broker.partition_or_error(tp));
@@ -222,7 +224,7 @@ async fn read_one(
         Err(error) => Err(error),
     };
     match read {
-        Ok(fetched) => filled(answer, fetched),
+        Ok(fetched) => filled(answer, fetched, isolation),
         Err(error) => {
             let mut answer = answer;
             if let ServeError::OffsetOutOfRange { log_start, end } = &error {
@@ -235,8 +237,19 @@ async fn read_one(
     }
 }
 
-fn filled(mut answer: v1::FetchPartitionResult, fetched: Fetched) -> v1::FetchPartitionResult {
+fn filled(
+    mut answer: v1::FetchPartitionResult,
+    fetched: Fetched,
+    isolation: Isolation,
+) -> v1::FetchPartitionResult {
     answer.high_watermark = fetched.high_watermark.0;
+    let is_held = isolation == Isolation::Committed && fetched.stable_end < fetched.high_watermark;
+    answer.stable_end = is_held.then_some(fetched.stable_end.0);
+    answer.aborted.extend(fetched.aborted.iter().map(|aborted| v1::AbortedTransaction {
+        producer_id: aborted.producer.get(),
+        first_offset: aborted.first_offset.0,
+        marker_offset: aborted.marker_offset.0,
+    }));
     answer.log_start_offset = fetched.log_start.0;
     answer.leader_epoch = fetched.leader_epoch.0;
     answer.batches = fetched.batches;

@@ -141,11 +141,21 @@ pub async fn committed(
     request: OffsetFetchRequest,
 ) -> Result<OffsetFetchResponse, ServeError> {
     let (image, all) = caller.committed_offsets(&request.group).await?;
-    let wanted = if request.all { all.keys().copied().collect() } else { partitions(&request.topics)? };
+    let mut wanted: Vec<_> =
+        if request.all { all.keys().copied().collect() } else { partitions(&request.topics)? };
     if !request.all {
         for topic in &request.topics {
             if_known(caller.topic(&image, AclOperation::Describe, convert::topic_ref(&topic.topic_id)?))?;
         }
+    }
+    let mut unstable = Vec::new();
+    if request.require_stable {
+        let group = Arc::from(request.group);
+        let pending = wanted.extract_if(.., |tp| image.transactions.has_pending_offset(&group, *tp));
+        unstable.extend(pending.map(|tp| TopicPartitions {
+            topic_id: convert::topic_id_bytes(tp.topic),
+            partitions: vec![tp.partition.0],
+        }));
     }
     let offsets =
         wanted.iter().filter_map(|tp| all.get_key_value(tp)).map(|(tp, committed)| CommittedOffset {
@@ -156,7 +166,7 @@ pub async fn committed(
             metadata: committed.metadata.as_deref().unwrap_or_default().to_owned(),
             commit_time_ms: committed.commit_time_ms,
         });
-    Ok(OffsetFetchResponse { error: None, offsets: offsets.collect(), unstable: Vec::new() })
+    Ok(OffsetFetchResponse { error: None, offsets: offsets.collect(), unstable })
 }
 
 pub async fn delete_offsets(caller: &Caller, request: DeleteOffsetsRequest) -> Result<(), ServeError> {

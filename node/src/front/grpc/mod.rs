@@ -124,6 +124,7 @@ impl Strandline for GrpcFront {
     async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> Answer<ListOffsetsResponse> {
         let (caller, request) = split(request);
         check_listed(request.partitions.len(), "partitions").map_err(invalid)?;
+        let isolation = convert::isolation(request.isolation);
         let with_sizes = request.with_sizes && caller.sees(AclOperation::Describe, Resource::Cluster);
         let mut partitions = Vec::with_capacity(request.partitions.len());
         for wanted in request.partitions {
@@ -131,7 +132,8 @@ impl Strandline for GrpcFront {
                 let replicas =
                     caller.replicas(AclOperation::Describe, convert::topic_ref(&wanted.topic_id)?)?;
                 let epoch = convert::epoch_of(wanted.leader_epoch);
-                let found = replicas.list_offset(wanted.partition, wanted.timestamp_ms, epoch).await?;
+                let found =
+                    replicas.list_offset(wanted.partition, wanted.timestamp_ms, epoch, isolation).await?;
                 Ok(ListOffsetsResult {
                     offset: found.offset.map_or(-1, Offset::get),
                     timestamp_ms: found.timestamp_ms,

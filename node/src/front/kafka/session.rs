@@ -69,6 +69,7 @@ pub struct FetchPosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentOffsets {
     pub high_watermark: i64,
+    pub stable_end: i64,
     pub log_start: i64,
 }
 
@@ -282,7 +283,7 @@ mod tests {
         let mut sessions = Sessions::new(Limits::default());
         let full = sessions.begin(ask(0, 0, 1), vec![(key(0), at(0)), (key(1), at(0))], &[]).unwrap();
         assert_eq!((full.session, full.incremental, numbers(&full)), (101, false, vec![0, 1]));
-        let sent = SentOffsets { high_watermark: 5, log_start: 0 };
+        let sent = SentOffsets { high_watermark: 5, stable_end: 5, log_start: 0 };
         sessions.finish(101, &[Outcome { key: key(0), sent: Some(sent), had_records: true }]);
 
         let next = sessions.begin(ask(101, 1, 2), vec![(key(0), at(5)), (key(2), at(0))], &[key(1)]).unwrap();

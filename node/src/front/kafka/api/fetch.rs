@@ -12,8 +12,7 @@ use crate::front::kafka::session::{
     Ask, FetchPosition, Key, NO_SESSION, Outcome, SentOffsets, SessionFetch, TopicKey,
 };
 use crate::front::spans;
-use crate::partition::PartitionOffsets;
-use crate::partition::{Fetched, ReadRequest};
+use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
 use crate::service::FetchWait;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -26,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::Image;
 use strandline_record::{
-    BatchBuilder, BatchHeader, BatchIter, BrokerId, Compression, LeaderEpoch, Offset, PartitionId, TopicId,
-    TopicPartition, filler_batch,
+    BatchBuilder, BatchHeader, BatchIter, BrokerId, Compression, Isolation, LeaderEpoch, Offset, PartitionId,
+    TopicId, TopicPartition, filler_batch,
 };
 use uuid::Uuid;
 
@@ -104,6 +103,11 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
     Ok((encode(call, &request, (NONE, begun.session), &partitions, throttled), throttled))
 }
 
+/// Converts the isolation level of a Fetch or ListOffsets request.
+pub fn isolation_of(level: i8) -> Isolation {
+    if level == READ_COMMITTED { Isolation::Committed } else { Isolation::Uncommitted }
+}
+
 /// Counts the response for metrics.
 fn count(call: &Call, read: &[Read]) {
     let (meters, image) = (&call.context().meters.kafka, call.context().image());
@@ -149,10 +153,9 @@ fn forgotten(call: &Call, request: &FetchRequest) -> Vec<Key> {
 }
 
 fn outcome(read: &Read) -> Outcome {
-    let sent = SentOffsets { high_watermark: read.answer.high_watermark, log_start: read.answer.log_start };
     Outcome {
         key: read.key.clone(),
-        sent: (read.answer.code == NONE).then_some(sent),
+        sent: (read.answer.code == NONE).then_some(read.answer.offsets()),
         had_records: !read.answer.records.is_empty(),
     }
 }
@@ -205,9 +208,8 @@ async fn read_all(
     let all = begun.partitions.iter().zip(answers).map(|((key, _, sent), answer)| {
         let urgent = answer.code != NONE || answer.diverging.is_some() || answer.preferred_replica >= 0;
         enough |= urgent;
-        let marks = SentOffsets { high_watermark: answer.high_watermark, log_start: answer.log_start };
         let has_batches = !answer.records.is_empty() || !answer.skipped.is_empty();
-        let news = urgent || has_batches || *sent != Some(marks);
+        let news = urgent || has_batches || *sent != Some(answer.offsets());
         Read { key: key.clone(), answer, news }
     });
     (all.collect(), enough)
@@ -266,6 +268,7 @@ async fn read_one(
         max_bytes: usize::try_from(wanted.max_bytes).unwrap_or(0).min(room),
         min_one_batch: first,
         only_records: true,
+        isolation: isolation_of(request.isolation_level),
     };
     let rack: &str = &request.rack_id;
     let near = near_replica(call, image, tp, rack);
@@ -277,7 +280,7 @@ async fn read_one(
     let read = match call.service.broker.partition_or_error(tp) {
         Ok(partition) => match partition.read(&asked).await {
             Err(ServeError::NotLeader { .. }) if !rack.is_empty() => partition.read_following(&whole).await,
-            read => nothing_new(read, whole.from, || partition.offsets()),
+            read => nothing_new(read, whole.from, || partition.offsets_with_stable_end()),
         },
         Err(error) => Err(error),
     };
@@ -290,6 +293,7 @@ async fn read_one(
             number: key.partition,
             code: NONE,
             high_watermark: fetched.high_watermark.0,
+            stable_end: fetched.stable_end.0,
             log_start: fetched.log_start.0,
             diverging: fetched.diverging.map(|(epoch, end)| (epoch.map_or(-1, LeaderEpoch::get), end.0)),
             leader: None,
@@ -302,6 +306,7 @@ async fn read_one(
                 None => Bytes::new(),
             },
             records: fetched.batches,
+            aborted: fetched.aborted,
         }),
         Err(error) => {
             let log_start = match &error {
@@ -324,12 +329,11 @@ async fn read_one(
 fn nothing_new(
     read: Result<Fetched, ServeError>,
     from: Offset,
-    marks: impl FnOnce() -> PartitionOffsets,
+    marks: impl FnOnce() -> (PartitionOffsets, Offset),
 ) -> Result<Fetched, ServeError> {
     let Err(ServeError::OffsetNotAvailable) = read else { return read };
-    let PartitionOffsets { high_watermark, log_start, .. } = marks();
-    let (batches, leader_epoch, diverging) = (Bytes::new(), LeaderEpoch(0), None);
-    Ok(Fetched { batches, next_offset: from, high_watermark, log_start, leader_epoch, diverging })
+    let (PartitionOffsets { high_watermark, log_start, .. }, stable_end) = marks();
+    Ok(Fetched { stable_end, ..Fetched::empty(from, log_start, high_watermark, LeaderEpoch(0)) })
 }
 
 /// Returns the last offset that a read has skipped without finding a record.
@@ -397,7 +401,7 @@ mod tests {
 
     #[test]
     fn an_unavailable_offset_is_an_empty_result() {
-        let marks = || PartitionOffsets {
+        let offsets = || PartitionOffsets {
             tp: TopicPartition { topic: TopicId(Uuid::nil()), partition: PartitionId(0) },
             role: ReplicaRole::Leader { epoch: LeaderEpoch(2) },
             log_start: Offset(1),
@@ -407,8 +411,10 @@ mod tests {
             maximal_isr: Vec::new(),
             damaged: false,
         };
+        let marks = || (offsets(), Offset(3));
         let told = nothing_new(Err(ServeError::OffsetNotAvailable), Offset(5), marks).unwrap();
         assert_eq!((told.batches.len(), told.high_watermark, told.log_start), (0, Offset(5), Offset(1)));
+        assert_eq!(told.stable_end, Offset(3));
         let other = nothing_new(Err(ServeError::UnknownPartition), Offset(5), marks);
         assert!(matches!(other, Err(ServeError::UnknownPartition)));
     }

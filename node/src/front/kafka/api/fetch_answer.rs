@@ -15,8 +15,9 @@
 
 use super::{Code, Node};
 use crate::front::kafka::frame::Answer;
-use crate::front::kafka::session::TopicKey;
+use crate::front::kafka::session::{SentOffsets, TopicKey};
 use bytes::{BufMut, Bytes, BytesMut};
+use strandline_record::AbortedTransaction;
 
 const FLEXIBLE: i16 = 12;
 const SESSIONS: i16 = 7;
@@ -30,7 +31,10 @@ pub struct PartitionAnswer {
     pub number: i32,
     pub code: Code,
     pub high_watermark: i64,
+    pub stable_end: i64,
     pub log_start: i64,
+    /// The aborted transactions in `records`, for a client that reads only committed ones.
+    pub aborted: Vec<AbortedTransaction>,
     /// Epoch and end offset after which the client's log diverges (KIP-320).
     pub diverging: Option<(i32, i64)>,
     /// The current leader and its epoch, if it is another broker (KIP-951).
@@ -48,12 +52,23 @@ impl PartitionAnswer {
             number,
             code,
             high_watermark: -1,
+            stable_end: -1,
             log_start: -1,
+            aborted: Vec::new(),
             diverging: None,
             leader: None,
             preferred_replica: -1,
             records: Bytes::new(),
             skipped: Bytes::new(),
+        }
+    }
+
+    /// The offsets that a fetch session compares with those of its last response.
+    pub fn offsets(&self) -> SentOffsets {
+        SentOffsets {
+            high_watermark: self.high_watermark,
+            stable_end: self.stable_end,
+            log_start: self.log_start,
         }
     }
 }
@@ -65,8 +80,7 @@ pub struct FetchAnswer<'a> {
     pub throttle_ms: i32,
     pub code: Code,
     pub session: i32,
-    /// Whether the client reads only committed records. It then gets a list of aborted transactions, which is
-    /// always empty.
+    /// Whether the client reads only committed records. It then gets a list of aborted transactions.
     pub read_committed: bool,
     pub partitions: &'a [(TopicKey, PartitionAnswer)],
     /// Leaders that `partitions` names.
@@ -112,13 +126,12 @@ impl FetchAnswer<'_> {
         open.put_i32(partition.number);
         open.put_i16(partition.code);
         open.put_i64(partition.high_watermark);
-        // There are no transactions, so the last stable offset is the high watermark.
-        open.put_i64(partition.high_watermark);
+        open.put_i64(partition.stable_end);
         if self.version >= LOG_START {
             open.put_i64(partition.log_start);
         }
         match (self.read_committed, self.version >= FLEXIBLE) {
-            (true, _) => self.count(open, 0),
+            (true, _) => self.aborted(open, &partition.aborted),
             (false, true) => open.put_u8(0),
             (false, false) => open.put_i32(-1),
         }
@@ -133,6 +146,17 @@ impl FetchAnswer<'_> {
         out.records(records);
         if self.version >= FLEXIBLE {
             tags(&mut out.open, partition, self.version >= NODE_ENDPOINTS);
+        }
+    }
+
+    fn aborted(&self, out: &mut BytesMut, aborted: &[AbortedTransaction]) {
+        self.count(out, aborted.len());
+        for transaction in aborted {
+            out.put_i64(transaction.producer.get());
+            out.put_i64(transaction.first_offset.get());
+            if self.version >= FLEXIBLE {
+                out.put_u8(0);
+            }
         }
     }
 
@@ -248,6 +272,7 @@ mod tests {
     use kafka_protocol::messages::{BrokerId, FetchResponse, ResponseHeader};
     use kafka_protocol::protocol::{Decodable, HeaderVersion, StrBytes};
     use std::time::Duration;
+    use strandline_record::{Offset, ProducerId};
     use uuid::Uuid;
 
     fn bytes_of(answer: Answer) -> Bytes {
@@ -266,7 +291,16 @@ mod tests {
         let records = Bytes::from(vec![5; 300]);
         let full = PartitionAnswer {
             high_watermark: 12,
+            stable_end: 10,
             log_start: 3,
+            aborted: vec![
+                AbortedTransaction {
+                    producer: ProducerId(8),
+                    first_offset: Offset(4),
+                    marker_offset: Offset(6)
+                };
+                2
+            ],
             preferred_replica: 2,
             records: records.clone(),
             ..PartitionAnswer::error(1, 0)
@@ -305,10 +339,13 @@ mod tests {
             }
             let (first, second) = (&topic.partitions[0], &topic.partitions[1]);
             assert_eq!((first.partition_index, first.error_code, first.high_watermark), (1, 0, 12));
-            assert_eq!(first.last_stable_offset, 12);
+            assert_eq!(first.last_stable_offset, 10);
             assert_eq!(first.log_start_offset, if version >= 5 { 3 } else { -1 });
             assert_eq!(first.records.as_ref(), Some(&records));
-            assert_eq!(first.aborted_transactions.is_some(), version % 2 == 0, "version {version}");
+            let aborted = first.aborted_transactions.as_ref();
+            let aborted =
+                aborted.map(|all| all.iter().map(|it| (it.producer_id.0, it.first_offset)).collect());
+            assert_eq!(aborted, (version % 2 == 0).then(|| vec![(8, 4); 2]), "version {version}");
             assert_eq!(first.preferred_read_replica.0, if version >= 11 { 2 } else { -1 });
             assert_eq!((second.error_code, second.records.as_ref()), (6, Some(&Bytes::new())));
             if version >= 12 {

@@ -1,5 +1,6 @@
 //! ListOffsets, OffsetForLeaderEpoch, InitProducerId, DeleteRecords.
 
+use super::fetch::isolation_of;
 use super::{Code, NONE, epoch_of};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
@@ -26,7 +27,7 @@ use kafka_protocol::messages::{
 };
 use strandline_metadata::AclOperation::{Delete, Describe};
 use strandline_metadata::configs;
-use strandline_record::Offset;
+use strandline_record::{Isolation, Offset};
 
 /// Kafka's special timestamps.
 const EARLIEST: i64 = -2;
@@ -43,7 +44,7 @@ pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffse
         for asked in &topic.partitions {
             partitions.push(match follower {
                 true => unknown_offset(asked).with_error_code(ClusterAuthorizationFailed.code()),
-                false => list_offset(call, &replicas, asked).await,
+                false => list_offset(call, &replicas, asked, isolation_of(request.isolation_level)).await,
             });
         }
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
@@ -63,6 +64,7 @@ async fn list_offset(
     call: &Call,
     replicas: &Result<Replicas<'_>, ServeError>,
     asked: &ListOffsetsPartition,
+    isolation: Isolation,
 ) -> ListOffsetsPartitionResponse {
     let blank = unknown_offset(asked);
     let timestamp = match asked.timestamp {
@@ -79,7 +81,8 @@ async fn list_offset(
         Ok(replicas) => replicas,
         Err(error) => return blank.with_error_code(code(error)),
     };
-    match replicas.list_offset(asked.partition_index, timestamp, epoch_of(asked.current_leader_epoch)).await {
+    let epoch = epoch_of(asked.current_leader_epoch);
+    match replicas.list_offset(asked.partition_index, timestamp, epoch, isolation).await {
         Ok(found) => {
             let epoch_at = |offset| found.partition.epoch_at(offset).unwrap_or(found.leader_epoch).0;
             blank
