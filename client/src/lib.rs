@@ -73,3 +73,8 @@ pub use types::{
 #[cfg(all(doctest, feature = "schemas"))]
 #[doc = include_str!("../../ops/docs/sdk.md")]
 struct Manual;
+
+/// Compiles the examples of the manual's page on transactions.
+#[cfg(doctest)]
+#[doc = include_str!("../../ops/docs/transactions.md")]
+struct TransactionsManual;

@@ -66,8 +66,8 @@ impl ConsumerHandle {
 
 fn rebalanced(group: &str) -> Error {
     let message = format!(
-        "this consumer has lost partitions of group {group}, whose next owner processes their records again; abort \
-         the transaction and call rewind on the consumer"
+        "this consumer has lost partitions of group {group}, whose next owner processes their records again; \
+         call rewind on the consumer"
     );
     Error::new(ErrorKind::Rebalanced, message)
 }

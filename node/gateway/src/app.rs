@@ -31,6 +31,7 @@ pub struct App {
     /// replica.
     pub producer: Producer,
     pub(crate) private_producers: PrivateProducers,
+    pub(crate) transactional_producers: PrivateProducers,
     pub(crate) admission: Admission,
     pub(crate) access: Access,
     pub(crate) idempotency: Arc<IdempotencyCache>,
@@ -109,7 +110,8 @@ impl App {
         let producer = builder.clone().build().map_err(|error| ServeError::Config(error.to_string()))?;
         let meters = Arc::new(Meters::default());
         Ok(Arc::new(App {
-            private_producers: PrivateProducers::new(builder, config.request_timeout),
+            private_producers: PrivateProducers::new(builder.clone(), config.request_timeout),
+            transactional_producers: PrivateProducers::new(builder, config.request_timeout),
             admission: Admission::new(&config),
             access: Access::new(config.access),
             idempotency: Arc::new(IdempotencyCache::new(

@@ -1,17 +1,19 @@
 //! Producers that serve one request at a time.
 //!
 //! A node refuses a batch as a whole. The shared producer gathers the records of all callers into batches, so one
-//! caller's wrong schema id would fail the records of others.
+//! caller's wrong schema id would fail the records of others. And a producer has one transaction at a time.
 
 use crate::http::problem::Problem;
 use axum::http::StatusCode;
 use parking_lot::Mutex;
 use std::time::Duration;
-use strandline_client::{Producer, ProducerBuilder, TopicDescription};
-use tokio::sync::Semaphore;
+use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, TopicDescription, Transaction};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Most requests that have their own producer at one time.
 const PRODUCERS_MAX: usize = 32;
+/// Longest time for which the transaction of a gateway that has died holds up consumers.
+const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Whether a topic refuses records whose schema id is wrong.
 pub(crate) fn checks_schema_ids(topic: &TopicDescription) -> bool {
@@ -42,12 +44,7 @@ impl PrivateProducers {
         &self,
         write: impl FnOnce(Producer) -> F,
     ) -> Result<F::Output, Problem> {
-        let Ok(Ok(_permit)) = tokio::time::timeout(self.patience, self.free.acquire()).await else {
-            let detail = "too many writes to topics that check schema ids wait for the cluster";
-            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-not-ready", detail)
-                .hint("nothing was written; try again in a moment")
-                .may_have_happened(false));
-        };
+        let _permit = self.permit("writes to topics that check schema ids").await?;
         let idle = self.idle.lock().pop();
         let producer = idle.map_or_else(|| self.builder.clone().build(), Ok)?;
         // If the request is cancelled here, the producer may still hold records. It delivers them and ends.
@@ -55,4 +52,66 @@ impl PrivateProducers {
         self.idle.lock().push(producer);
         Ok(written)
     }
+
+    /// Begins a transaction for `write`. A pool that is used for this lends no plain producers.
+    ///
+    /// # Errors
+    /// 503 if no transaction begins in time, or the refusal of the cluster. `write` has not run then.
+    pub(crate) async fn transact<F: Future>(
+        &self,
+        client: &Client,
+        write: impl FnOnce(Transaction) -> F,
+    ) -> Result<F::Output, Problem> {
+        let _permit = self.permit("atomic writes").await?;
+        // Random, because gateways that share a name would fence each other.
+        let build = || {
+            let id = format!("strandline-gateway-{:016x}", client.fork_seed());
+            let timeout = self.patience.min(TRANSACTION_TIMEOUT_MAX);
+            self.builder.clone().transactional_id(id).transaction_timeout(timeout).build()
+        };
+        let idle = self.idle.lock().pop();
+        let mut loan = Loan { pool: self, producer: idle.map_or_else(build, Ok)? };
+        let begin = async {
+            match loan.producer.begin().await {
+                Err(error) if *error.kind() == ErrorKind::Fenced => {
+                    loan.producer = build()?;
+                    loan.producer.begin().await
+                }
+                begun => begun,
+            }
+        };
+        let transaction = match tokio::time::timeout(self.patience, begin).await {
+            Ok(Ok(transaction)) => transaction,
+            Ok(Err(error)) if !error.may_have_happened() => return Err(error.into()),
+            // The doubt is about the transaction of an earlier request.
+            Ok(Err(_)) | Err(_) => return Err(not_ready("the cluster did not begin a transaction in time")),
+        };
+        Ok(write(transaction).await)
+    }
+
+    async fn permit(&self, writes: &str) -> Result<SemaphorePermit<'_>, Problem> {
+        match tokio::time::timeout(self.patience, self.free.acquire()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(not_ready(format!("too many {writes} wait for the cluster"))),
+        }
+    }
+}
+
+/// Returns a transactional producer to its pool, also if the request is cancelled: the cluster remembers each id for
+/// days.
+struct Loan<'a> {
+    pool: &'a PrivateProducers,
+    producer: Producer,
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.pool.idle.lock().push(self.producer.clone());
+    }
+}
+
+fn not_ready(detail: impl Into<String>) -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-not-ready", detail)
+        .hint("nothing was written; try again in a moment")
+        .may_have_happened(false)
 }

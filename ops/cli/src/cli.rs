@@ -3,7 +3,7 @@
 use crate::client_settings::LoginArgs;
 use crate::commands::{
     acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, ingest, produce,
-    schema, serve, topic, user,
+    schema, serve, topic, txn, user,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -82,6 +82,8 @@ pub enum Command {
     Consume(consume::ConsumeArgs),
     #[command(subcommand)]
     Group(group::GroupCommand),
+    #[command(subcommand)]
+    Txn(txn::TxnCommand),
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
     #[command(subcommand)]
@@ -220,6 +222,9 @@ mod tests {
             "strandline group describe g --json",
             "strandline group reset g --topic t --to earliest",
             "strandline group delete g",
+            "strandline txn list --state ongoing --state PrepareCommit --older-than 5m",
+            "strandline txn describe billing-1 --json",
+            "strandline txn abort billing-1",
             "strandline cluster status --bootstrap a:1,b:2",
             "strandline topic list --user alice --password-file p --ca-file ca.pem",
             "strandline cluster status --client-config env",
@@ -283,6 +288,7 @@ mod tests {
             "strandline consume t --from soon",
             "strandline consume t --format %q",
             "strandline group reset g --topic t",
+            "strandline txn list --state hanging",
             "strandline produce t --key-schema latest",
             "strandline produce t --value-schema 0",
             "strandline schema check t.avsc --version 1",

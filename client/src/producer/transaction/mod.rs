@@ -14,7 +14,7 @@ mod session;
 use super::window::Identity;
 use super::{DeliveryHandle, Producer};
 use crate::consumer::{ConsumerHandle, GroupOffsets};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::types::{OffsetAndMetadata, Record, TopicPartition};
 use parking_lot::Mutex;
 pub(super) use session::TransactionalId;
@@ -45,8 +45,8 @@ impl Producer {
     /// producer is still taking over its id or ending the transaction before.
     ///
     /// # Errors
-    /// * [`ErrorKind::Fenced`](crate::ErrorKind::Fenced): another producer has taken over the transactional id.
-    /// * [`ErrorKind::Invalid`](crate::ErrorKind::Invalid): the producer has no
+    /// * [`ErrorKind::Fenced`]: another producer has taken over the transactional id.
+    /// * [`ErrorKind::Invalid`]: the producer has no
     ///   [`transactional_id`](crate::ProducerBuilder::transactional_id), or a transaction is open.
     /// * `REJECTED`: the cluster has no transactions yet, because its nodes or its metadata version are too old.
     /// * The last error if no broker answers in time. The call may be repeated.
@@ -123,7 +123,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Returns the errors of [`Producer::send`], and
-    /// [`ErrorKind::TransactionAborted`](crate::ErrorKind::TransactionAborted) if the transaction has failed
+    /// [`ErrorKind::TransactionAborted`] if the transaction has failed
     /// already. After any error the transaction cannot be committed.
     pub async fn send(&self, record: Record) -> Result<()> {
         self.send_with_handle(record).await.map(drop)
@@ -149,9 +149,9 @@ impl Transaction {
     /// # Errors
     /// After any error the transaction cannot be committed.
     ///
-    /// * [`ErrorKind::Rebalanced`](crate::ErrorKind::Rebalanced): the consumer has lost partitions whose records
-    ///   it had handed out. Their new owner processes them again.
-    /// * [`ErrorKind::Invalid`](crate::ErrorKind::Invalid): the consumer has no group, commits automatically, or
+    /// * [`ErrorKind::TransactionAborted`]: the consumer has lost partitions whose records it had handed out. Their
+    ///   new owner processes them again.
+    /// * [`ErrorKind::Invalid`]: the consumer has no group, commits automatically, or
     ///   acknowledges records one by one.
     pub fn commit_offsets(&self, consumer: &ConsumerHandle) -> Result<()> {
         self.add_offsets(consumer.transaction_offsets(None))
@@ -169,7 +169,10 @@ impl Transaction {
 
     fn add_offsets(&self, offsets: Result<GroupOffsets>) -> Result<()> {
         let added = offsets.and_then(|offsets| offsets.add_to(&mut self.offsets.lock()));
-        added.inspect_err(|error| self.turn.id.fail(error))
+        added.inspect_err(|error| self.turn.id.fail(error)).map_err(|error| match error.kind() {
+            ErrorKind::Rebalanced => Error::aborted(&self.turn.id.link.transactional_id, &error),
+            _ => error,
+        })
     }
 
     /// Sends the remaining records without lingering, and commits the transaction. If the answer is lost, the
@@ -179,12 +182,12 @@ impl Transaction {
     /// If the future is dropped, the transaction is committed or aborted in the background.
     ///
     /// # Errors
-    /// * [`ErrorKind::TransactionAborted`](crate::ErrorKind::TransactionAborted): nothing of the transaction
+    /// * [`ErrorKind::TransactionAborted`]: nothing of the transaction
     ///   counts, because a record or the offsets were refused, or it timed out. [`Error::abort_cause`] has the
     ///   reason. The producer can begin the next transaction.
-    /// * [`ErrorKind::Fenced`](crate::ErrorKind::Fenced): another producer has taken over the id; close this one.
+    /// * [`ErrorKind::Fenced`]: another producer has taken over the id; close this one.
     ///   The transaction was aborted, unless [`Error::may_have_happened`].
-    /// * [`ErrorKind::Indeterminate`](crate::ErrorKind::Indeterminate): the cluster has not answered. The
+    /// * [`ErrorKind::Indeterminate`]: the cluster has not answered. The
     ///   transaction counts wholly or not at all, and [`Producer::last_outcome`] tells which.
     pub async fn commit(mut self) -> Result<()> {
         let offsets = std::mem::take(&mut *self.offsets.lock());
@@ -210,7 +213,7 @@ impl Transaction {
     ///
     /// # Errors
     /// The transaction is never committed, whatever the error. Returns
-    /// [`ErrorKind::Fenced`](crate::ErrorKind::Fenced) if another producer has taken over the id, and the last
+    /// [`ErrorKind::Fenced`] if another producer has taken over the id, and the last
     /// error if no broker answers within the client's operation time-out.
     pub async fn abort(mut self) -> Result<()> {
         self.mark_records();

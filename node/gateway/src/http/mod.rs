@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod admin;
 pub mod admission;
+mod atomic;
 pub(crate) mod cloudevents;
 mod consume;
 mod dashboard;

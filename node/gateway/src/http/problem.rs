@@ -337,6 +337,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("not-ready", "503: the gateway cannot reach a majority of the cluster"),
     ("gateway-not-allowed", "503: the cluster refuses the gateway's own login, or the gateway lacks a right"),
     ("schemas-unavailable", "503: the cluster cannot look up a schema now; nothing was written or skipped"),
+    ("transaction-aborted", "503: an atomic write failed for a temporary reason; nothing was written"),
     ("timed-out", "503: the request timed out; nothing was written"),
     ("stopping", "503: this gateway is shutting down; use another one"),
     ("storage-full", "507: the disk of a node is full"),

@@ -7,9 +7,10 @@
 //!
 //! If any event of a request is invalid, the whole request is refused before anything is written. Later
 //! failures, and rejections by an extension, affect single records; the answer is then a problem whose `results`
-//! has the outcome of each record.
+//! has the outcome of each record. With `?atomic=true` they fail the whole request ([`atomic`]).
 
 use super::access;
+use super::atomic;
 use super::cloudevents::{self, essence};
 use super::event::{self, Event, EventBody};
 use super::extract::{PathParams, QueryParams, Upload, WriteRequest, text_of};
@@ -51,6 +52,9 @@ pub(crate) struct ProduceParams {
     /// Name of the sheet, if the body is a workbook with several.
     #[allow(dead_code, reason = "`Upload` reads it")]
     sheet: Option<String>,
+    /// Write all events or none, in a transaction.
+    #[serde(default)]
+    atomic: bool,
 }
 
 /// Query parameters of `POST /v1/topics/{topic}/records`.
@@ -64,6 +68,9 @@ pub(crate) struct RecordsParams {
     /// Name of the sheet, if the body is a workbook with several.
     #[allow(dead_code, reason = "`Upload` reads it")]
     sheet: Option<String>,
+    /// Write all events or none, in a transaction.
+    #[serde(default)]
+    atomic: bool,
 }
 
 /// Meaning of a body.
@@ -87,6 +94,7 @@ struct Target {
     /// Whether events may not name another topic.
     is_fixed: bool,
     content: Content,
+    is_atomic: bool,
 }
 
 /// Position of a record that was written.
@@ -140,7 +148,8 @@ pub(crate) async fn produce(
         Some(topic) => topic.into(),
         None => app.default_topic().clone(),
     };
-    answer(app, Target { topic, is_fixed: false, content: params.body }, request).await
+    answer(app, Target { topic, is_fixed: false, content: params.body, is_atomic: params.atomic }, request)
+        .await
 }
 
 /// Write events to a topic
@@ -162,7 +171,9 @@ pub(crate) async fn produce_to(
     QueryParams(params): QueryParams<RecordsParams>,
     Upload(request): Upload,
 ) -> Response {
-    answer(app, Target { topic: topic.into(), is_fixed: true, content: params.body }, request).await
+    let target =
+        Target { topic: topic.into(), is_fixed: true, content: params.body, is_atomic: params.atomic };
+    answer(app, target, request).await
 }
 
 /// Write logs of OpenTelemetry to a topic
@@ -182,7 +193,8 @@ pub(crate) async fn export_logs(
     PathParams(topic): PathParams<String>,
     Upload(request): Upload,
 ) -> Response {
-    answer(app, Target { topic: topic.into(), is_fixed: true, content: Content::Logs }, request).await
+    let target = Target { topic: topic.into(), is_fixed: true, content: Content::Logs, is_atomic: false };
+    answer(app, target, request).await
 }
 
 async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Response {
@@ -194,7 +206,7 @@ async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Res
         Ok(Some(key)) => {
             let named = ["content-type", "ce-id", "ce-source", "ce-type", "ce-specversion"]
                 .map(|name| request.headers.get(name).map_or(&b""[..], HeaderValue::as_bytes));
-            let kind = [u8::from(target.is_fixed), target.content as u8];
+            let kind = [u8::from(target.is_fixed), target.content as u8, u8::from(target.is_atomic)];
             let digest = digest_of(named.into_iter().chain([&kind[..], &request.body]));
             let key = Key { caller: access::principal(), scope: target.topic.clone(), key };
             let own = app.clone();
@@ -249,6 +261,12 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
         let written = write_one(app, record.into()).await?.map_err(|error| failed(app, topic, error))?;
         app.meters.wrote(1);
         return Ok(CachedResponse::new(StatusCode::OK, &ProduceResult::from(written)));
+    }
+    if target.is_atomic {
+        let written = atomic::write(app, topic, records, rejections).await?;
+        app.meters.wrote(written.len());
+        let results = written.into_iter().map(ProduceResult::from).collect();
+        return Ok(CachedResponse::new(StatusCode::OK, &BatchProduceResult { results }));
     }
     match is_checked {
         true => {
@@ -449,7 +467,7 @@ async fn write_all(
         .may_have_happened(doubt))
 }
 
-fn failed(app: &App, topic: &str, error: Error) -> Problem {
+pub(super) fn failed(app: &App, topic: &str, error: Error) -> Problem {
     if error.code() == Some(ErrorCode::UnknownTopicOrPartition) {
         app.topic_is_gone(topic);
     }
@@ -471,7 +489,8 @@ mod tests {
         );
         let request = Request::new(axum::body::Body::from(export));
         let mut request = WriteRequest::from_request(request, &app).await.unwrap();
-        let target = Target { topic: "no topic".into(), is_fixed: true, content: Content::Logs };
+        let target =
+            Target { topic: "no topic".into(), is_fixed: true, content: Content::Logs, is_atomic: false };
         assert!(carry_out(&app, &target, &mut request).await.is_err());
         assert!(app.admission.in_use().bytes > 100_000);
     }

@@ -19,6 +19,7 @@ mod reference;
 pub mod schema;
 pub mod serve;
 pub mod topic;
+pub mod txn;
 pub mod user;
 mod watch;
 
@@ -55,6 +56,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Produce(args) => run_on_threads(DATA_THREADS, produce::run(args, &global, out)),
         Command::Consume(args) => run_on_threads(DATA_THREADS, consume::run(args, &global, out)),
         Command::Group(command) => run_on_one_thread(group::run(command, &global, out)),
+        Command::Txn(command) => run_on_one_thread(txn::run(command, &global, out)),
         Command::Schema(command) => run_on_one_thread(schema::run(command, &global, out)),
         Command::Dlq(command) => run_on_one_thread(dlq::run(command, &global, out)),
         Command::Ingest(command) => run_on_one_thread(ingest::run(command, &global, out)),
