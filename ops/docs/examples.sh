@@ -33,6 +33,8 @@ check consumer_group \
 check idempotency_keys \
     'first attempt: offset [0-9]+, deduplicated: false' \
     'second attempt: offset [0-9]+, deduplicated: true'
+check exactly_once \
+    '1000 records copied exactly once'
 check administration \
     'cluster .+ has [0-9]+ brokers' \
     'created example-admin-[0-9]+: 2 partitions, [0-9]+ replicas' \
