@@ -42,11 +42,11 @@ impl Partition {
             self.stable_end_for(request.isolation, high_watermark).await.map_err(|_| ask_leader())?;
         let mut fetched =
             Fetched { stable_end, ..Fetched::empty(request.from, log_start, high_watermark, epoch) };
-        if request.from >= fetched.end(request.isolation) || request.max_bytes == 0 && !request.min_one_batch
-        {
+        let upto = request.end(high_watermark, stable_end);
+        if request.from >= upto || request.max_bytes == 0 && !request.min_one_batch {
             return Ok(fetched);
         }
-        let read = self.read_log(request, &mut fetched).await;
+        let read = self.read_log(request, upto, &mut fetched).await;
         // The result is valid only if the log was not truncated during the read.
         let now = self.following(request.leader_epoch)?;
         if (now.epoch, now.truncations) != (epoch, following.truncations) {

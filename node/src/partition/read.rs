@@ -27,6 +27,16 @@ pub struct ReadRequest {
     pub isolation: Isolation,
 }
 
+impl ReadRequest {
+    /// Chooses the offset below which this request gets records.
+    pub(super) fn end(&self, high_watermark: Offset, stable_end: Offset) -> Offset {
+        match self.isolation {
+            Isolation::Uncommitted => high_watermark,
+            Isolation::Committed => stable_end,
+        }
+    }
+}
+
 /// Whole batches below the high watermark or, for committed records, the stable end. The first one may begin before
 /// the requested offset.
 #[derive(Clone, Debug)]
@@ -59,14 +69,6 @@ impl Fetched {
             log_start,
             leader_epoch,
             diverging: None,
-        }
-    }
-
-    /// The offset below which a reader with this isolation gets records.
-    pub(super) fn end(&self, isolation: Isolation) -> Offset {
-        match isolation {
-            Isolation::Uncommitted => self.high_watermark,
-            Isolation::Committed => self.stable_end,
         }
     }
 }
@@ -111,10 +113,12 @@ impl Partition {
             };
             (core.read_check(request.from), core.offsets_available(), fetched)
         };
-        fetched.stable_end = self.stable_end_for(request.isolation, fetched.high_watermark).await?;
+        let visible_end = if let ReadCheck::Ready { end } = check { end } else { fetched.high_watermark };
+        fetched.stable_end = self.stable_end_for(request.isolation, visible_end).await?;
+        let upto = request.end(visible_end, fetched.stable_end);
         match check {
             _ if fetched.diverging.is_some() => return Ok(fetched),
-            ReadCheck::Ready { .. } if request.from < fetched.end(request.isolation) => {}
+            ReadCheck::Ready { .. } if request.from < upto => {}
             // As at the high watermark: the leader before may have shown a later stable end (KIP-207).
             ReadCheck::Ready { .. } if !is_current => return Err(ServeError::OffsetNotAvailable),
             ReadCheck::Ready { .. } | ReadCheck::AtEnd => return Ok(fetched),
@@ -129,7 +133,7 @@ impl Partition {
         // Below the high watermark nothing changes within a leader epoch, so this needs no lock. The result
         // counts only if the epoch still holds afterwards: otherwise the log may have been truncated and have
         // grown again.
-        let read = self.read_log(request, &mut fetched).await;
+        let read = self.read_log(request, upto, &mut fetched).await;
         self.still_leads(fetched.leader_epoch)?;
         read.map(|()| fetched).map_err(|error| self.read_error(error))
     }
@@ -161,14 +165,14 @@ impl Partition {
         (offsets, stable_end)
     }
 
-    /// Adds the batches to `fetched`: from memory if possible, otherwise on a thread that may wait for the disk.
+    /// Adds the batches below `upto` to `fetched`: from memory if possible, otherwise on a thread that may wait for the disk.
     pub(super) async fn read_log(
         &self,
         request: &ReadRequest,
+        upto: Offset,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
-        let upto = fetched.end(isolation);
         let in_memory = || match only_records {
             true => self.log.read_cached_records(from, max_bytes, min_one_batch, upto),
             false => self.log.read_cached(from, max_bytes, min_one_batch, upto),
