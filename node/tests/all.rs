@@ -5,6 +5,7 @@ mod common;
 mod kafka;
 mod kafka_access;
 mod kafka_answers;
+mod kafka_committed;
 mod kafka_consumer_groups;
 mod kafka_fetch;
 mod kafka_groups;

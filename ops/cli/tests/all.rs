@@ -3,6 +3,7 @@
 
 mod access;
 mod backup;
+mod committed_reads;
 mod common;
 mod compaction;
 mod dedup;
