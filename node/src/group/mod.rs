@@ -16,6 +16,8 @@ mod expiry;
 mod migration;
 mod offsets;
 
+pub use offsets::check_commit_size;
+
 use crate::context::Context;
 use crate::error::ServeError;
 use cell::{Cell, CellState, Coordinated, Effects, Limits, Waiter, members_here};

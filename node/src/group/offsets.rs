@@ -21,6 +21,17 @@ use strandline_record::{Generation, TopicPartition};
 const MAX_OFFSETS: usize = 10_000;
 const MAX_METADATA: usize = 4096;
 
+/// Refuses a commit that exceeds the limits.
+pub fn check_commit_size(offsets: &[(TopicPartition, CommittedOffset)]) -> Result<(), ServeError> {
+    if offsets.len() > MAX_OFFSETS {
+        return Err(ServeError::InvalidRequest(format!("one commit names at most {MAX_OFFSETS} partitions")));
+    }
+    if offsets.iter().any(|(_, o)| o.metadata.as_ref().is_some_and(|m| m.len() > MAX_METADATA)) {
+        return Err(ServeError::InvalidRequest(format!("offset metadata has at most {MAX_METADATA} bytes")));
+    }
+    Ok(())
+}
+
 /// Error of a commit with an outdated epoch, in the member's own protocol.
 fn stale(error: GroupError, is_classic: bool) -> ServeError {
     ServeError::Group(match error {
@@ -49,16 +60,7 @@ impl Groups {
         sequence: Option<u64>,
         offsets: Vec<(TopicPartition, CommittedOffset)>,
     ) -> Result<(), ServeError> {
-        if offsets.len() > MAX_OFFSETS {
-            return Err(ServeError::InvalidRequest(format!(
-                "one commit names at most {MAX_OFFSETS} partitions"
-            )));
-        }
-        if offsets.iter().any(|(_, o)| o.metadata.as_ref().is_some_and(|m| m.len() > MAX_METADATA)) {
-            return Err(ServeError::InvalidRequest(format!(
-                "offset metadata has at most {MAX_METADATA} bytes"
-            )));
-        }
+        check_commit_size(&offsets)?;
         // A classic client does not know the errors of the consumer protocol.
         let mut is_classic = false;
         let member = self.on_cell(group, |_, state, now| match state.group.as_mut() {

@@ -118,10 +118,13 @@ impl Caller {
     }
 }
 
+/// Partition, offset, leader epoch and metadata, as a client commits them.
+pub type OffsetToCommit<'a> = (TopicPartition, i64, Option<LeaderEpoch>, &'a str);
+
 /// A commit or a deletion of offsets, for which the client has the right on the group.
 pub struct OffsetChange<'a> {
     caller: &'a Caller,
-    group: &'a str,
+    pub(super) group: &'a str,
     /// The image in which partitions are found and rights are checked.
     pub image: Arc<Image>,
 }
@@ -146,8 +149,16 @@ impl OffsetChange<'_> {
         instance: Option<&str>,
         generation: i32,
         sequence: Option<u64>,
-        offsets: Vec<(TopicPartition, i64, Option<LeaderEpoch>, &str)>,
+        offsets: Vec<OffsetToCommit<'_>>,
     ) -> Result<(), ServeError> {
+        let committed = self.stamped(offsets);
+        let generation = (generation >= 0).then_some(Generation(generation));
+        let groups = &self.caller.service.groups;
+        groups.commit(self.group, &member.into(), instance, generation, sequence, committed).await
+    }
+
+    /// Gives the offsets their commit time.
+    pub(super) fn stamped(&self, offsets: Vec<OffsetToCommit<'_>>) -> Vec<(TopicPartition, CommittedOffset)> {
         let commit_time_ms = self.caller.context().clock.wall_ms();
         let mut committed = Vec::with_capacity(offsets.len());
         for (tp, offset, leader_epoch, metadata) in offsets {
@@ -155,9 +166,7 @@ impl OffsetChange<'_> {
             let metadata = (!metadata.is_empty()).then(|| metadata.into());
             committed.push((tp, CommittedOffset { offset, leader_epoch, metadata, commit_time_ms, origin }));
         }
-        let generation = (generation >= 0).then_some(Generation(generation));
-        let groups = &self.caller.service.groups;
-        groups.commit(self.group, &member.into(), instance, generation, sequence, committed).await
+        committed
     }
 
     pub async fn delete(&self, partitions: Vec<TopicPartition>) -> Result<(), ServeError> {

@@ -4,7 +4,7 @@
 //! ```text
 //! front/kafka ─┐                                             ┌─▶ partition (Broker)
 //!              ├─▶ Caller: records, topics, groups, cluster ─┼─▶ group
-//! front/grpc  ─┘                                             └─▶ controller
+//! front/grpc  ─┘           transactions                      └─▶ controller, metadata
 //! ```
 //!
 //! Invariants
@@ -19,8 +19,10 @@ pub mod cluster;
 mod groups;
 mod records;
 mod topics;
+pub mod transactions;
 
 pub use caller::{Caller, TopicRef};
+pub use groups::{OffsetChange, OffsetToCommit};
 pub use records::{Appends, FetchWait, Replicas};
 
 use crate::context::Context;

@@ -150,8 +150,8 @@ pub async fn committed(
     }
     let mut unstable = Vec::new();
     if request.require_stable {
-        let group = Arc::from(request.group);
-        let pending = wanted.extract_if(.., |tp| image.transactions.has_pending_offset(&group, *tp));
+        let pending = caller.unstable_offsets(&image, &request.group);
+        let pending = wanted.extract_if(.., |tp| pending.contains(tp));
         unstable.extend(pending.map(|tp| TopicPartitions {
             topic_id: convert::topic_id_bytes(tp.topic),
             partitions: vec![tp.partition.0],
