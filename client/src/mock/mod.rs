@@ -3,6 +3,7 @@
 
 pub(crate) mod fixtures;
 mod service;
+mod transactions;
 
 use self::service::Service;
 use crate::client::{Client, ClientBuilder};
@@ -18,6 +19,7 @@ use std::time::Duration;
 use strandline_record::BatchIter;
 use strandline_wire::v1::operations_server::OperationsServer;
 use strandline_wire::v1::strandline_server::StrandlineServer;
+use strandline_wire::v1::transactions_server::TransactionsServer;
 use strandline_wire::v1::*;
 use tokio::io::DuplexStream;
 use tokio::sync::{Notify, mpsc};
@@ -73,6 +75,7 @@ pub(crate) struct State {
     pub(crate) calls: Vec<String>,
     /// Answers to the next calls of `DescribeNodes`.
     pub(crate) nodes: VecDeque<DescribeNodesResponse>,
+    pub(crate) transactions: transactions::Transactions,
     faults: BTreeMap<&'static str, VecDeque<Fault>>,
     generation: i32,
     member: Option<Member>,
@@ -94,7 +97,7 @@ impl Broker {
         Broker::start_release(true)
     }
 
-    /// Starts a broker of a release without the service `Operations`.
+    /// Starts a broker of a release without the services `Operations` and `Transactions`.
     pub(crate) fn start_old() -> (Arc<Broker>, Task, ClientBuilder) {
         Broker::start_release(false)
     }
@@ -105,12 +108,13 @@ impl Broker {
         let service = StrandlineServer::new(Service(broker.clone()))
             .max_decoding_message_size(strandline_wire::produce::MESSAGE_BYTES_MAX);
         let operations = has_operations.then(|| OperationsServer::new(Service(broker.clone())));
+        let transactions = has_operations.then(|| TransactionsServer::new(Service(broker.clone())));
         let (accept_refusing, incoming_refusing) = mpsc::channel::<std::io::Result<DuplexStream>>(16);
         let refuse = |_| Err(Status::unauthenticated("unknown user"));
         let refusing = OperationsServer::with_interceptor(Service(broker.clone()), refuse);
         let server = Task::spawn(async move {
             let server = tonic::transport::Server::builder().add_service(service);
-            let server = server.add_optional_service(operations);
+            let server = server.add_optional_service(operations).add_optional_service(transactions);
             let refusing = tonic::transport::Server::builder().add_service(refusing);
             let _ = tokio::join!(
                 server.serve_with_incoming(ReceiverStream::new(incoming)),
@@ -298,6 +302,11 @@ impl State {
                 log_append_time_ms: -1,
                 ..Default::default()
             };
+            if !request.transactional_id.is_empty()
+                && let Some(error) = self.transactions.check(part)
+            {
+                return ProducePartitionResult { error: Some(error), ..result };
+            }
             if let Some(offset) = key.and_then(|key| self.appended.get(&key)) {
                 result.base_offset = *offset;
                 return result;

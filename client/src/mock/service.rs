@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_wire::v1::operations_server::Operations;
 use strandline_wire::v1::strandline_server::Strandline;
+use strandline_wire::v1::transactions_server::Transactions;
 use strandline_wire::v1::*;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -228,6 +229,19 @@ impl Strandline for Service {
                 sender.send(Ok(answer)).await.ok()?;
             }
         })
+    }
+}
+
+impl Transactions for Service {
+    calls! {
+        begin_producer: BeginProducerRequest -> ProducerResponse = |state, _asked| state.begin_producer();
+        add_transaction_offsets: AddTransactionOffsetsRequest -> AdminResponse = |state, asked| {
+            state.add_offsets(asked)
+        };
+        end_transaction: EndTransactionRequest -> ProducerResponse = |state, asked| state.end_transaction(&asked);
+        list_transactions: ListTransactionsRequest -> TransactionsResponse;
+        describe_transaction: DescribeTransactionRequest -> TransactionsResponse;
+        abort_transaction: AbortTransactionRequest -> AbortTransactionResponse;
     }
 }
 
