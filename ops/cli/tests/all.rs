@@ -46,3 +46,4 @@ mod settings;
 mod single_reads;
 mod streams;
 mod traces;
+mod transactions;

@@ -34,15 +34,21 @@ fn answers(dev: &Dev) -> String {
     text
 }
 
-/// Raises the metadata version, before which the schema registry refuses and after which it works.
-fn upgrade_for_the_registry(dev: &Dev) {
+/// Raises the metadata version, before which the schema registry and transactions refuse, and after which they work.
+fn upgrade(dev: &Dev) {
     let json = ["content-type: application/json"];
     let register = || request(&dev.http(2), "POST", "/subjects/s/versions", &json, r#"{"schema":"\"int\""}"#);
     let refusal = register().expect(422);
     assert!(refusal["message"].as_str().is_some_and(|text| text.contains("cluster upgrade")), "{refusal}");
+    dev.ok(&["topic", "create", "atomic"]);
+    let transact =
+        || request(&dev.http(2), "POST", "/produce?topic=atomic&atomic=true&body=value", &json, "[1,2]");
+    let refusal = transact().expect(409);
+    assert!(refusal["detail"].as_str().is_some_and(|text| text.contains("metadata version 6")), "{refusal}");
     // The upgrade is refused while a node does not answer in time.
     wait_for("the upgrade", Duration::from_secs(60), || dev.run(&["cluster", "upgrade"]).status.success());
     assert_eq!(register().expect(200)["id"], 1);
+    transact().expect(200);
 }
 
 #[test]
@@ -61,7 +67,7 @@ fn data_of_earlier_releases_opens_completely() {
             Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path().join("data")).status();
         assert!(unpacked.expect("tar runs").success());
         let dev = Dev::start_on(dir, 3, &["--", "--upgrade-automatic", "false"]);
-        upgrade_for_the_registry(&dev);
+        upgrade(&dev);
         dev.wait_in_sync();
         assert_eq!(answers(&dev), expected, "{release}");
         let found = get(&dev.http(1), "/api/aggregations").expect(200);
