@@ -18,7 +18,9 @@ async fn main() -> Result<()> {
     for topic in [FROM, TO] {
         match client.admin().create_topic(NewTopic::new(topic).partitions(3)).await {
             Err(error) if error.code() == Some(ErrorCode::TopicExists) => {}
-            created => drop(created?),
+            created => {
+                created?;
+            }
         }
     }
     let producer = client.producer().transactional_id("example-writer").build()?;
