@@ -1,5 +1,6 @@
 //! Counters of a node: relaxed atomics, incremented where events happen and read when metrics are scraped.
 
+use super::transaction_meters::TransactionMeters;
 use crate::net::Connections;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
@@ -17,6 +18,7 @@ pub struct Meters {
     pub grpc: Grpc,
     pub kafka: Kafka,
     pub partitions: Roles,
+    pub transactions: TransactionMeters,
     topics: Mutex<BTreeMap<Arc<str>, Arc<TopicMeters>>>,
     listeners: Mutex<Vec<Connections>>,
 }

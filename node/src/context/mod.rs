@@ -2,11 +2,13 @@
 //!
 //! No field knows the [`Context`]. One that needs the metadata or the time holds [`Metadata`] or [`Clock`] itself.
 
+pub mod clock_watch;
 pub mod disk;
 pub mod identity;
 mod log_ends;
 pub mod meters;
 pub mod throttle;
+mod transaction_meters;
 
 use crate::access::Access;
 use crate::access::quota::Quotas;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use strandline_core::clock::ClusterClock;
 use strandline_core::controller::{
     Controller as Core, ControllerConfig, Effect, Heartbeat, HeartbeatVerdict, LogEndReport, ProbeOutcome,
-    Unfit,
+    Unfit, concerns_replicas,
 };
 use strandline_raft::Leadership;
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
@@ -205,7 +205,11 @@ impl Controller {
                     if delta.full || delta.node_configs || !delta.brokers.is_empty() {
                         core.set_replace_after(settings::replace_after_ms(&self.context.config, &image));
                     }
-                    core.image(&image, &delta, self.context.now_ms())
+                    // Transactions change the image thousands of times a second, and decide nothing here.
+                    match delta.transactions.is_empty() || concerns_replicas(&delta) {
+                        true => core.image(&image, &delta, self.context.now_ms()),
+                        false => Vec::new(),
+                    }
                 }
                 _ = tick.tick() => {
                     let membership = self.membership();

@@ -19,6 +19,7 @@ mod offsets;
 pub use offsets::check_commit_size;
 
 use crate::context::Context;
+use crate::context::clock_watch::ClockWatch;
 use crate::error::ServeError;
 use cell::{Cell, CellState, Coordinated, Effects, Limits, Waiter, members_here};
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ pub struct Groups {
     limits: Limits,
     shared: Mutex<Shared>,
     next_reply: AtomicU64,
-    expiry: Mutex<expiry::Watch>,
+    expiry: Mutex<ClockWatch>,
 }
 
 #[derive(Debug, Default)]

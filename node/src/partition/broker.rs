@@ -10,6 +10,7 @@ use crate::error::ServeError;
 use crate::partition::Partition;
 use crate::partition::orphans::Orphans;
 use crate::partition::replica::Fetchers;
+use crate::partition::transactions::Confirmations;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub struct Broker {
     /// Partitions of this node whose log cannot be opened. None of them is in `partitions`.
     unopened: Mutex<BTreeMap<TopicPartition, Unopened>>,
     fetchers: Arc<Fetchers>,
+    confirmations: Arc<Confirmations>,
     produce_budget: Arc<Semaphore>,
     produce_budget_units: u32,
 }
@@ -56,6 +58,7 @@ impl Broker {
             .clamp(1, u32::MAX as usize / 2);
         Arc::new(Broker {
             fetchers: Fetchers::new(context.clone()),
+            confirmations: Arc::default(),
             context,
             partitions: RwLock::default(),
             unopened: Mutex::default(),
@@ -66,6 +69,11 @@ impl Broker {
 
     pub fn context(&self) -> &Arc<Context> {
         &self.context
+    }
+
+    /// The markers that this node's leaders have to confirm.
+    pub fn confirmations(&self) -> Arc<Confirmations> {
+        self.confirmations.clone()
     }
 
     pub fn partition(&self, tp: TopicPartition) -> Option<Arc<Partition>> {
@@ -124,7 +132,8 @@ impl Broker {
         self.produce_budget.clone().acquire_many_owned(units).await.expect("the budget is never closed")
     }
 
-    /// Applies a metadata change: each affected partition gets its new role.
+    /// Applies a metadata change: each affected partition gets its new role, and leaders write the markers of
+    /// transactions that have ended.
     pub fn apply(&self, image: &Arc<Image>, delta: &Delta, orphans: &mut Orphans) {
         if self.context.broker_epoch().is_none() {
             return;
@@ -132,6 +141,9 @@ impl Broker {
         orphans.settle(&self.context, image, delta);
         for tp in self.affected(image, delta) {
             self.apply_one(tp, image);
+        }
+        for partition in delta.transactions.closing.iter().filter_map(|tp| self.partition(*tp)) {
+            partition.closing_changed();
         }
     }
 
@@ -214,7 +226,13 @@ impl Broker {
         }
         let topic =
             image.topics.get(&tp.topic).ok_or_else(|| ServeError::UnknownTopic(tp.topic.to_string()))?;
-        let partition = Partition::open(self.context.clone(), self.fetchers.clone(), tp, topic)?;
+        let partition = Partition::open(
+            self.context.clone(),
+            self.fetchers.clone(),
+            self.confirmations.clone(),
+            tp,
+            topic,
+        )?;
         self.partitions.write().insert(tp, partition.clone());
         Ok(partition)
     }

@@ -3,9 +3,11 @@
 
 use super::feed::Feed;
 use super::schema_ids::Postponed;
-use super::{Acks, Completion, Partition, Produced, RoleState, ServeError, State};
+use super::transactions::LeaderTransactions;
+use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, ServeError, State};
 use std::collections::{BTreeMap, VecDeque};
 use strandline_core::partition::Leader;
+use strandline_core::partition::transactions::Confirmation;
 use strandline_record::{BrokerId, LeaderEpoch, Offset};
 
 pub struct Leading {
@@ -15,6 +17,7 @@ pub struct Leading {
     pub waiting_leader: VecDeque<Waiting>,
     pub feeds: BTreeMap<BrokerId, Feed>,
     pub(super) postponed: Postponed,
+    pub(super) transactions: LeaderTransactions,
 }
 
 /// An appended batch that is not acknowledged yet.
@@ -34,6 +37,7 @@ impl Leading {
             waiting_leader: VecDeque::new(),
             feeds: BTreeMap::new(),
             postponed: Postponed::default(),
+            transactions: LeaderTransactions::default(),
         }
     }
 
@@ -51,6 +55,14 @@ impl Leading {
     pub fn take_acknowledged(&mut self, done: &mut Vec<(Completion, Result<Produced, ServeError>)>) {
         take_front(&mut self.waiting_all, |end| self.core.is_acknowledged(Acks::All, end), done);
         take_front(&mut self.waiting_leader, |end| self.core.is_acknowledged(Acks::Leader, end), done);
+    }
+
+    /// Moves the markers that the high watermark has passed to `confirm`.
+    pub fn take_confirmations(&mut self, confirm: &mut Vec<Confirmation>) {
+        while let Some(confirmation) = self.transactions.markers.next_confirmation(self.core.high_watermark())
+        {
+            confirm.push(confirmation);
+        }
     }
 
     /// Moves the batches past their deadline to `done`. They were appended and perhaps replicated, but are
@@ -121,6 +133,18 @@ impl Partition {
                 })
             }
         }
+    }
+
+    /// Tells the core and the waiting followers that this leader has appended up to `end`.
+    pub(super) fn log_grew(&self, state: &mut State, end: Offset, deferred: &mut DeferredActions) {
+        let RoleState::Leader(leading) = &mut state.role else { return };
+        let effects = leading.core.appended(end, self.context.now_ms());
+        for feed in leading.feeds.values() {
+            if feed.outstanding.is_some() {
+                feed.session.mark_ready(self.tp);
+            }
+        }
+        self.follow_up(state, effects, deferred);
     }
 
     /// Checks that `epoch`, in which something was read without the lock, has not ended.

@@ -13,6 +13,8 @@ pub struct PartitionMetrics {
     pub log_start: Offset,
     pub high_watermark: Offset,
     pub log_end: Offset,
+    /// End of the records that readers of committed records may read.
+    pub stable_end: Offset,
     /// Leader epoch of its role; `None` without a role.
     pub leader_epoch: Option<LeaderEpoch>,
     pub size_bytes: u64,
@@ -36,7 +38,7 @@ impl Partition {
     }
 
     pub fn metrics(&self) -> PartitionMetrics {
-        let offsets = self.offsets();
+        let (offsets, stable_end) = self.offsets_with_stable_end();
         let (leader_epoch, leading) = {
             let state = self.state.lock();
             match &state.role {
@@ -60,6 +62,7 @@ impl Partition {
             log_start: offsets.log_start,
             high_watermark: offsets.high_watermark,
             log_end: offsets.log_end,
+            stable_end,
             leader_epoch,
             size_bytes: self.log.size_bytes(),
             damaged: offsets.damaged,

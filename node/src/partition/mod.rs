@@ -36,10 +36,9 @@ mod wait;
 pub use following::NextFetch;
 pub use metrics::{LeaderMetrics, PartitionMetrics};
 pub use offsets::{PartitionOffsets, ReplicaRole};
-pub use produce::{Acks, Completion, ProduceCall, ProduceResult, Produced};
+pub use produce::{Acks, Completion, ProduceCall, ProduceResult, ProduceScope, Produced};
 pub use read::{Fetched, ReadRequest};
-pub use schema_ids::CatchUp;
-pub use transactions::TransactionFlow;
+pub use transactions::{Enlistment, TransactionFlow};
 pub use wait::FetchWaiter;
 
 use crate::context::Context;
@@ -49,15 +48,17 @@ use crate::partition::replica::Fetchers;
 use following::Following;
 use leading::Leading;
 use parking_lot::Mutex;
-use schema_ids::AcceptedIds;
+use schema_ids::{AcceptedIds, CatchUp};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use strandline_core::partition::transactions::Confirmation;
 use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role, RoleChange};
 use strandline_metadata::configs::TopicSettings;
 use strandline_metadata::{Command, Image, Response, Topic};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 use strandline_storage::{KnownHighWatermark, PartitionLog, ReadError};
+use transactions::Confirmations;
 use wait::Waiters;
 
 /// Time for which a proposal about this partition is retried before the core learns that it failed.
@@ -70,6 +71,7 @@ pub struct Partition {
     topic: Arc<str>,
     context: Arc<Context>,
     fetchers: Arc<Fetchers>,
+    confirmations: Arc<Confirmations>,
     log: Arc<PartitionLog>,
     state: Mutex<State>,
     /// Whether the topic has a `dedup.key`.
@@ -106,6 +108,7 @@ struct DeferredActions {
     done: Vec<(Completion, ProduceResult)>,
     wake: Vec<Weak<FetchWaiter>>,
     propose: Option<Command>,
+    confirm: Vec<Confirmation>,
 }
 
 impl std::fmt::Debug for Partition {
@@ -119,6 +122,7 @@ impl Partition {
     pub fn open(
         context: Arc<Context>,
         fetchers: Arc<Fetchers>,
+        confirmations: Arc<Confirmations>,
         tp: TopicPartition,
         topic: &Topic,
     ) -> Result<Arc<Self>, ServeError> {
@@ -135,6 +139,7 @@ impl Partition {
             tp,
             topic: topic.name.clone(),
             fetchers,
+            confirmations,
             state: Mutex::new(State {
                 replica,
                 role: RoleState::Idle,
@@ -187,6 +192,9 @@ impl Partition {
             self.note_damage(&mut state, image);
             self.update_role(&mut state, image, agreed, now_ms, &mut deferred);
             self.report_damage(&mut state, agreed, now_ms, &mut deferred);
+            if image.transactions.closing_count() > 0 || self.log.has_transactions() {
+                self.look_for_outcomes(&mut state, now_ms, &mut deferred);
+            }
         }
         self.carry_out(deferred);
     }
@@ -255,7 +263,8 @@ impl Partition {
         self.log.set_tombstone_bound(Offset::ZERO);
         match std::mem::replace(&mut state.role, RoleState::Idle) {
             RoleState::Idle => return,
-            RoleState::Leader(leading) => {
+            RoleState::Leader(mut leading) => {
+                self.release_markers(&mut leading.transactions);
                 state.replica.stop_leading(&leading.core);
                 leading.abandon(&mut deferred.done);
             }
@@ -279,6 +288,7 @@ impl Partition {
     fn follow_up(&self, state: &mut State, effects: Effects, deferred: &mut DeferredActions) {
         if let RoleState::Leader(leading) = &mut state.role {
             leading.take_acknowledged(&mut deferred.done);
+            leading.take_confirmations(&mut deferred.confirm);
             if effects.high_watermark.is_some() {
                 deferred.wake.extend(state.waiters.take());
             }
@@ -300,6 +310,9 @@ impl Partition {
             if let Some(waiter) = waiter.upgrade() {
                 waiter.wake();
             }
+        }
+        if !deferred.confirm.is_empty() {
+            self.confirmations.add(&deferred.confirm);
         }
         if let Some(command) = deferred.propose {
             self.propose(command);
@@ -367,6 +380,7 @@ impl Partition {
         let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
+            self.end_due_transactions(&mut state, now_ms, &mut deferred);
             let compacted = state.settings.log.compaction.is_some();
             let effects = match &mut state.role {
                 RoleState::Leader(leading) => {

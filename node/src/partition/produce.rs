@@ -4,7 +4,7 @@
 //! however many partitions it names.
 
 use super::leading::Waiting;
-use super::{CatchUp, DeferredActions, Partition, RoleState};
+use super::{CatchUp, DeferredActions, Enlistment, Partition, RoleState};
 use crate::error::ServeError;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -32,6 +32,21 @@ pub struct Produced {
 
 pub type ProduceResult = Result<Produced, ServeError>;
 
+/// State that the batches of one produce request share.
+#[derive(Debug, Default)]
+pub struct ProduceScope {
+    catch_up: CatchUp,
+    /// Without it, transactional batches are refused.
+    pub transaction: Option<Enlistment>,
+}
+
+/// A batch on its way into the log.
+struct Offered<'a> {
+    checked: Result<CheckedBatches, AppendError>,
+    bytes: &'a Bytes,
+    transaction: Option<&'a Enlistment>,
+}
+
 impl Partition {
     /// Appends one batch and reports the result through `completion`, now or when the batch is durable.
     /// It waits only for a schema id that this node does not know. Until it returns, the caller must not begin a
@@ -42,20 +57,20 @@ impl Partition {
         acks: Acks,
         leader_epoch: Option<LeaderEpoch>,
         deadline_ms: u64,
-        catch_up: &mut CatchUp,
+        scope: &mut ProduceScope,
         completion: Completion,
     ) {
-        let size = batch.len();
         // Checked before locking, so that a large batch delays neither followers nor consumers.
         let (checked, doubt) = match self.checks_schema_ids.load(Ordering::Relaxed) {
-            true => self.check_with_schema_ids(&batch, leader_epoch, catch_up).await,
+            true => self.check_with_schema_ids(&batch, leader_epoch, &mut scope.catch_up).await,
             false => (self.check_batch(&batch, None), None),
         };
         let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
             let in_order = state.keep_order(&batch, false);
-            let append = |()| self.append(&mut state, checked, size, acks, leader_epoch, &mut deferred);
+            let offered = Offered { checked, bytes: &batch, transaction: scope.transaction.as_ref() };
+            let append = |()| self.append(&mut state, offered, acks, leader_epoch, &mut deferred);
             let appended = match (in_order.and_then(append), doubt) {
                 // The log reports refused ids only after it has checked the producer's sequence.
                 (Err(ServeError::InvalidRecords(_)), Some(doubt)) => {
@@ -90,13 +105,11 @@ impl Partition {
         self.log.check_batches_with(batch, judge)
     }
 
-    /// Appends a batch of `size` bytes. Returns the answer and the log end offset that must be durable before
-    /// it is sent.
+    /// Appends a batch. Returns the answer and the log end offset that must be durable before it is sent.
     fn append(
         &self,
         state: &mut super::State,
-        checked: Result<CheckedBatches, AppendError>,
-        size: usize,
+        Offered { mut checked, bytes, transaction }: Offered<'_>,
         acks: Acks,
         leader_epoch: Option<LeaderEpoch>,
         deferred: &mut DeferredActions,
@@ -109,6 +122,11 @@ impl Partition {
         })?;
         let epoch = leading.core.epoch();
         let log_start = leading.core.log_start();
+        if let Some(stamp) = checked.as_ref().ok().and_then(CheckedBatches::transactional)
+            && let Err(refusal) = self.admit_to_transaction(state, stamp, transaction, deferred)
+        {
+            checked = Err(self.repetition(bytes, transaction, &refusal).ok_or(refusal)?);
+        }
         let now_ms = self.context.clock.wall_ms();
         match checked.and_then(|checked| self.log.append_as_leader(checked, epoch, now_ms)) {
             // Every record was a duplicate: the answer waits until the first copies are durable.
@@ -120,15 +138,9 @@ impl Partition {
                 let records = appended.last_offset.0 - appended.base_offset.0 + 1;
                 // Records skipped because of their `dedup.key` do not count as produced.
                 let new = (records as u64).saturating_sub(appended.repeats.len() as u64);
-                self.meters.produced.add(new, size);
-                let effects = leading.core.appended(appended.last_offset.plus(1), self.context.now_ms());
-                for feed in leading.feeds.values() {
-                    if feed.outstanding.is_some() {
-                        feed.session.mark_ready(self.tp);
-                    }
-                }
-                self.follow_up(state, effects, deferred);
+                self.meters.produced.add(new, bytes.len());
                 let end = appended.last_offset.plus(1);
+                self.log_grew(state, end, deferred);
                 Ok((produced(appended, log_start), end))
             }
             // The answer waits until the first copy is durable, like the answer to the first request.
@@ -157,6 +169,8 @@ impl Partition {
             }
             AppendError::Duplicate { .. } => unreachable!("answered by its caller"),
             error @ AppendError::ProducerFenced { .. } => ServeError::ProducerFenced(error.to_string()),
+            error @ AppendError::TransactionOpen { .. } => ServeError::NotInTransaction(error.to_string()),
+            AppendError::TransactionWithDedup => ServeError::TransactionWithDedup,
             AppendError::StorageFull => ServeError::StorageFull,
             AppendError::KeysNotRead => ServeError::KeysNotRead,
             AppendError::Damaged { from } => ServeError::Damaged(from),

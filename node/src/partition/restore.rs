@@ -53,13 +53,7 @@ impl Partition {
             .map_err(|error| self.append_error(error))?;
         let end = appended.last_offset.plus(1);
         if appended.written {
-            let effects = leading.core.appended(end, self.context.now_ms());
-            for feed in leading.feeds.values() {
-                if feed.outstanding.is_some() {
-                    feed.session.mark_ready(self.tp);
-                }
-            }
-            self.follow_up(state, effects, deferred);
+            self.log_grew(state, end, deferred);
         }
         let produced = Produced {
             base_offset: appended.base_offset,

@@ -194,7 +194,7 @@ pub(super) struct Postponed(BTreeMap<ProducerId, (ProducerEpoch, i32)>);
 
 impl Postponed {
     /// Refuses a batch that follows a postponed one. Otherwise notes whether this one is postponed.
-    fn admit(&mut self, stamp: ProducerStamp, is_postponed: bool) -> Result<(), ServeError> {
+    pub(super) fn admit(&mut self, stamp: ProducerStamp, is_postponed: bool) -> Result<(), ServeError> {
         match self.0.get(&stamp.id).copied() {
             Some((epoch, _)) if stamp.epoch < epoch => return Ok(()),
             Some((epoch, first)) if stamp.epoch == epoch && stamp.base_sequence > first => {

@@ -9,6 +9,7 @@
 
 mod background;
 mod dedup;
+mod transactions;
 
 use crate::access;
 use crate::config::{NodeConfig, TlsListener};
@@ -186,6 +187,8 @@ async fn run_node(
             );
             tasks.spawn("ticker", background::tick(context.clone(), broker.clone(), groups.clone()));
             tasks.spawn("maintenance", background::maintain(context.clone(), broker.clone()));
+            tasks.spawn("markers", broker.confirmations().run(context.clone()));
+            tasks.spawn("transactions", transactions::watch(context.clone()));
             tasks.spawn("cluster log", cluster_log::run(context.clone()));
             tasks.spawn("log ends", background::read_log_ends(context.clone(), broker.clone()));
             tasks.spawn(

@@ -6,7 +6,9 @@
 use super::{Caller, Service, TopicRef};
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::partition::{Acks, CatchUp, FetchWaiter, Partition, ProduceCall, TransactionFlow};
+use crate::partition::{
+    Acks, Enlistment, FetchWaiter, Partition, ProduceCall, ProduceScope, TransactionFlow,
+};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +46,7 @@ pub struct Appends<'a> {
     acks: Acks,
     deadline_ms: u64,
     results: Arc<ProduceCall>,
-    catch_up: CatchUp,
+    scope: ProduceScope,
     appended: usize,
 }
 
@@ -52,7 +54,7 @@ impl<'a> Appends<'a> {
     /// `results` expects one result for each call of [`Appends::append`].
     pub fn new(service: &'a Service, acks: Acks, timeout: Duration, results: Arc<ProduceCall>) -> Self {
         let deadline_ms = service.produce_deadline_ms(timeout);
-        Appends { service, acks, deadline_ms, results, catch_up: CatchUp::default(), appended: 0 }
+        Appends { service, acks, deadline_ms, results, scope: ProduceScope::default(), appended: 0 }
     }
 
     /// Prepares the batches of a request that names a transactional id. Call it once, before the first
@@ -65,7 +67,8 @@ impl<'a> Appends<'a> {
         transactional_id: &str,
         batches: impl Iterator<Item = (TopicPartition, &'b Bytes)>,
     ) {
-        let _ = (flow, transactional_id, batches);
+        self.scope.transaction =
+            Some(Enlistment::new(&self.service.broker, flow, transactional_id, batches).await);
     }
 
     /// Appends the next batch to a partition that the client may write to, or fails it with the error.
@@ -80,7 +83,7 @@ impl<'a> Appends<'a> {
         match to.and_then(|tp| self.service.broker.partition_or_error(tp)) {
             Ok(partition) => {
                 partition
-                    .produce(batch, self.acks, epoch, self.deadline_ms, &mut self.catch_up, completion)
+                    .produce(batch, self.acks, epoch, self.deadline_ms, &mut self.scope, completion)
                     .await
             }
             Err(error) => completion.complete(Err(error)),

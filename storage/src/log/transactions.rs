@@ -12,7 +12,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_record::{
-    BatchHeader, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, TransactionNumber,
+    BatchHeader, HEADER_BYTES, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, TransactionNumber,
     write_base_offset, write_leader_epoch,
 };
 
@@ -118,6 +118,17 @@ impl PartitionLog {
             let epoch = producers.epoch_of(id)?;
             Some(ProducerTransaction { epoch, open: progress.open, last_ended: progress.last_ended })
         })
+    }
+
+    /// Returns [`AppendError::Duplicate`] if `batch` repeats one that the log remembers. It appends nothing, so it also
+    /// serves for a batch whose transaction has ended.
+    pub fn duplicate_of(self: &Arc<Self>, batch: &[u8]) -> Option<AppendError> {
+        let mut header = *batch.first_chunk::<HEADER_BYTES>()?;
+        let mut inner = self.lock();
+        write_base_offset(&mut header, inner.end);
+        let header = BatchHeader::parse(&header).ok()?;
+        let refusal = self.with_producers(&mut inner, |producers| producers.check(&[header])).ok()?.err();
+        refusal.filter(|refusal| matches!(refusal, AppendError::Duplicate { .. }))
     }
 
     /// Returns the open transactions, oldest first. Takes no lock for a log without transactions.

@@ -139,6 +139,11 @@ pub enum Effect {
     HandOver { to: BrokerId, reason: Unfit },
 }
 
+/// Whether a change of the metadata touches brokers, topics or partitions.
+pub fn concerns_replicas(delta: &Delta) -> bool {
+    delta.full || !(delta.partitions.is_empty() && delta.brokers.is_empty() && delta.topics.is_empty())
+}
+
 /// The controller's state. See the module's documentation.
 pub struct Controller {
     me: BrokerId,
@@ -276,9 +281,7 @@ impl Controller {
         self.sessions.image(image, now_ms);
         self.index.update(image, delta, now_ms);
         self.absences.update(image, now_ms);
-        let concerns_replicas = delta.full
-            || !(delta.partitions.is_empty() && delta.brokers.is_empty() && delta.topics.is_empty());
-        if concerns_replicas {
+        if concerns_replicas(delta) {
             self.next_plan_ms = self.next_plan_ms.min(self.planned_ms + self.config.plan_pause_ms);
         }
         let mut effects = Vec::new();

@@ -120,6 +120,7 @@ fn one(partition: &PartitionMetrics, page: &mut Page) {
         add(&PARTITION_LEADER_EPOCH, epoch.0.into());
     }
     if let Some(LeaderMetrics { isr, followers, .. }) = &partition.leading {
+        add(&PARTITION_STABLE_LAG, (partition.high_watermark.0 - partition.stable_end.0).into());
         add(&PARTITION_ISR, (*isr).into());
         let behind = followers.iter().filter_map(|(_, lag)| *lag).max();
         add(&PARTITION_FOLLOWER_LAG, behind.unwrap_or(0).into());

@@ -16,6 +16,7 @@ mod registry;
 mod requests;
 mod storage;
 mod table;
+mod transactions;
 
 pub use table::METRICS;
 
@@ -66,6 +67,7 @@ fn gather(broker: &Broker, limit: usize, page: &mut Page) -> Vec<PartitionMetric
     partitions.sort_unstable_by(|a, b| (&a.topic, a.tp.partition).cmp(&(&b.topic, b.tp.partition)));
     requests::gather(&context.meters, page);
     cluster::gather(context, broker, &partitions, limit, page);
+    transactions::gather(context, page);
     registry::gather(context, page);
     storage::gather(context, page);
     partitions

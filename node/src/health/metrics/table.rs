@@ -98,11 +98,31 @@ table! {
     PARTITION_ISR = gauge("strandline_partition_isr_replicas", TP, "In-sync replicas, reported by the leader");
     PARTITION_FOLLOWER_LAG = gauge("strandline_partition_follower_lag_records", TP,
         "Records that the slowest follower has not yet stored durably, reported by the leader");
+    PARTITION_STABLE_LAG = gauge("strandline_partition_stable_lag_records", TP,
+        "Records below the high watermark that wait behind an undecided transaction, reported by the leader");
 
     // Groups.
     GROUP_LAG = gauge("strandline_group_lag_records", &["group", "topic"],
         "Records between the group's committed offsets and the end of the partitions led by this node; sum over all nodes for the group's lag");
     GROUP_MEMBERS = gauge("strandline_group_members", &["group"], "Members of a group that this node coordinates");
+
+    // Transactions.
+    TRANSACTIONS = gauge("strandline_transactions", &["state"],
+        "Transactional ids by state, according to the metadata of this node: open (a transaction is open), closing (its markers are not confirmed) or idle");
+    TRANSACTIONS_BYTES = gauge("strandline_transactions_memory_bytes", &[],
+        "Approximate memory used for transactional ids and their transactions");
+    TRANSACTIONS_OLDEST = gauge("strandline_transactions_oldest_seconds", &[],
+        "Time for which this node has seen the oldest open transaction of the cluster");
+    TRANSACTIONS_OVERDUE = gauge("strandline_transactions_overdue_seconds", &[],
+        "Longest time for which an open transaction of the cluster has been past its time-out");
+    TRANSACTIONS_ENDED = counter("strandline_transactions_ended_total", &["outcome", "reason"],
+        "Transactions ended through this node, by outcome (committed or aborted) and reason: client, timeout, fence or operator");
+    TRANSACTIONS_END = histogram("strandline_transactions_end_seconds", &[],
+        "Time to agree on the outcome of a transaction");
+    TRANSACTION_MARKERS = counter("strandline_transactions_markers_total", &[],
+        "Markers written while this node led the partition");
+    TRANSACTIONS_SWEPT = counter("strandline_transactions_swept_total", &[],
+        "Markers written for transactions that were open in a log but not in the metadata, as after an unclean election");
 
     // The node and its view of the cluster.
     NODE_INFO = gauge("strandline_node_info", &["node"], "Always 1; the label is the id of this node");

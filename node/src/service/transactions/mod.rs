@@ -247,8 +247,12 @@ impl Service {
     }
 
     async fn propose_for_transaction(&self, command: Command) -> Result<TransactionReply, ServeError> {
+        let began = tokio::time::Instant::now();
         match self.context().metadata.propose(command, PROPOSE_DEADLINE).await? {
-            Response::Transaction(reply) => Ok(reply),
+            Response::Transaction(reply) => {
+                self.context().meters.transactions.count(&reply, began.elapsed());
+                Ok(reply)
+            }
             other => Err(ServeError::ProposalUnknown(format!("the metadata leader answered {other:?}"))),
         }
     }

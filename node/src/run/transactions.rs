@@ -1,0 +1,72 @@
+//! The task that aborts transactions after their time-outs, and lets idle transactional ids expire.
+
+use crate::context::Context;
+use crate::context::clock_watch::ClockWatch;
+use crate::env::clock::every;
+use crate::group::coordinator;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use strandline_core::transaction_timeouts::{ABORT_AGAIN_MS, Timeouts};
+use strandline_metadata::{Command, Image, Response};
+use tokio::time::Instant;
+
+/// Interval between checks. A transaction is aborted at most two of them after its time-out.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Checks for expired ids within `transactional.id.expiration.ms`, and the bounds of their interval.
+const EXPIRY_CHECKS: u32 = 64;
+const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
+
+/// Runs until the node stops. It proposes nothing in a cluster without transactional ids.
+pub async fn watch(context: Arc<Context>) {
+    let (mut timeouts, mut clock) = (Timeouts::default(), ClockWatch::default());
+    let mut interval = every(INTERVAL);
+    while context.unless_stopping(interval.tick()).await.is_some() {
+        let (image, now_ms) = (context.image(), context.now_ms());
+        let check =
+            timeouts.check(&image.transactions, |id| coordinator(&image, id) == Some(context.id), now_ms);
+        context.meters.transactions.oldest_ms.store(check.oldest_ms, Ordering::Relaxed);
+        context.meters.transactions.overdue_ms.store(check.overdue_ms, Ordering::Relaxed);
+        if !check.aborts.is_empty() {
+            tokio::spawn(abort(context.clone(), check.aborts));
+        }
+        expire_ids(&context, &image, &mut clock, now_ms);
+    }
+}
+
+async fn abort(context: Arc<Context>, aborts: Vec<Command>) {
+    let (began, deadline) = (Instant::now(), Duration::from_millis(ABORT_AGAIN_MS));
+    let answers = match context.metadata.propose(Command::Batch(aborts.clone()), deadline).await {
+        Ok(Response::Batch(answers)) => answers,
+        other => {
+            return tracing::debug!(?other, "cannot abort transactions after their time-outs; trying again");
+        }
+    };
+    // The others have ended meanwhile.
+    let mut ids = Vec::new();
+    for (command, answer) in aborts.iter().zip(answers) {
+        if let (Command::AbortTransaction { id, .. }, Response::Transaction(reply)) = (command, answer) {
+            context.meters.transactions.count(&reply, began.elapsed());
+            ids.push(id);
+        }
+    }
+    if let Some(first) = ids.first() {
+        tracing::info!(count = ids.len(), ?first, "aborted transactions after their time-outs");
+    }
+}
+
+fn expire_ids(context: &Arc<Context>, image: &Image, clock: &mut ClockWatch, now_ms: u64) {
+    if image.transactions.is_empty() {
+        *clock = ClockWatch::default();
+        return;
+    }
+    let expiration = context.config.transactional_id_expiration;
+    let interval = (expiration / EXPIRY_CHECKS).clamp(EXPIRY_INTERVAL_MIN, EXPIRY_INTERVAL_MAX);
+    let (clock_ms, expiration_ms) = (image.transaction_clock.now_ms(), expiration.as_millis() as u64);
+    clock.advance(context, clock_ms, now_ms, interval, |elapsed_ms| Command::ExpireTransactionalIds {
+        clock_ms,
+        elapsed_ms,
+        expiration_ms,
+    });
+}
