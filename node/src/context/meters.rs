@@ -214,6 +214,12 @@ const METHODS: &[&str] = &[
     "ListRegistry",
     "DeleteSchemas",
     "Scope",
+    "BeginProducer",
+    "AddTransactionOffsets",
+    "EndTransaction",
+    "ListTransactions",
+    "DescribeTransaction",
+    "AbortTransaction",
 ];
 
 impl Grpc {
@@ -335,6 +341,7 @@ mod tests {
             include_str!("../../../client/wire/proto/operations.proto"),
             include_str!("../../../client/wire/proto/access.proto"),
             include_str!("../../../client/wire/proto/registry.proto"),
+            include_str!("../../../client/wire/proto/transactions.proto"),
         ];
         let methods: Vec<&str> = services
             .iter()

@@ -19,7 +19,9 @@ use crate::controller::settings;
 use crate::env::Env;
 use crate::env::descriptors;
 use crate::error::RunError;
-use crate::front::grpc::{AccessFront, GrpcFront, LoginLayer, OperationsFront, RegistryFront};
+use crate::front::grpc::{
+    AccessFront, GrpcFront, LoginLayer, OperationsFront, RegistryFront, TransactionsFront,
+};
 use crate::front::kafka::KafkaFront;
 use crate::front::peer_listener;
 use crate::front::peer_service::PeerService;
@@ -50,6 +52,7 @@ use strandline_wire::v1::access_server::AccessServer;
 use strandline_wire::v1::operations_server::OperationsServer;
 use strandline_wire::v1::registry_server::RegistryServer;
 use strandline_wire::v1::strandline_server::StrandlineServer;
+use strandline_wire::v1::transactions_server::TransactionsServer;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -357,6 +360,7 @@ fn serve_grpc(
         .layer(LoginLayer::new(service.clone()))
         .add_service(strandline.max_decoding_message_size(net::MAX_MESSAGE))
         .add_service(OperationsServer::new(OperationsFront { service: service.clone() }))
+        .add_service(TransactionsServer::new(TransactionsFront { service: service.clone() }))
         .add_service(AccessServer::new(AccessFront { service: service.clone() }))
         .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
     let stopping = context.stopping.clone();

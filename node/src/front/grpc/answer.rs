@@ -35,6 +35,8 @@ replies! {
     JoinGroupResponse { generation: -1 },
     FindCoordinatorResponse, SyncGroupResponse, HeartbeatResponse, LeaveGroupResponse, OffsetCommitResponse,
     OffsetFetchResponse, ListGroupsResponse, DescribeGroupResponse,
+    // Transactions.
+    ProducerResponse, TransactionsResponse, AbortTransactionResponse,
     // The cluster.
     UpgradeResponse, DescribeQuotasResponse, DescribeNodesResponse, MovesResponse, DescribeReplicationResponse,
     ListMovesResponse, CancelMovesResponse, DescribeElectionResponse, DrainProgressResponse, ListSettingsResponse,

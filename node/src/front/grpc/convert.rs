@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::error::ServeError;
 use crate::service::TopicRef;
 use strandline_core::group::GroupError;
+use strandline_metadata::transactions::TransactionRejection;
 use strandline_metadata::{Image, Rejection};
 use strandline_record::{BrokerId, Isolation, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use strandline_wire::v1::{self, ErrorCode};
@@ -98,14 +99,15 @@ fn code(error: &ServeError) -> ErrorCode {
         ServeError::Rejected(rejection) => rejection_code(rejection),
         ServeError::NotCoordinator(_) | ServeError::NotController(_) => ErrorCode::NotCoordinator,
         ServeError::Group(error) => group_code(error),
-        ServeError::TransactionsUnavailable
-        | ServeError::NotInTransaction(_)
-        | ServeError::UnknownTransactionalId(_)
-        | ServeError::TransactionWithDedup => ErrorCode::Rejected,
+        ServeError::TransactionsUnavailable | ServeError::NotInTransaction(_) => ErrorCode::Rejected,
         ServeError::TransactionUnverified(_) => ErrorCode::NotEnoughReplicas,
-        ServeError::WrongProducerId { .. } => ErrorCode::ProducerFenced,
-        ServeError::ConcurrentTransactions | ServeError::UnstableOffsets => ErrorCode::CoordinatorLoading,
-        ServeError::InvalidTransactionTimeout { .. } => ErrorCode::InvalidRequest,
+        ServeError::WrongProducerId { .. } | ServeError::UnknownTransactionalId(_) => {
+            ErrorCode::UnknownProducerId
+        }
+        ServeError::ConcurrentTransactions | ServeError::UnstableOffsets => ErrorCode::UnstableOffsets,
+        ServeError::InvalidTransactionTimeout { .. } | ServeError::TransactionWithDedup => {
+            ErrorCode::InvalidRequest
+        }
     }
 }
 
@@ -128,6 +130,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::Outdated { .. } => ErrorCode::NotCoordinator,
         Rejection::UnknownBroker(_) => ErrorCode::NodeNotFound,
         Rejection::NoEligibleReplica => ErrorCode::LeaderNotAvailable,
+        Rejection::Transaction(rejection) => transaction_code(*rejection),
         Rejection::TooManyGroups(_)
         | Rejection::AlreadyFormed
         | Rejection::NotFormed
@@ -143,8 +146,21 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::AlreadyAssigned
         | Rejection::StaleGroupVersion(_)
         | Rejection::Registry(_)
-        | Rejection::Transaction(_)
         | Rejection::Invalid(_) => ErrorCode::Rejected,
+    }
+}
+
+/// The SDK's released enum of codes cannot grow, so transactions use existing ones (`transactions.proto`).
+fn transaction_code(rejection: TransactionRejection) -> ErrorCode {
+    match rejection {
+        TransactionRejection::UnknownProducer => ErrorCode::UnknownProducerId,
+        TransactionRejection::Fenced => ErrorCode::ProducerFenced,
+        TransactionRejection::MarkersPending { .. } => ErrorCode::UnstableOffsets,
+        TransactionRejection::Full => ErrorCode::Throttled,
+        TransactionRejection::Aborted(_)
+        | TransactionRejection::OtherOutcome(_)
+        | TransactionRejection::NotOpen
+        | TransactionRejection::LateRequest { .. } => ErrorCode::Rejected,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{check_listed, convert};
 use crate::error::ServeError;
-use crate::service::{Caller, TopicRef};
+use crate::service::{Caller, OffsetChange, OffsetToCommit, TopicRef};
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::group::classic::{JoinRequest, SyncRequest};
@@ -104,6 +104,18 @@ pub async fn sync(caller: &Caller, request: SyncGroupRequest) -> Result<SyncGrou
     Ok(SyncGroupResponse { error: None, assignment, protocol: answer.protocol.to_string() })
 }
 
+/// Finds the partition of an offset, and checks the offset and the right on its topic.
+pub fn offset_to_commit<'a>(
+    change: &OffsetChange<'_>,
+    wanted: &'a OffsetCommitPartition,
+) -> Result<OffsetToCommit<'a>, ServeError> {
+    let tp = change.partition(change.topic(convert::topic_ref(&wanted.topic_id)?)?, wanted.partition)?;
+    if wanted.offset < 0 {
+        return Err(ServeError::InvalidRequest(format!("{} is not an offset to commit", wanted.offset)));
+    }
+    Ok((tp, wanted.offset, convert::epoch_of(wanted.leader_epoch), &wanted.metadata))
+}
+
 pub async fn commit(
     caller: &Caller,
     request: OffsetCommitRequest,
@@ -113,21 +125,10 @@ pub async fn commit(
     let wire = |error: ServeError| convert::error(caller.context(), &error);
     let (mut offsets, mut partitions) = (Vec::new(), Vec::new());
     for wanted in &request.partitions {
-        let (offset, partition) = (wanted.offset, wanted.partition);
-        let topic = convert::topic_ref(&wanted.topic_id).and_then(|id| change.topic(id));
-        let error = match topic.and_then(|id| change.partition(id, partition)) {
-            Err(error) => Some(error),
-            Ok(_) if offset < 0 => {
-                Some(ServeError::InvalidRequest(format!("{offset} is not an offset to commit")))
-            }
-            Ok(tp) => {
-                offsets.push((tp, offset, convert::epoch_of(wanted.leader_epoch), &*wanted.metadata));
-                None
-            }
-        };
+        let error = offset_to_commit(&change, wanted).map(|offset| offsets.push(offset)).err();
         partitions.push(PartitionError {
             topic_id: wanted.topic_id.clone(),
-            partition,
+            partition: wanted.partition,
             error: error.map(wire),
         });
     }

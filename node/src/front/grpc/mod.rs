@@ -14,11 +14,13 @@ mod registry;
 mod restore;
 mod rules;
 mod stream_rights;
+mod transactions;
 
 pub use access::AccessFront;
 pub use login::LoginLayer;
 pub use operations::OperationsFront;
 pub use registry::RegistryFront;
+pub use transactions::TransactionsFront;
 
 use crate::access::Resource;
 use crate::config::ValueSource;

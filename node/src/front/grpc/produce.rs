@@ -13,7 +13,7 @@ use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::spans;
 use crate::net;
-use crate::partition::{Acks, ProduceCall, ProduceResult};
+use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
 use crate::service::{Appends, Service};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -246,10 +246,32 @@ async fn start(
     });
     let mut appends =
         Appends::new(service, acks, timeout_of(request.timeout_ms), ProduceCall::new(count, done));
+    let refusal = match request.transactional_id.is_empty() {
+        true => None,
+        false => enlist(&mut appends, rights, &request).await.err(),
+    };
     for wanted in request.partitions {
-        let to = rights.partition(&wanted.topic_id, wanted.partition);
+        let to = match &refusal {
+            None => rights.partition(&wanted.topic_id, wanted.partition),
+            Some(refusal) => Err(refusal.clone()),
+        };
         appends.append(to, convert::epoch_of(wanted.leader_epoch), wanted.batches).await;
     }
+}
+
+/// Adds the partitions that the client may write to, to its transaction. An error refuses all batches.
+async fn enlist(
+    appends: &mut Appends<'_>,
+    rights: &mut StreamRights,
+    request: &v1::ProduceRequest,
+) -> Result<(), ServeError> {
+    rights.login.caller.may_transact(&request.transactional_id)?;
+    let mut allowed = Vec::with_capacity(request.partitions.len());
+    for wanted in &request.partitions {
+        allowed.extend(rights.partition(&wanted.topic_id, wanted.partition).map(|tp| (tp, &wanted.batches)));
+    }
+    appends.enlist(TransactionFlow::Implicit, &request.transactional_id, allowed.into_iter()).await;
+    Ok(())
 }
 
 fn wire_result(

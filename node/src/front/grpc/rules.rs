@@ -1,7 +1,8 @@
 //! The methods of the gRPC services, and the right on the cluster that each needs.
 //! [`LoginLayer`](super::LoginLayer) checks it before the request is read, and refuses a method without a row.
 //!
-//! Rights on topics and groups depend on the request. [`crate::service`] checks them, for both protocols.
+//! Rights on topics, groups and transactional ids depend on the request.
+//! [`crate::service`] checks them, for both protocols.
 
 use crate::service::cluster::{
     ALTER_ACCESS, ALTER_SETTINGS, LIST_MOVES, MOVE_PARTITIONS, READ_ACCESS, READ_SETTINGS,
@@ -108,6 +109,18 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("Scope", Login),
         ],
     ),
+    (
+        "strandline.v1.Transactions",
+        &[
+            ("BeginProducer", Login),
+            ("AddTransactionOffsets", Login),
+            ("EndTransaction", Login),
+            ("ListTransactions", Login),
+            ("DescribeTransaction", Login),
+            // The service checks Alter on the cluster, and names the id in the audit log.
+            ("AbortTransaction", Login),
+        ],
+    ),
 ];
 
 /// Returns the name of the method at `path`, such as `/strandline.v1.Strandline/Fetch`, and what it needs.
@@ -122,11 +135,12 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    const PROTOCOLS: [&str; 4] = [
+    const PROTOCOLS: [&str; 5] = [
         include_str!("../../../../client/wire/proto/strandline.proto"),
         include_str!("../../../../client/wire/proto/operations.proto"),
         include_str!("../../../../client/wire/proto/access.proto"),
         include_str!("../../../../client/wire/proto/registry.proto"),
+        include_str!("../../../../client/wire/proto/transactions.proto"),
     ];
 
     /// Paths of all methods in a protocol file.
