@@ -25,3 +25,4 @@ mod requests;
 mod schema_ids;
 mod secured;
 mod streams;
+mod transaction_leaders;
