@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use strandline_kafka::requests::{create_topic, fetch, produce, produced, text, topic_name};
 use strandline_record::TransactionOutcome::{self, Aborted, Committed};
 use strandline_record::{BatchBuilder, BatchIter, Compression, Marker, ProducerEpoch, ProducerStamp};
-use strandline_storage::disk::{SimFault, SimOp};
+use strandline_storage::disk::sim::{SimFault, SimOp};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Versions of Produce in the two flows.
