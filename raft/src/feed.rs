@@ -2,7 +2,9 @@
 //! receiver gets the newest image and the merged delta since the image that it saw last.
 //!
 //! The cost of publishing does not depend on the number of receivers or how far behind they are: the last
-//! deltas are kept, and a receiver that missed more than these is told that everything may have changed.
+//! deltas are kept one by one, and older ones merged into spans. A receiver that has fallen behind into a span gets all
+//! of its keys, so a delta may name things that did not change. One that missed more than the spans is told that
+//! everything may have changed.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -10,8 +12,19 @@ use std::sync::Arc;
 use strandline_metadata::{Delta, Image};
 use tokio::sync::watch;
 
-/// Number of deltas kept for receivers that are behind.
+/// Number of deltas kept one by one, and of the deltas in a span.
 const KEPT_DELTAS: usize = 256;
+/// Most complete spans: half a minute of 2 000 entries a second.
+const KEPT_SPANS: usize = 256;
+/// Most keys in all spans, which bounds their memory to a few MiB.
+const KEPT_KEYS: usize = 65_536;
+
+/// The merged deltas of consecutive versions.
+#[derive(Default)]
+struct Span {
+    versions: usize,
+    delta: Delta,
+}
 
 #[derive(Default)]
 struct Feed {
@@ -19,7 +32,50 @@ struct Feed {
     /// Number of publications so far.
     version: u64,
     /// Deltas that led to the last versions, the present one included.
-    deltas: VecDeque<Arc<Delta>>,
+    deltas: VecDeque<Delta>,
+    /// The versions before those, oldest first.
+    spans: VecDeque<Span>,
+    /// Number of keys in `spans`.
+    keys: usize,
+}
+
+impl Feed {
+    fn push(&mut self, delta: Delta) {
+        self.version += 1;
+        self.deltas.push_back(delta);
+        if self.deltas.len() <= KEPT_DELTAS {
+            return;
+        }
+        let oldest = self.deltas.pop_front().expect("there are many");
+        if self.spans.back().is_none_or(|span| span.versions == KEPT_DELTAS) {
+            self.spans.push_back(Span::default());
+        }
+        let span = self.spans.back_mut().expect("added above");
+        self.keys -= span.delta.key_count();
+        span.versions += 1;
+        span.delta.merge(oldest);
+        self.keys += span.delta.key_count();
+        while self.spans.len() > KEPT_SPANS + 1 || self.keys > KEPT_KEYS {
+            self.keys -= self.spans.pop_front().expect("the keys are in spans").delta.key_count();
+        }
+    }
+
+    /// At least the changes of the last `missed` versions, if they are known.
+    fn changes(&self, mut missed: usize) -> Option<Delta> {
+        let single = self.deltas.iter().rev().map(|delta| (1, delta));
+        let mut newest_first = single.chain(self.spans.iter().rev().map(|span| (span.versions, &span.delta)));
+        // Counted first, so that nothing is copied in vain under the lock.
+        if missed > KEPT_DELTAS && missed > newest_first.clone().map(|(versions, _)| versions).sum() {
+            return None;
+        }
+        let mut merged = Delta::default();
+        while missed > 0 {
+            let (versions, delta) = newest_first.next()?;
+            merged.merge(delta.clone());
+            missed = missed.saturating_sub(versions);
+        }
+        Some(merged)
+    }
 }
 
 /// Publishes images. Clones share the feed.
@@ -40,11 +96,7 @@ impl ImageFeed {
     pub fn publish(&self, image: Arc<Image>, delta: Delta) {
         let mut feed = self.feed.lock();
         feed.image = image;
-        feed.version += 1;
-        feed.deltas.push_back(Arc::new(delta));
-        if feed.deltas.len() > KEPT_DELTAS {
-            feed.deltas.pop_front();
-        }
+        feed.push(delta);
         self.version.send_replace(feed.version);
     }
 
@@ -89,17 +141,7 @@ impl ImageReceiver {
         let delta = match self.seen {
             None => full,
             Some(seen) if seen == feed.version => return None,
-            Some(seen) => {
-                let missed = (feed.version - seen) as usize;
-                match feed.deltas.len().checked_sub(missed) {
-                    None => full,
-                    Some(known) => {
-                        let mut merged = Delta::default();
-                        feed.deltas.iter().skip(known).for_each(|d| merged.merge(Delta::clone(d)));
-                        merged
-                    }
-                }
-            }
+            Some(seen) => feed.changes((feed.version - seen) as usize).unwrap_or(full),
         };
         self.seen = Some(feed.version);
         Some((feed.image.clone(), delta))
@@ -148,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_deltas_are_merged_and_too_many_become_a_full_delta() {
+    fn missed_deltas_are_merged() {
         let feed = ImageFeed::default();
         let mut receiver = feed.subscribe();
         assert!(receiver.take().unwrap().1.full, "it has seen nothing");
@@ -166,7 +208,41 @@ mod tests {
             (image.index, delta.full, delta.brokers.len()),
             (2 + KEPT_DELTAS as u64, false, KEPT_DELTAS)
         );
-        assert!(late.take().unwrap().1.full);
+        assert_eq!(late.take().unwrap().1, brokers(1..3 + KEPT_DELTAS as u64));
         assert!(feed.subscribe().take().unwrap().1.full);
+    }
+
+    #[test]
+    fn a_slow_receiver_gets_all_that_it_missed_and_at_most_a_span_more() {
+        let feed = ImageFeed::default();
+        let mut receivers = Vec::new();
+        let end = 4 * KEPT_DELTAS as u64 + 7;
+        for index in 0..end {
+            let mut receiver = feed.subscribe();
+            receiver.take();
+            receivers.push(receiver);
+            feed.publish(at(index), brokers(index..index + 1));
+        }
+        for (first, mut receiver) in (0..).zip(receivers) {
+            let delta = receiver.take().unwrap().1;
+            let from = delta.brokers.first().unwrap().0;
+            assert!(from <= first && first < from + KEPT_DELTAS as u64, "{first}: from {from}");
+            assert_eq!(delta, brokers(from..end));
+        }
+    }
+
+    #[test]
+    fn too_many_missed_versions_or_keys_become_a_full_delta() {
+        for (versions, keys) in [((KEPT_SPANS + 2) * KEPT_DELTAS + 1, 0), (4 * KEPT_DELTAS, 128)] {
+            let feed = ImageFeed::default();
+            let mut receiver = feed.subscribe();
+            receiver.take();
+            let image = at(1);
+            for version in 0..versions as u64 {
+                feed.publish(image.clone(), brokers(version * keys..(version + 1) * keys));
+            }
+            assert!(receiver.take().unwrap().1.full, "{versions} versions of {keys} keys");
+            assert!(feed.feed.lock().keys <= KEPT_KEYS);
+        }
     }
 }

@@ -35,7 +35,8 @@ pub struct RaftConfig {
     /// two values.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// Number of entries after which a snapshot is taken.
+    /// Number of entries after which a snapshot is taken. One of 1 MiB or more also waits until these entries have twice
+    /// its size, or more than its size and `snapshot_bytes`.
     pub snapshot_entries: u64,
     /// Size of the entries since the last snapshot, in bytes, at which one is taken earlier. The log keeps as many bytes
     /// behind it at most.

@@ -51,6 +51,6 @@ pub use progress::MemberProgress;
 pub use recover::recovered_times;
 pub use service::RaftService;
 pub use start::StartError;
-pub use state_store::{Applied, MemoryStateStore, SledStore, StateStore, StoredState};
+pub use state_store::{Applied, DEFERRED_ENTRIES, MemoryStateStore, SledStore, StateStore, StoredState};
 pub use types::scope;
 pub use version::MetadataVersions;

@@ -52,7 +52,14 @@ impl RaftHandle {
         let log = LogStore::open(disk.clone(), &*host, &config.dir.join("log"), &config.log, config.seed)?;
         let snapshots = SnapshotStore::open(disk, &config.dir.join("snapshots"))?;
         let feed = ImageFeed::default();
-        let machine = StateMachine::open(state_store, snapshots.clone(), &log, &*host, feed.clone())?;
+        let machine = StateMachine::open(
+            state_store,
+            snapshots.clone(),
+            &log,
+            config.snapshot_bytes,
+            &*host,
+            feed.clone(),
+        )?;
         let peers = Arc::new(Peers::new(config.id, connect, config.fallback_addresses.clone()));
         let options = Arc::new(openraft_config(&config)?);
         let network = Network { peers: peers.clone(), log: log.clone() };

@@ -12,7 +12,7 @@
 use crate::feed::ImageFeed;
 use crate::log::LogStore;
 use crate::snapshots::{SnapshotStore, check_size};
-use crate::state_store::{Applied, StateStore, StoredState};
+use crate::state_store::{Applied, DEFERRED_ENTRIES, StateStore, StoredState};
 use crate::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
@@ -31,6 +31,10 @@ use tokio::sync::oneshot;
 const APPLY_CHUNK: usize = 256;
 /// Writes to the state store between two flushes.
 const WRITES_PER_FLUSH: u32 = 1024;
+/// Snapshots below this size are taken whenever enough entries have come. A larger one also waits until the log has
+/// grown by twice its size, or by its size and `snapshot_bytes`: so writing snapshots costs less than writing the log,
+/// however fast entries come, and a start replays no more than that.
+const CHEAP_SNAPSHOT_BYTES: u64 = 1 << 20;
 
 /// The state machine. See the module's documentation.
 pub struct StateMachine {
@@ -38,6 +42,9 @@ pub struct StateMachine {
     applied: Applied,
     feed: ImageFeed,
     snapshots: SnapshotStore,
+    log: LogStore,
+    /// [`RaftConfig::snapshot_bytes`](crate::RaftConfig::snapshot_bytes).
+    snapshot_bytes: u64,
     worker: StateWorkerHandle,
 }
 
@@ -48,6 +55,7 @@ impl StateMachine {
         mut store: Box<dyn StateStore>,
         snapshots: SnapshotStore,
         log: &LogStore,
+        snapshot_bytes: u64,
         host: &dyn WorkerHost,
         feed: ImageFeed,
     ) -> io::Result<Self> {
@@ -64,7 +72,8 @@ impl StateMachine {
         let worker = StateWorker { jobs: jobs.clone(), store, usable: true, snapshots: files, unflushed: 0 };
         let worker = StateWorkerHandle { jobs, waker: host.spawn(Box::new(worker)) };
         let (image, applied) = (Image::default(), Applied::default());
-        let mut machine = StateMachine { image, applied, feed, snapshots, worker };
+        let mut machine =
+            StateMachine { image, applied, feed, snapshots, log: log.clone(), snapshot_bytes, worker };
         if let Some(stored) = stored {
             machine.image = (*stored.image).clone();
             machine.applied = stored.applied;
@@ -81,6 +90,16 @@ impl StateMachine {
         let state = self.stored_state();
         self.feed.publish(state.image.clone(), delta.clone());
         self.worker.write(state, delta);
+    }
+
+    /// Whether the log has grown enough for the next snapshot.
+    fn is_snapshot_worthwhile(&self) -> bool {
+        let last = self.snapshots.newest_bytes();
+        if last < CHEAP_SNAPSHOT_BYTES {
+            return true;
+        }
+        let since = self.log.bytes_after(self.snapshots.newest().ok().flatten().unwrap_or(0));
+        since > self.snapshot_bytes.clamp(last, last.saturating_mul(2))
     }
 }
 
@@ -161,10 +180,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     /// Declines while the disk is nearly full, or the metadata too large: a failed snapshot would stop Raft, a late one does
-    /// not.
+    /// not. Also declines a large snapshot after a short log. openraft asks again after as many entries.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        if !force && !self.is_snapshot_worthwhile() {
+            return None;
+        }
         // Clusters on an older metadata version have no limit for the data of groups.
-        if !force && let Err(why) = check_size(self.image.group_bytes + self.image.offset_bytes) {
+        let bytes = self.image.group_bytes + self.image.offset_bytes + self.image.transactions.bytes();
+        if !force && let Err(why) = check_size(bytes) {
             tracing::error!("skipped a snapshot: {why}");
             return None;
         }
@@ -242,7 +265,33 @@ enum Task {
 struct Jobs {
     /// The newest state that is not in the store yet, and the changes since the one that is.
     write: Option<(StoredState, Delta)>,
+    /// The index of the first state in `write`, while that waits for further changes ([`DEFERRED_ENTRIES`]).
+    deferred_since: Option<u64>,
     tasks: VecDeque<Task>,
+}
+
+impl Jobs {
+    /// Adds a state to be written. Returns whether the write is due.
+    fn add(&mut self, state: StoredState, delta: Delta) -> bool {
+        let index = state.image.index;
+        let since = if self.write.is_some() { self.deferred_since } else { Some(index) };
+        let may_wait = !delta.full && !delta.transactions.is_empty();
+        self.deferred_since = since.filter(|since| may_wait && index < since + DEFERRED_ENTRIES);
+        let merged = match self.write.take() {
+            Some((_, mut earlier)) => {
+                earlier.merge(delta);
+                earlier
+            }
+            None => delta,
+        };
+        self.write = Some((state, merged));
+        self.deferred_since.is_none()
+    }
+
+    /// Takes the write if it is due. It is due before every task, so that the store is not behind a snapshot.
+    fn take_write(&mut self) -> Option<(StoredState, Delta)> {
+        self.write.take_if(|_| self.deferred_since.is_none() || !self.tasks.is_empty())
+    }
 }
 
 #[derive(Clone)]
@@ -253,18 +302,10 @@ struct StateWorkerHandle {
 
 impl StateWorkerHandle {
     fn write(&self, state: StoredState, delta: Delta) {
-        {
-            let mut jobs = self.jobs.lock();
-            let merged = match jobs.write.take() {
-                Some((_, mut earlier)) => {
-                    earlier.merge(delta);
-                    earlier
-                }
-                None => delta,
-            };
-            jobs.write = Some((state, merged));
+        let is_due = self.jobs.lock().add(state, delta);
+        if is_due {
+            self.waker.wake();
         }
-        self.waker.wake();
     }
 
     fn push(&self, task: Task) {
@@ -292,7 +333,7 @@ impl Worker for StateWorker {
         loop {
             let (write, task) = {
                 let mut jobs = self.jobs.lock();
-                (jobs.write.take(), jobs.tasks.pop_front())
+                (jobs.take_write(), jobs.tasks.pop_front())
             };
             if write.is_none() && task.is_none() {
                 return Ok(());
@@ -312,6 +353,10 @@ impl Worker for StateWorker {
     }
 
     fn stop(&mut self) {
+        let deferred = self.jobs.lock().write.take();
+        if let Some((state, delta)) = deferred {
+            self.write(&state, &delta);
+        }
         self.flush();
     }
 }
@@ -371,5 +416,37 @@ impl StateWorker {
         if let Err(error) = self.store.wipe() {
             tracing::warn!(%error, "the applied state could not be removed either");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_of_transactions_are_written_together_and_others_at_once() {
+        let state = |index| StoredState {
+            applied: Applied::default(),
+            image: Arc::new(Image { index, ..Image::default() }),
+        };
+        let of_id = |index: u64| {
+            let mut delta = Delta::default();
+            delta.transactions.ids.insert(index.to_string().into());
+            delta
+        };
+        let mut jobs = Jobs::default();
+        for index in 0..DEFERRED_ENTRIES {
+            assert!(!jobs.add(state(index), of_id(index)));
+        }
+        assert!(jobs.take_write().is_none());
+        assert!(jobs.add(state(DEFERRED_ENTRIES), of_id(DEFERRED_ENTRIES)));
+        assert!(jobs.add(state(DEFERRED_ENTRIES + 1), of_id(0)), "a write that is due stays due");
+        let (written, delta) = jobs.take_write().unwrap();
+        assert_eq!(written.image.index, DEFERRED_ENTRIES + 1);
+        assert_eq!(delta.transactions.ids.len() as u64, DEFERRED_ENTRIES + 1);
+
+        assert!(!jobs.add(state(10_000), of_id(1)));
+        assert!(jobs.add(state(10_001), Delta { quotas: true, ..Delta::default() }));
+        assert_eq!(jobs.take_write().unwrap().1, Delta { quotas: true, ..of_id(1) });
     }
 }

@@ -239,6 +239,30 @@ fn few_large_entries_are_worth_a_snapshot_and_do_not_stay_in_the_log() {
 }
 
 #[test]
+fn a_large_snapshot_waits_until_the_log_has_twice_its_size() {
+    let cluster = Cluster::simulated(1, eager_snapshots);
+    let register = |rack_bytes: usize, number: u64| {
+        let mut command = registration(number);
+        let Command::RegisterBroker { rack, .. } = &mut command else { unreachable!() };
+        *rack = Some("r".repeat(rack_bytes).into());
+        assert!(matches!(cluster.propose(1, command), Response::Registered { .. }));
+    };
+    let handle = cluster.handle(1);
+    let next_snapshot = |after: u64| {
+        (0..40).for_each(|_| register(1, 2));
+        cluster.eventually("a snapshot", || handle.metrics().snapshot.filter(|index| *index >= after))
+    };
+    register(1 << 20, 1);
+    let first = next_snapshot(handle.image().index);
+    (0..100).for_each(|_| register(1, 2));
+    // One more may have begun while the first was being written.
+    let last = handle.metrics().snapshot.unwrap();
+    assert!(last <= first + 40, "snapshots at {first} and {last}");
+    (0..2).for_each(|_| register(1_100_000, 2));
+    next_snapshot(handle.image().index);
+}
+
+#[test]
 fn many_small_commits_cost_few_log_entries() {
     let cluster = Cluster::real(3, plain);
     let (leader, follower) = (cluster.leader(), cluster.follower());

@@ -317,6 +317,16 @@ impl Delta {
         *self == Delta::default()
     }
 
+    /// The number of keys, as a measure of memory.
+    pub fn key_count(&self) -> usize {
+        let Delta { brokers, topics, partitions, groups, offsets, offset_keys, users, .. } = self;
+        let RegistryDelta { schemas, subjects, contexts } = &self.registry;
+        let TransactionsDelta { ids, closing } = &self.transactions;
+        let cluster = brokers.len() + topics.len() + partitions.len() + users.len();
+        let consumers = groups.len() + offsets.len() + offset_keys.len();
+        cluster + consumers + schemas.len() + subjects.len() + contexts.len() + ids.len() + closing.len()
+    }
+
     pub(crate) fn offset(&mut self, group: &Arc<str>, tp: TopicPartition) {
         self.offsets.insert(group.clone());
         self.offset_keys.insert((group.clone(), tp));

@@ -41,6 +41,7 @@ pub struct LogState {
     /// Index below which no entry is in memory.
     cached_from: u64,
     cached_bytes: usize,
+    live_bytes: u64,
 }
 
 impl LogState {
@@ -50,19 +51,22 @@ impl LogState {
 
     /// Bytes of all entries that are not purged.
     pub fn live_bytes(&self) -> u64 {
-        self.slots.iter().map(|s| u64::from(s.bytes)).sum()
+        self.live_bytes
     }
 
-    /// Bytes of the entries after `index`.
+    /// Bytes of the entries after `index`. Walks those up to it, which are few for the index of a snapshot.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.slots.iter().rev().take_while(|s| s.log_id.index > index).map(|s| u64::from(s.bytes)).sum()
+        self.live_bytes - self.up_to(index).map(|s| u64::from(s.bytes)).sum::<u64>()
+    }
+
+    fn up_to(&self, index: u64) -> impl DoubleEndedIterator<Item = &Slot> {
+        self.slots.range(..self.slots.partition_point(|s| s.log_id.index <= index))
     }
 
     /// The last entry to purge so that those up to `index` have at most `limit` bytes. `None`: they have not more.
     pub fn surplus(&self, index: u64, limit: u64) -> Option<u64> {
         let mut kept = 0;
-        let up_to_index = self.slots.iter().rev().filter(|s| s.log_id.index <= index);
-        let mut surplus = up_to_index.skip_while(|s| {
+        let mut surplus = self.up_to(index).rev().skip_while(|s| {
             kept += u64::from(s.bytes);
             kept <= limit
         });
@@ -108,6 +112,7 @@ impl LogState {
             self.cached_from = entry.log_id.index;
         }
         self.cached_bytes += bytes;
+        self.live_bytes += u64::from(bytes as u32);
         self.slots.push_back(Slot {
             log_id: entry.log_id,
             serial,
@@ -170,6 +175,7 @@ impl LogState {
     }
 
     fn forget(&mut self, slot: &Slot) {
+        self.live_bytes -= u64::from(slot.bytes);
         if slot.cached.is_some() {
             self.cached_bytes -= slot.bytes as usize;
         }
@@ -199,6 +205,7 @@ impl LogState {
                     return Ok(());
                 }
                 let bytes = location.bytes;
+                self.live_bytes += u64::from(bytes);
                 self.cached_from = entry.log_id.index + 1;
                 self.slots.push_back(Slot {
                     log_id: entry.log_id,

@@ -19,6 +19,7 @@
 //!   broker epoch.
 //! * Leader epochs and partition epochs of all partitions rise by [`EPOCH_GAP`], producer ids by
 //!   [`PRODUCER_ID_GAP`], schema ids by [`SCHEMA_ID_GAP`].
+//! * Open transactions are aborted, and every transactional id gets a new producer id.
 //!
 //! A node with a newer copy than the recovered one refuses the recovered metadata
 //! ([`JoinBarrier::check_recovered`](crate::join_barrier::JoinBarrier)): it could have records that the other
@@ -46,7 +47,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_metadata::registry::{ContextState, DEFAULT_CONTEXT, MAX_NUMBER};
-use strandline_metadata::{Broker, Command, Delta, Image, MetadataVersion, machine, snapshot};
+use strandline_metadata::{Broker, Command, Delta, Image, MetadataVersion, Rejection, machine, snapshot};
 use strandline_record::{LeaderEpoch, PartitionEpoch};
 use strandline_storage::disk::Disk;
 use strandline_storage::worker::ThreadHost;
@@ -198,7 +199,8 @@ pub async fn become_only_voter(
         last_log_id: Some(last),
         last_membership: StoredMembership::new(Some(last), membership),
     };
-    let image = take_over(copy.image.clone(), copy.position, index);
+    let image = take_over(copy.image.clone(), copy.position, index)
+        .map_err(|why| StartError::Raft(format!("cannot fence the transactional producers: {why}")))?;
     image
         .check()
         .map_err(|broken| StartError::Raft(format!("the recovered metadata is inconsistent: {broken}")))?;
@@ -254,7 +256,7 @@ fn skip_schema_ids(image: &mut Image) {
 }
 
 /// The image with which the recovered cluster begins.
-fn take_over(mut image: Image, from: Position, index: u64) -> Image {
+fn take_over(mut image: Image, from: Position, index: u64) -> Result<Image, Rejection> {
     image.index = index;
     image.recoveries.push((from.term, from.index));
     image.recoveries.drain(..image.recoveries.len().saturating_sub(RECOVERIES_KEPT));
@@ -276,7 +278,8 @@ fn take_over(mut image: Image, from: Position, index: u64) -> Image {
         image.partitions.insert_mut(tp, Arc::new(partition));
     }
     image.next_producer_id = image.next_producer_id.saturating_add(PRODUCER_ID_GAP);
-    image
+    machine::fence_all_producers(&mut image)?;
+    Ok(image)
 }
 
 fn with_suffix(dir: &Path, suffix: &str) -> PathBuf {

@@ -174,12 +174,22 @@ fn an_interrupted_recovery_leaves_the_old_state_or_the_new_one_and_can_be_repeat
 #[test]
 fn a_recovered_cluster_skips_the_schema_ids_that_lost_copies_may_have_given() {
     let mut image = Image { metadata_version: MetadataVersion::V4, ..Image::default() };
-    assert!(take_over(image.clone(), Position::default(), GAP).registry.contexts().is_empty());
+    assert!(take_over(image.clone(), Position::default(), GAP).unwrap().registry.contexts().is_empty());
     image.metadata_version = MetadataVersion::V5;
     image
         .registry
         .put_context(".old".into(), Arc::new(ContextState { max_id: 7, ..ContextState::default() }));
-    let recovered = take_over(image, Position::default(), GAP);
+    let recovered = take_over(image, Position::default(), GAP).unwrap();
     let max_ids: Vec<u32> = recovered.registry.contexts().values().map(|context| context.max_id).collect();
     assert_eq!(max_ids, [SCHEMA_ID_GAP, SCHEMA_ID_GAP + 7]);
+}
+
+#[test]
+fn a_recovered_cluster_gives_transactional_ids_producer_ids_that_no_lost_copy_has_given() {
+    let mut image = Image { cluster_id: Some(uuid::Uuid::nil()), ..Image::default() };
+    let begin = Command::BeginProducer { id: "t".into(), timeout_ms: 1, current: None, seen: 0 };
+    machine::apply(&mut image, 1, &begin, &mut Delta::default());
+    let recovered = take_over(image, Position::default(), GAP).unwrap();
+    assert_eq!(recovered.transactions.get("t").unwrap().identity.id.0, PRODUCER_ID_GAP + 1);
+    assert_eq!(recovered.check(), Ok(()));
 }

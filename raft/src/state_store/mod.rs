@@ -4,6 +4,7 @@
 //! Contract of a [`StateStore`]: `load` returns exactly the state of some earlier `write` (not necessarily
 //! the last), or nothing. It never mixes two states.
 
+mod items;
 mod sled_store;
 
 pub use sled_store::SledStore;
@@ -13,6 +14,10 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::sync::Arc;
 use strandline_metadata::{Delta, Image};
+
+/// Most entries whose changes of transactions wait for their write. A write costs more than many transactions, and
+/// most of their changes are replaced by the next ones. After a crash the log has these entries.
+pub const DEFERRED_ENTRIES: u64 = 4096;
 
 /// Position up to which entries were applied, and the membership at that point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

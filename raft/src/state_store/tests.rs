@@ -8,11 +8,12 @@ use proptest::prelude::*;
 use std::path::Path;
 use std::sync::Arc;
 use strandline_metadata::registry::{NewVersion, SchemaKind, ScopeChange, StoredSchema, Subject, Versions};
+use strandline_metadata::transactions::TransactionFlow;
 use strandline_metadata::{
     BrokerEndpoints, Command, CommittedOffset, ConsumerGroupChange, Delta, Group, GroupEpoch, Image,
     MetadataVersion, ProposalOrder, Response, command::tp, machine,
 };
-use strandline_record::{BrokerEpoch, BrokerId, Generation, Offset, TopicId};
+use strandline_record::{BrokerEpoch, BrokerId, Generation, Offset, TopicId, TransactionOutcome};
 use uuid::Uuid;
 
 const CLUSTER: Uuid = Uuid::from_u128(1);
@@ -124,6 +125,28 @@ fn formed() -> (Image, Delta) {
     (image, delta)
 }
 
+/// Commands that follow [`formed`].
+fn topic_on_one_broker(partitions: usize) -> [Command; 3] {
+    let register = Command::RegisterBroker {
+        id: BrokerId(1),
+        directory: CLUSTER,
+        cluster_id: CLUSTER,
+        endpoints: BrokerEndpoints::default(),
+        rack: None,
+        clean_epoch: None,
+        process: Default::default(),
+    };
+    let create = Command::CreateTopic {
+        id: TopicId(CLUSTER),
+        name: "t".into(),
+        assignments: vec![vec![BrokerId(1)]; partitions],
+        configs: Default::default(),
+        now_ms: 1,
+    };
+    let unfence = Command::UnfenceBroker { id: BrokerId(1), epoch: BrokerEpoch(2) };
+    [register, unfence, create]
+}
+
 fn stored(image: &Image) -> StoredState {
     let log_id = Some(LogId::new(4_u64.into(), image.index));
     StoredState {
@@ -177,6 +200,64 @@ proptest! {
 }
 
 #[test]
+fn transactions_are_restored_after_each_of_their_steps() {
+    let topic = TopicId(CLUSTER);
+    let partitions = vec![tp(topic, 0), tp(topic, 1)];
+    let (mut image, _) = formed();
+    let mut runs = Vec::new();
+    let mut run = |image: &mut Image, command: Command| {
+        let response = machine::apply(image, image.index + 1, &command, &mut Delta::default());
+        assert!(!matches!(response, Response::Rejected(_)), "{command:?}: {response:?}");
+        runs.push(vec![command]);
+    };
+    topic_on_one_broker(2).into_iter().for_each(|command| run(&mut image, command));
+    let flow = TransactionFlow::Implicit;
+    for id in ["a", "b"].map(Arc::<str>::from) {
+        run(&mut image, Command::BeginProducer { id: id.clone(), timeout_ms: 9, current: None, seen: 0 });
+        let identity = image.transactions.get(&id).unwrap().identity;
+        let offset = CommittedOffset {
+            offset: Offset(5),
+            leader_epoch: None,
+            metadata: Some("m".into()),
+            commit_time_ms: 1,
+            origin: Default::default(),
+        };
+        let (group, offsets, partitions) = ("g".into(), vec![(partitions[0], offset)], partitions.clone());
+        for command in [
+            Command::AddToTransaction { id: id.clone(), identity, flow, partitions, seen: 0, now_ms: 1 },
+            Command::AddTransactionOffsets {
+                id: id.clone(),
+                identity,
+                flow,
+                group,
+                member: None,
+                offsets,
+                now_ms: 1,
+            },
+            Command::EndTransaction { id, identity, flow, outcome: TransactionOutcome::Committed, seen: 0 },
+        ] {
+            run(&mut image, command);
+        }
+    }
+    let markers = image.transactions.all_closing().take(3).map(|(tp, closing)| closing.written(tp)).collect();
+    run(&mut image, Command::MarkersWritten { markers });
+    run(&mut image, Command::DeleteTopic { id: topic });
+    for clock_ms in [0, 5] {
+        run(&mut image, Command::ExpireTransactionalIds { clock_ms, elapsed_ms: 5, expiration_ms: 1 });
+    }
+    assert!(image.transactions.is_empty());
+    // The whole state is written while one transaction is closing and one is open.
+    for full_at in [9, usize::MAX] {
+        let dir = tempfile::tempdir().unwrap();
+        let reopen = |old| -> Box<dyn StateStore> {
+            drop(old);
+            Box::new(SledStore::new(&dir.path().join("state")))
+        };
+        check_store(reopen, &runs, full_at);
+    }
+}
+
+#[test]
 fn an_unreadable_state_is_removed_and_the_store_stays_usable() {
     type Ruin = fn(&Path);
     let ruins: [(&str, Ruin); 6] = [
@@ -210,24 +291,7 @@ fn former_members_that_an_earlier_build_stored_as_a_whole_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     let (mut image, mut delta) = formed();
-    let register = Command::RegisterBroker {
-        id: BrokerId(1),
-        directory: CLUSTER,
-        cluster_id: CLUSTER,
-        endpoints: BrokerEndpoints::default(),
-        rack: None,
-        clean_epoch: None,
-        process: Default::default(),
-    };
-    let create = Command::CreateTopic {
-        id: TopicId(CLUSTER),
-        name: "t".into(),
-        assignments: vec![vec![BrokerId(1)]],
-        configs: Default::default(),
-        now_ms: 1,
-    };
-    let unfence = Command::UnfenceBroker { id: BrokerId(1), epoch: BrokerEpoch(2) };
-    for command in [register, unfence, create] {
+    for command in topic_on_one_broker(1) {
         let index = image.index + 1;
         machine::apply(&mut image, index, &command, &mut delta);
     }

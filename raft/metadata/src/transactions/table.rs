@@ -4,9 +4,10 @@ use super::{
     ClosingTransaction, OpenTransaction, PendingOffset, ProducerIdentity, TransactionRejection,
     TransactionalProducer,
 };
-use crate::image::offset_cost;
+use crate::image::{CommittedOffset, offset_cost};
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_record::{PartitionId, ProducerEpoch, ProducerId, TopicId, TopicPartition};
 use uuid::Uuid;
@@ -285,7 +286,7 @@ impl Transactions {
         PARTITION_BYTES * count as u64
     }
 
-    pub(crate) fn offset_bytes(group: &str, offset: &crate::image::CommittedOffset) -> u64 {
+    pub(crate) fn offset_bytes(group: &str, offset: &CommittedOffset) -> u64 {
         PARTITION_BYTES + offset_cost(group, offset)
     }
 
@@ -325,10 +326,7 @@ impl Serialize for Transactions {
 
 impl<'de> Deserialize<'de> for Transactions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        type Items = (
-            std::collections::BTreeMap<Arc<str>, TransactionalProducer>,
-            Vec<(TopicPartition, ClosingTransaction)>,
-        );
+        type Items = (BTreeMap<Arc<str>, TransactionalProducer>, Vec<(TopicPartition, ClosingTransaction)>);
         let (producers, closing) = Items::deserialize(deserializer)?;
         let mut table = Transactions::default();
         producers.into_iter().for_each(|(id, producer)| table.restore(id, producer));
