@@ -2,7 +2,7 @@
 
 use super::KafkaFront;
 use super::frame::Answer;
-use super::late::ConnectionNumber;
+use super::late::Connection;
 use super::requests::{self, Served};
 use super::shape::{self, ShapeError};
 use crate::access::{LoginError, Rights};
@@ -37,6 +37,9 @@ pub enum Refusal {
     Shape { key: ApiKey, version: i16, error: ShapeError },
     #[error("{key:?} {version}: {error}")]
     Malformed { key: ApiKey, version: i16, error: String },
+    /// A client that is still there connects again and repeats the request.
+    #[error("its transactional id was used through another connection, so its request may be a late copy")]
+    Late,
     /// A bug in this program.
     #[error("the answer to {key:?} {version} cannot be encoded: {error}")]
     Encode { key: ApiKey, version: i16, error: String },
@@ -66,9 +69,7 @@ fn versions_of(key: i16) -> String {
 pub struct Call {
     pub front: Arc<KafkaFront>,
     pub version: i16,
-    /// Address of the client with a slash in front, as Kafka writes it.
-    pub host: Arc<str>,
-    pub connection: ConnectionNumber,
+    pub connection: Arc<Connection>,
     caller: Caller,
     correlation: i32,
     /// `None` for an ApiVersions request of an unknown, newer version.
@@ -130,8 +131,7 @@ impl Call {
     /// Reads the header: key, version, correlation id, client id, and tagged fields if the version has them.
     pub fn parse(
         front: &Arc<KafkaFront>,
-        host: &Arc<str>,
-        connection: ConnectionNumber,
+        connection: &Arc<Connection>,
         rights: &Arc<Rights>,
         mut frame: Bytes,
     ) -> Result<Call, Refusal> {
@@ -142,8 +142,7 @@ impl Call {
         let call = |served: Option<&'static Served>, client_id: &[u8], body| Call {
             front: front.clone(),
             version,
-            host: host.clone(),
-            connection,
+            connection: connection.clone(),
             caller: Caller {
                 service: front.service.clone(),
                 rights: rights.clone(),

@@ -4,7 +4,9 @@
 use super::api::Code;
 use crate::error::ServeError;
 use kafka_protocol::error::ResponseError::{self, *};
+use kafka_protocol::messages::ApiKey;
 use strandline_core::group::GroupError;
+use strandline_metadata::transactions::TransactionRejection;
 use strandline_metadata::{Rejection, ResourceType};
 
 /// Returns the error code on the wire.
@@ -48,6 +50,7 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::NotCoordinator(_) => NotCoordinator,
         ServeError::NotController(_) => NotController,
         ServeError::Group(error) => of_group(error),
+        // This code makes a client fail at once; after others it would retry forever.
         ServeError::TransactionsUnavailable => TransactionalIdAuthorizationFailed,
         ServeError::NotInTransaction(_) => InvalidTxnState,
         // Every client repeats a batch after this code, and none looks for a coordinator.
@@ -84,13 +87,42 @@ pub fn group_code(error: &ServeError) -> Code {
     }
 }
 
-/// Returns the error code for InitProducerId. Every retriable error becomes "load in progress": with any
+/// Returns the error code for InitProducerId without a transactional id. Every retriable error becomes "load in progress": with any
 /// other code a producer would look for the coordinator of its transactions, and it has none.
 pub fn producer_id_code(error: &ServeError) -> Code {
     match ResponseError::try_from_code(group_code(error)) {
         Some(retriable) if retriable.is_retriable() => CoordinatorLoadInProgress.code(),
         _ => group_code(error),
     }
+}
+
+/// Returns the error code for a request about a transaction. A client ends at a code that its version does not know.
+pub fn transaction_code(error: &ServeError, key: ApiKey, version: i16) -> Code {
+    // KIP-588. TxnOffsetCommit has no such version, and librdkafka would not take the newer code for final there.
+    let knows_fenced = match key {
+        ApiKey::InitProducerId => version >= 4,
+        ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => version >= 2,
+        _ => false,
+    };
+    match response_error(error) {
+        InvalidProducerEpoch if knows_fenced => ProducerFenced.code(),
+        InvalidTxnState if key == ApiKey::TxnOffsetCommit && version >= 4 => TransactionAbortable.code(),
+        // The client then looks for its coordinator again, and so leaves a node that is cut off.
+        RequestTimedOut => CoordinatorNotAvailable.code(),
+        _ => group_code(error),
+    }
+}
+
+/// Returns the error code for a batch.
+pub fn produce_code(error: &ServeError, version: i16) -> Code {
+    match response_error(error) {
+        // KIP-890: the producer can go on after an abort.
+        InvalidTxnState if version >= 11 => TransactionAbortable,
+        // Not every client repeats a batch after the codes of a coordinator.
+        ConcurrentTransactions | CoordinatorLoadInProgress => NotEnoughReplicas,
+        other => other,
+    }
+    .code()
 }
 
 fn of_rejection(rejection: &Rejection) -> ResponseError {
@@ -117,6 +149,7 @@ fn of_rejection(rejection: &Rejection) -> ResponseError {
         Rejection::NotReplica(_) => InvalidReplicaAssignment,
         Rejection::NotLeader | Rejection::StalePartition { .. } => NotLeaderOrFollower,
         Rejection::StaleBrokerEpoch { .. } => StaleBrokerEpoch,
+        Rejection::Transaction(rejection) => of_transaction(*rejection),
         Rejection::AlreadyFormed
         | Rejection::NotFormed
         | Rejection::WrongCluster(_)
@@ -127,8 +160,18 @@ fn of_rejection(rejection: &Rejection) -> ResponseError {
         | Rejection::AlreadyAssigned
         | Rejection::StaleGroupVersion(_)
         | Rejection::Registry(_)
-        | Rejection::Transaction(_)
         | Rejection::Invalid(_) => InvalidRequest,
+    }
+}
+
+fn of_transaction(rejection: TransactionRejection) -> ResponseError {
+    match rejection {
+        TransactionRejection::UnknownProducer => InvalidProducerIdMapping,
+        TransactionRejection::Fenced | TransactionRejection::Aborted(_) => InvalidProducerEpoch,
+        TransactionRejection::OtherOutcome(_) | TransactionRejection::NotOpen => InvalidTxnState,
+        TransactionRejection::MarkersPending { .. } => ConcurrentTransactions,
+        TransactionRejection::LateRequest { .. } => NotCoordinator,
+        TransactionRejection::Full => CoordinatorLoadInProgress,
     }
 }
 
@@ -171,6 +214,30 @@ mod tests {
         }
         let final_one = ServeError::InvalidRequest(String::new());
         assert_eq!(producer_id_code(&final_one), InvalidRequest.code());
+    }
+
+    #[test]
+    fn a_producer_gets_only_codes_that_its_version_knows() {
+        let fenced = ServeError::Rejected(TransactionRejection::Fenced.into());
+        for (key, first) in [
+            (ApiKey::InitProducerId, 4),
+            (ApiKey::AddPartitionsToTxn, 2),
+            (ApiKey::AddOffsetsToTxn, 2),
+            (ApiKey::EndTxn, 2),
+        ] {
+            assert_eq!(transaction_code(&fenced, key, first - 1), InvalidProducerEpoch.code(), "{key:?}");
+            assert_eq!(transaction_code(&fenced, key, first), ProducerFenced.code(), "{key:?}");
+            for error in [
+                ServeError::ClusterNotReady(String::new()),
+                ServeError::ProposalUnknown(String::new()),
+                ServeError::ShuttingDown,
+            ] {
+                assert_eq!(transaction_code(&error, key, first), CoordinatorNotAvailable.code(), "{error:?}");
+            }
+        }
+        assert_eq!(transaction_code(&fenced, ApiKey::TxnOffsetCommit, 5), InvalidProducerEpoch.code());
+        assert_eq!(produce_code(&fenced, 13), InvalidProducerEpoch.code());
+        assert_eq!(produce_code(&ServeError::ConcurrentTransactions, 13), NotEnoughReplicas.code());
     }
 
     /// Clients retry after a retriable code, perhaps at another broker.

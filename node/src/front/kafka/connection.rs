@@ -19,6 +19,7 @@ use super::KafkaFront;
 use super::call::{Call, DeferredAnswer, Pending, Refusal};
 use super::dispatch;
 use super::frame::{self, FrameError, Frames};
+use super::late::Connection;
 use super::listener::Stranger;
 use super::sasl::Login;
 use crate::front::receiving;
@@ -83,6 +84,7 @@ impl End {
                 }
                 // The audit log has it.
                 Refusal::LoginFailed => return None,
+                Refusal::Late => ("late", "; this is harmless unless it recurs with each transaction"),
                 Refusal::Encode { .. } => ("answer", ""),
             },
             End::Frame(FrameError::Closed | FrameError::Io(_))
@@ -188,7 +190,8 @@ async fn read(
     let limit =
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
-    let connection = front.late_commits.accept();
+    let connection =
+        Arc::new(Connection::new(host, front.late_commits.accept(), front.context().image().index));
     let mut first = true;
     loop {
         match (first, login.time_left()) {
@@ -212,7 +215,7 @@ async fn read(
             frames.set_limit(limit(&login));
             continue;
         }
-        let call = Call::parse(&front, &host, connection, login.rights(), frame)?;
+        let call = Call::parse(&front, &connection, login.rights(), frame)?;
         login.admit(call.key())?;
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
             Box::pin(dispatch::produce(call)).await?

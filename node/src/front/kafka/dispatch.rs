@@ -23,7 +23,7 @@ pub async fn handle(call: Call) -> Result<(Answer, Duration), Refusal> {
     let Some(key) = call.key() else {
         // Every client understands version 0 (KIP-511).
         let unsupported = ResponseError::UnsupportedVersion.code();
-        let answer = versions::api_versions().with_error_code(unsupported);
+        let answer = versions::api_versions(&call).with_error_code(unsupported);
         return Ok((call.encode_as(&answer, 0)?, Duration::ZERO));
     };
     if key == ApiKey::Fetch {

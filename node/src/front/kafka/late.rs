@@ -1,29 +1,110 @@
-//! Detection of late commits. A client that gets no response in time opens a new connection and continues
-//! there. Its earlier request may still be on the way, and must not replace a newer commit. A member uses one
-//! connection to its coordinator at a time, so a commit counts only on the newest connection that the member
-//! has used.
+//! Detection of late requests. A client that gets no response in time opens a new connection and continues
+//! there. Its earlier request may still be on the way.
+//!
+//! - It must not replace a newer commit. A member uses one connection to its coordinator at a time, so a commit counts
+//!   only on the newest connection that the member has used ([`LateCommits`]).
+//! - It must not act on the producer's next transaction (KAFKA-17754), which has the same epoch before KIP-890. So it
+//!   counts only if nothing has changed the transactional id behind its connection's back ([`Connection::seen`]).
 
 use aws_lc_rs::digest;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use strandline_metadata::transactions::ProducerIdentity;
 
 /// Maximum members remembered. Those with the oldest connections are dropped first.
 const MAX_MEMBERS: usize = 100_000;
+/// Maximum transactional ids remembered for one connection; clients use one. The one that changed longest ago is
+/// dropped first, and its next request ends the connection.
+const MAX_TRANSACTIONAL_IDS: usize = 64;
 
 /// Number of a connection to this node, in the order of acceptance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionNumber(u64);
 
-/// Digest of a group and a member. The names themselves may be long, and those of a group that does not exist
+/// The state of a connection that its requests share.
+#[derive(Debug)]
+pub struct Connection {
+    /// Address of the client with a slash in front, as Kafka writes it.
+    pub host: Arc<str>,
+    pub number: ConnectionNumber,
+    /// Raft index of this node's image when it accepted the connection.
+    accepted_at: u64,
+    changes: Mutex<BTreeMap<Box<str>, OwnChange>>,
+}
+
+/// A connection's last change of a transactional id.
+#[derive(Clone, Copy, Debug)]
+struct OwnChange {
+    /// Raft index of the command.
+    index: u64,
+    /// Whether it left a transaction open, and no request has failed since.
+    is_open: bool,
+}
+
+impl Connection {
+    pub fn new(host: Arc<str>, number: ConnectionNumber, accepted_at: u64) -> Self {
+        Connection { host, number, accepted_at, changes: Mutex::default() }
+    }
+
+    /// The Raft index up to which changes of a transactional id came before the connection's present request.
+    pub fn seen(&self, id: &str) -> u64 {
+        self.changes.lock().get(id).map_or(0, |own| own.index).max(self.accepted_at)
+    }
+
+    /// Whether the connection's last request about `id` succeeded and left a transaction open.
+    pub fn has_opened(&self, id: &str) -> bool {
+        self.changes.lock().get(id).is_some_and(|own| own.is_open)
+    }
+
+    /// Notes that a request of this connection changed `id` at a Raft index.
+    pub fn changed(&self, id: &str, index: u64, is_open: bool) {
+        let mut changes = self.changes.lock();
+        changes.insert(id.into(), OwnChange { index, is_open });
+        if changes.len() > MAX_TRANSACTIONAL_IDS
+            && let Some(oldest) = changes.iter().min_by_key(|(_, own)| own.index).map(|(id, _)| id.clone())
+        {
+            changes.remove(&oldest);
+        }
+    }
+
+    /// Notes that a request about `id` failed. It may still have taken effect.
+    pub fn failed(&self, id: &str) {
+        if let Some(own) = self.changes.lock().get_mut(id) {
+            own.is_open = false;
+        }
+    }
+}
+
+/// The sender of a commit. A consumer and the producer that commits for it have connections of their own.
+#[derive(Clone, Copy, Debug)]
+pub enum Committer<'a> {
+    Member(&'a str),
+    /// Transactional id and identity.
+    Producer(&'a str, ProducerIdentity),
+}
+
+/// Digest of a group and a committer. The names themselves may be long, and those of a group that does not exist
 /// are as long as the client likes.
 type Member = [u8; 32];
 
-fn member_of(group: &str, member: &str) -> Member {
+fn member_of(group: &str, committer: Committer<'_>) -> Member {
     let mut context = digest::Context::new(&digest::SHA256);
     context.update(&(group.len() as u64).to_le_bytes());
     context.update(group.as_bytes());
-    context.update(member.as_bytes());
+    match committer {
+        Committer::Member(member) => {
+            context.update(b"m");
+            context.update(member.as_bytes());
+        }
+        Committer::Producer(id, identity) => {
+            context.update(b"p");
+            context.update(&identity.id.0.to_le_bytes());
+            context.update(&identity.epoch.0.to_le_bytes());
+            context.update(id.as_bytes());
+        }
+    }
     context.finish().as_ref().try_into().expect("the hash has 32 bytes")
 }
 
@@ -40,7 +121,7 @@ impl LateCommits {
     }
 
     /// Whether the member has committed on a newer connection since, so that this commit must be ignored.
-    pub fn is_late(&self, group: &str, member: &str, connection: ConnectionNumber) -> bool {
+    pub fn is_late(&self, group: &str, member: Committer<'_>, connection: ConnectionNumber) -> bool {
         let mut newest = self.newest.lock();
         let key = member_of(group, member);
         if newest.get(&key).is_some_and(|known| *known > connection) {
@@ -66,18 +147,35 @@ mod tests {
     fn a_commit_on_an_older_connection_of_the_member_is_late() {
         let late = LateCommits::default();
         let (first, second) = (late.accept(), late.accept());
-        assert!(!late.is_late("g", "m", first));
-        assert!(!late.is_late("g", "m", second));
-        assert!(late.is_late("g", "m", first));
-        assert!(!late.is_late("g", "m", second), "commits on the newest connection count");
-        assert!(!late.is_late("g", "other", first) && !late.is_late("h", "m", first));
+        assert!(!late.is_late("g", Committer::Member("m"), first));
+        assert!(!late.is_late("g", Committer::Member("m"), second));
+        assert!(late.is_late("g", Committer::Member("m"), first));
+        assert!(!late.is_late("g", Committer::Member("m"), second), "commits on the newest connection count");
+        assert!(
+            !late.is_late("g", Committer::Member("other"), first)
+                && !late.is_late("h", Committer::Member("m"), first)
+        );
+    }
+
+    #[test]
+    fn a_connection_has_seen_its_own_changes_of_a_bounded_number_of_ids() {
+        let connection = Connection::new("/host".into(), ConnectionNumber(0), 10);
+        connection.changed("a", 20, true);
+        assert_eq!((connection.seen("a"), connection.seen("b")), (20, 10));
+        assert!(connection.has_opened("a") && !connection.has_opened("b"));
+        connection.failed("a");
+        assert_eq!((connection.seen("a"), connection.has_opened("a")), (20, false));
+        for n in 0..MAX_TRANSACTIONAL_IDS as u64 {
+            connection.changed(&n.to_string(), 30 + n, false);
+        }
+        assert_eq!((connection.seen("a"), connection.seen("0")), (10, 30));
     }
 
     #[test]
     fn the_number_of_remembered_members_is_bounded() {
         let late = LateCommits::default();
         for n in 0..2 * MAX_MEMBERS {
-            assert!(!late.is_late("g", &n.to_string(), late.accept()));
+            assert!(!late.is_late("g", Committer::Member(&n.to_string()), late.accept()));
         }
         assert!(late.newest.lock().len() <= MAX_MEMBERS);
     }

@@ -15,7 +15,7 @@
 
 use super::api::{
     acls, admin, cluster, commits, configs, consumer_group, groups, offsets, quorum, quotas, replicas, scram,
-    transactions,
+    transaction_admin, transactions,
 };
 use super::call::{Call, Refusal};
 use super::frame::Answer;
@@ -98,7 +98,8 @@ const NEVER: i16 = i16::MAX;
 
 requests! { |call|
     // Produce and Fetch have their own paths in `dispatch`.
-    Produce(ProduceRequest), versions 3..=13, flexible 9, needs [Write Topic],
+    Produce(ProduceRequest), versions 3..=13, flexible 9, needs [Write Topic, Write TransactionalId],
+        note "the transactional id if the request names one",
         shape { string, int16, int32, [{ string(0-12), uuid(13+), [{ int32, bytes }] }] };
     Fetch(FetchRequest), versions 4..=18, flexible 12, needs [Read Topic],
         shape {
@@ -130,9 +131,11 @@ requests! { |call|
             [{ string, string(9+), int32(9+), [{ string, [int32] }] }](8+), bool(7+)
         }
         => commits::fetch(call, call.decode()?).await;
-    FindCoordinator(FindCoordinatorRequest), versions 0..=6, flexible 3, needs [Describe Group],
+    FindCoordinator(FindCoordinatorRequest), versions 0..=6, flexible 3,
+        needs [Describe Group, Describe TransactionalId],
+        note "by the type of the key",
         shape { string(0-3), int8(1+), [string](4+) }
-        => groups::find_coordinator(call, &call.decode()?);
+        => groups::find_coordinator(call, &call.decode()?).await;
     JoinGroup(JoinGroupRequest), versions 0..=9, flexible 6, needs [Read Group],
         shape { string, int32, int32(1+), string, string(5+), string, [{ string, bytes }], string(8+) }
         => groups::join(call, call.decode()?).await;
@@ -173,13 +176,36 @@ requests! { |call|
         shape { [{ string, [{ int32, int64 }] }], int32 }
         => offsets::delete_records(call, call.decode()?).await;
     InitProducerId(InitProducerIdRequest), versions 0..=5, flexible 2,
-        needs [IdempotentWrite Cluster, Write Topic],
-        note "one of them, on any topic",
+        needs [IdempotentWrite Cluster, Write Topic, Write TransactionalId],
+        note "the last with a transactional id; otherwise one of the others, on any topic",
         shape { string, int32, int64(3+), int16(3+) }
-        => offsets::init_producer_id(call, &call.decode()?).await;
+        => transactions::init_producer_id(call, &call.decode()?).await?;
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest), versions 2..=4, flexible 4, needs [Describe Topic],
         shape { int32(3+), [{ string, [{ int32, int32, int32 }] }] }
         => offsets::offset_for_leader_epoch(call, call.decode()?);
+    // Versions 4 and 5 are for requests between Kafka's brokers.
+    AddPartitionsToTxn(AddPartitionsToTxnRequest), versions 0..=3, flexible 3,
+        needs [Write TransactionalId, Write Topic],
+        shape { string, int64, int16, [{ string, [int32] }] }
+        => transactions::add_partitions(call, call.decode()?).await?;
+    AddOffsetsToTxn(AddOffsetsToTxnRequest), versions 0..=4, flexible 3,
+        needs [Write TransactionalId, Read Group],
+        shape { string, int64, int16, string }
+        => transactions::add_offsets(call, &call.decode()?).await?;
+    EndTxn(EndTxnRequest), versions 0..=5, flexible 3, needs [Write TransactionalId],
+        shape { string, int64, int16, bool }
+        => transactions::end(call, &call.decode()?).await?;
+    WriteTxnMarkers(WriteTxnMarkersRequest), versions 1..=1, flexible 1, needs [Alter Cluster],
+        note "aborts only",
+        shape { [{ int64, int16, bool, [{ string, [int32] }], int32 }] }
+        => transaction_admin::write_markers(call, call.decode()?).await;
+    TxnOffsetCommit(TxnOffsetCommitRequest), versions 0..=5, flexible 3,
+        needs [Write TransactionalId, Read Group, Read Topic],
+        shape {
+            string, string, int64, int16, int32(3+), string(3+), string(3+),
+            [{ string, [{ int32, int64, int32(2+), string }] }]
+        }
+        => transactions::commit_offsets(call, &call.decode()?).await;
     DescribeAcls(DescribeAclsRequest), versions 1..=3, flexible 2, needs [Describe Cluster],
         shape { int8, string, int8, string, string, int8, int8 }
         => acls::describe(call, &call.decode()?);
@@ -262,10 +288,15 @@ requests! { |call|
     UnregisterBroker(UnregisterBrokerRequest), versions 0..=0, flexible 0, needs [Alter Cluster],
         shape { int32 }
         => quorum::unregister(call, &call.decode()?).await;
-    ListTransactions(ListTransactionsRequest), versions 0..=1, flexible 0, needs [Describe TransactionalId],
+    DescribeTransactions(DescribeTransactionsRequest), versions 0..=0, flexible 0,
+        needs [Describe TransactionalId, Describe Topic, Describe Group],
+        note "only the first is required; other topics are not listed",
+        shape { [string] }
+        => transaction_admin::describe(call, call.decode()?).await;
+    ListTransactions(ListTransactionsRequest), versions 0..=2, flexible 0, needs [Describe TransactionalId],
         note "others are not listed",
-        shape { [string], [int64], int64(1+) }
-        => transactions::list(call.decode()?);
+        shape { [string], [int64], int64(1+), string(2+) }
+        => transaction_admin::list(call, &call.decode()?).await;
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest), versions 0..=1, flexible 0,
         needs [Read Group, Describe Topic],
         shape {

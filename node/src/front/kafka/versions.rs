@@ -6,12 +6,15 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::{StrBytes, VersionRange};
+use strandline_metadata::MetadataVersion as ClusterVersion;
 
 /// A feature of the whole cluster (KIP-584), which has only one level.
 #[derive(Debug)]
 pub struct Feature {
     pub name: &'static str,
     pub level: i16,
+    /// The first metadata version in which the cluster has the feature.
+    since: ClusterVersion,
 }
 
 /// The version of Kafka to which this is most similar, for tools that depend on one.
@@ -23,12 +26,18 @@ pub struct MetadataVersion {
 
 pub const METADATA_VERSION: MetadataVersion = MetadataVersion { name: "4.0-IV3", level: 25 };
 
-/// `group.version` 1 means that groups may use the consumer protocol. There is no `transaction.version`,
-/// because there are no transactions.
-pub static FEATURES: &[Feature] = &[
-    Feature { name: "group.version", level: 1 },
-    Feature { name: "metadata.version", level: METADATA_VERSION.level },
+/// `group.version` 1 means that groups may use the consumer protocol. `transaction.version` 2 means that
+/// producers may use the flow of KIP-890.
+static FEATURES: &[Feature] = &[
+    Feature { name: "group.version", level: 1, since: ClusterVersion::V1 },
+    Feature { name: "metadata.version", level: METADATA_VERSION.level, since: ClusterVersion::V1 },
+    Feature { name: "transaction.version", level: 2, since: ClusterVersion::V6 },
 ];
+
+/// The features that a cluster with this metadata version has.
+pub fn finalized_features(version: ClusterVersion) -> impl Iterator<Item = &'static Feature> {
+    FEATURES.iter().filter(move |feature| feature.since <= version)
+}
 
 pub fn answer(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {
     // KIP-511 allows letters, digits, '-' and '.', with a letter or digit at both ends.
@@ -41,7 +50,7 @@ pub fn answer(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse 
     if call.version >= 3 && !(valid(&request.client_software_name) && valid(&request.client_software_version))
     {
         let invalid = ResponseError::InvalidRequest.code();
-        return api_versions().with_error_code(invalid);
+        return api_versions(call).with_error_code(invalid);
     }
     tracing::debug!(
         software = %request.client_software_name,
@@ -49,11 +58,15 @@ pub fn answer(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse 
         client = %call.client_id,
         "a Kafka client connected"
     );
-    api_versions()
+    api_versions(call)
 }
 
 /// Returns the body of the ApiVersions response.
-pub fn api_versions() -> ApiVersionsResponse {
+pub fn api_versions(call: &Call) -> ApiVersionsResponse {
+    api_versions_at(call.context().image().metadata_version)
+}
+
+fn api_versions_at(version: ClusterVersion) -> ApiVersionsResponse {
     let keys = SERVED.iter().map(|served| {
         let VersionRange { min, max } = served.advertised();
         ApiVersion::default().with_api_key(served.key as i16).with_min_version(min).with_max_version(max)
@@ -63,14 +76,31 @@ pub fn api_versions() -> ApiVersionsResponse {
         let key = SupportedFeatureKey::default().with_name(name(feature));
         key.with_min_version(feature.level).with_max_version(feature.level)
     });
-    let finalized = FEATURES.iter().map(|feature| {
+    let finalized = finalized_features(version).map(|feature| {
         let key = FinalizedFeatureKey::default().with_name(name(feature));
         key.with_min_version_level(feature.level).with_max_version_level(feature.level)
     });
+    // Java's client keeps the features with the highest epoch. This one is 0 for those of the first release, grows with
+    // each later feature, and is the same on all nodes.
+    let epoch = finalized_features(version).map(|feature| feature.since.0 - ClusterVersion::V1.0).max();
     ApiVersionsResponse::default()
         .with_api_keys(keys.collect())
         .with_supported_features(supported.collect())
         .with_finalized_features(finalized.collect())
-        // The features never change.
-        .with_finalized_features_epoch(0)
+        .with_finalized_features_epoch(epoch.unwrap_or(0).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transactions_are_finalized_with_a_higher_epoch_from_version_6_on() {
+        let has_them = |response: &ApiVersionsResponse| {
+            response.finalized_features.iter().any(|feature| &*feature.name == "transaction.version")
+        };
+        let (before, after) = (api_versions_at(ClusterVersion::V5), api_versions_at(ClusterVersion::V6));
+        assert_eq!((has_them(&before), before.finalized_features_epoch), (false, 0));
+        assert!(has_them(&after) && after.finalized_features_epoch > 0);
+    }
 }

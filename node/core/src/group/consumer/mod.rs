@@ -49,5 +49,5 @@ mod subscription;
 mod types;
 
 pub use state::{ClassicJoin, ClassicMember, ConsumerGroupState, migration, phase_of};
-pub use subscription::matching;
+pub use subscription::{compile as compile_pattern, matching};
 pub use types::*;

@@ -6,10 +6,11 @@ use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::{code, group_code};
-use crate::service::TopicRef;
+use crate::front::kafka::late::Committer;
+use crate::service::{OffsetChange, OffsetToCommit, TopicRef};
 use kafka_protocol::error::ResponseError::{
     GroupIdNotFound, GroupSubscribedToTopic, IllegalGeneration, InvalidGroupId, InvalidRequest,
-    OffsetMetadataTooLarge,
+    OffsetMetadataTooLarge, UnstableOffsetCommit,
 };
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
@@ -26,12 +27,12 @@ use kafka_protocol::messages::{
     OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::group::GroupError;
 use strandline_metadata::AclOperation::Describe;
 use strandline_metadata::{CommittedOffset, MetadataVersion, Rejection, Subscription, subscription};
-use strandline_record::LeaderEpoch;
+use strandline_record::{LeaderEpoch, TopicId};
 
 /// Kafka's `offset.metadata.max.bytes`.
 const MAX_METADATA: usize = 4096;
@@ -47,6 +48,33 @@ fn no_group() -> ServeError {
 /// A partition of a commit, with an error code if it was refused.
 type Checked = (i32, Option<Code>);
 
+/// A partition of OffsetCommit or TxnOffsetCommit.
+#[derive(Clone, Copy)]
+pub struct OffsetInRequest<'a> {
+    pub partition: i32,
+    pub offset: i64,
+    pub leader_epoch: i32,
+    pub metadata: Option<&'a str>,
+}
+
+/// Checks one offset of a topic, which is either allowed or has an error code.
+pub fn check_offset<'a>(
+    topic: Result<(&OffsetChange<'_>, TopicId), Code>,
+    offset: OffsetInRequest<'a>,
+) -> Result<OffsetToCommit<'a>, Code> {
+    let (change, topic) = topic?;
+    let tp = change.partition(topic, offset.partition).map_err(|error| code(&error))?;
+    let metadata = offset.metadata.unwrap_or_default();
+    if metadata.len() > MAX_METADATA {
+        return Err(OffsetMetadataTooLarge.code());
+    }
+    // Removes the committed offset, once all nodes know that.
+    if offset.offset < 0 && change.image.metadata_version < MetadataVersion::V4 {
+        return Err(InvalidRequest.code());
+    }
+    Ok((tp, offset.offset, epoch_of(offset.leader_epoch), metadata))
+}
+
 pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let change = call.begin_commit(&request.group_id);
     let image = call.context().image();
@@ -58,34 +86,25 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
             Ok((change, change.topic(TopicRef::Name(&topic.name)).map_err(|error| code(&error))?))
         });
         let partitions = topic.partitions.iter().map(|partition| {
-            let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-            let found = allowed.and_then(|(change, id)| {
-                change.partition(id, partition.partition_index).map_err(|error| code(&error))
-            });
-            let refused = match found {
-                Err(code) => Some(code),
-                Ok(_) if metadata.len() > MAX_METADATA => Some(OffsetMetadataTooLarge.code()),
-                // Removes the committed offset, once all nodes know that.
-                Ok(_) if partition.committed_offset < 0 && image.metadata_version < MetadataVersion::V4 => {
-                    Some(InvalidRequest.code())
-                }
-                Ok(tp) => {
-                    known.push((
-                        tp,
-                        partition.committed_offset,
-                        epoch_of(partition.committed_leader_epoch),
-                        metadata,
-                    ));
-                    None
-                }
+            let offset = OffsetInRequest {
+                partition: partition.partition_index,
+                offset: partition.committed_offset,
+                leader_epoch: partition.committed_leader_epoch,
+                metadata: partition.committed_metadata.as_deref(),
             };
-            (partition.partition_index, refused)
+            (partition.partition_index, check_offset(allowed, offset).map(|offset| known.push(offset)).err())
         });
         checked.push((topic.name.clone(), partitions.collect()));
     }
     let (member, instance) = (&*request.member_id, request.group_instance_id.as_deref());
-    let is_late =
-        || !member.is_empty() && call.front.late_commits.is_late(&request.group_id, member, call.connection);
+    let is_late = || {
+        !member.is_empty()
+            && call.front.late_commits.is_late(
+                &request.group_id,
+                Committer::Member(member),
+                call.connection.number,
+            )
+    };
     let committed = match &change {
         // Each partition has the error already.
         Err(_) => Ok(()),
@@ -119,45 +138,55 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// Topic name → partition → committed offset, if any.
-type Fetched = Vec<(String, Vec<(i32, Option<CommittedOffset>)>)>;
+/// The committed offset of a partition, if any, or an error code.
+type Found = Result<Option<CommittedOffset>, Code>;
+/// Topic name → partition → result.
+type Fetched = Vec<(String, Vec<(i32, Found)>)>;
 
-/// `wanted` holds names and partitions; `None` stands for all partitions of the group.
+/// `wanted` holds names and partitions; `None` stands for all partitions of the group. With `require_stable`, a
+/// partition for which an open transaction holds an offset gets an error, and the client asks again (KIP-447).
 async fn committed(
     call: &Call,
     group: &str,
     wanted: Option<Vec<(String, Vec<i32>)>>,
+    require_stable: bool,
 ) -> Result<Fetched, ServeError> {
     let (image, all) = call.committed_offsets(group).await?;
+    let unstable = if require_stable { call.unstable_offsets(&image, group) } else { BTreeSet::new() };
+    let find = |tp| {
+        if unstable.contains(&tp) { Err(UnstableOffsetCommit.code()) } else { Ok(all.get(&tp).cloned()) }
+    };
     let Some(wanted) = wanted else {
         if group.is_empty() {
             return Err(no_group());
         }
-        let mut by_topic: BTreeMap<String, Vec<(i32, Option<CommittedOffset>)>> = BTreeMap::new();
-        for (tp, offset) in all {
+        let mut by_topic: BTreeMap<String, Vec<(i32, Found)>> = BTreeMap::new();
+        for tp in all.keys().chain(unstable.iter().filter(|tp| !all.contains_key(tp))) {
             if let Some(topic) = image.topics.get(&tp.topic) {
-                by_topic.entry(topic.name.to_string()).or_default().push((tp.partition.0, Some(offset)));
+                by_topic.entry(topic.name.to_string()).or_default().push((tp.partition.0, find(*tp)));
             }
         }
         return Ok(by_topic.into_iter().collect());
     };
     let fetched = wanted.into_iter().map(|(name, partitions)| {
-        let find = |number| all.get(&partition_of(&image, &name, number).ok()?).cloned();
+        let find = |number| partition_of(&image, &name, number).map_or(Ok(None), find);
         let offsets = partitions.into_iter().map(|number| (number, find(number))).collect();
         (name, offsets)
     });
     Ok(fetched.collect())
 }
 
-/// Returns offset, leader epoch and metadata in wire format.
-fn wire(found: &Option<CommittedOffset>) -> (i64, i32, String) {
+/// Returns offset, leader epoch, metadata and error code in wire format. `code` is that of the topic.
+fn wire(found: &Found, code: Code) -> (i64, i32, String, Code) {
     match found {
-        Some(committed) => (
+        Ok(Some(committed)) => (
             committed.offset.0,
             committed.leader_epoch.map_or(-1, LeaderEpoch::get),
             committed.metadata.as_deref().unwrap_or_default().to_owned(),
+            code,
         ),
-        None => (-1, -1, String::new()),
+        Err(own) if code == NONE => (-1, -1, String::new(), *own),
+        _ => (-1, -1, String::new(), code),
     }
 }
 
@@ -171,7 +200,7 @@ pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchRespo
             // Administrators and older clients name no member.
             let asks = (group.member_id.is_some() || group.member_epoch >= 0)
                 .then(|| (group.member_id.unwrap_or_default(), group.member_epoch));
-            response.groups.push(of_group(call, group.group_id, wanted, asks).await);
+            response.groups.push(of_group(call, group.group_id, wanted, asks, request.require_stable).await);
         }
         return response;
     }
@@ -179,12 +208,12 @@ pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchRespo
         .topics
         .map(|topics| topics.into_iter().map(|t| (t.name.to_string(), t.partition_indexes)).collect());
     let asked = wanted.clone();
-    match committed(call, &request.group_id, wanted).await {
+    match committed(call, &request.group_id, wanted, request.require_stable).await {
         Ok(fetched) => OffsetFetchResponse::default().with_topics(single(call, fetched, NONE)),
         // Version 1 can report an error only per partition.
         Err(error) if call.version < 2 => {
             let blank = asked.unwrap_or_default().into_iter();
-            let blank = blank.map(|(name, all)| (name, all.into_iter().map(|n| (n, None)).collect()));
+            let blank = blank.map(|(name, all)| (name, all.into_iter().map(|n| (n, Ok(None))).collect()));
             OffsetFetchResponse::default().with_topics(single(call, blank.collect(), group_code(&error)))
         }
         Err(error) => OffsetFetchResponse::default().with_error_code(group_code(&error)),
@@ -200,7 +229,7 @@ fn single(call: &Call, fetched: Fetched, code: i16) -> Vec<OffsetFetchResponseTo
     let topics = fetched.into_iter().map(|(name, partitions)| {
         let code = if code == NONE { right_on(call, &name) } else { code };
         let partitions = partitions.iter().map(|(number, found)| {
-            let (offset, epoch, metadata) = wire(found);
+            let (offset, epoch, metadata, code) = wire(found, code);
             OffsetFetchResponsePartition::default()
                 .with_partition_index(*number)
                 .with_committed_offset(offset)
@@ -218,8 +247,9 @@ async fn of_group(
     group: GroupId,
     wanted: Option<Vec<(String, Vec<i32>)>>,
     asks: Option<(StrBytes, i32)>,
+    require_stable: bool,
 ) -> OffsetFetchResponseGroup {
-    let fetched = committed(call, &group, wanted).await.and_then(|fetched| {
+    let fetched = committed(call, &group, wanted, require_stable).await.and_then(|fetched| {
         if let Some((member, epoch)) = &asks {
             call.service.groups.fetch_check(&group, member, *epoch)?;
         }
@@ -231,7 +261,7 @@ async fn of_group(
             let topics = fetched.into_iter().map(|(name, partitions)| {
                 let code = right_on(call, &name);
                 let partitions = partitions.iter().map(|(number, found)| {
-                    let (offset, epoch, metadata) = wire(found);
+                    let (offset, epoch, metadata, code) = wire(found, code);
                     OffsetFetchResponsePartitions::default()
                         .with_error_code(code)
                         .with_partition_index(*number)

@@ -81,7 +81,7 @@ pub async fn heartbeat(
         instance_id: shared(&request.instance_id),
         rack: shared(&request.rack_id),
         client_id: call.client_id.clone(),
-        client_host: call.host.clone(),
+        client_host: call.connection.host.clone(),
         rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).ok(),
         topics: request
             .subscribed_topic_names

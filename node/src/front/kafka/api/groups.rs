@@ -10,7 +10,6 @@ use crate::front::kafka::codes::group_code;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
     CoordinatorNotAvailable, GroupIdNotFound, InvalidGroupId, InvalidRequest,
-    TransactionalIdAuthorizationFailed,
 };
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
@@ -58,13 +57,16 @@ fn bytes_of(bytes: &Arc<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-pub fn find_coordinator(call: &Call, request: &FindCoordinatorRequest) -> FindCoordinatorResponse {
-    let one = |key: &StrBytes| coordinator_of(call, key, request.key_type);
+pub async fn find_coordinator(call: &Call, request: &FindCoordinatorRequest) -> FindCoordinatorResponse {
+    let mut unavailable = None;
     if call.version >= SEVERAL_KEYS {
-        let coordinators = request.coordinator_keys.iter().map(one);
-        return FindCoordinatorResponse::default().with_coordinators(coordinators.collect());
+        let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
+        for key in &request.coordinator_keys {
+            coordinators.push(coordinator_of(call, key, request.key_type, &mut unavailable).await);
+        }
+        return FindCoordinatorResponse::default().with_coordinators(coordinators);
     }
-    let found = one(&request.key);
+    let found = coordinator_of(call, &request.key, request.key_type, &mut unavailable).await;
     FindCoordinatorResponse::default()
         .with_error_code(found.error_code)
         .with_error_message(found.error_message)
@@ -73,7 +75,14 @@ pub fn find_coordinator(call: &Call, request: &FindCoordinatorRequest) -> FindCo
         .with_port(found.port)
 }
 
-fn coordinator_of(call: &Call, key: &StrBytes, kind: i8) -> Coordinator {
+/// `unavailable` keeps the reason why the cluster has no transactions for the request's other keys, because finding it
+/// takes a round of Raft.
+async fn coordinator_of(
+    call: &Call,
+    key: &StrBytes,
+    kind: i8,
+    unavailable: &mut Option<ServeError>,
+) -> Coordinator {
     const GROUP: i8 = 0;
     const TRANSACTION: i8 = 1;
     let refused = |code, why: &str| {
@@ -84,20 +93,23 @@ fn coordinator_of(call: &Call, key: &StrBytes, kind: i8) -> Coordinator {
             .with_error_code(code)
             .with_error_message(Some(text(why)))
     };
-    match kind {
+    let found = match kind {
         GROUP if key.is_empty() => return refused(InvalidGroupId.code(), "a group id must not be empty"),
-        GROUP => {}
-        // This code makes a client fail at once; after others it would retry forever.
-        TRANSACTION => {
-            return refused(TransactionalIdAuthorizationFailed.code(), "there are no transactions");
-        }
-        _ => return refused(InvalidRequest.code(), "only groups have coordinators"),
+        GROUP => call.find_coordinator(key),
+        TRANSACTION => match unavailable.clone() {
+            Some(error) => Err(error),
+            None => call.transaction_coordinator(key).await,
+        },
+        _ => return refused(InvalidRequest.code(), "only groups and transactions have coordinators"),
+    };
+    if let Err(error @ (ServeError::TransactionsUnavailable | ServeError::ClusterNotReady(_))) = &found {
+        *unavailable = Some(error.clone());
     }
-    match call.find_coordinator(key).map(|broker| broker.and_then(|broker| node_of(&broker))) {
+    match found.map(|broker| broker.and_then(|broker| node_of(&broker))) {
         Ok(Some(Node { id, host, port, .. })) => {
             Coordinator::default().with_key(key.clone()).with_node_id(id).with_host(host).with_port(port)
         }
-        Ok(None) => refused(CoordinatorNotAvailable.code(), "no broker is ready to coordinate groups"),
+        Ok(None) => refused(CoordinatorNotAvailable.code(), "no broker is ready to be a coordinator"),
         Err(error) => refused(group_code(&error), &error.to_string()),
     }
 }
@@ -115,7 +127,7 @@ pub async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
         member_id: shared(&request.member_id),
         instance_id,
         client_id: call.client_id.clone(),
-        client_host: call.host.clone(),
+        client_host: call.connection.host.clone(),
         session_timeout_ms: millis(request.session_timeout_ms),
         rebalance_timeout_ms: millis(request.rebalance_timeout_ms),
         protocol_type: shared(&request.protocol_type),

@@ -16,6 +16,7 @@ pub mod quorum;
 pub mod quotas;
 pub mod replicas;
 pub mod scram;
+pub mod transaction_admin;
 pub mod transactions;
 
 use crate::access::Resource;

@@ -1,4 +1,4 @@
-//! ListOffsets, OffsetForLeaderEpoch, InitProducerId, DeleteRecords.
+//! ListOffsets, OffsetForLeaderEpoch, DeleteRecords.
 
 use super::fetch::isolation_of;
 use super::{Code, NONE, epoch_of};
@@ -7,8 +7,7 @@ use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::service::{Replicas, TopicRef};
 use kafka_protocol::error::ResponseError::{
-    ClusterAuthorizationFailed, InvalidRequest, LeaderNotAvailable, PolicyViolation,
-    TransactionalIdAuthorizationFailed, UnsupportedVersion,
+    ClusterAuthorizationFailed, LeaderNotAvailable, PolicyViolation, UnsupportedVersion,
 };
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -21,9 +20,8 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
 use kafka_protocol::messages::{
-    DeleteRecordsRequest, DeleteRecordsResponse, InitProducerIdRequest, InitProducerIdResponse,
-    ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
-    ProducerId,
+    DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
 use strandline_metadata::AclOperation::{Delete, Describe};
 use strandline_metadata::configs;
@@ -140,28 +138,6 @@ pub fn offset_for_leader_epoch(
         OffsetForLeaderTopicResult::default().with_topic(topic.topic).with_partitions(partitions)
     });
     OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
-}
-
-/// Returns an id for an idempotent producer, or the next epoch for an existing id and epoch (KIP-360).
-pub async fn init_producer_id(call: &Call, request: &InitProducerIdRequest) -> InitProducerIdResponse {
-    let answer = |code, id, epoch| {
-        InitProducerIdResponse::default()
-            .with_error_code(code)
-            .with_producer_id(ProducerId(id))
-            .with_producer_epoch(epoch)
-    };
-    // There are no transactions. This code makes a client fail at once; after others it would retry forever.
-    if request.transactional_id.is_some() {
-        return answer(TransactionalIdAuthorizationFailed.code(), -1, -1);
-    }
-    let (id, epoch) = (request.producer_id.0, request.producer_epoch);
-    if (id < 0) != (epoch < 0) {
-        return answer(InvalidRequest.code(), -1, -1);
-    }
-    match call.init_producer_id(id, epoch.into()).await {
-        Ok((id, epoch)) => answer(NONE, id, epoch),
-        Err(error) => answer(crate::front::kafka::codes::producer_id_code(&error), -1, -1),
-    }
 }
 
 pub async fn delete_records(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {

@@ -5,14 +5,14 @@ use crate::access::quota::Traffic;
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
-use crate::front::kafka::codes::code;
+use crate::front::kafka::codes::{code, produce_code};
 use crate::front::spans;
-use crate::partition::{Acks, ProduceCall, ProduceResult};
+use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
 use crate::service::Appends;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
-    InvalidRequiredAcks, InvalidTxnState, TopicAuthorizationFailed, TransactionalIdAuthorizationFailed,
-    UnknownTopicId, UnsupportedCompressionType, UnsupportedForMessageFormat,
+    InvalidRequiredAcks, TopicAuthorizationFailed, UnknownTopicId, UnsupportedCompressionType,
+    UnsupportedForMessageFormat,
 };
 use kafka_protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
@@ -31,6 +31,8 @@ const MAGIC_AT: usize = 16;
 const NAMES_LEADER: i16 = 10;
 /// From this version on, clients support zstd (KIP-110).
 const KNOWS_ZSTD: i16 = 7;
+/// From this version on, a transactional batch adds its partition to the transaction (KIP-890).
+const IMPLICIT_FLOW: i16 = 12;
 
 /// A partition of the response.
 struct Place {
@@ -98,10 +100,12 @@ async fn begin(
         _ => Err(InvalidRequiredAcks.code()),
     };
     let refused = match (&request.transactional_id, &acks) {
-        (Some(_), _) => Some(TransactionalIdAuthorizationFailed.code()),
-        (None, Err(code)) => Some(*code),
+        (_, Err(code)) => Some(*code),
+        (Some(id), Ok(_)) => call.may_transact(id).err().map(|error| code(&error)),
         (None, Ok(_)) => None,
     };
+    // A commit must not outlast records that only one replica had.
+    let acks = acks.ok().filter(|_| request.transactional_id.is_none()).unwrap_or(Acks::All);
     let image = call.context().image();
     let (mut places, mut begun, mut results) =
         (Vec::new(), Vec::new(), Vec::<Option<PartitionOutcome>>::new());
@@ -141,6 +145,8 @@ async fn begin(
     }
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let service = call.service.clone();
+    let flow =
+        if call.version >= IMPLICIT_FLOW { TransactionFlow::Implicit } else { TransactionFlow::Explicit };
     let done = Box::new(move |appended: Vec<ProduceResult>| {
         let mut appended = appended.into_iter();
         let all = results.into_iter().map(|early| match early {
@@ -150,10 +156,18 @@ async fn begin(
         finish(&call, places, all.collect());
     });
     let results = ProduceCall::new(begun.len(), done);
-    let mut appends = Appends::new(&service, acks.unwrap_or(Acks::All), timeout, results);
+    let mut appends = Appends::new(&service, acks, timeout, results);
+    if let Some(id) = &request.transactional_id {
+        // Boxed, so that requests without a transaction need no memory for it.
+        Box::pin(appends.enlist(flow, id, begun.iter().map(with_borrowed_batch))).await;
+    }
     for (tp, records) in begun {
         appends.append(Ok(tp), None, records).await;
     }
+}
+
+fn with_borrowed_batch((tp, batch): &(TopicPartition, Bytes)) -> (TopicPartition, &Bytes) {
+    (*tp, batch)
 }
 
 fn count(call: &Call, places: &[Place], results: &[PartitionOutcome]) {
@@ -166,7 +180,8 @@ fn count(call: &Call, places: &[Place], results: &[PartitionOutcome]) {
                 {
                     meters.produce.produced(place.sent, produced.repeats.len());
                 }
-                meters.answered(result.as_ref().err().map_or(NONE, code));
+                meters
+                    .answered(result.as_ref().err().map_or(NONE, |error| produce_code(error, call.version)));
             }
             Err(code) => meters.answered(*code),
         }
@@ -180,9 +195,6 @@ fn check(records: &Bytes, version: i16) -> Result<(), i16> {
         _ => {}
     }
     let Ok(header) = BatchHeader::parse(records) else { return Ok(()) };
-    if header.is_transactional() {
-        return Err(InvalidTxnState.code());
-    }
     if header.compression() == Compression::Zstd && version < KNOWS_ZSTD {
         return Err(UnsupportedCompressionType.code());
     }
@@ -233,7 +245,9 @@ fn of_partition(
         Ok(Err(error)) => error,
         Err(code) => return blank.with_error_code(code),
     };
-    let answer = blank.with_error_code(code(&error)).with_error_message(Some(text(&error.to_string())));
+    let answer = blank
+        .with_error_code(produce_code(&error, call.version))
+        .with_error_message(Some(text(&error.to_string())));
     match error {
         ServeError::NotLeader { leader: Some(leader), epoch } if call.version >= NAMES_LEADER => {
             let image = call.context().image();

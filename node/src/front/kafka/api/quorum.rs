@@ -6,7 +6,7 @@ use crate::access::Resource;
 use crate::context::Context;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
-use crate::front::kafka::versions::{FEATURES, Feature};
+use crate::front::kafka::versions::{Feature, finalized_features};
 use crate::health::report;
 use crate::membership::session::peer_address;
 use kafka_protocol::error::ResponseError::{
@@ -143,11 +143,13 @@ pub fn update_features(call: &Call, request: &UpdateFeaturesRequest) -> UpdateFe
         let (code, why) = refused(&error);
         return UpdateFeaturesResponse::default().with_error_code(code).with_error_message(why);
     }
-    let wrong = |name: &str, level: i16| match FEATURES.iter().find(|feature| feature.name == name) {
-        Some(Feature { level: only, .. }) if *only == level => None,
-        Some(Feature { level: only, .. }) => Some(format!("feature {name} supports only level {only}")),
-        None => Some(format!("feature {name} does not exist")),
-    };
+    let version = call.context().image().metadata_version;
+    let wrong =
+        |name: &str, level: i16| match finalized_features(version).find(|feature| feature.name == name) {
+            Some(Feature { level: only, .. }) if *only == level => None,
+            Some(Feature { level: only, .. }) => Some(format!("feature {name} supports only level {only}")),
+            None => Some(format!("feature {name} does not exist")),
+        };
     let updates = request.feature_updates.iter();
     let results: Vec<_> =
         updates.map(|update| (&update.feature, wrong(&update.feature, update.max_version_level))).collect();

@@ -291,8 +291,12 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
                                 .with_producer_epoch(i32::from(producer.epoch.0))
                                 .with_last_sequence(producer.last_sequence.unwrap_or(-1))
                                 .with_last_timestamp(producer.last_seen_ms)
-                                .with_coordinator_epoch(-1)
-                                .with_current_txn_start_offset(-1)
+                                .with_coordinator_epoch(
+                                    producer.last_number.map_or(-1, |number| number.0.cast_signed()),
+                                )
+                                .with_current_txn_start_offset(
+                                    producer.first_open_offset.map_or(-1, |offset| offset.0),
+                                )
                         })
                         .collect(),
                 ),
