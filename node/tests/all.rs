@@ -14,6 +14,8 @@ mod kafka_rights;
 mod kafka_settings;
 mod kafka_strangers;
 mod kafka_tools;
+mod kafka_transaction_tools;
+mod kafka_transactions;
 mod lagging_rights;
 mod limits;
 mod peer_listener;

@@ -41,10 +41,13 @@ fn an_unknown_version_of_api_versions_is_answered_in_version_0_and_the_connectio
             assert_eq!(versions.error_code, 0);
             let produce = versions.api_keys.iter().find(|key| key.api_key == 0).unwrap();
             assert_eq!((produce.min_version, produce.max_version), (0, 13), "KAFKA-18659");
-            assert!(!versions.api_keys.iter().any(|key| key.api_key == 24), "not served, not advertised");
+            assert!(!versions.api_keys.iter().any(|key| key.api_key == 76), "not served, not advertised");
             let levels = versions.finalized_features.iter().map(|f| (&*f.name, f.max_version_level));
-            let told: &[_] =
-                if version < 3 { &[] } else { &[("group.version", 1), ("metadata.version", 25)] };
+            let told: &[_] = if version < 3 {
+                &[]
+            } else {
+                &[("group.version", 1), ("metadata.version", 25), ("transaction.version", 2)]
+            };
             assert_eq!(levels.collect::<Vec<_>>(), told, "version {version}");
         }
     });
@@ -216,11 +219,6 @@ fn invalid_batches_are_refused_with_specific_codes() {
             let partition = &answer.responses[0].partition_responses[0];
             assert_eq!((partition.error_code, partition.base_offset), (code.code(), -1), "{code:?}");
         }
-        let transactional = produce("t", 0, -1, batch(&["a"]));
-        let transactional = transactional.with_transactional_id(Some(TransactionalId(text("t"))));
-        let answer = wire.ask(9, &transactional).await;
-        let refused = TransactionalIdAuthorizationFailed.code();
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, refused);
         // None of these batches was appended.
         assert_eq!(wire.ask(11, &fetch("t", 0, 0)).await.responses[0].partitions[0].high_watermark, 1);
     });
@@ -466,22 +464,6 @@ fn a_long_topic_name_with_many_partitions_is_answered_in_time() {
 }
 
 #[test]
-fn no_transactions_are_listed_and_none_can_be_started() {
-    on_one_node(async |node| {
-        let mut wire = Wire::introduced(node).await;
-        let init = InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text("t"))));
-        assert_eq!(wire.ask(4, &init).await.error_code, TransactionalIdAuthorizationFailed.code());
-        let states = vec![text("Ongoing"), text("Sleeping")];
-        let listed = wire.ask(1, &ListTransactionsRequest::default().with_state_filters(states)).await;
-        assert_eq!((listed.error_code, listed.transaction_states.len()), (0, 0));
-        assert_eq!(listed.unknown_state_filters, [text("Sleeping")]);
-        // Keys 24 to 28, AddPartitionsToTxn to TxnOffsetCommit, would tell clients that transactions work.
-        let advertised = wire.ask(0, &ApiVersionsRequest::default()).await.api_keys;
-        assert!(!advertised.iter().any(|key| (24..=28).contains(&key.api_key)));
-    });
-}
-
-#[test]
 fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
     use delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
     on_one_node(async |node| {
@@ -523,7 +505,9 @@ fn decode_response(key: ApiKey, version: i16, response: Bytes) -> i32 {
         AlterClientQuotasRequest, DescribeUserScramCredentialsRequest, AlterUserScramCredentialsRequest,
         DescribeQuorumRequest, UpdateFeaturesRequest, DescribeClusterRequest, DescribeProducersRequest,
         UnregisterBrokerRequest, ListTransactionsRequest, ConsumerGroupHeartbeatRequest,
-        ConsumerGroupDescribeRequest, ListConfigResourcesRequest, DescribeTopicPartitionsRequest
+        ConsumerGroupDescribeRequest, ListConfigResourcesRequest, DescribeTopicPartitionsRequest,
+        AddPartitionsToTxnRequest, AddOffsetsToTxnRequest, EndTxnRequest, WriteTxnMarkersRequest,
+        TxnOffsetCommitRequest, DescribeTransactionsRequest
     }
 }
 

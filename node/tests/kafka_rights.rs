@@ -1,6 +1,7 @@
 //! Every request of the Kafka listener, once without rights and once with them.
 
 use crate::common::wire::{Wire, batch};
+use crate::kafka_transaction_tools::write_marker;
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
@@ -28,6 +29,7 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
         OffsetForLeaderPartition, OffsetForLeaderTopic,
     };
     let group = || GroupId(text("a-group"));
+    let id = || TransactionalId(text("a-transaction"));
     let one = |code: i16| (vec![code], 1);
     match key {
         ApiKey::Produce => {
@@ -208,6 +210,35 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             .ask(0, &UnregisterBrokerRequest::default().with_broker_id(BrokerId(99)))
             .await
             .error_code),
+        ApiKey::AddPartitionsToTxn => {
+            let of =
+                add_partitions_to_txn_request::AddPartitionsToTxnTopic::default().with_name(topic_name("t"));
+            let request = AddPartitionsToTxnRequest::default().with_v3_and_below_transactional_id(id());
+            let answer =
+                wire.ask(3, &request.with_v3_and_below_topics(vec![of.with_partitions(vec![0])])).await;
+            one(answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code)
+        }
+        ApiKey::AddOffsetsToTxn => {
+            let request =
+                AddOffsetsToTxnRequest::default().with_transactional_id(id()).with_group_id(group());
+            one(wire.ask(3, &request).await.error_code)
+        }
+        ApiKey::EndTxn => {
+            one(wire.ask(5, &EndTxnRequest::default().with_transactional_id(id())).await.error_code)
+        }
+        ApiKey::WriteTxnMarkers => one(write_marker(wire, ProducerId(7), 0, false).await),
+        ApiKey::TxnOffsetCommit => {
+            let of =
+                txn_offset_commit_request::TxnOffsetCommitRequestTopic::default().with_name(topic_name("t"));
+            let request =
+                TxnOffsetCommitRequest::default().with_transactional_id(id()).with_group_id(group());
+            let request = request.with_topics(vec![of.with_partitions(vec![Default::default()])]);
+            one(wire.ask(5, &request).await.topics[0].partitions[0].error_code)
+        }
+        ApiKey::DescribeTransactions => {
+            let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![id()]);
+            one(wire.ask(0, &request).await.transaction_states[0].error_code)
+        }
         ApiKey::ListTransactions => {
             let answer = wire.ask(1, &ListTransactionsRequest::default()).await;
             (vec![answer.error_code], answer.transaction_states.len())
@@ -249,6 +280,7 @@ fn every_request_is_refused_without_rights_and_served_with_them() {
                 TopicAuthorizationFailed.code(),
                 GroupAuthorizationFailed.code(),
                 ClusterAuthorizationFailed.code(),
+                TransactionalIdAuthorizationFailed.code(),
             ];
             let mut tried = 0;
             for key in served.iter().map(|served| ApiKey::try_from(served.api_key).unwrap()) {
@@ -270,7 +302,7 @@ fn every_request_is_refused_without_rights_and_served_with_them() {
                 let (codes, _) = try_request(&mut admin, key).await;
                 assert!(!codes.iter().any(|code| refusals.contains(code)), "{key:?}: {codes:?}");
             }
-            assert!(tried >= 42, "only {tried} requests were tried");
+            assert!(tried >= 48, "only {tried} requests were tried");
             // Group rights name groups, and do not reach the cluster.
             add_rules(&mut admin, vec![rule("eve", GROUP, LITERAL, "a-group", READ, ALLOW)]).await;
             assert!(!refusals.contains(&try_request(&mut eve, ApiKey::Heartbeat).await.0[0]));

@@ -8,7 +8,7 @@
 //! | `request` | name of the request: `CreateAcls`, `PutUser`, `DELETE /v1/topics/{topic}` |
 //! | `operation` | Kafka's name of the operation: `Read`, `Create`, …, or `Login` |
 //! | `resource`, `name` | `Topic` and its name, `Cluster` and `kafka-cluster`, … |
-//! | `change` | the user, rule or setting that was changed, or the topic that a right on the cluster allowed to create |
+//! | `change` | the user, rule or setting that was changed, or the topic that a right on the cluster allowed to create, or the transaction to abort |
 //! | `allowed` | `true` or `false` |
 //! | `reason` | why a login failed |
 //! | `repeated` | how often the same was decided since the last line about it |

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests choose free ports and wait")]
 
 pub mod strangers;
+pub mod transactional;
 pub mod wire;
 
 use futures::future::BoxFuture;
