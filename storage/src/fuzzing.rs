@@ -11,7 +11,7 @@
 //! ```
 
 use crate::checkpoint::Manifest;
-use crate::compaction::{BatchAction, Filter, KeyMap, Rules};
+use crate::compaction::{AbortedBatches, BatchAction, Filter, KeyMap, Rules};
 use crate::config::StoreConfig;
 use crate::disk::{BlockBuffer, Disk, SimDisk};
 use crate::error::AppendError;
@@ -226,8 +226,10 @@ pub fn compaction(data: &[u8]) {
     let remembered = if remembers % 2 == 0 { [].into() } else { [header.base_offset()].into() };
     let rules = Rules {
         keys: &keys,
+        aborted: &AbortedBatches::default(),
         mapped_to: header.base_offset().plus(i64::from(*mapped)),
         remembered: &remembered,
+        undecided: &[].into(),
         tombstone_bound: header.base_offset().plus(i64::from(*now) / 2),
         now_ms: i64::from(*now),
         delete_retention_ms: i64::from(*now),

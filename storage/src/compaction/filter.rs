@@ -9,16 +9,28 @@
 //! Records without a key (appended before the topic was compacted) cannot be superseded and stay. A batch
 //! that cannot be decoded stays unchanged. No tombstone after such a batch is removed, since the batch may
 //! hold a record that the tombstone deletes.
+//!
+//! Records of aborted transactions are removed, and supersede nothing. Markers are never compared by key. A marker
+//! begins to age once no batch of its transaction is left, and then goes like a tombstone: after its retention time,
+//! and only if every replica has it. A replica that had the batches and missed the marker would count them to the
+//! producer's next transaction.
 
 use super::keys::KeyMap;
+use super::transactions::{AbortedBatches, Remains, Unfinished};
 use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use strandline_record::{
-    BatchBuilder, BatchError, BatchHeader, DecodeLimits, DecodedBatch, LeaderEpoch, Offset, Record,
-    batch_without_records, decode_verified_batch, filler_batch,
+    BatchBuilder, BatchError, BatchHeader, DecodeLimits, DecodedBatch, LeaderEpoch, Marker, Offset,
+    ProducerId, Record, TransactionOutcome, batch_without_records, clear_transactional,
+    decode_verified_batch, filler_batch,
 };
+
+/// Shortest time for which an abort marker outlives its records, whatever `delete.retention.ms` says. Replicas compact
+/// independently. A new replica may copy the records from one that has not removed them yet, and continue with another
+/// leader, which must still have the marker.
+const ABORT_RETENTION_MIN_MS: i64 = 7 * 86_400_000;
 
 /// Decodes a batch and checks that every record can be read.
 pub fn open(batch: &Bytes) -> Result<DecodedBatch, BatchError> {
@@ -37,14 +49,41 @@ pub struct Rules<'a> {
     pub keys: &'a KeyMap,
     /// End of the records that this pass or an earlier one has seen; later records stay.
     pub mapped_to: Offset,
-    /// Offset below which every replica has all tombstones, so that they may be removed.
+    /// The aborted transactions of the segment that is being read.
+    pub aborted: &'a AbortedBatches,
+    /// Offset below which every replica has all tombstones and markers, so that they may be removed.
     pub tombstone_bound: Offset,
     /// Base offsets of the batches by which producers are remembered.
     pub remembered: &'a BTreeSet<Offset>,
+    /// Producers whose last marker may yet be truncated. An earlier one is the last one then, so all of theirs stay.
+    pub undecided: &'a BTreeSet<ProducerId>,
     /// The present time. While it is unknown, no tombstone is removed, and none begins to age.
     pub now_ms: i64,
     /// `delete.retention.ms`.
     pub delete_retention_ms: i64,
+}
+
+impl Rules<'_> {
+    /// Whether a tombstone or marker at `offset` in this batch has been kept for long enough, and every replica has it.
+    fn has_expired(&self, header: &BatchHeader, offset: Offset) -> bool {
+        self.now_ms != TIME_UNKNOWN
+            && header.delete_horizon().is_some_and(|horizon_ms| horizon_ms <= self.now_ms)
+            && offset < self.tombstone_bound
+    }
+
+    /// Decides on a batch of which no record stays.
+    fn without_records(&self, header: &BatchHeader) -> BatchAction {
+        if !self.remembered.contains(&header.base_offset()) {
+            return BatchAction::Remove;
+        }
+        if header.count() == 0 && !header.is_transactional() {
+            return BatchAction::Keep;
+        }
+        // The header leaves its transaction, so that it needs no marker.
+        let mut emptied = batch_without_records(header).to_vec();
+        clear_transactional(&mut emptied);
+        BatchAction::Replace(emptied.into())
+    }
 }
 
 /// Result of compaction for a batch.
@@ -65,12 +104,13 @@ enum RecordAction {
 }
 
 /// Decides on the batches of one log. They must be passed in the order of their offsets.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Filter {
     /// An earlier batch could not be decoded.
     pub unreadable: bool,
     /// Number of records removed so far.
     pub removed: u64,
+    unfinished: Unfinished,
 }
 
 impl Filter {
@@ -79,12 +119,50 @@ impl Filter {
         if header.is_filler() {
             return BatchAction::Remove;
         }
-        if header.is_control() || header.base_offset() >= rules.mapped_to {
+        if header.is_control() {
+            return self.decide_marker(rules, header, batch);
+        }
+        let action = self.decide_records(rules, header, batch);
+        self.unfinished.note(header, action.is_some());
+        action.unwrap_or_else(|| rules.without_records(header))
+    }
+
+    fn decide_marker(&mut self, rules: &Rules, header: &BatchHeader, batch: &Bytes) -> BatchAction {
+        let Some(marker) = Marker::from_batch(batch).filter(|_| header.is_transactional()) else {
             return BatchAction::Keep;
+        };
+        let remains = self.unfinished.end(marker.producer);
+        let offset = header.base_offset();
+        let may_be_last = rules.remembered.contains(&offset) || rules.undecided.contains(&marker.producer);
+        if remains == Remains::Nothing && rules.has_expired(header, offset) && !may_be_last {
+            return BatchAction::Remove;
+        }
+        if remains == Remains::Batches || header.delete_horizon().is_some() || rules.now_ms == TIME_UNKNOWN {
+            return BatchAction::Keep;
+        }
+        let Ok(decoded) = open(batch) else { return BatchAction::Keep };
+        let retention_ms = match marker.outcome {
+            TransactionOutcome::Committed => rules.delete_retention_ms,
+            TransactionOutcome::Aborted => rules.delete_retention_ms.max(ABORT_RETENTION_MIN_MS),
+        };
+        let mut builder = BatchBuilder::rewrite(header);
+        builder.set_delete_horizon(rules.now_ms.saturating_add(retention_ms));
+        decoded.iter().flatten().for_each(|record| builder.append_record(&record));
+        BatchAction::Replace(builder.build())
+    }
+
+    /// `None`: no record stays.
+    fn decide_records(&mut self, rules: &Rules, header: &BatchHeader, batch: &Bytes) -> Option<BatchAction> {
+        if rules.aborted.contains(header) {
+            self.removed += u64::from(header.count().unsigned_abs());
+            return None;
+        }
+        if header.base_offset() >= rules.mapped_to {
+            return Some(BatchAction::Keep);
         }
         let Ok(decoded) = open(batch) else {
             self.unreadable = true;
-            return BatchAction::Keep;
+            return Some(BatchAction::Keep);
         };
         // Two passes over the records need less memory than one that keeps all of them.
         let (mut kept, mut tombstones, mut removed) = (0u64, false, 0u64);
@@ -97,11 +175,7 @@ impl Filter {
         }
         if kept == 0 {
             self.removed += removed;
-            return match rules.remembered.contains(&header.base_offset()) {
-                true if removed == 0 => BatchAction::Keep,
-                true => BatchAction::Replace(batch_without_records(header)),
-                false => BatchAction::Remove,
-            };
+            return None;
         }
         // Only once the whole batch was seen, so that each of its tombstones stays for the full time.
         let notes_horizon = rules.now_ms != TIME_UNKNOWN
@@ -109,7 +183,7 @@ impl Filter {
             && header.delete_horizon().is_none()
             && header.last_offset() < rules.mapped_to;
         if removed == 0 && !notes_horizon {
-            return BatchAction::Keep;
+            return Some(BatchAction::Keep);
         }
         let mut builder = BatchBuilder::rewrite(header);
         if notes_horizon {
@@ -121,7 +195,7 @@ impl Filter {
             }
         }
         self.removed += removed;
-        BatchAction::Replace(builder.build())
+        Some(BatchAction::Replace(builder.build()))
     }
 
     fn judge(&self, rules: &Rules, header: &BatchHeader, record: &Record) -> RecordAction {
@@ -134,10 +208,7 @@ impl Filter {
         if record.value.is_some() {
             return RecordAction::Keep;
         }
-        let expired = rules.now_ms != TIME_UNKNOWN
-            && header.delete_horizon().is_some_and(|horizon_ms| horizon_ms <= rules.now_ms);
-        let replicated = record.offset < rules.tombstone_bound;
-        if expired && replicated && !self.unreadable {
+        if rules.has_expired(header, record.offset) && !self.unreadable {
             RecordAction::Remove
         } else {
             RecordAction::KeepTombstone

@@ -1,5 +1,5 @@
 //! Compaction (`cleanup.policy=compact`) keeps only the last record of each key, among the records below the
-//! high watermark and outside the active segment. Offsets never change.
+//! stable end and outside the active segment. Offsets never change.
 //!
 //! ```text
 //!  Store::compact (budget in bytes, periodically) ──wakes──► worker ──► a pass over the log that needs it most
@@ -22,10 +22,12 @@
 //!   one leader epoch. Base offsets are outside the checksums of batches, and they are checked by the rule
 //!   that each batch begins where the previous one ends, on disk as in replication. Fillers also preserve the
 //!   starts of leader epochs.
-//! * Nothing at or above the high watermark is touched, nor anything that changes while the pass runs: a pass
+//! * Nothing at or above the stable end is touched, nor anything that changes while the pass runs: a pass
 //!   ends when one of its segments is truncated, dropped or found damaged.
 //! * A batch by which a producer is remembered (its last five) keeps its header, so the state derived from
-//!   the log is the same before and after.
+//!   the log is the same before and after. Its last marker stays too.
+//! * A pass removes all aborted records from the log start on, so a compacted segment lists no aborted transactions. A
+//!   marker goes in a later pass than the last batch of its transaction ([`filter`]).
 
 mod error;
 mod filter;
@@ -33,10 +35,12 @@ mod keys;
 mod output;
 mod pass;
 mod plan;
+mod transactions;
 mod worker;
 
 pub(crate) use filter::{BatchAction, Filter, Rules};
 pub(crate) use keys::KeyMap;
+pub(crate) use transactions::AbortedBatches;
 pub use worker::CompactionWorker;
 
 use crate::shared::Shared;

@@ -4,7 +4,7 @@ use super::error::PassError;
 use super::filter::Gap;
 use crate::disk::{DiskFile, OpenMode};
 use crate::index::{self, SparseIndex};
-use crate::log::{PartitionLog, index_path, segment_path};
+use crate::log::{PartitionLog, index_path, segment_path, store_index};
 use crate::segment::Segment;
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -99,13 +99,12 @@ impl Output {
         self.file.sync_data().map_err(PassError::Fatal)?;
         // State of the producers at the end of the replaced segments, if it was stored.
         let old = index::read(&*shared.disk, &index_path(shared, tp, last), last);
-        let producers = old.filter(|file| file.end == last.end).and_then(|file| file.producers);
-        let path = index_path(shared, tp, &self.segment);
-        if let Err(error) = index::write(&*shared.disk, &path, &self.segment, &self.index, producers.as_ref())
-        {
-            // The index can be rebuilt.
-            tracing::warn!(log = %tp, %error, "cannot write the index of a segment");
+        let mut producers = old.filter(|file| file.end == last.end).and_then(|file| file.producers);
+        if let Some(producers) = &mut producers {
+            // No aborted batch is left before a marker of this segment.
+            producers.transactions.clear_aborted();
         }
+        store_index(shared, tp, &self.segment, &self.index, producers.as_ref());
         let mut inner = log.lock();
         let same = inner.usable().is_ok() && inner.truncations == truncations;
         if same && inner.replace_segments(shared, tp, replaced, self.segment) {

@@ -1,7 +1,7 @@
 //! One compaction pass over one log, in bounded steps.
 //!
 //! ```text
-//!   map    read the dirty part: the last offset of each key, until the map is full
+//!   map    read the dirty part: the last offset of each key that was not aborted, until the map is full
 //!   clean  from the log start to the end of the map, one group of segments after the other:
 //!            one segment, nothing to remove ──► it stays unchanged
 //!            otherwise ──► the remaining records are written to a new segment, synced, and replace the group
@@ -15,6 +15,7 @@ use super::filter::{BatchAction, Filter, Rules, open};
 use super::keys::KeyMap;
 use super::output::Output;
 use super::plan::{Candidate, LogView, candidate, groups};
+use super::transactions::AbortedBatches;
 use crate::epochs::EpochCache;
 use crate::log::{Inner, PartitionLog, StorageFault, open_segment, read_fault};
 use crate::segment::{Scanner, Segment};
@@ -23,7 +24,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use strandline_record::{BatchHeader, Offset};
+use strandline_record::{BatchHeader, Offset, ProducerId};
 
 /// Cost and results of one or more steps.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,6 +69,8 @@ enum Stage {
         /// `None` while nothing to remove was found in the current segment.
         output: Option<Box<Output>>,
         filter: Filter,
+        /// The filter as it was at the beginning of the current group.
+        before_group: Filter,
     },
 }
 
@@ -80,7 +83,9 @@ pub struct Pass {
     /// End of the records that the map covers, exact once the map is complete.
     mapped_to: Offset,
     keys: KeyMap,
+    aborted: AbortedBatches,
     remembered: BTreeSet<Offset>,
+    undecided: BTreeSet<ProducerId>,
     tombstone_bound: Offset,
     segment_bytes: u64,
     delete_retention_ms: i64,
@@ -165,10 +170,11 @@ impl Pass {
         let config = inner.config.compaction.expect("it is compacted");
         let end = segments.last().map_or(dirty_from, |last| last.end);
         let loaded = inner.load(shared, tp).map(|loaded| {
-            loaded.producers.remembered().filter(|base| *base < end).collect::<BTreeSet<Offset>>()
+            let remembered = loaded.producers.remembered().filter(|base| *base < end).collect();
+            (remembered, loaded.producers.transactions.with_undecided_marker().collect())
         });
-        let remembered = match loaded {
-            Ok(remembered) => remembered,
+        let (remembered, undecided) = match loaded {
+            Ok(found) => found,
             Err(StorageFault::Damaged(from)) => {
                 log.note_damage(&mut inner, from);
                 return Err(PassError::Changed);
@@ -190,7 +196,9 @@ impl Pass {
             dirty_from,
             mapped_to: end,
             keys: KeyMap::new(shared.config.dedupe_buffer_bytes, dirty, shared.directory_id),
+            aborted: AbortedBatches::default(),
             remembered,
+            undecided,
             tombstone_bound: inner.tombstone_bound,
             segment_bytes: inner.config.segment_bytes,
             delete_retention_ms: config.delete_retention_ms,
@@ -225,10 +233,11 @@ impl Pass {
 
     fn map(&mut self, budget: u64, cost: &mut PassCost) -> Result<(), PassError> {
         let Stage::Map(place) = &mut self.stage else { return Ok(()) };
-        let (keys, dirty_from) = (&mut self.keys, self.dirty_from);
+        self.aborted.load(&self.source.log, &self.source.segments[place.segment])?;
+        let (keys, aborted, dirty_from) = (&mut self.keys, &self.aborted, self.dirty_from);
         let mut full_at = None;
         let ended = self.source.read(place, cost, budget, |_, header, batch| {
-            if header.next_offset() <= dirty_from || header.is_control() {
+            if header.next_offset() <= dirty_from || header.is_control() || aborted.contains(header) {
                 return Ok(ControlFlow::Continue(()));
             }
             let Ok(decoded) = open(&batch) else { return Ok(ControlFlow::Continue(())) };
@@ -253,22 +262,27 @@ impl Pass {
         }
         let covered = self.source.segments.partition_point(|segment| segment.base < self.mapped_to);
         let groups = groups(&self.source.segments[..covered], self.segment_bytes).into();
-        self.stage =
-            Stage::Clean { groups, place: self.source.begin(0), output: None, filter: Filter::default() };
+        let (filter, before_group) = Default::default();
+        self.stage = Stage::Clean { groups, place: self.source.begin(0), output: None, filter, before_group };
         Ok(())
     }
 
     fn clean(&mut self, budget: u64, cost: &mut PassCost) -> Result<(), PassError> {
-        let Stage::Clean { groups, place, output, filter } = &mut self.stage else { return Ok(()) };
+        let Stage::Clean { groups, place, output, filter, before_group } = &mut self.stage else {
+            return Ok(());
+        };
         let Some(group) = groups.front().cloned() else { return Ok(()) };
         let replaced = &self.source.segments[group.clone()];
         if output.is_none() && replaced.len() > 1 {
             *output = Some(Box::new(Output::create(&self.source.log, replaced)?));
         }
+        self.aborted.load(&self.source.log, &self.source.segments[place.segment])?;
         let rules = Rules {
             keys: &self.keys,
+            aborted: &self.aborted,
             mapped_to: self.mapped_to,
             remembered: &self.remembered,
+            undecided: &self.undecided,
             tombstone_bound: self.tombstone_bound,
             now_ms: self.now_ms,
             delete_retention_ms: self.delete_retention_ms,
@@ -292,7 +306,7 @@ impl Pass {
         })?;
         if begin_output {
             // Starts this segment again, now that some of it must be removed.
-            filter.removed = removed_before;
+            filter.clone_from(before_group);
             *output = Some(Box::new(Output::create(&self.source.log, replaced)?));
             *place = self.source.begin(group.start);
             return Ok(());
@@ -312,6 +326,7 @@ impl Pass {
         }
         *output = None;
         groups.pop_front();
+        before_group.clone_from(filter);
         if let Some(next) = groups.front() {
             *place = self.source.begin(next.start);
         }

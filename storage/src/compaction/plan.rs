@@ -2,7 +2,7 @@
 //! Pure.
 //!
 //! ```text
-//!  log start        compacted to                                    high watermark     log end
+//!  log start        compacted to                                      stable end       log end
 //!      │   clean         │        dirty         │  too young │ not closed │
 //!      ├─────────────────┼──────────────────────┼────────────┼────────────┤
 //!      └────────── what one pass covers ────────┘
@@ -34,7 +34,7 @@ pub struct LogView {
     pub start: Offset,
     /// End of the records covered by earlier passes.
     pub compacted_to: Offset,
-    /// The high watermark as far as it is known; nothing at or above it is touched.
+    /// The stable end as far as it is known; nothing at or above it is touched.
     pub bound: Offset,
 }
 

@@ -32,6 +32,7 @@ impl CompactionWorker {
     fn choose(&self, now_ms: i64) -> Option<Arc<PartitionLog>> {
         let logs = self.shared.all_logs().into_iter();
         let due = logs.filter(|log| !self.tried.contains(&log.topic_partition())).filter_map(|log| {
+            log.restore_transactions();
             let found = due(&log.lock(), now_ms)?;
             Some((Reverse((found.overdue, found.dirty_ppm)), log))
         });

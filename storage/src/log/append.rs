@@ -185,10 +185,12 @@ impl PartitionLog {
         let (timestamp_type, dedup) = {
             let inner = self.lock();
             inner.usable()?;
+            if headers[0].is_transactional() && inner.config.dedup.is_some() {
+                return Err(AppendError::TransactionWithDedup);
+            }
             (inner.config.message_timestamp_type, inner.dedup_in_force())
         };
         let keys = match &dedup {
-            Some(_) if headers[0].is_transactional() => return Err(AppendError::TransactionWithDedup),
             Some(_) if headers.len() > 1 => {
                 return Err(AppendError::Invalid(
                     "a topic with dedup.key accepts one batch at a time".to_owned(),

@@ -45,7 +45,8 @@ pub(crate) use doubt::Doubt;
 pub use read::ReadBatches;
 pub use restore::{BackupBatches, CheckedBackup};
 pub(crate) use state::{
-    LeftOver, StorageFault, closed_index, index_path, open_segment, read_fault, segment_path, unreadable_page,
+    LeftOver, StorageFault, closed_index, index_path, open_segment, read_fault, segment_path, store_index,
+    unreadable_page,
 };
 use transactions::TransactionBounds;
 pub use transactions::{OpenTransaction, ProducerTransaction};
@@ -170,7 +171,7 @@ pub(crate) struct Inner {
     pub held: Option<FlushedEnd>,
     /// Retention deletes nothing at or above this offset (the high watermark).
     pub retention_bound: Offset,
-    /// Compaction removes no tombstone at or above this offset.
+    /// Compaction removes no tombstone or marker at or above this offset.
     pub tombstone_bound: Offset,
     pub transactions: TransactionBounds,
     /// Retention and compaction remove nothing at or above this offset.
@@ -372,7 +373,7 @@ impl PartitionLog {
         inner.transactions.decided_to = inner.transactions.decided_to.max(bound.min(inner.end));
     }
 
-    /// Limits the removal of tombstones to those below `bound`, which every replica is known to have.
+    /// Limits the removal of tombstones and markers to those below `bound`, which every replica is known to have.
     /// Otherwise a replica that never received a tombstone would keep the record that it deletes forever.
     pub fn set_tombstone_bound(&self, bound: Offset) {
         self.lock().tombstone_bound = bound;

@@ -154,6 +154,11 @@ impl Transactions {
         self.of(producer).last_ended.is_some_and(|(_, offset)| offset >= self.decided_to)
     }
 
+    /// The producers for which [`Transactions::has_undecided_marker`] holds.
+    pub fn with_undecided_marker(&self) -> impl Iterator<Item = ProducerId> {
+        self.producers.keys().copied().filter(|producer| self.has_undecided_marker(*producer))
+    }
+
     /// Offsets of the producers' last markers.
     pub fn last_markers(&self) -> impl Iterator<Item = Offset> {
         self.producers.values().filter_map(|progress| Some(progress.last_ended?.1))
