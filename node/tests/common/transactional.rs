@@ -76,8 +76,12 @@ impl Transactional {
 
     /// A request with the next batch of a partition.
     pub fn produce_request(&self, partition: i32, value: &str) -> ProduceRequest {
+        self.produce_request_at(partition, self.sequences.get(&partition).copied().unwrap_or(0), value)
+    }
+
+    /// A request with a batch of any sequence.
+    pub fn produce_request_at(&self, partition: i32, base_sequence: i32, value: &str) -> ProduceRequest {
         let (id, epoch) = (strandline_record::ProducerId(self.id.0), ProducerEpoch(self.epoch));
-        let base_sequence = self.sequences.get(&partition).copied().unwrap_or(0);
         let mut builder = BatchBuilder::default();
         builder.set_producer(Some(ProducerStamp { id, epoch, base_sequence }));
         builder.set_transactional(true).append(TIMESTAMP_MS, None, Some(value.as_bytes()), &[]);
@@ -176,7 +180,9 @@ pub async fn committed_values(wire: &mut Wire, partition: i32, end: i64) -> Vec<
         if header.is_control() {
             aborted.retain(|it| !has_begun(it));
         } else if !aborted.iter().any(has_begun) {
-            let decoded = decode_batch(Bytes::copy_from_slice(bytes), DecodeLimits::default()).unwrap();
+            let decoded =
+                decode_batch(Bytes::copy_from_slice(bytes), DecodeLimits { max_decompressed_bytes: 1 << 20 })
+                    .unwrap();
             values.extend(
                 decoded
                     .iter()
