@@ -11,6 +11,7 @@ use crate::faults::plan::{self, Scope};
 use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
 use crate::history::registry::Reply;
+use crate::history::transactions::Step;
 use crate::history::{Admission, Event, EventKind, Outcome};
 use crate::invariants::i19_liveness::identical;
 use crate::pace::Pace;
@@ -60,11 +61,13 @@ pub struct Limits {
     pub faults: usize,
     /// Whether Kafka clients drawn by the seed take part.
     pub kafka: bool,
+    /// Whether transactional clients take part. `None`: the seed decides.
+    pub transactions: Option<bool>,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { nodes: usize::MAX, clients: usize::MAX, faults: usize::MAX, kafka: true }
+        Limits { nodes: usize::MAX, clients: usize::MAX, faults: usize::MAX, kafka: true, transactions: None }
     }
 }
 
@@ -125,6 +128,17 @@ pub struct WorkCounters {
     pub schemas_read: u64,
     pub schemas_deleted: u64,
     pub schema_ids_refused: u64,
+    /// Transactions by the end that their client knows. A commit that fails is *refused*.
+    pub transactions_committed: u64,
+    pub transactions_aborted: u64,
+    pub transactions_refused: u64,
+    pub transactions_unknown: u64,
+    pub transactions_abandoned: u64,
+    /// Requests that were sent after the end of their transaction.
+    pub transactions_late: u64,
+    /// Records that readers of committed records got, and those that the copier sent on.
+    pub committed_read: u64,
+    pub copied: u64,
 }
 
 impl WorkCounters {
@@ -166,6 +180,17 @@ impl WorkCounters {
                 Reply::InvalidRecord(_) => self.schema_ids_refused += 1,
                 Reply::Done => {}
             },
+            EventKind::Transactional { step, .. } => match step {
+                Step::Ended { commit: false, .. } => self.transactions_aborted += 1,
+                Step::Ended { outcome: Outcome::Acknowledged(()), .. } => self.transactions_committed += 1,
+                Step::Ended { outcome: Outcome::Failed(_), .. } => self.transactions_refused += 1,
+                Step::Ended { outcome: Outcome::Unknown(_), .. } => self.transactions_unknown += 1,
+                Step::Abandoned { .. } => self.transactions_abandoned += 1,
+                Step::Late { .. } => self.transactions_late += 1,
+                Step::Read { records, .. } => self.committed_read += records.len() as u64,
+                Step::Write { copy_of: Some(_), .. } => self.copied += 1,
+                _ => {}
+            },
             _ => {}
         }
     }
@@ -183,10 +208,15 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
     if let Some(scenario) = scenario {
         // Scenario scripts rely on their own clients.
         (plan.kafka, plan.http, plan.access, plan.registry) = (None, None, None, None);
+        plan.transactions = None;
         (scenario.setup)(&mut plan);
     }
     if let Some((condition, seed)) = options.condition() {
         (condition.setup)(&mut plan, seed);
+    }
+    if !plan.releases.is_empty() {
+        // Transactions need the newest metadata version.
+        plan.transactions = None;
     }
     if scenario.is_some() || options.dense {
         plan.pace = Pace::DENSE;
@@ -234,6 +264,7 @@ fn whole(
     harness.let_clients_end()?;
     harness.refused_none()?;
     harness.read_back()?;
+    harness.finish_transactions()?;
     harness.until(LEVELLING, "the replicas are not identical", |harness| identical(harness.world.views()))?;
     if let Some((condition, seed)) = options.condition() {
         (condition.check)(harness, seed)?;

@@ -12,6 +12,7 @@ use crate::workload::kafka::client_mix::{self as kafka, KafkaClientMix};
 use crate::workload::offsets::WatcherPlan;
 use crate::workload::produce::{ATTEMPT, ProducerPlan, TopicKind};
 use crate::workload::registry::{self, RegistryPlan};
+use crate::workload::transactions::{self, SecondTopic, TransactionPlan};
 use crate::world::{KAFKA_PORT, PEER_PORT};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -38,6 +39,8 @@ pub struct RunPlan {
     pub access: Option<AccessPlan>,
     /// Clients of the schema registry, with their own topic that is not in `topics`.
     pub registry: Option<RegistryPlan>,
+    /// Transactional clients, with their own topics that are not in `topics`.
+    pub transactions: Option<TransactionPlan>,
     pub pace: Pace,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
     pub releases: BTreeMap<u64, u32>,
@@ -147,6 +150,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         http,
         access: access::draw(seed.fork("access"), limits.clients),
         registry: registry::draw(seed.fork("registry"), limits.clients),
+        transactions: transactions::draw(seed.fork("transactions"), limits),
         pace: Pace::draw(seed.fork("pace")),
         releases: BTreeMap::new(),
         overrides: Overrides::default(),
@@ -221,6 +225,17 @@ impl RunPlan {
         self.registry = Some(RegistryPlan::new(self.seed.fork("registry")));
     }
 
+    /// Adds transactional clients, and returns their plan.
+    pub fn use_transactions(&mut self) -> &mut TransactionPlan {
+        self.transactions.insert(TransactionPlan::new(self.seed.fork("transactions"), true))
+    }
+
+    /// [`RunPlan::all_topics`], and the topics of transactions, where an acknowledged record may be aborted.
+    pub fn created_topics(&self) -> Vec<TopicPlan> {
+        let of_transactions = self.transactions.iter().flat_map(|plan| plan.topics(self.topics[0].settings));
+        self.all_topics().into_iter().chain(of_transactions).collect()
+    }
+
     /// The topics that all clients share, and that of the registry's clients.
     pub fn all_topics(&self) -> Vec<TopicPlan> {
         let of_registry = self.registry.map(|_| RegistryPlan::topic(self.topics[0].settings));
@@ -259,10 +274,13 @@ impl RunPlan {
         // Small segments, so that votes and entries live through the start of a new log file.
         config.raft_log_segment_bytes =
             *[8 << 10, 64 << 10, 4 << 20].choose(&mut rng).expect("it is not empty");
-        if self.topics.iter().any(|topic| topic.settings.compacted) {
+        if self.created_topics().iter().any(|topic| topic.settings.compacted) {
             config.log_cleaner_backoff = Duration::from_millis(500);
         }
-        if self.kafka.is_some() {
+        if self.transactions.as_ref().is_some_and(|plan| plan.second_topic == SecondTopic::Short) {
+            config.log_retention_check_interval = Duration::from_secs(1);
+        }
+        if self.kafka.is_some() || self.transactions.as_ref().is_some_and(|plan| plan.kafka) {
             config.broker_rack = Some(kafka::rack_of(id));
             config.listen_kafka = Some(HostPort::new("0.0.0.0", KAFKA_PORT));
             // Dead members must be noticed within the time that a run has for recovery.

@@ -14,7 +14,7 @@ use strandline_sim::world::Failure;
 fn a_node_that_ignores_the_access_rules_is_noticed() {
     let seed = Seed::new(1);
     let mut plan = draw_run_plan(seed, Limits::default());
-    (plan.kafka, plan.http) = (None, None);
+    (plan.kafka, plan.http, plan.transactions) = (None, None, None);
     (scenarios::named("stale-rights").expect("it exists").setup)(&mut plan);
     plan.overrides.node = |config| config.authorizer_enable = config.node_id != BrokerId(2);
     let (trace, limit, mut nobody) = (Trace::new(Detail::Notes), Duration::from_secs(60), ());

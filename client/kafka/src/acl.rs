@@ -10,6 +10,7 @@ pub const ANY: i8 = 1;
 pub const TOPIC: i8 = 2;
 pub const GROUP: i8 = 3;
 pub const CLUSTER: i8 = 4;
+pub const TRANSACTIONAL_ID: i8 = 5;
 
 // Pattern types.
 pub const LITERAL: i8 = 3;

@@ -8,6 +8,7 @@ mod owners;
 pub mod progress;
 pub mod schedule;
 pub mod serving;
+mod transactions;
 
 use crate::faults::fault_log::FaultEvent;
 use crate::faults::inject::Injector;
@@ -26,7 +27,7 @@ use crate::workload::admin::{AdminCommand, AdminCommands, operate};
 use crate::workload::http::HttpUser;
 use crate::workload::kafka::KafkaUser;
 use crate::workload::read::read_everything;
-use crate::workload::{Signal, access, group, http, kafka, offsets, produce, read, registry};
+use crate::workload::{self, Signal, access, group, http, kafka, offsets, produce, read, registry};
 use crate::world::{Failure, World, software};
 use admission::AdmissionProgress;
 use owners::Owners;
@@ -38,6 +39,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use transactions::TransactionProgress;
 
 /// Time limit for forming the cluster and for creating its topics.
 const FORMING: Duration = Duration::from_secs(30);
@@ -69,6 +71,7 @@ pub struct Harness<'a> {
     front_serving: Option<(Serving, Progress)>,
     /// Requests of guests since the cluster last converged.
     admission: AdmissionProgress,
+    transactions: TransactionProgress,
     owners: Owners,
     watcher: &'a mut dyn Watcher,
 }
@@ -106,6 +109,7 @@ impl Harness<'_> {
             serving: None,
             front_serving: None,
             admission: AdmissionProgress::default(),
+            transactions: TransactionProgress::default(),
             owners: Owners::default(),
             watcher,
         }
@@ -148,6 +152,9 @@ impl Harness<'_> {
             self.owners.follow(&event);
             self.admission.follow(&event);
             match (&front, &mut self.serving, &mut self.front_serving) {
+                _ if is(&[workload::transactions::NAME]) => {
+                    self.transactions.follow(client.as_ref().expect("its name is known"), &event.kind);
+                }
                 // These write records without the right to do so, or with wrong schema ids.
                 _ if is(&[access::NAME, registry::NAME]) => {}
                 (None, Some(serving), _) => serving.follow(&event),
@@ -191,8 +198,13 @@ impl Harness<'_> {
     /// Name of the client that this event belongs to. `None` in runs in which all clients use the SDK and are
     /// treated alike.
     fn client_of(&self, event: &Event) -> Option<Arc<str>> {
-        let RunPlan { kafka, http, access, registry, .. } = &self.plan;
-        if kafka.is_none() && http.is_none() && access.is_none() && registry.is_none() {
+        let RunPlan { kafka, http, access, registry, transactions, .. } = &self.plan;
+        if kafka.is_none()
+            && http.is_none()
+            && access.is_none()
+            && registry.is_none()
+            && transactions.is_none()
+        {
             return None;
         }
         self.world.recorder().client_of(event.kind.session()?)
@@ -264,7 +276,7 @@ impl Harness<'_> {
         if self.plan.access.is_some() {
             self.world.log_in_as(access::ordinary_client());
         }
-        for topic in self.plan.all_topics() {
+        for topic in self.plan.created_topics() {
             self.commands.submit(AdminCommand::CreateTopic {
                 name: topic.name.clone(),
                 partitions: topic.settings.partitions,
@@ -276,7 +288,7 @@ impl Harness<'_> {
                 .record("run", EventKind::Topic { topic: Arc::from(topic.name), settings: topic.settings });
         }
         let wanted: Vec<(String, TopicSettings)> =
-            self.plan.all_topics().into_iter().map(|topic| (topic.name, topic.settings)).collect();
+            self.plan.created_topics().into_iter().map(|topic| (topic.name, topic.settings)).collect();
         self.until(FORMING, "the topics were not created", |harness| all_made(harness.world.views(), &wanted))
     }
 
@@ -284,7 +296,8 @@ impl Harness<'_> {
     /// the administrator's.
     fn add_users(&mut self) -> Result<(), Failure> {
         let done = Signal::default();
-        let setup = access::setup(self.world.kafka_bootstrap(), done.clone());
+        let setup =
+            access::setup(self.world.kafka_bootstrap(), self.plan.transactions.is_some(), done.clone());
         self.world.add_client("access-setup", setup);
         self.until(FORMING, "the first users were not added", |_| match done.is_set() {
             true => Ok(()),
@@ -325,7 +338,9 @@ impl Harness<'_> {
             self.world.add_client(&name, client.software(stop.clone()));
         }
         let of_registry = self.plan.registry.map(|plan| plan.clients(&bootstrap, self.plan.pace, stop));
-        for (name, software) in of_registry.into_iter().flatten() {
+        let transactional =
+            self.plan.transactions.as_ref().map(|plan| plan.clients(&self.world, self.plan.pace, stop));
+        for (name, software) in of_registry.into_iter().chain(transactional).flatten() {
             self.world.add_client(&name, software);
         }
         let (plan, stop) = (self.plan.watcher(&bootstrap), stop.clone());
@@ -370,7 +385,7 @@ impl Harness<'_> {
 
     /// Checks that the cluster has restored the replicas of every partition automatically.
     fn has_intended_replicas(&self) -> Result<(), String> {
-        let topics = self.plan.all_topics();
+        let topics = self.plan.created_topics();
         let made_with: BTreeMap<&str, usize> =
             topics.iter().map(|topic| (&*topic.name, topic.settings.replication)).collect();
         i19_liveness::restored(&self.agreed(), |tp, count| {
@@ -404,6 +419,7 @@ impl Harness<'_> {
         self.serving = Some(Serving::default());
         self.front_serving = Some(Default::default());
         self.admission = AdmissionProgress::default();
+        self.transactions.expect(self.world.client_names());
         let before = self.work;
         self.until(self.recovers_within, "some clients are not served again", |harness| {
             let serving = harness.serving.as_ref().expect("it was begun above");
@@ -411,6 +427,7 @@ impl Harness<'_> {
             serving.served(&topics, readers, &groups)?;
             front.served(&front_topics, 0, &kafka_groups)?;
             progress.reached(&roles)?;
+            harness.transactions.served()?;
             if harness.plan.access.is_some() {
                 harness.admission.reached()?;
             }

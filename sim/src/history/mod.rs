@@ -7,6 +7,7 @@
 
 pub mod commands;
 pub mod registry;
+pub mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -277,6 +278,11 @@ pub enum EventKind {
         call: u64,
         outcome: Outcome<()>,
     },
+    /// A step of a transactional producer, or of a reader of committed records.
+    Transactional {
+        session: Session,
+        step: transactions::Step,
+    },
     /// The session has ended; no further event comes from it.
     Gone {
         session: Session,
@@ -313,6 +319,7 @@ impl EventKind {
             | EventKind::RegistryAnswer { session, .. }
             | EventKind::Command { session, .. }
             | EventKind::CommandEnded { session, .. }
+            | EventKind::Transactional { session, .. }
             | EventKind::Gone { session } => Some(*session),
         }
     }

@@ -15,6 +15,17 @@ use std::ops::Range;
 const HEADER: usize = 61;
 const CHECKED_FROM: usize = 21;
 const CODEC: i16 = 0b111;
+const TRANSACTIONAL: i16 = 1 << 4;
+const CONTROL: i16 = 1 << 5;
+
+/// The end of a transaction in a log: a control batch with one record. Its key is a version (i16) and a type (i16, 1
+/// for a commit), and its value a version and the number of the transaction (u32).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Marker {
+    pub producer: i64,
+    pub number: u32,
+    pub commits: bool,
+}
 
 /// One stored batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,8 +44,11 @@ pub struct Batch {
     /// Position in the parsed bytes.
     pub bytes: Range<usize>,
     /// Offsets and values of the records; for a tombstone the value of its first header. `None` if
-    /// compressed.
+    /// compressed. A control batch has none.
     pub values: Option<Vec<(i64, Vec<u8>)>>,
+    /// It holds records of a transaction, or a marker.
+    pub transactional: bool,
+    pub marker: Option<Marker>,
 }
 
 impl Batch {
@@ -83,10 +97,23 @@ fn parse_one(bytes: &[u8], at: usize) -> Result<Batch, String> {
     let stored = int(17, 4) as u32;
     let computed = crc32c(&whole[CHECKED_FROM..]);
     let (attributes, count) = (int(21, 2) as i16, int(57, 4) as i32);
-    let values = match attributes & CODEC == 0 && stored == computed {
+    let mut records = match attributes & CODEC == 0 && stored == computed {
         true => Some(records(&whole[HEADER..], base, count)?),
         false => None,
     };
+    let control = records.as_mut().filter(|_| attributes & CONTROL != 0).map(std::mem::take);
+    let marker = match control.as_deref() {
+        // Compaction leaves empty batches.
+        None | Some([]) => None,
+        Some(&[(_, &[0, 0, 0, kind @ (0 | 1)], &[0, 0, a, b, c, d])]) => Some(Marker {
+            producer: int(43, 8),
+            number: u32::from_be_bytes([a, b, c, d]),
+            commits: kind == 1,
+        }),
+        Some(other) => return Err(format!("a control batch that is no marker: {other:?}")),
+    };
+    let values =
+        records.map(|all| all.into_iter().map(|(offset, _, value)| (offset, value.to_vec())).collect());
     Ok(Batch {
         base,
         last: base + delta,
@@ -98,10 +125,15 @@ fn parse_one(bytes: &[u8], at: usize) -> Result<Batch, String> {
         checksums: (stored, computed),
         bytes: at..at + size as usize,
         values,
+        transactional: attributes & TRANSACTIONAL != 0,
+        marker,
     })
 }
 
-fn records(mut bytes: &[u8], base: i64, count: i32) -> Result<Vec<(i64, Vec<u8>)>, String> {
+/// Offset, key and value.
+type Record<'a> = (i64, &'a [u8], &'a [u8]);
+
+fn records(mut bytes: &[u8], base: i64, count: i32) -> Result<Vec<Record<'_>>, String> {
     let mut values = Vec::new();
     for number in 0..count {
         let length = varint(&mut bytes)?;
@@ -110,7 +142,7 @@ fn records(mut bytes: &[u8], base: i64, count: i32) -> Result<Vec<(i64, Vec<u8>)
         varint(&mut record)?;
         let delta = varint(&mut record)?;
         let key = varint(&mut record)?;
-        take(&mut record, key.max(0))?;
+        let key = take(&mut record, key.max(0))?;
         let length = varint(&mut record)?;
         let mut value = take(&mut record, length.max(0))?;
         if length < 0 && varint(&mut record)? > 0 {
@@ -122,7 +154,7 @@ fn records(mut bytes: &[u8], base: i64, count: i32) -> Result<Vec<(i64, Vec<u8>)
         if delta < 0 {
             return Err(format!("record {number} has offset delta {delta}"));
         }
-        values.push((base + delta, value.to_vec()));
+        values.push((base + delta, key, value));
     }
     Ok(values)
 }
@@ -170,7 +202,9 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 /// Encodes batches for the oracle's own tests.
 #[cfg(test)]
 pub mod made {
-    use super::crc32c;
+    use super::{CONTROL, TRANSACTIONAL, crc32c};
+    use crate::history::Attempt;
+    use crate::workload::produce::value_of;
 
     fn varint(into: &mut Vec<u8>, value: i64) {
         let mut rest = (value << 1 ^ value >> 63) as u64;
@@ -183,19 +217,58 @@ pub mod made {
 
     /// A batch with these values. `producer`: id, epoch and first sequence number.
     pub fn batch(base: i64, leader_epoch: i32, producer: (i64, i16, i32), values: &[&[u8]]) -> Vec<u8> {
+        encode(base, leader_epoch, producer, 0, None, values)
+    }
+
+    /// The producer id in a [`transactional_log`].
+    pub const PRODUCER: i64 = 7;
+
+    /// One offset of a log: the record of an attempt, or the marker of a transaction number.
+    #[derive(Clone, Copy, Debug)]
+    pub enum Entry {
+        Record(u64),
+        Commit(u32),
+        Abort(u32),
+    }
+
+    /// A log from offset 0 on, with one batch for each entry.
+    pub fn transactional_log(entries: &[Entry]) -> Vec<u8> {
+        let batches = (0..).zip(entries).map(|(base, entry)| match *entry {
+            Entry::Record(attempt) => {
+                let value = value_of(Attempt(attempt), 18);
+                encode(base, 1, (PRODUCER, 0, base as i32), TRANSACTIONAL, None, &[&value])
+            }
+            Entry::Commit(number) | Entry::Abort(number) => {
+                let key = [0, 0, 0, u8::from(matches!(entry, Entry::Commit(_)))];
+                let value = [&[0, 0][..], &number.to_be_bytes()].concat();
+                encode(base, 1, (PRODUCER, 0, -1), TRANSACTIONAL | CONTROL, Some(&key), &[&value])
+            }
+        });
+        batches.flatten().collect()
+    }
+
+    fn encode(
+        base: i64,
+        leader_epoch: i32,
+        producer: (i64, i16, i32),
+        attributes: i16,
+        key: Option<&[u8]>,
+        values: &[&[u8]],
+    ) -> Vec<u8> {
         let mut records = Vec::new();
         for (delta, value) in values.iter().enumerate() {
             let mut record = vec![0];
             varint(&mut record, 0);
             varint(&mut record, delta as i64);
-            varint(&mut record, -1);
+            varint(&mut record, key.map_or(-1, |key| key.len() as i64));
+            record.extend_from_slice(key.unwrap_or_default());
             varint(&mut record, value.len() as i64);
             record.extend_from_slice(value);
             varint(&mut record, 0);
             varint(&mut records, record.len() as i64);
             records.extend(record);
         }
-        let mut checked = vec![0, 0];
+        let mut checked = attributes.to_be_bytes().to_vec();
         checked.extend((values.len() as i32 - 1).to_be_bytes());
         checked.extend([0; 16]);
         checked.extend(producer.0.to_be_bytes());
@@ -246,6 +319,17 @@ mod tests {
         for cut in 1..whole.len() {
             assert!(parse(&whole[..cut]).is_err(), "{cut}");
         }
+    }
+
+    #[test]
+    fn a_marker_of_the_broker_is_parsed_and_has_no_values() {
+        use strandline_record::{ProducerEpoch, ProducerId, TransactionNumber, TransactionOutcome};
+        let (producer, epoch, number) = (ProducerId(9), ProducerEpoch(2), TransactionNumber(300));
+        let made =
+            strandline_record::Marker { producer, epoch, outcome: TransactionOutcome::Committed, number };
+        let batch = parse(&made.to_batch(1)).unwrap().remove(0);
+        assert_eq!(batch.marker, Some(Marker { producer: 9, number: 300, commits: true }));
+        assert_eq!((batch.transactional, batch.values, batch.base_sequence), (true, Some(Vec::new()), -1));
     }
 
     /// Checks the parser against batches written by the broker.

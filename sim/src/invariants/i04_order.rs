@@ -15,7 +15,7 @@
 //! * An assignment, a seek and an out-of-range response start anew, and an unclean election resets both
 //!   orders.
 //!
-//! Transactions do not exist yet.
+//! Readers of transactions skip markers and aborted records; I29 and I32 check them.
 
 use super::ledger::{Moment, Shared, SkippedRecord};
 use super::{Check, Invariant, Observation, named};

@@ -60,6 +60,10 @@ impl Metadata {
                 differing(&other.groups, &image.groups),
                 differing(&other.offsets, &image.offsets),
                 differing(&other.registry.subjects, &image.registry.subjects),
+                match other.transactions == image.transactions {
+                    true => String::new(),
+                    false => format!("{:?} and {:?}", other.transactions, image.transactions),
+                },
             ]
             .concat()
         });

@@ -11,6 +11,7 @@
 //! and for a while some nodes still have the old topic. The partitions of such a name are not checked.
 
 use super::batch::{self, Batch};
+use super::transaction_ledger::TransactionLedger;
 use super::{Check, Invariant, Observation};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, TopicSettings, Tp};
 use crate::observe::{ImageView, LogReadError, Replicas, Role, TopicView};
@@ -84,6 +85,7 @@ pub struct Ledger {
     /// Names that more than one topic has had.
     reused: BTreeSet<Arc<str>>,
     pub final_logs: BTreeMap<Tp, FinalLogs>,
+    pub transactions: TransactionLedger,
 }
 
 impl Ledger {
@@ -104,6 +106,11 @@ impl Ledger {
 
     pub fn is_compacted(&self, tp: &Tp) -> bool {
         self.topic(tp).compacted
+    }
+
+    /// Whether the partition has had no unclean election.
+    pub fn is_clean(&self, tp: &Tp) -> bool {
+        self.partition(tp).is_none_or(PartitionLedger::is_clean)
     }
 
     /// Whether the partition may have offsets without a record.
@@ -342,6 +349,10 @@ impl Ledger {
                 if let Some(partition) = self.deletes.get(delete).and_then(|tp| self.partitions.get_mut(tp)) {
                     partition.deletable_below = partition.deletable_below.max(*start);
                 }
+            }
+            EventKind::Transactional { session, step } => {
+                let is_clean = |tp: &Tp| self.partitions.get(tp).is_none_or(PartitionLedger::is_clean);
+                self.transactions.step(*session, step, now, is_clean);
             }
             _ => {}
         }

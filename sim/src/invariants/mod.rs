@@ -34,11 +34,19 @@ pub mod i25_versions;
 pub mod i26_commands;
 mod i27_intended_replicas;
 pub mod i28_backup;
+mod i29_atomic;
+mod i30_aborted_read;
+mod i31_zombies;
+mod i32_stable_end;
+mod i33_markers;
+pub mod i34_nothing_hangs;
+mod i35_copies;
 pub mod ledger;
 mod member_epochs;
 mod partition_ledger;
 #[cfg(test)]
 mod testkit;
+mod transaction_ledger;
 
 use crate::history::Event;
 use crate::observe::NodeView;
@@ -121,6 +129,12 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(i25_versions::Versions::default()),
         Box::new(i26_commands::Commands::new(shared())),
         Box::new(i27_intended_replicas::IntendedReplicas::new(shared())),
+        Box::new(i29_atomic::Atomic::new(shared())),
+        Box::new(i30_aborted_read::AbortedRead::new(shared())),
+        Box::new(i31_zombies::Zombies::new(shared())),
+        Box::new(i32_stable_end::StableEnd::new(shared())),
+        Box::new(i33_markers::Markers::new(shared())),
+        Box::new(i35_copies::Copies::new(shared())),
     ]
 }
 

@@ -94,6 +94,11 @@ pub struct PartitionLedger {
 }
 
 impl PartitionLedger {
+    /// Whether the partition has had no unclean election.
+    pub fn is_clean(&self) -> bool {
+        self.unclean.epoch == 0
+    }
+
     /// Whether the response to a request sent at `asked` concerns the current history.
     pub fn is_current(&self, asked: Moment) -> bool {
         self.unclean.epoch == 0 || self.unclean.settled.is_some_and(|since| asked >= since)

@@ -3,12 +3,14 @@
 
 use super::ledger::{Ledger, LedgerKeeper, Shared};
 use super::{Check, Invariant, Observation};
+use crate::history::transactions::{COPIERS, Step, Transaction};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, TopicSettings, Tp};
 use crate::observe::{
     BrokerView, GroupView, ImageView, LogReadError, Logs, NodeView, PartitionView, RaftView, ReplicaView,
     Role,
 };
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub const READER: Session = Session(100);
@@ -265,6 +267,39 @@ impl TestBench {
     pub fn end_read(&mut self, session: Session, latest: bool, offset: i64) -> Check {
         let asked_us = self.now_us;
         self.record(EventKind::EndRead { session, tp: tp(), latest, offset, asked_us })
+    }
+
+    // ---- transactions ----
+
+    pub fn take(&mut self, session: Session, step: Step) -> Check {
+        self.record(EventKind::Transactional { session, step })
+    }
+
+    /// Writes a record in a transaction, acknowledged at this offset. All have the same key.
+    pub fn write_in(&mut self, transaction: u64, attempt: u64, offset: i64) -> Check {
+        let (transaction, attempt) = (Transaction(transaction), Attempt(attempt));
+        self.take(WRITER, Step::Write { transaction, attempt, tp: tp(), key: 0, copy_of: None })?;
+        self.take(WRITER, Step::Written { attempt, offset })
+    }
+
+    /// Asks for a commit or an abort, with this outcome.
+    pub fn end(&mut self, transaction: u64, commit: bool, outcome: Outcome<()>) -> Check {
+        let transaction = Transaction(transaction);
+        self.take(WRITER, Step::Ends { transaction, commit })?;
+        self.take(WRITER, Step::Ended { transaction, commit, outcome })
+    }
+
+    /// Passes a range and gets these offsets and attempts.
+    pub fn read_committed(&mut self, range: Range<i64>, records: &[(i64, u64)]) -> Check {
+        let records = records.iter().map(|(offset, attempt)| (*offset, Some(Attempt(*attempt)))).collect();
+        self.take(READER, Step::Read { tp: tp(), range, records })
+    }
+
+    /// Sets the agreed offset of the copier, and steps.
+    pub fn copied_to(&mut self, offset: i64) -> Check {
+        self.image.offsets.insert((COPIERS.into(), tp()), offset);
+        self.publish();
+        self.step()
     }
 }
 

@@ -4,9 +4,11 @@
 mod facts;
 mod features;
 mod registry;
+mod transactions;
 
 pub use facts::Facts;
 pub use registry::{RegistryView, SchemaView, VersionView};
+pub use transactions::TransactionsView;
 
 use crate::history::Tp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -177,6 +179,7 @@ pub struct ImageView {
     pub standby: BTreeSet<u64>,
     pub access: Arc<AccessView>,
     pub registry: Arc<RegistryView>,
+    pub transactions: TransactionsView,
 }
 
 /// A topic's id, and the settings that change what its log may look like.
@@ -460,6 +463,7 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         draining,
         standby: image.standby.iter().map(|id| id.0).collect(),
         access: access_of(image, before),
+        transactions: transactions::view_of(image),
         registry: registry::view_of(
             &image.registry,
             before.map(|(seen, view)| (&seen.registry, &view.registry)),

@@ -168,7 +168,7 @@ pub struct Sweep {
     pub shape: Shape,
 
     /// Run every scenario with every seed.
-    #[arg(long, conflicts_with_all = ["scenario", "max_nodes", "max_clients", "max_faults"])]
+    #[arg(long, conflicts_with_all = ["scenario", "max_nodes", "max_clients", "max_faults", "transactions"])]
     pub all_scenarios: bool,
 
     /// Start no new run after this many failures.

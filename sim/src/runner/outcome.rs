@@ -145,6 +145,14 @@ counters! {
     schemas_read: "schemas read",
     schemas_deleted: "schemas deleted",
     schema_ids_refused: "schema ids refused",
+    transactions_committed: "transactions committed",
+    transactions_aborted: "transactions aborted",
+    transactions_refused: "transactions refused",
+    transactions_unknown: "transactions unknown",
+    transactions_abandoned: "transactions abandoned",
+    transactions_late: "late requests",
+    committed_read: "committed read",
+    copied: "copied",
 }
 
 #[cfg(test)]
@@ -164,6 +172,7 @@ pub mod samples {
             max_faults: None,
             dense: false,
             no_kafka: false,
+            transactions: None,
             recover_within: 60,
         };
         RunSpec { seed, shape }

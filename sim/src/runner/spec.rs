@@ -62,6 +62,11 @@ pub struct Shape {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_kafka: bool,
+
+    /// Add transactional clients to every seed, or to none [default: to one seed in four].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", conflicts_with = "scenario")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transactions: Option<bool>,
 }
 
 impl RunSpec {
@@ -81,6 +86,7 @@ impl RunSpec {
         add("--max-nodes", shape.max_nodes.map(|n| n.to_string()));
         add("--max-clients", shape.max_clients.map(|n| n.to_string()));
         add("--max-faults", shape.max_faults.map(|n| n.to_string()));
+        add("--transactions", shape.transactions.map(|wanted| wanted.to_string()));
         for (option, is_set) in [("--dense", shape.dense), ("--no-kafka", shape.no_kafka)] {
             args.extend(is_set.then(|| option.to_owned()));
         }
@@ -94,13 +100,14 @@ impl RunSpec {
     }
 
     pub fn limits(&self) -> Limits {
-        let Shape { max_nodes, max_clients, max_faults, no_kafka, .. } = self.shape;
+        let Shape { max_nodes, max_clients, max_faults, no_kafka, transactions, .. } = self.shape;
         let all = Limits::default();
         Limits {
             nodes: max_nodes.unwrap_or(all.nodes),
             clients: max_clients.unwrap_or(all.clients),
             faults: max_faults.unwrap_or(all.faults),
             kafka: !no_kafka,
+            transactions,
         }
     }
 
@@ -153,6 +160,7 @@ mod tests {
             max_faults: Some(0),
             dense: true,
             no_kafka: true,
+            transactions: Some(false),
             recover_within: 12,
         };
         let spec = RunSpec { seed: 12, shape };
@@ -160,7 +168,10 @@ mod tests {
         words.extend(spec.args());
         let Command::Run(run) = Cli::try_parse_from(words).unwrap().command else { panic!("it is a run") };
         assert_eq!(run.spec(), spec);
-        assert_eq!(spec.limits(), Limits { nodes: 3, clients: usize::MAX, faults: 0, kafka: false });
+        assert_eq!(
+            spec.limits(),
+            Limits { nodes: 3, clients: usize::MAX, faults: 0, kafka: false, transactions: Some(false) }
+        );
     }
 
     #[test]
@@ -173,6 +184,7 @@ mod tests {
             max_faults: None,
             dense: false,
             no_kafka: false,
+            transactions: None,
             recover_within: RECOVERY,
         };
         let spec = RunSpec { seed: 1, shape };

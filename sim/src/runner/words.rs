@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use strandline_sim::history::transactions::Step;
 use strandline_sim::history::{Attempt, EventKind, Outcome, Tp};
 
 /// Subject of an event or violation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Attempt(Attempt),
-    /// A commit, a deletion of records, or a request of access control or the registry, by its call number.
+    /// A commit, a transaction, a deletion of records, or a request of access control or the registry, by its call number.
     Call(u64),
     Partition(Tp),
     Group(Arc<str>),
@@ -43,7 +44,7 @@ pub fn numbered_subjects(text: &str) -> BTreeSet<Subject> {
         let number: u64 = pair[1].parse().ok()?;
         match pair[0].to_ascii_lowercase().as_str() {
             "attempt" => Some(Subject::Attempt(Attempt(number))),
-            "commit" | "delete" | "change" | "request" => Some(Subject::Call(number)),
+            "commit" | "delete" | "change" | "request" | "transaction" => Some(Subject::Call(number)),
             "node" | "broker" => Some(Subject::Node(number)),
             _ => None,
         }
@@ -102,6 +103,23 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
         | EventKind::RegistryRequest { call, .. }
         | EventKind::RegistryAnswer { call, .. } => vec![Subject::Call(*call)],
         EventKind::AccessListed { .. } => Vec::new(),
+        EventKind::Transactional { step, .. } => match step {
+            Step::Starts { .. } | Step::Started => Vec::new(),
+            Step::Write { transaction, attempt, tp: to, .. } => {
+                vec![Subject::Call(transaction.0), Subject::Attempt(*attempt), tp(to)]
+            }
+            Step::Written { attempt, .. } => vec![Subject::Attempt(*attempt)],
+            Step::Ends { transaction, .. }
+            | Step::Ended { transaction, .. }
+            | Step::Abandoned { transaction }
+            | Step::Late { transaction } => vec![Subject::Call(transaction.0)],
+            Step::Read { tp: from, records, .. } => records
+                .iter()
+                .filter_map(|(_, attempt)| attempt.map(Subject::Attempt))
+                .chain([tp(from)])
+                .collect(),
+            Step::StableEnd { tp: of, .. } => vec![tp(of)],
+        },
     }
 }
 
@@ -192,7 +210,33 @@ fn did(kind: &EventKind) -> String {
         EventKind::CommandEnded { call, outcome, .. } => {
             format!("has request {call} {}", became(outcome, |()| String::new()))
         }
+        EventKind::Transactional { step, .. } => took(step),
         EventKind::Gone { .. } => "is gone".to_owned(),
+    }
+}
+
+fn took(step: &Step) -> String {
+    let end = |commit: &bool| if *commit { "commit" } else { "abort" };
+    match step {
+        Step::Starts { id } => format!("asks for the transactional id {id}"),
+        Step::Started => "has its transactional id".to_owned(),
+        Step::Write { transaction, attempt, tp, copy_of, .. } => {
+            let copy = copy_of.map_or(String::new(), |of| format!(", a copy of attempt {}", of.0));
+            format!("sends attempt {} to {tp} in {transaction}{copy}", attempt.0)
+        }
+        Step::Written { attempt, offset } => {
+            format!("has attempt {} acknowledged at offset {offset}", attempt.0)
+        }
+        Step::Ends { transaction, commit } => format!("asks to {} {transaction}", end(commit)),
+        Step::Ended { transaction, commit, outcome } => {
+            format!("has the {} of {transaction} {}", end(commit), became(outcome, |()| String::new()))
+        }
+        Step::Abandoned { transaction } => format!("abandons {transaction}"),
+        Step::Late { transaction } => format!("sends a late request of {transaction}"),
+        Step::Read { tp, range, records } => {
+            format!("passes {range:?} of {tp} and gets {} records", records.len())
+        }
+        Step::StableEnd { tp, offset, .. } => format!("is told that {tp} is stable up to {offset}"),
     }
 }
 

@@ -17,6 +17,7 @@ mod registry;
 mod replicas;
 mod retention;
 mod rot;
+mod transactions;
 mod walks;
 
 use crate::harness::Harness;
@@ -98,6 +99,7 @@ static SCENARIOS: &[Scenario] = &[
     groups::REBALANCE_STORM,
     groups::RETRY_DUPLICATE,
     groups::REPEATED_KEYS,
+    transactions::LATE_TRANSACTION,
     groups::UNKNOWN_OUTCOME,
     disk::TORN_WRITE,
     disk::TORN_SEGMENT,
@@ -122,6 +124,10 @@ static SCENARIOS: &[Scenario] = &[
     disk::PARTITION_EXPLOSION,
     access::STALE_RIGHTS,
     registry::STALE_SCHEMAS,
+    transactions::TORN_TRANSACTION,
+    transactions::HANGING_TRANSACTION,
+    transactions::ABORTED_READ,
+    transactions::STALE_MARKER,
 ];
 
 /// All scenarios, ordered by hazard.
@@ -159,7 +165,6 @@ pub fn not_yet() -> &'static [NotYet] {
             "a coordinator has nothing to load: groups are part of the replicated metadata, which every \
              node has",
         ),
-        it(33, "late-transaction", "there are no transactions"),
         it(
             45,
             "slow-consumer",
@@ -177,7 +182,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/hazards.md`.
-    const HAZARDS: u8 = 50;
+    const HAZARDS: u8 = 54;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

@@ -11,6 +11,7 @@ pub mod operator;
 pub mod produce;
 pub mod read;
 pub mod registry;
+pub mod transactions;
 
 use crate::history::{Outcome, Tp};
 use std::sync::Arc;

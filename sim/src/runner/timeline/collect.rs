@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_sim::faults::FaultKind;
 use strandline_sim::faults::links::FaultId;
+use strandline_sim::history::transactions::Step;
 use strandline_sim::history::{Event, EventKind, Outcome, Session, Tp};
 use strandline_sim::observe::{GroupView, ImageView, NodeView, PartitionView, Role};
 use strandline_sim::watch::Watcher;
@@ -158,6 +159,12 @@ impl Watcher for Timeline {
             EventKind::Read { .. } => bucket.read += 1,
             EventKind::Committed { outcome: Outcome::Acknowledged(()), .. } => bucket.commits += 1,
             EventKind::Committed { outcome, .. } => bucket.ended(outcome),
+            EventKind::Transactional { step, .. } => match step {
+                Step::Write { .. } => bucket.sent += 1,
+                Step::Ended { outcome, .. } => bucket.ended(outcome),
+                Step::Read { records, .. } => records.iter().for_each(|_| bucket.read += 1),
+                _ => {}
+            },
             _ => {}
         }
     }

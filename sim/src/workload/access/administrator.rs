@@ -20,7 +20,8 @@ use rand::rngs::StdRng;
 use std::time::Duration;
 use strandline_client::{AclFilter, AclOperation, AclResource, AclRule, Client};
 use strandline_kafka::acl::{
-    ALL, ALLOW, CLUSTER, CLUSTER_ACTION, DENY, GROUP, LITERAL, PREFIXED, READ, TOPIC, WRITE, rule,
+    ALL, ALLOW, CLUSTER, CLUSTER_ACTION, DENY, GROUP, LITERAL, PREFIXED, READ, TOPIC, TRANSACTIONAL_ID,
+    WRITE, rule,
 };
 use strandline_kafka::sasl::{ScramMechanism, upsertion};
 use strandline_kafka::{Connection, RequestError};
@@ -129,15 +130,16 @@ fn guest_rule(user: &str, topic: &str, AccessRule { right, allows }: AccessRule)
 }
 
 /// Adds the administrator and the user of the ordinary clients.
-pub async fn add_fixed_users(world: ClientWorld, kafka_bootstrap: &str) {
+pub async fn add_fixed_users(world: ClientWorld, kafka_bootstrap: &str, transactions: bool) {
     let mut admin = KafkaAdmin::new(&world, kafka_bootstrap);
     for login in [administrator(), ordinary_client()] {
         until_done(&world, async || admin.set_password(&login).await).await;
     }
     let user = ordinary_client().user;
+    // A gateway with its own login asks the cluster about the rights of its callers.
+    let rights = [(TOPIC, "*", ALL), (GROUP, "*", ALL), (CLUSTER, "kafka-cluster", CLUSTER_ACTION)];
     for (resource, name, operation) in
-        // A gateway with its own login asks the cluster about the rights of its callers.
-        [(TOPIC, "*", ALL), (GROUP, "*", ALL), (CLUSTER, "kafka-cluster", CLUSTER_ACTION)]
+        rights.into_iter().chain(transactions.then_some((TRANSACTIONAL_ID, "*", ALL)))
     {
         let rule = rule(&user, resource, LITERAL, name, operation, ALLOW);
         until_done(&world, async || admin.add_rule(rule.clone()).await).await;

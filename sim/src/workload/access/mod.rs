@@ -115,12 +115,13 @@ impl AccessClient {
     }
 }
 
-/// Creates the administrator and the user of the ordinary clients, then sets `done`.
-pub fn setup(kafka_bootstrap: String, done: Signal) -> ClientSoftware {
+/// Creates the administrator and the user of the ordinary clients, then sets `done`. `transactions`: whether that user
+/// may use transactional ids.
+pub fn setup(kafka_bootstrap: String, transactions: bool, done: Signal) -> ClientSoftware {
     software(async move |world| {
         // A fault may restart this client.
         if !done.is_set() {
-            administrator::add_fixed_users(world, &kafka_bootstrap).await;
+            administrator::add_fixed_users(world, &kafka_bootstrap, transactions).await;
             done.set();
         }
     })

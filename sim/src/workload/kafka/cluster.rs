@@ -73,6 +73,7 @@ pub fn is_retriable(code: i16) -> bool {
 pub enum Purpose {
     Data,
     Coordination,
+    Transactions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,6 +188,11 @@ impl Cluster {
         let connection = Rc::new(open(&self.world, address).await?);
         *slot = Some(connection.clone());
         Ok(connection)
+    }
+
+    /// Lets the next request open a new connection. The old one stays open while somebody holds it.
+    pub fn forget_connection(&self, address: &str, purpose: Purpose) {
+        self.slots.borrow_mut().remove(&(address.to_owned(), purpose));
     }
 
     /// Returns a live connection to this broker.

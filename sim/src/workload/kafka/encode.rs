@@ -102,6 +102,13 @@ pub fn encode(
     batch.into()
 }
 
+/// Encodes an uncompressed batch of a transaction, whose first record has this sequence number.
+pub fn encode_transactional(records: &[Fields<'_>], identity: Identity, sequence: i32) -> Bytes {
+    const TRANSACTIONAL: i64 = 1 << 4;
+    let attribute = WrongField::Header(HeaderField::Attributes, TRANSACTIONAL);
+    encode(records, Some((identity, sequence)), Compression::None, Some(attribute))
+}
+
 fn put_record(
     into: &mut Vec<u8>,
     index: usize,

@@ -34,6 +34,8 @@ const BYTES_OF_ONE: i32 = 128 << 10;
 const NEAR: Duration = Duration::from_secs(3);
 /// First version in which requests use topic ids instead of names.
 const TOPIC_IDS: i16 = 13;
+/// Kafka's isolation level for readers of committed records.
+pub const READ_COMMITTED: i8 = 1;
 
 /// Result of a fetch for one partition.
 #[derive(Debug)]
@@ -84,6 +86,8 @@ struct Place {
     near: Option<(i32, Instant)>,
     /// Distinguishes this position from earlier ones of the same partition.
     serial: u64,
+    /// Stable end in the last response.
+    stable_end: Option<i64>,
 }
 
 struct CompletedFetch {
@@ -98,6 +102,7 @@ pub struct Fetcher {
     version: i16,
     /// Rack of this client, empty if it has none.
     rack: String,
+    isolation_level: i8,
     places: BTreeMap<Tp, Place>,
     /// Sessions with brokers that have no fetch in flight.
     sessions: BTreeMap<i32, FetchSession>,
@@ -114,6 +119,7 @@ impl Fetcher {
             cluster: cluster.clone(),
             version,
             rack: rack.to_owned(),
+            isolation_level: 0,
             places: BTreeMap::new(),
             sessions: BTreeMap::new(),
             in_flight: JoinSet::new(),
@@ -122,12 +128,22 @@ impl Fetcher {
         }
     }
 
+    /// Makes it read only committed records.
+    pub fn read_committed(self) -> Fetcher {
+        Fetcher { isolation_level: READ_COMMITTED, ..self }
+    }
+
+    /// The stable end that each partition had in its last response.
+    pub fn stable_ends(&self) -> impl Iterator<Item = (&Tp, i64)> {
+        self.places.iter().filter_map(|(tp, place)| Some((tp, place.stable_end?)))
+    }
+
     /// Moves to `offset`. `epoch`: leader epoch of the record before it, or -1.
     pub fn go_to(&mut self, tp: &Tp, offset: i64, epoch: i32) {
         self.next_serial += 1;
         let near = self.places.get(tp).and_then(|place| place.near);
         let (epochs, serial) = (Vec::new(), self.next_serial);
-        let place = Place { offset, epoch, epochs, retry_at: None, near, serial };
+        let place = Place { offset, epoch, epochs, retry_at: None, near, serial, stable_end: None };
         self.places.insert(tp.clone(), place);
     }
 
@@ -185,7 +201,8 @@ impl Fetcher {
             }
             let mut session = self.sessions.remove(&broker).unwrap_or_default();
             let serials = wanted.keys().map(|tp| (tp.clone(), self.places[tp].serial)).collect();
-            let request = request(self.version, &self.rack, session.next(wanted));
+            let request = request(self.version, &self.rack, session.next(wanted))
+                .with_isolation_level(self.isolation_level);
             let (cluster, version) = (self.cluster.clone(), self.version);
             self.in_flight.spawn_local(async move {
                 let answer = match cluster.broker(broker, Purpose::Data).await {
@@ -279,8 +296,11 @@ impl Fetcher {
         if data.preferred_read_replica.0 >= 0 {
             place.near = Some((data.preferred_read_replica.0, Instant::now() + NEAR));
         }
+        place.stable_end = Some(data.last_stable_offset).filter(|end| *end >= 0);
+        let aborted =
+            data.aborted_transactions.iter().flatten().map(|one| (one.first_offset, one.producer_id.0));
         let bytes = data.records.filter(|bytes| !bytes.is_empty())?;
-        match records::read(bytes, asked.offset) {
+        match records::read(bytes, asked.offset, aborted.collect()) {
             Ok((reads, next)) => {
                 for read in &reads {
                     if place.epoch < read.leader_epoch || place.epochs.is_empty() {
@@ -365,7 +385,8 @@ mod tests {
     #[test]
     fn records_of_epochs_that_the_leader_lacks_were_truncated() {
         let epochs = vec![(1, 0), (3, 10), (4, 20)];
-        let place = Place { offset: 25, epoch: 4, epochs, retry_at: None, near: None, serial: 0 };
+        let place =
+            Place { offset: 25, epoch: 4, epochs, retry_at: None, near: None, serial: 0, stable_end: None };
         assert_eq!(place.shared_end(3, 15), 15, "its epoch 3 is shorter than what was read of it");
         assert_eq!(place.shared_end(3, 40), 20, "its epoch 3 is longer, but 4 was read from 20 on");
         assert_eq!(place.shared_end(1, 30), 10);

@@ -98,7 +98,9 @@ pub async fn produce(world: ClientWorld, plan: KafkaInvalidProducer, stop: Signa
 /// end inside the value so that the rest still parses as a record. No broker can tell such a batch from a
 /// correct one.
 fn reads_as_other_values(batch: &Batch, wrong_field: WrongField) -> bool {
-    let Ok((reads, _)) = records::read(batch.bytes_with(Compression::None, Some(wrong_field)), 0) else {
+    let Ok((reads, _)) =
+        records::read(batch.bytes_with(Compression::None, Some(wrong_field)), 0, Default::default())
+    else {
         return false;
     };
     reads.len() == batch.entries.len()

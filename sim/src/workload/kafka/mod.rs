@@ -10,6 +10,8 @@
 //!                     cluster ─▶ strandline-kafka ─▶ the simulated network
 //! ```
 //!
+//! `transactional` and `committed` make the requests of the clients in [`super::transactions`].
+//!
 //! The client follows Kafka's own rules for retries and unknown outcomes, and believes responses as a Java
 //! client would. Judging them is the oracle's task.
 
@@ -17,6 +19,7 @@ mod batch;
 mod classic;
 pub mod client_mix;
 mod cluster;
+mod committed;
 mod consumer;
 mod encode;
 mod fetch;
@@ -27,11 +30,14 @@ mod produce;
 mod read;
 mod records;
 mod session;
+mod transactional;
 
 pub(super) use cluster::open;
+pub(super) use committed::CommittedReader;
 pub use invalid_producer::{INVALID_PRODUCER, KafkaInvalidProducer};
 pub use produce::KafkaProducer;
 pub use read::KafkaReader;
+pub(super) use transactional::TransactionalProducer;
 
 use super::Signal;
 use crate::world::{ClientSoftware, software};

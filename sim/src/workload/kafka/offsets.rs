@@ -1,6 +1,7 @@
 //! Log start and end offsets, and committed offsets of a group.
 
 use super::cluster::{Cluster, Purpose};
+use super::fetch::READ_COMMITTED;
 use crate::history::{EventKind, Outcome, Session, Tp};
 use kafka_protocol::error::ResponseError::{
     CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedMemberEpoch, IllegalGeneration, NotCoordinator,
@@ -33,6 +34,20 @@ const EARLIEST: i64 = -2;
 /// # Errors
 /// The leader is unknown or did not answer; retry later.
 pub async fn end_of(cluster: &Rc<Cluster>, tp: &Tp, latest: bool) -> Result<i64, String> {
+    list_offset(cluster, tp, if latest { LATEST } else { EARLIEST }, 0).await
+}
+
+/// Like [`end_of`], for the latest offset of a reader of committed records.
+pub async fn stable_end_of(cluster: &Rc<Cluster>, tp: &Tp) -> Result<i64, String> {
+    list_offset(cluster, tp, LATEST, READ_COMMITTED).await
+}
+
+async fn list_offset(
+    cluster: &Rc<Cluster>,
+    tp: &Tp,
+    timestamp: i64,
+    isolation_level: i8,
+) -> Result<i64, String> {
     let leader = cluster.leader(tp).and_then(|leader| Some((leader.broker?, leader.epoch)));
     let Some((broker, epoch)) = leader else {
         cluster.refresh_soon();
@@ -41,9 +56,12 @@ pub async fn end_of(cluster: &Rc<Cluster>, tp: &Tp, latest: bool) -> Result<i64,
     let partition = ListOffsetsPartition::default()
         .with_partition_index(tp.partition)
         .with_current_leader_epoch(epoch)
-        .with_timestamp(if latest { LATEST } else { EARLIEST });
+        .with_timestamp(timestamp);
     let topic = ListOffsetsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![partition]);
-    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_isolation_level(isolation_level)
+        .with_topics(vec![topic]);
     let connection = cluster.broker(broker, Purpose::Data).await.map_err(|error| error.to_string());
     let answer = match connection {
         Ok(connection) => connection.call(7, &request, DEADLINE).await.map_err(|error| error.to_string()),
@@ -77,16 +95,34 @@ pub async fn record_end(cluster: &Rc<Cluster>, session: Session, tp: &Tp) {
 /// An offset and the leader epoch of the record before it, -1 if unknown.
 pub type Position = (i64, i32);
 
-/// One member's connection to its group's coordinator.
+/// One client's connection to the coordinator of a group or of a transactional id.
 pub struct Coordinator {
     cluster: Rc<Cluster>,
+    /// The group, or the transactional id.
     pub group: Arc<str>,
+    purpose: Purpose,
     address: RefCell<Option<String>>,
 }
 
 impl Coordinator {
     pub fn new(cluster: &Rc<Cluster>, group: &str) -> Coordinator {
-        Coordinator { cluster: cluster.clone(), group: Arc::from(group), address: RefCell::default() }
+        Coordinator {
+            cluster: cluster.clone(),
+            group: Arc::from(group),
+            purpose: Purpose::Coordination,
+            address: RefCell::default(),
+        }
+    }
+
+    pub fn of_transactions(cluster: &Rc<Cluster>, id: &str) -> Coordinator {
+        Coordinator { purpose: Purpose::Transactions, ..Coordinator::new(cluster, id) }
+    }
+
+    /// Returns the present connection, and lets the next request open another one.
+    pub async fn give_up_connection(&self) -> Option<Rc<Connection>> {
+        let connection = self.connection().await.ok()?;
+        self.cluster.forget_connection(self.address.borrow().as_ref()?, self.purpose);
+        Some(connection)
     }
 
     pub fn group_id(&self) -> GroupId {
@@ -116,11 +152,13 @@ impl Coordinator {
             Some(address) => address,
             None => self.find().await?,
         };
-        self.cluster.connect(&address, Purpose::Coordination).await
+        self.cluster.connect(&address, self.purpose).await
     }
 
     async fn find(&self) -> Result<String, RequestError> {
-        let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![text(&self.group)]);
+        let request = FindCoordinatorRequest::default()
+            .with_key_type(i8::from(self.purpose == Purpose::Transactions))
+            .with_coordinator_keys(vec![text(&self.group)]);
         let not_sent = |why: String| RequestError::NotSent(format!("coordinator of {}: {why}", self.group));
         let answer = self.cluster.call_any_broker(4, &request, DEADLINE).await;
         let answer = answer.map_err(|error| not_sent(error.to_string()))?;

@@ -4,7 +4,8 @@ use crate::history::{Attempt, EventKind, Session, Tp};
 use crate::workload::produce::attempt_of_parts;
 use crate::workload::read::checksum_of_parts;
 use bytes::Bytes;
-use strandline_record::{DecodeLimits, SharedBatchIter, decode_batch};
+use std::collections::BTreeSet;
+use strandline_record::{DecodeLimits, Marker, SharedBatchIter, TransactionOutcome, decode_batch};
 
 /// No client of a run writes larger batches.
 const LIMITS: DecodeLimits = DecodeLimits { max_decompressed_bytes: 16 << 20 };
@@ -34,25 +35,34 @@ impl Read {
 /// Next offset after the last complete batch, and that batch's leader epoch.
 pub type Next = Option<(i64, i32)>;
 
-/// Decodes the records from offset `from` on, and returns where to continue.
+/// Decodes the records from offset `from` on, and returns where to continue. `aborted`: the first offset and the
+/// producer id of each aborted transaction. Their batches are skipped up to the next abort marker, as by Java's client.
 ///
 /// # Errors
 /// A malformed batch. A truncated batch at the end is not an error; the next fetch returns it whole.
-pub fn read(bytes: Bytes, from: i64) -> Result<(Vec<Read>, Next), String> {
-    let (mut reads, mut next) = (Vec::new(), None);
+pub fn read(bytes: Bytes, from: i64, mut aborted: BTreeSet<(i64, i64)>) -> Result<(Vec<Read>, Next), String> {
+    let (mut reads, mut next, mut skipped) = (Vec::new(), None, BTreeSet::new());
     for batch in SharedBatchIter::new(bytes) {
         let (header, batch) = match batch {
             Ok(batch) => batch,
             Err(error) if error.is_truncated() => break,
             Err(error) => return Err(error.to_string()),
         };
+        let marker = Marker::from_batch(&batch);
         let decoded = decode_batch(batch, LIMITS).map_err(|error| error.to_string())?;
         let (end, leader_epoch) = (header.next_offset().get(), header.leader_epoch().get());
         if end <= from {
             continue;
         }
         next = Some((end, leader_epoch));
-        if header.is_control() {
+        while aborted.first().is_some_and(|(first, _)| *first < end) {
+            skipped.extend(aborted.pop_first().map(|(_, producer)| producer));
+        }
+        if let Some(marker) = marker.filter(|marker| marker.outcome == TransactionOutcome::Aborted) {
+            skipped.remove(&marker.producer.0);
+        }
+        let is_aborted = header.producer().is_some_and(|producer| skipped.contains(&producer.id.0));
+        if header.is_control() || header.is_transactional() && is_aborted {
             continue;
         }
         for record in decoded.records().map_err(|error| error.to_string())? {
@@ -87,11 +97,11 @@ mod tests {
     #[test]
     fn records_are_read_from_the_middle_of_a_batch_to_the_last_complete_one() {
         let bytes = [batch(3, &[1, 2, 3]), batch(6, &[4]), batch(7, &[5])].concat();
-        let (reads, next) = read(bytes[..bytes.len() - 1].to_vec().into(), 4).unwrap();
+        let (reads, next) = read(bytes[..bytes.len() - 1].to_vec().into(), 4, BTreeSet::new()).unwrap();
         let seen: Vec<_> = reads.iter().map(|read| (read.offset, read.attempt.unwrap().0)).collect();
         assert_eq!(seen, [(4, 2), (5, 3), (6, 4)]);
         assert_eq!(next.map(|(offset, _)| offset), Some(7));
-        assert_eq!(read(Bytes::new(), 4).unwrap(), (vec![], None));
+        assert_eq!(read(Bytes::new(), 4, BTreeSet::new()).unwrap(), (vec![], None));
     }
 
     #[test]
@@ -99,6 +109,6 @@ mod tests {
         let mut bytes = batch(0, &[1, 2]);
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
-        assert!(read(bytes.into(), 0).is_err());
+        assert!(read(bytes.into(), 0, BTreeSet::new()).is_err());
     }
 }

@@ -1,0 +1,166 @@
+//! I33: a transaction has one marker in each of its partitions, after all its records and with the agreed outcome.
+//! Source: hazards 33 and 54 in hazards.md, KIP-890.
+//!
+//! Checks the log of every replica at the end:
+//! * no producer has two markers of one number;
+//! * each marker that the metadata was seen to await is there, with that outcome;
+//! * the records of a producer between two of its markers belong to one transaction of a client, and all records of
+//!   that transaction end with the same marker in all partitions;
+//! * a marker commits only if the client asked for it, and aborts nothing that is known to be committed.
+//!
+//! Retention and compaction may remove markers. Partitions with an unclean election are exempt.
+
+use super::batch::{Batch, Marker};
+use super::ledger::{Ledger, Shared};
+use super::{Check, Invariant, Observation, named};
+use crate::history::Tp;
+use crate::history::transactions::Transaction;
+use crate::workload::produce::attempt_of;
+use std::collections::{BTreeMap, BTreeSet};
+
+named!("I33-markers");
+
+pub struct Markers {
+    ledger: Shared,
+    /// The markers that the metadata has awaited.
+    awaited: BTreeMap<Tp, BTreeSet<Marker>>,
+}
+
+impl Markers {
+    pub fn new(ledger: Shared) -> Self {
+        Markers { ledger, awaited: BTreeMap::new() }
+    }
+}
+
+/// Checks the markers of one log against the clients' transactions, and returns them by producer and number. `ends`:
+/// the marker that ended each transaction in the logs so far.
+fn check_log(
+    ledger: &Ledger,
+    batches: &[Batch],
+    ends: &mut BTreeMap<Transaction, Marker>,
+) -> Result<BTreeMap<(i64, u32), Marker>, String> {
+    let (mut markers, mut open) = (BTreeMap::new(), BTreeMap::new());
+    for batch in batches.iter().filter(|batch| batch.transactional) {
+        for (offset, value) in batch.values.iter().flatten() {
+            let write = attempt_of(value).and_then(|attempt| ledger.transactions.writes.get(&attempt));
+            let Some(transaction) = write.map(|write| write.transaction) else { continue };
+            if let Some(other) =
+                open.insert(batch.producer_id, transaction).filter(|other| *other != transaction)
+            {
+                return Err(format!("{transaction} at offset {offset} follows {other} without a marker"));
+            }
+        }
+        let Some(marker) = batch.marker else { continue };
+        let place = format!("offset {} has {marker:?}", batch.base);
+        if markers.insert((marker.producer, marker.number), marker).is_some() {
+            return Err(format!("{place}, the second marker of this number"));
+        }
+        let Some(transaction) = open.remove(&marker.producer) else { continue };
+        let (state, first) =
+            (&ledger.transactions.transactions[&transaction], *ends.entry(transaction).or_insert(marker));
+        let contradiction = match marker.commits {
+            _ if first != marker => Some(format!("other records of it end with {first:?}")),
+            true => state.why_not_committed(),
+            false => state.is_committed().then(|| "it is committed".to_owned()),
+        };
+        if let Some(why) = contradiction {
+            return Err(format!("{place} for {transaction}, but {why}"));
+        }
+    }
+    Ok(markers)
+}
+
+impl Invariant for Markers {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn observe(&mut self, _: &Observation<'_>) -> Check {
+        let ledger = self.ledger.borrow();
+        if ledger.newer {
+            for (tp, marker) in &ledger.newest.transactions.closing {
+                self.awaited.entry(tp.clone()).or_default().insert(*marker);
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, _: &Observation<'_>) -> Check {
+        let (ledger, mut ends) = (self.ledger.borrow(), BTreeMap::new());
+        for (tp, logs) in ledger.final_logs.iter().filter(|(tp, _)| ledger.is_clean(tp)) {
+            // I17 reports logs that cannot be read.
+            for (node, (_, batches)) in logs.iter().filter_map(|(node, log)| Some((node, log.as_ref().ok()?)))
+            {
+                let markers = match check_log(&ledger, batches, &mut ends) {
+                    Ok(markers) => markers,
+                    Err(why) => return violated(format!("{tp} on node {node}: {why}")),
+                };
+                let is_whole =
+                    !ledger.is_compacted(tp) && batches.first().is_some_and(|first| first.base == 0);
+                for awaited in self.awaited.get(tp).into_iter().flatten() {
+                    let found = markers.get(&(awaited.producer, awaited.number));
+                    if found.map_or(is_whole, |found| found != awaited) {
+                        return violated(format!(
+                            "{tp} on node {node}: {awaited:?} was agreed, the log has {found:?}"
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Outcome;
+    use crate::invariants::batch::made::Entry::{self, Abort, Commit, Record};
+    use crate::invariants::batch::made::{PRODUCER, transactional_log};
+    use crate::invariants::testkit::{TestBench, assert_violation, tp};
+
+    /// Transaction 1 with the attempts 10 and 11 is committed, and transaction 2 with attempt 12 is aborted.
+    fn bench(log: &[Entry]) -> TestBench {
+        let mut bench = TestBench::new(|ledger| Box::new(Markers::new(ledger)));
+        for (transaction, attempt, offset) in [(1, 10, 0), (1, 11, 1), (2, 12, 3)] {
+            bench.write_in(transaction, attempt, offset).unwrap();
+        }
+        bench.end(1, true, Outcome::Acknowledged(())).unwrap();
+        bench.end(2, false, Outcome::Acknowledged(())).unwrap();
+        bench.log(2, transactional_log(log));
+        bench
+    }
+
+    #[test]
+    fn each_transaction_ends_with_one_marker_of_its_outcome() {
+        bench(&[Record(10), Record(11), Commit(1), Record(12), Abort(2), Abort(3)]).finish().unwrap();
+        for (log, says) in [
+            (&[Record(10), Commit(1), Commit(1)][..], "the second marker"),
+            (&[Record(10), Record(12), Commit(1)], "follows transaction 1 without a marker"),
+            (&[Record(10), Commit(1), Record(11), Commit(2)], "other records of it end with"),
+            (&[Record(10), Abort(1)], "it is committed"),
+            (&[Record(12), Commit(2)], "has not asked for a commit"),
+        ] {
+            assert_violation(bench(log).finish(), says);
+        }
+    }
+
+    #[test]
+    fn a_marker_that_the_metadata_awaited_is_in_the_log() {
+        let awaiting = |log: &[Entry]| {
+            let mut bench = bench(log);
+            let marker = Marker { producer: PRODUCER, number: 2, commits: false };
+            bench.image.transactions.closing.push((tp(), marker));
+            bench.publish();
+            bench.step().unwrap();
+            bench
+        };
+        awaiting(&[Commit(1), Abort(2)]).finish().unwrap();
+        assert_violation(awaiting(&[Commit(1), Commit(2)]).finish(), "the log has Some");
+        let mut bench = awaiting(&[Commit(1)]);
+        assert_violation(bench.finish(), "the log has None");
+        bench.agree(|agreed| agreed.unclean_epoch = 1);
+        bench.step().unwrap();
+        bench.finish().unwrap();
+    }
+}

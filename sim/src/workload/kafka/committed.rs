@@ -1,0 +1,81 @@
+//! The requests of a reader with `isolation.level=read_committed`.
+
+use super::cluster::Cluster;
+use super::fetch::{FetchOutcome, Fetcher};
+use super::offsets::{Coordinator, stable_end_of};
+use crate::history::transactions::{COPIERS, Step};
+use crate::history::{Attempt, Tp};
+use crate::workload::transactions::journal::Journal;
+use crate::workload::transactions::{BALANCES, COPIES, ORDERS};
+use rand::RngExt;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// A client's view of the cluster, with the topics of transactions.
+pub(super) fn cluster_of(journal: &Journal, bootstrap: &str) -> Rc<Cluster> {
+    let cluster = Cluster::new(&journal.world, bootstrap, &[ORDERS, BALANCES, COPIES].map(str::to_owned));
+    cluster.refresh_soon();
+    cluster
+}
+
+pub struct CommittedReader {
+    journal: Journal,
+    cluster: Rc<Cluster>,
+    fetcher: Fetcher,
+    group: Coordinator,
+    /// The stable end of each partition that was last recorded.
+    stable_ends: BTreeMap<Tp, i64>,
+}
+
+impl CommittedReader {
+    /// `rack` is empty if it has none.
+    pub fn new(journal: &Journal, bootstrap: &str, rack: &str) -> CommittedReader {
+        let cluster = cluster_of(journal, bootstrap);
+        let version = journal.world.seed.fork("version").rng().random_range(12..=17);
+        CommittedReader {
+            journal: journal.clone(),
+            fetcher: Fetcher::new(&cluster, version, rack).read_committed(),
+            group: Coordinator::new(&cluster, COPIERS),
+            cluster,
+            stable_ends: BTreeMap::new(),
+        }
+    }
+
+    pub fn seek(&mut self, tp: &Tp, offset: i64) {
+        self.fetcher.go_to(tp, offset, -1);
+    }
+
+    pub fn position(&self, tp: &Tp) -> Option<i64> {
+        self.fetcher.position(tp).map(|(offset, _)| offset)
+    }
+
+    /// Returns the offsets and attempts of new records, and the partitions whose position the cluster has changed.
+    pub async fn poll(&mut self) -> (BTreeMap<Tp, Vec<(i64, Option<Attempt>)>>, Vec<(Tp, i64)>) {
+        let (mut records, mut resets) = (BTreeMap::new(), Vec::new());
+        for (tp, found) in self.fetcher.poll().await {
+            if let FetchOutcome::Records(reads) = &found {
+                records.insert(tp, reads.iter().map(|read| (read.offset, read.attempt)).collect());
+                continue;
+            }
+            found.record(self.journal.session, &tp, |kind| self.journal.record(kind));
+            resets.extend(self.position(&tp).map(|offset| (tp, offset)));
+        }
+        for (tp, offset) in self.fetcher.stable_ends() {
+            if self.stable_ends.insert(tp.clone(), offset) != Some(offset) {
+                self.journal.step(Step::StableEnd { tp: tp.clone(), offset, is_listed: false });
+            }
+        }
+        (records, resets)
+    }
+
+    /// Asks the leader for the stable end.
+    pub async fn stable_end(&self, tp: &Tp) -> Result<i64, String> {
+        stable_end_of(&self.cluster, tp).await
+    }
+
+    /// Reads the stable offsets of the copier's group.
+    pub async fn committed(&self, partitions: &[Tp]) -> Result<BTreeMap<Tp, i64>, String> {
+        let committed = self.group.committed(self.journal.session, ("", -1), partitions).await?;
+        Ok(committed.into_iter().filter_map(|(tp, position)| Some((tp, position?.0))).collect())
+    }
+}

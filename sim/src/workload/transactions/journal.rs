@@ -1,0 +1,89 @@
+//! Records the steps of one session in the history.
+
+use super::script::Item;
+use crate::history::transactions::{COPIERS, Step, Transaction};
+use crate::history::{Attempt, EventKind, Outcome, Session, Tp};
+use crate::workload::produce::value_of;
+use crate::world::ClientWorld;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+/// Clones write to the same session.
+#[derive(Clone, Debug)]
+pub struct Journal {
+    pub world: ClientWorld,
+    pub session: Session,
+}
+
+impl Journal {
+    /// Begins a session.
+    pub fn new(world: &ClientWorld) -> Journal {
+        Journal { world: world.clone(), session: world.recorder.new_session() }
+    }
+
+    pub fn record(&self, kind: EventKind) {
+        self.world.recorder.record(&self.world.name, kind);
+    }
+
+    pub fn step(&self, step: Step) {
+        self.record(EventKind::Transactional { session: self.session, step });
+    }
+
+    /// Writes a line into the trace.
+    pub fn note(&self, what: impl std::fmt::Display) {
+        self.world.recorder.note(&self.world.name, format_args!("{what}"));
+    }
+
+    pub fn begin(&self) -> TransactionJournal<'_> {
+        let transaction = Transaction(self.world.recorder.new_call());
+        TransactionJournal { journal: self, transaction, has_offsets: Cell::new(false) }
+    }
+}
+
+/// Records the steps of one transaction.
+#[derive(Debug)]
+pub struct TransactionJournal<'a> {
+    journal: &'a Journal,
+    pub transaction: Transaction,
+    has_offsets: Cell<bool>,
+}
+
+impl TransactionJournal<'_> {
+    /// Records that an item is sent. Returns its attempt, key and value.
+    pub fn write(&self, tp: &Tp, item: Item) -> (Attempt, Vec<u8>, Vec<u8>) {
+        let (Item { key, value_bytes, copy_of }, transaction) = (item, self.transaction);
+        let attempt = self.journal.world.recorder.new_attempt();
+        self.journal.step(Step::Write { transaction, attempt, tp: tp.clone(), key, copy_of });
+        (attempt, format!("key-{key}").into_bytes(), value_of(attempt, value_bytes))
+    }
+
+    /// Records the copier's offsets. For I14 they are a commit that lasts until the transaction ends.
+    pub fn offsets(&self, offsets: &BTreeMap<Tp, i64>) {
+        self.has_offsets.set(true);
+        let (session, commit, offsets) = (self.journal.session, self.transaction.0, offsets.clone());
+        self.journal.record(EventKind::Commit {
+            session,
+            commit,
+            group: COPIERS.into(),
+            generation: None,
+            offsets,
+        });
+    }
+
+    pub fn abandon(self) {
+        self.journal.step(Step::Abandoned { transaction: self.transaction });
+    }
+
+    /// Runs the request that commits or aborts, and returns its outcome.
+    pub async fn end(self, commit: bool, request: impl Future<Output = Outcome<()>>) -> Outcome<()> {
+        let (journal, transaction) = (self.journal, self.transaction);
+        journal.step(Step::Ends { transaction, commit });
+        let outcome = request.await;
+        journal.step(Step::Ended { transaction, commit, outcome: outcome.clone() });
+        if self.has_offsets.get() {
+            let outcome = if commit { outcome.clone() } else { Outcome::Failed("aborted".to_owned()) };
+            journal.record(EventKind::Committed { session: journal.session, commit: transaction.0, outcome });
+        }
+        outcome
+    }
+}

@@ -1,0 +1,99 @@
+//! The plan of one transaction, which any kind of producer can carry out.
+
+use super::Mishaps;
+use crate::history::{Attempt, Tp};
+use rand::RngExt;
+use rand::rngs::StdRng;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use strandline_client::ConsumerHandle;
+
+/// Number of different keys. Few, so that compaction has work.
+const KEYS: u32 = 8;
+
+/// One record.
+#[derive(Clone, Copy, Debug)]
+pub struct Item {
+    pub key: u32,
+    pub value_bytes: usize,
+    pub copy_of: Option<Attempt>,
+}
+
+impl Item {
+    pub fn draw(rng: &mut StdRng, copy_of: Option<Attempt>) -> Item {
+        Item { key: rng.random_range(0..KEYS), value_bytes: rng.random_range(18..500), copy_of }
+    }
+}
+
+/// Records for one partition, and the pause after them.
+#[derive(Clone, Debug)]
+pub struct Write {
+    pub tp: Tp,
+    pub items: Vec<Item>,
+    pub pause: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    Commit,
+    Abort,
+    Abandon,
+}
+
+/// A request that a Kafka client treats as lost, and that arrives after all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Late {
+    /// The last batch arrives this long after the abort that its loss causes.
+    Batch(Duration),
+    /// The request to end is repeated on a new connection. The first copy arrives within the next transaction.
+    End,
+}
+
+/// An event between the last record and the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interlude {
+    Stall,
+    Rival,
+}
+
+#[derive(Clone, Debug)]
+pub struct Script {
+    pub writes: Vec<Write>,
+    /// Positions of the copier.
+    pub offsets: BTreeMap<Tp, i64>,
+    /// The consumer that has these positions, if it is the SDK's.
+    pub consumer: Option<ConsumerHandle>,
+    pub interlude: Option<Interlude>,
+    pub ending: Ending,
+    pub late: Option<Late>,
+}
+
+impl Script {
+    pub fn draw(rng: &mut StdRng, writes: Vec<Write>, mishaps: Mishaps) -> Script {
+        let interlude = match () {
+            () if rng.random_bool(mishaps.rival) => Some(Interlude::Rival),
+            () if rng.random_bool(mishaps.stall) => Some(Interlude::Stall),
+            () => None,
+        };
+        let ending = match () {
+            () if rng.random_bool(mishaps.abandon) => Ending::Abandon,
+            () if rng.random_bool(mishaps.abort) => Ending::Abort,
+            () => Ending::Commit,
+        };
+        let late = rng.random_bool(mishaps.late).then(|| match rng.random_bool(0.5) {
+            true => Late::Batch(Duration::from_millis(rng.random_range(0..200))),
+            false => Late::End,
+        });
+        Script { writes, offsets: BTreeMap::new(), consumer: None, interlude, ending, late }
+    }
+}
+
+/// The state of a producer after a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptResult {
+    Committed,
+    /// The transaction is not known to be committed, and the producer can begin another one.
+    NotCommitted,
+    /// The producer is fenced or has given up.
+    Closed,
+}
