@@ -1,7 +1,8 @@
 //! Every reader of a real node on the records of transactions: SDK, command line, HTTP, backup and ingest pipeline.
 
 use crate::common::http::{get, post};
-use crate::common::{Dev, Single, assert_says, wait_for};
+use crate::common::{Dev, Gateway, Single, assert_says, partitions, wait_for};
+use crate::ingest_archive::{config, set_rules};
 use serde_json::{Value, json};
 use std::time::Duration;
 use strandline_client::{
@@ -261,33 +262,56 @@ async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_
 
 /// The pipeline's topics refuse transactions as long as they have their `dedup.key`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_ingest_pipeline_counts_only_committed_events_and_passes_markers() {
-    let dev = Dev::start(1);
-    let (http, client) = (&dev.http(1), client(&dev.bootstrap()));
+async fn the_ingest_pipeline_counts_streams_and_archives_only_committed_events() {
+    let single = Single::start(&["--ingest-store", "none"]);
+    let (cli, client) = (&single.cli, client(&single.cli.bootstrap));
+    let config = config(single.dir.path(), "archive", "jsonl");
+    let start_gateway = || Gateway::start_with(&cli.bootstrap, &["--ingest-config", &config]);
+    let gateway = start_gateway();
+    let http = &gateway.address;
     let event = |amount: i64| {
         json!({ "client": "c", "metric": "m", "amount": amount, "ts": 1_705_000_000 }).to_string()
     };
     wait_for("the pipeline", LIMIT, || post(http, "/api/events", &event(1)).status == 200);
-    let [events, letters] = ["ingest.events", "ingest.dlq"].map(|topic| TopicPartition::new(topic, 0));
+    let [events, letters, rules] =
+        ["ingest.events", "ingest.dlq", "ingest.rules"].map(|topic| TopicPartition::new(topic, 0));
     for tp in [&events, &letters] {
-        dev.ok(&["topic", "alter", &tp.topic, "--unset", "dedup.key"]);
+        cli.ok(&["topic", "alter", &tp.topic, "--unset", "dedup.key"]);
     }
-    let settles_at = |count: i64| {
+    let settles_at = |http: &str, count: i64| {
         wait_for("the store to reach the end", LIMIT, || get(http, "/get_status").json()["lag"] == 0);
         assert_eq!(get(http, "/api/aggregations").expect(200)["aggregations"][0]["count"], count);
     };
     let start = latest(&client, &events).await;
     let undecided = open(&client, &events, &[&event(2), &event(3)]).await;
     tokio::time::sleep(QUIET).await;
-    settles_at(1);
+    settles_at(http, 1);
     undecided.abort().await.unwrap();
     wait_for_stable_end(&client, &events, start + 3).await;
-    settles_at(1);
+    settles_at(http, 1);
     open(&client, &events, &[&event(4), &event(5)]).await.commit().await.unwrap();
     wait_for_stable_end(&client, &events, start + 6).await;
-    settles_at(3);
+    settles_at(http, 3);
+    let stream = get(http, "/api/events/stream?from=start&limit=3").body;
+    let messages = stream.lines().filter_map(|line| line.strip_prefix("data: "));
+    let amount = |data| serde_json::from_str::<Value>(data).unwrap().get("amount").map(Value::to_string);
+    let mut amounts: Vec<_> = messages.filter_map(amount).map(|text| text.replace('"', "")).collect();
+    amounts.sort();
+    assert_eq!(amounts, ["1", "4", "5"], "{stream}");
 
     open(&client, &letters, &["letter"]).await.abort().await.unwrap();
     wait_for_stable_end(&client, &letters, 2).await;
-    assert_eq!(dev.cli().json(&["dlq", "list"]), json!({ "letters": [], "more": false }));
+    assert_eq!(cli.json(&["dlq", "list"]), json!({ "letters": [], "more": false }));
+
+    set_rules(cli, "[retention]\ndetails = '1s'");
+    let end = latest(&client, &rules).await;
+    open(&client, &rules, &["no revision"]).await.abort().await.unwrap();
+    wait_for_stable_end(&client, &rules, end + 2).await;
+    wait_for("the log to be trimmed up to its last marker", 2 * LIMIT, || {
+        partitions(cli, "ingest.events")[0]["log_start_offset"] == start + 5
+    });
+    // A new store has only the archive.
+    let rebuilt = start_gateway();
+    wait_for("the store to be rebuilt", LIMIT, || get(&rebuilt.address, "/api/aggregations").status == 200);
+    settles_at(&rebuilt.address, 3);
 }

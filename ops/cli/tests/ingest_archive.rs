@@ -10,7 +10,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const SUMS: &str = "/api/aggregations?groupBy=both";
 
 /// Writes the file of a gateway whose archive is the directory `name`, and returns its path.
-fn config(directory: &Path, name: &str, format: &str) -> String {
+pub fn config(directory: &Path, name: &str, format: &str) -> String {
     let path = directory.join(format!("{name}-{format}.toml"));
     let location = directory.join(name).display().to_string();
     let text =
@@ -60,7 +60,7 @@ fn events(days: u32) -> String {
     Value::from_iter((0..days).map(event)).to_string()
 }
 
-fn set_rules(cli: &Cli, rules: &str) {
+pub fn set_rules(cli: &Cli, rules: &str) {
     let output =
         crate::common::run_with_input(cli.command(&["ingest", "rules", "set", "-", "--merge"]), rules);
     assert!(output.status.success(), "{output:?}");
