@@ -1,69 +1,19 @@
 //! Kafka clients that read committed records: Fetch and ListOffsets, on leaders and followers.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
+use crate::common::transactional::{TIMESTAMP_MS, Transactional};
 use crate::common::wire::{Wire, batch};
 use crate::common::{self, cluster, on_one_node, runtime};
-use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::*;
 use std::time::{Duration, Instant};
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
-use strandline_record::{BatchBuilder, BatchIter, ProducerEpoch, ProducerStamp};
+use strandline_metadata::transactions::TransactionFlow::Explicit;
+use strandline_record::BatchIter;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const LATEST: i64 = -1;
-/// The timestamp of the transactional records. Those of [`batch`] are older.
-const TIMESTAMP_MS: i64 = 5_000;
-
-/// A producer of partition 0 of topic `t`, with the flow of older clients.
-struct Writer {
-    wire: Wire,
-    name: TransactionalId,
-    id: ProducerId,
-    epoch: i16,
-    sequence: i32,
-}
-
-impl Writer {
-    async fn new(leader: &common::Node, name: &str) -> Writer {
-        let (mut wire, name) = (Wire::introduced(leader).await, TransactionalId(text(name)));
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(name.clone()))
-            .with_transaction_timeout_ms(300_000);
-        let init = wire.ask(4, &request).await;
-        assert_eq!(init.error_code, 0);
-        Writer { wire, name, id: init.producer_id, epoch: init.producer_epoch, sequence: 0 }
-    }
-
-    /// Writes one record in the open transaction, or in a new one.
-    async fn write(&mut self) {
-        let topic = AddPartitionsToTxnTopic::default().with_name(topic_name("t")).with_partitions(vec![0]);
-        let add = AddPartitionsToTxnRequest::default()
-            .with_v3_and_below_transactional_id(self.name.clone())
-            .with_v3_and_below_producer_id(self.id)
-            .with_v3_and_below_producer_epoch(self.epoch)
-            .with_v3_and_below_topics(vec![topic]);
-        let added = self.wire.ask(3, &add).await;
-        assert_eq!(added.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code, 0);
-        let (id, epoch) = (strandline_record::ProducerId(self.id.0), ProducerEpoch(self.epoch));
-        let mut builder = BatchBuilder::default();
-        builder.set_producer(Some(ProducerStamp { id, epoch, base_sequence: self.sequence }));
-        builder.set_transactional(true).append(TIMESTAMP_MS, None, Some(b"value"), &[]);
-        self.sequence += 1;
-        let request = produce("t", 0, -1, builder.build()).with_transactional_id(Some(self.name.clone()));
-        assert_eq!(self.wire.produce_until_taken(9, &request).await.error_code, 0);
-    }
-
-    async fn end(&mut self, committed: bool) {
-        let request = EndTxnRequest::default()
-            .with_transactional_id(self.name.clone())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
-            .with_committed(committed);
-        assert_eq!(self.wire.ask(3, &request).await.error_code, 0);
-    }
-}
 
 fn committed(offset: i64) -> FetchRequest {
     fetch("t", 0, offset).with_isolation_level(1)
@@ -116,9 +66,12 @@ fn a_committed_reader_waits_at_an_open_transaction_and_is_told_of_aborted_ones()
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 1, &[]).await;
         wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["plain"]))).await;
-        let (mut first, mut second) = (Writer::new(node, "first").await, Writer::new(node, "second").await);
-        first.write().await;
-        second.write().await;
+        let (mut first, mut second) = (
+            Transactional::new(node, "first", Explicit).await,
+            Transactional::new(node, "second", Explicit).await,
+        );
+        first.write(0, "value").await;
+        second.write(0, "value").await;
         second.end(true).await;
 
         // 0 plain, 1 first, 2 second, 3 commit of second.
@@ -149,7 +102,7 @@ fn a_committed_reader_waits_at_an_open_transaction_and_is_told_of_aborted_ones()
         assert_eq!((read.last_stable_offset, list_offset(&mut wire, LATEST, 1).await), (5, 5));
 
         // 5 first, 6 its commit. A reader that begins at the abort marker must meet it; a later one need not know it.
-        first.write().await;
+        first.write(0, "value").await;
         first.end(true).await;
         let read = fetch_at(&mut wire, &committed(4), 7, 7).await;
         assert_eq!((offsets(&read), aborted(&read)), (vec![4, 5, 6], vec![(first.id, 1)]));
@@ -175,11 +128,11 @@ fn a_follower_hides_open_transactions_and_lists_aborted_ones_also_after_a_restar
         let mut any = Wire::introduced(&nodes[0]).await;
         assert_eq!(any.create_topic("t", 1, &[]).await, 0);
         let leader = any.ask(12, &metadata_of("t")).await.topics[0].partitions[0].leader_id.0 as usize - 1;
-        let mut writer = Writer::new(&nodes[leader], "writer").await;
+        let mut writer = Transactional::new(&nodes[leader], "writer", Explicit).await;
         writer.wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["plain"]))).await;
-        writer.write().await;
+        writer.write(0, "value").await;
         writer.end(false).await;
-        writer.write().await;
+        writer.write(0, "value").await;
         ((leader + 1) % 3, writer)
     });
     // 0 plain, 1 aborted, 2 its marker, 3 open.

@@ -3,16 +3,18 @@
 
 use crate::common::transactional::{FLOWS, Transactional, committed_values, init_request};
 use crate::common::wire::{Wire, batch};
-use crate::common::{client, cluster, on_one_node, runtime};
+use crate::common::{Node, client, cluster, on_one_node, runtime};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
 use kafka_protocol::messages::*;
-use strandline_kafka::requests::{metadata_of, produce, produced, text, topic_name};
+use std::time::Duration;
+use strandline_kafka::requests::{fetch, metadata_of, produce, produced, text, topic_name};
+use strandline_metadata::MetadataVersion;
 use strandline_metadata::transactions::TransactionFlow::{Explicit, Implicit};
 
 /// Runs a test on one node that has topic `t` with two partitions.
-fn with_topic(test: impl AsyncFnOnce(&crate::common::Node, &mut Wire)) {
+fn with_topic(test: impl AsyncFnOnce(&Node, &mut Wire)) {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         assert_eq!(wire.create_topic("t", 2, &[]).await, 0);
@@ -93,7 +95,7 @@ fn a_new_producer_aborts_and_fences_the_old_one_with_the_codes_of_each_version()
         let mut new = Transactional::new(node, "p", Implicit).await;
         assert_eq!((new.id, new.epoch), (old.id, old.epoch + 1));
         // InitProducerId has waited for the marker.
-        let read = wire.ask(11, &strandline_kafka::requests::fetch("t", 0, 0).with_isolation_level(1)).await;
+        let read = wire.ask(11, &fetch("t", 0, 0).with_isolation_level(1)).await;
         assert_eq!(read.responses[0].partitions[0].last_stable_offset, 2);
         assert_eq!(group_offset(wire, true).await, (0, -1));
 
@@ -290,6 +292,47 @@ fn a_stale_member_epoch_has_the_code_that_producers_know() {
             producer.end(true).await;
             assert_eq!(group_offset(wire, true).await, (0, 7));
         }
+    });
+}
+
+#[test]
+fn transactions_are_refused_until_the_cluster_is_upgraded() {
+    let features = async |wire: &mut Wire| {
+        let hello = ApiVersionsRequest::default().with_client_software_name(text("x"));
+        let told = wire.ask(3, &hello.with_client_software_version(text("1"))).await;
+        (
+            told.finalized_features.iter().any(|it| &*it.name == "transaction.version"),
+            told.finalized_features_epoch,
+        )
+    };
+    let (mut nodes, runtime) = (cluster(1, 7), runtime());
+    let node = &mut nodes[0];
+    node.metadata_version_max = MetadataVersion::V5;
+    node.start();
+    runtime.block_on(async {
+        let mut wire = Wire::introduced(node).await;
+        let refused = TransactionalIdAuthorizationFailed.code();
+        assert_eq!(features(&mut wire).await, (false, 0));
+        let find = FindCoordinatorRequest::default()
+            .with_key_type(1)
+            .with_coordinator_keys(vec![text("p"), text("q")]);
+        let found = wire.ask(4, &find).await.coordinators;
+        assert_eq!(found.iter().map(|it| it.error_code).collect::<Vec<_>>(), [refused; 2]);
+        assert_eq!(wire.ask(4, &init_request("p")).await.error_code, refused);
+        let end = EndTxnRequest::default().with_transactional_id(TransactionalId(text("p")));
+        assert_eq!(wire.ask(5, &end).await.error_code, refused);
+        assert_eq!(wire.ask(2, &ListTransactionsRequest::default()).await.error_code, 0);
+    });
+    node.stop();
+    node.metadata_version_max = MetadataVersion::LATEST;
+    node.start();
+    runtime.block_on(async {
+        let (mut wire, mut tries) = (Wire::introduced(node).await, 0..600);
+        while !matches!(features(&mut wire).await, (true, 1..)) {
+            assert!(tries.next().is_some(), "the cluster was not upgraded");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Transactional::new(node, "p", Implicit).await.end(true).await;
     });
 }
 

@@ -14,6 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
+use strandline_metadata::MetadataVersion;
 use strandline_node::config::{FormCluster, HostPort, NodeConfig};
 use strandline_node::env::{Env, Listener, RealEnv};
 use strandline_raft::io::Connect;
@@ -31,6 +32,7 @@ struct TestEnv {
     real: RealEnv,
     disk: SimDisk,
     workers: Arc<ThreadHost>,
+    metadata_version_max: MetadataVersion,
 }
 
 impl Env for TestEnv {
@@ -58,6 +60,9 @@ impl Env for TestEnv {
     fn state_store(&self, _: &Path) -> Box<dyn StateStore> {
         Box::new(MemoryStateStore::default())
     }
+    fn metadata_version_max(&self) -> MetadataVersion {
+        self.metadata_version_max
+    }
     fn die(&self, what: &str, error: &io::Error) {
         panic!("{what}: {error}");
     }
@@ -66,6 +71,8 @@ impl Env for TestEnv {
 pub struct Node {
     pub config: NodeConfig,
     pub disk: SimDisk,
+    /// Lower for a node that stands for an earlier release.
+    pub metadata_version_max: MetadataVersion,
     running: Option<(tokio::runtime::Runtime, tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<()>)>,
 }
 
@@ -76,7 +83,12 @@ impl Node {
         // A worker that fails because of a power loss only ends itself, because the test's process must
         // continue.
         let workers = Arc::new(ThreadHost::new(Arc::new(|_, _| {})));
-        let env = Arc::new(TestEnv { real: RealEnv::new(), disk: self.disk.clone(), workers });
+        let env = Arc::new(TestEnv {
+            real: RealEnv::new(),
+            disk: self.disk.clone(),
+            workers,
+            metadata_version_max: self.metadata_version_max,
+        });
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let config = self.config.clone();
         let task = runtime.spawn(async move {
@@ -160,7 +172,12 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
             config.form_cluster = Some(FormCluster(std::collections::BTreeMap::clone(&members)));
             config.journal_file_bytes = 4 << 20;
             config.disk_reserved_bytes = 16 << 20;
-            Node { config, disk: SimDisk::new(seed.wrapping_mul(31).wrapping_add(id)), running: None }
+            Node {
+                config,
+                disk: SimDisk::new(seed.wrapping_mul(31).wrapping_add(id)),
+                metadata_version_max: MetadataVersion::LATEST,
+                running: None,
+            }
         })
         .collect()
 }

@@ -15,7 +15,7 @@ use strandline_kafka::requests::{fetch, produce, text, topic_name};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_record::{BatchBuilder, BatchIter, DecodeLimits, ProducerEpoch, ProducerStamp, decode_batch};
 
-/// The timestamp of the transactional records.
+/// The timestamp of the transactional records. Those of [`super::wire::batch`] are older.
 pub const TIMESTAMP_MS: i64 = 5_000;
 pub const FLOWS: [TransactionFlow; 2] = [TransactionFlow::Explicit, TransactionFlow::Implicit];
 

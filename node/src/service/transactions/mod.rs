@@ -3,7 +3,7 @@
 
 mod operator;
 
-pub use operator::{TransactionDescription, TransactionState, TransactionSummary};
+pub use operator::{TransactionDescription, TransactionSummary};
 
 use super::groups::{OffsetChange, OffsetToCommit};
 use super::{Caller, Service};
