@@ -440,7 +440,8 @@ node_config! {
         /// Longest silence of the leader after which a voter starts an election.
         raft_election_max: Duration = ms(400), "raft.election.max.ms", "400" [20] same_everywhere;
         /// Metadata changes after which a snapshot is taken. A fifth of that number stays in the log, for
-        /// nodes that were down briefly.
+        /// nodes that were down briefly. A snapshot of 1 MiB or more also waits until the log has grown by twice
+        /// its size, or by 64 MiB and its size.
         raft_snapshot_entries: usize = 5000, "raft.snapshot.entries", "5000" [10, 1_000_000];
         /// Size at which a file of the metadata log is closed. A file is deleted once a snapshot covers all
         /// of it.
