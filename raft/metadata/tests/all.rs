@@ -12,3 +12,4 @@ mod properties;
 mod registry;
 mod replication;
 mod topics;
+mod transactions;

@@ -7,7 +7,8 @@ use crate::image::{BrokerEndpoints, DamageReport, GroupMember};
 use crate::quotas::QuotaName;
 use crate::registry::{Mode, Refusal, SchemaKind, SchemaReference, StoredSchema};
 use crate::snapshot;
-use strandline_record::Offset;
+use crate::transactions::{EndedTransaction, TransactionRejection};
+use strandline_record::{Offset, ProducerEpoch};
 
 fn topic() -> TopicId {
     TopicId(Uuid::from_u128(0x70))
@@ -422,6 +423,75 @@ fn commands_of_version_5_keep_their_bytes() {
         Response::Rejected(Rejection::Registry(Refusal::Full { bytes: 4, max_bytes: 5 })),
     ];
     assert_eq!(postcard::to_stdvec(&responses).unwrap(), bytes("08010209010307210d0405"));
+}
+
+#[test]
+fn commands_responses_and_snapshots_of_version_6_keep_their_bytes() {
+    let (id, identity) = (|| Arc::from("t"), ProducerIdentity { id: ProducerId(0), epoch: ProducerEpoch(0) });
+    let (flow, outcome, number) =
+        (TransactionFlow::Implicit, TransactionOutcome::Aborted, TransactionNumber(1));
+    let mut image = snapshot::decode(&bytes(RELEASED_SNAPSHOT)).unwrap();
+    image.next_producer_id = 0;
+    let (tp, offset) = image.offsets.iter().map(|((_, tp), offset)| (*tp, offset.clone())).next().unwrap();
+    let next = ProducerIdentity { epoch: ProducerEpoch(1), ..identity };
+    let (group, offsets) = ("g".into(), vec![(tp, offset)]);
+    let commands = [
+        Command::BeginProducer { id: id(), timeout_ms: 9, current: None, seen: 5 },
+        Command::AddToTransaction { id: id(), identity, flow, partitions: vec![tp], seen: 5, now_ms: 1 },
+        Command::EndTransaction { id: id(), identity, flow, outcome, seen: 5 },
+        Command::AddTransactionOffsets {
+            id: id(),
+            identity: next,
+            flow,
+            group,
+            member: None,
+            offsets,
+            now_ms: 1,
+        },
+        Command::AbortTransaction { id: id(), producer: identity.id, number, reason: EndReason::Operator },
+        Command::MarkersWritten { markers: vec![WrittenMarker { tp, identity, number: 7 }] },
+        Command::ExpireTransactionalIds { clock_ms: 0, elapsed_ms: 2, expiration_ms: 3 },
+    ];
+    for command in &commands {
+        assert_eq!(command.required_version(), MetadataVersion::V6);
+        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(command));
+        crate::machine::apply(&mut image, 100, command, &mut crate::Delta::default());
+    }
+    let ended = EndedTransaction {
+        identity,
+        number,
+        outcome,
+        reason: EndReason::Fence,
+        raised_epoch: true,
+        index: 4,
+    };
+    let rejections = [
+        TransactionRejection::UnknownProducer,
+        TransactionRejection::Fenced,
+        TransactionRejection::Aborted(EndReason::Timeout),
+        TransactionRejection::OtherOutcome(TransactionOutcome::Committed),
+        TransactionRejection::NotOpen,
+        TransactionRejection::MarkersPending { index: 2 },
+        TransactionRejection::LateRequest { changed: 3 },
+        TransactionRejection::Full,
+    ];
+    let reply = Response::Transaction(TransactionReply { identity: next, index: 4, ended: Some(ended) });
+    let responses = (reply, rejections.map(|rejection| Response::Rejected(rejection.into())));
+    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let found = [
+        hex(commands.iter().flat_map(Command::encode).collect()),
+        hex(postcard::to_stdvec(&responses).unwrap()),
+        hex(snapshot::encode(&image).split_off(RELEASED_SNAPSHOT.len() / 2)),
+    ];
+    let agreed = [
+        "2801740900052901740000010110000000000000000000000000000000700005022b017400000101052a017400020101\
+         670001100000000000000000000000000000007000d804010201016d80a0abfef962022c01740001032d011000000000\
+         000000000000000000000070000000072e000203",
+        "0a000204010000010102010407220007220107220201072203000722040722050207220603072207",
+        "04020102646e570101740002010000090100000101000164010201020001016710000000000000000000000000000000\
+         7000d804010201016d80a0abfef96200006464640110000000000000000000000000000000700001740000020101",
+    ];
+    assert_eq!(found, agreed);
 }
 
 #[test]
