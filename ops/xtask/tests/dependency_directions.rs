@@ -33,7 +33,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         "cli",
         &["backup", "client", "demo", "gateway", "ingest", "kafka", "metrics", "node", "record", "schema"],
     ),
-    ("bench", &["client", "ingest", "record"]),
+    ("bench", &["client", "ingest", "metadata", "raft", "record"]),
     ("walks", &["core", "metadata", "record"]),
     (
         "sim",
