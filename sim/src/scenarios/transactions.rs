@@ -74,6 +74,10 @@ pub const LATE_TRANSACTION: Scenario = Scenario {
                 others.iter().map(|other| harness.slow_link(&host(id), &host(*other), ms(30))).collect();
             harness.run_for(seconds(3))?;
             slow.into_iter().for_each(|fault| harness.repair(fault));
+            // The node applies the end of one transaction together with the start of the next.
+            let slow = harness.slow_disk(id, ms(30));
+            harness.run_for(seconds(2))?;
+            harness.repair(slow);
         }
         match harness.work.transactions_late >= 10 && harness.work.transactions_committed >= 10 {
             true => Ok(()),

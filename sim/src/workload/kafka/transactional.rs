@@ -46,6 +46,8 @@ const PRODUCE_TIMEOUT_MS: i32 = 4_000;
 /// Time after which a request is not repeated any more.
 const PATIENCE: Duration = Duration::from_secs(8);
 const RETRY: Duration = Duration::from_millis(100);
+/// A batch that is less late than this arrives before the producer goes on.
+const BEFORE_NEXT_EPOCH: Duration = Duration::from_millis(100);
 const NO_IDENTITY: Identity = Identity { id: -1, epoch: -1 };
 
 /// The versions of the requests that differ between the flows.
@@ -212,11 +214,14 @@ impl TransactionalProducer {
             steps.end(commit, self.end(transaction, commit, is_late)).await == Outcome::Acknowledged(());
         if let (Some(batch), Some(Late::Batch(delay))) = (held_back, script.late) {
             let (cluster, version) = (self.cluster.clone(), self.versions.produce);
-            tokio::task::spawn_local(async move {
+            let sending = tokio::task::spawn_local(async move {
                 sleep(delay).await;
                 journal.step(Step::Late { transaction });
                 batch.send(&journal, &cluster, version).await;
             });
+            if delay < BEFORE_NEXT_EPOCH {
+                sending.await.expect("it neither panics nor is aborted");
+            }
         }
         if (!has_ended || self.needs_epoch) && !self.init().await {
             return ScriptResult::Closed;
