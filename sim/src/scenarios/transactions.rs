@@ -111,7 +111,11 @@ pub const HANGING_TRANSACTION: Scenario = Scenario {
     setup: |plan| {
         let transactions = transactional(plan, some_aborts());
         (transactions.second_topic, transactions.new_ids) = (SecondTopic::Fragile, true);
-        plan.overrides.node = short_replica_lag;
+        plan.overrides.node = |config| {
+            short_replica_lag(config);
+            // A replica on the third node would keep the marker.
+            config.replica_replace_after = seconds(900);
+        };
     },
     script: |harness| harness.provoke(6, "a marker was lost after its confirmation", lose_marker),
 };
