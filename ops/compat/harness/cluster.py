@@ -77,15 +77,22 @@ class Cluster:
         return True
 
     @contextlib.contextmanager
-    def without(self, node: int) -> Iterator[None]:
-        """Kills a node, and lets `dev` restart it at the end only."""
+    def down(self, *nodes: int) -> Iterator[None]:
+        """Kills nodes, and lets `dev` restart them at the end only."""
         self.dev.send_signal(signal.SIGSTOP)
         try:
-            self.kill(node)
-            wait(f"node {node} to count as dead", lambda: self.fenced() == [node], 60, every=0.2)
+            for node in nodes:
+                self.kill(node)
             yield
         finally:
             self.dev.send_signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def without(self, node: int) -> Iterator[None]:
+        """One node is down, and the others know it."""
+        with self.down(node):
+            wait(f"node {node} to count as dead", lambda: self.fenced() == [node], 60, every=0.2)
+            yield
 
     def fenced(self) -> list[int]:
         """The nodes that count as dead."""

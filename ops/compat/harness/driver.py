@@ -58,7 +58,7 @@ class Driver:
         if "na" in answer:
             raise NotAvailable(answer["na"])
         if "error" in answer:
-            raise ClientFailed(f"{do}: {answer['error'][:300]}")
+            raise ClientFailed(f"{do}: {answer['error'][:1000]}")
         return answer
 
     def close(self) -> None:

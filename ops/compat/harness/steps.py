@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from . import check, wire
+from . import check, transactions, wire
 from .clients import Client
 from .cluster import wait
 from .driver import ClientFailed, Driver, NotAvailable
@@ -385,6 +385,11 @@ FIRST += [
     ("configs", "describe and alter a configuration", Run.configs),
     ("groups", "list and describe a group, its offsets", Run.groups),
     ("programs", "the client's own test programs", Run.programs),
+    ("transactions", "transactions: commit, abort, read committed", transactions.isolated),
+    ("offsets", "… with a group's offsets", transactions.offsets),
+    ("fenced", "… a successor fences the producer", transactions.fenced),
+    ("expired", "… a time-out aborts", transactions.expired),
+    ("scenarios", "… Kafka's TransactionsTest, restated", transactions.scenarios),
 ]
 KILLS: list[tuple[str, str, Callable[[Run, Killer], str | None]]] = [
     ("kill", "kill -9 of a leader: produce and consume", Run.kill),

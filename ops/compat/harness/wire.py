@@ -1,8 +1,7 @@
 """The Kafka requests that the checks send themselves, so that they do not rely on the client under test.
 
 They use old versions without flexible fields: Metadata 1, ListOffsets 1, Fetch 10 (the first that allows zstd), FindCoordinator 1,
-CreateTopics 4, DeleteRecords 0. Of a fetched batch only the 61-byte header of format 2 is read: codec, producer id and number of
-records.
+CreateTopics 4, DeleteRecords 0, OffsetFetch 1. Of a fetched batch only the 61-byte header of format 2 is parsed here.
 
     length i32 | key i16 | version i16 | correlation i32 | client id string | body
 """
@@ -10,7 +9,7 @@ import socket
 import ssl
 import struct
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 T = TypeVar("T")
@@ -24,6 +23,9 @@ class Batch(NamedTuple):
     codec: str
     producer_id: int
     records: int
+    attributes: int
+    # The records, as they are stored.
+    body: bytes
 
 
 TOPIC_ALREADY_EXISTS = 36
@@ -185,12 +187,23 @@ class Cluster:
             raise Refused(f"FindCoordinator: error {error}")
         return answer.text(), answer.take("i")
 
-    def create_topics(self, names: Sequence[str]) -> None:
-        """Creates topics with one partition and the default number of replicas, unless they exist."""
+    def committed(self, group: str, topic: str, partition: int) -> int:
+        """The group's offset; -1 if it has none."""
+        connection = Connection(*self.coordinator(group), self.login)
+        answer = connection.call(9, 1, text(group) + struct.pack(">i", 1) + text(topic) + struct.pack(">ii", 1, partition))
+        connection.close()
+        answer.take("i"), answer.text(), answer.take("ii")
+        offset, _metadata, error = answer.take("q"), answer.text(), answer.take("h")
+        if error:
+            raise Refused(f"OffsetFetch: error {error}")
+        return offset
+
+    def create_topics(self, names: Sequence[str], partitions: int = 1, replicas: int = -1) -> None:
+        """Creates topics, unless they exist. -1 is the default number of replicas."""
         connection = Connection(*self.bootstrap[0], self.login, timeout=60)
         for at in range(0, len(names), 100):
             some = names[at:at + 100]
-            topics = b"".join(text(name) + struct.pack(">ihii", 1, -1, 0, 0) for name in some)
+            topics = b"".join(text(name) + struct.pack(">ihii", partitions, replicas, 0, 0) for name in some)
             answer = connection.call(19, 4, struct.pack(">i", len(some)) + topics + struct.pack(">ib", 30_000, 0))
             answer.take("i")
             for _ in range(answer.take("i")):
@@ -210,14 +223,14 @@ class Cluster:
                 raise Refused(f"DeleteRecords: error {error}")
         self._each(topic, ask)
 
-    def batches(self, topic: str) -> list[Batch]:
-        """The header of every batch in the topic, partition by partition, in offset order."""
+    def batches(self, topic: str, begin: Mapping[int, int] | None = None) -> list[Batch]:
+        """Every batch in the topic, or those from the offsets `begin` on, partition by partition, in offset order."""
         ends = self.offsets(topic, LATEST)
 
         def ask(connection: Connection, partition: int) -> list[Batch]:
             found: list[Batch] = []
-            offset = 0
-            while offset < ends[partition]:
+            offset = (begin or {}).get(partition, 0)
+            while offset < ends.get(partition, 0):
                 body = struct.pack(">iiiibiii", -1, 500, 1, 8 << 20, 0, 0, -1, 1) + text(topic)
                 body += struct.pack(">iiiqqi", 1, partition, -1, offset, -1, 8 << 20) + struct.pack(">i", 0)
                 answer = connection.call(1, 10, body)
@@ -243,5 +256,6 @@ def headers(partition: int, data: bytes) -> Iterator[Batch]:
         if at + 12 + length > len(data):
             return
         assert magic == 2, f"format {magic}"
-        yield Batch(partition, base, base + last, CODECS[attributes & 7], producer, records)
+        yield Batch(partition, base, base + last, CODECS[attributes & 7], producer, records, attributes,
+                    data[at + HEADER.size:at + 12 + length])
         at += 12 + length

@@ -230,14 +230,13 @@ def _():
     assert len(cluster.nodes) >= 1 and cluster.cluster_id, cluster
 
 
-@step("a transactional producer is refused at once")
+@step("a transaction is committed")
 def _():
-    producer = Producer({"bootstrap.servers": BOOTSTRAP, "transactional.id": "t"})
-    try:
-        producer.init_transactions(20)
-        raise AssertionError("there are no transactions")
-    except KafkaException as error:
-        return error.args[0].str()
+    producer = Producer({"bootstrap.servers": BOOTSTRAP, "transactional.id": TOPIC})
+    producer.init_transactions(20)
+    producer.begin_transaction()
+    producer.produce(TOPIC, value=b"in a transaction")
+    producer.commit_transaction(20)
 
 
 @step("delete the topic")

@@ -66,6 +66,15 @@ export class Rows {
   }
 }
 
+/** The handlers of transactional producers. `open(request)` returns one, with `begin`, `send`, `offsets`, `commit` and `abort`. */
+export function transactors(open) {
+  const named = new Map()
+  return {
+    async init(request) { named.set(request.producer, await open(request)) },
+    async transact(request) { await named.get(request.producer)[request.call](request) }
+  }
+}
+
 export async function serve(handlers) {
   for await (const line of createInterface({ input: process.stdin })) {
     const request = JSON.parse(line)

@@ -2,7 +2,7 @@
 import { createRequire } from 'node:module'
 import kafkajs from 'kafkajs'
 import { codecs, settings, timeouts } from './kafkajs-settings.mjs'
-import { NotAvailable, ONE_BY_ONE, Rows, byPartition, produce, serve } from './driver.mjs'
+import { NotAvailable, ONE_BY_ONE, Rows, byPartition, produce, serve, transactors } from './driver.mjs'
 
 const { ConfigResourceTypes, Kafka, Partitioners, logLevel } = kafkajs
 const kafka = new Kafka(settings(logLevel.WARN))
@@ -18,7 +18,28 @@ async function withAdmin(work) {
   }
 }
 
+async function transactor({ id, timeout_ms }) {
+  const producer = kafka.producer({ transactionalId: id, transactionTimeout: timeout_ms, idempotent: true, maxInFlightRequests: 1,
+    createPartitioner: Partitioners.DefaultPartitioner, retry: { retries: 8, initialRetryTime: 50, maxRetryTime: 500 } })
+  await producer.connect()
+  // kafkajs asks for the producer id with its first transaction, so that one begins here.
+  let first = await producer.transaction(), transaction
+  return {
+    async begin() {
+      transaction = first ?? await producer.transaction()
+      first = null
+    },
+    send: ({ topic, records }) => transaction.send({ topic, messages: records }),
+    offsets: ({ group, topic, offset }) => transaction.sendOffsets({ consumerGroupId: group,
+      topics: [{ topic, partitions: [{ partition: 0, offset: String(offset) }] }] }),
+    commit: () => transaction.commit(),
+    abort: () => transaction.abort()
+  }
+}
+
 serve({
+  ...transactors(transactor),
+
   version: () => ({ version: createRequire(import.meta.url)('kafkajs/package.json').version }),
 
   create: ({ topic, partitions, replicas }) => withAdmin(admin => admin.createTopics({

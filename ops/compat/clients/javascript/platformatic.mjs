@@ -5,7 +5,7 @@ import { readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Admin, Consumer, ConfigResourceTypes, IncrementalAlterConfigOperationTypes, Producer, stringDeserializers,
   stringSerializers } from '@platformatic/kafka'
-import { ONE_BY_ONE, Rows, authority, bootstrap, byPartition, login, produce, serve } from './driver.mjs'
+import { ONE_BY_ONE, Rows, authority, bootstrap, byPartition, login, produce, serve, transactors } from './driver.mjs'
 
 const secure = login ? { tls: { ca: authority }, sasl: { mechanism: login.mechanism, username: login.user,
   password: login.password } } : {}
@@ -49,7 +49,38 @@ const options = {
   consumer: { groupProtocol: 'consumer' }
 }
 
+const used = new Set()
+
+async function transactor({ id, timeout_ms }) {
+  // By default the client claims to have had producer id 0 and epoch 0, which Kafka accepts for a new transactional id only.
+  const successor = used.has(id) ? { producerId: -1n, producerEpoch: -1 } : {}
+  used.add(id)
+  const producer = new Producer({ ...base, retries: 8, serializers: stringSerializers, idempotent: true, transactionalId: id,
+    timeout: timeout_ms, ...successor })
+  // The client asks for the producer id with its first transaction, so that one begins here.
+  let first = await producer.beginTransaction(), transaction
+  return {
+    async begin() {
+      transaction = first ?? await producer.beginTransaction()
+      first = null
+    },
+    send: ({ topic, records }) => transaction.send({ messages: records.map(record => ({ ...record, topic })) }),
+    /** The client takes an offset only as the record before it, with the group that has read it. */
+    async offsets({ group, topic, offset }) {
+      const outsider = new Consumer({ ...base, groupId: group })
+      const consumer = { groupId: group, generationId: -1, memberId: '', coordinatorId: await outsider.findGroupCoordinator() }
+      await transaction.addConsumer(outsider)
+      await transaction.addOffset({ topic, partition: 0, offset: BigInt(offset - 1), metadata: { consumer } })
+      await outsider.close()
+    },
+    commit: () => transaction.commit(),
+    abort: () => transaction.abort()
+  }
+}
+
 serve({
+  ...transactors(transactor),
+
   version() {
     const main = createRequire(import.meta.url).resolve('@platformatic/kafka')
     return { version: JSON.parse(readFileSync(path(dirname(main), '..', 'package.json'))).version }

@@ -76,8 +76,40 @@ def check(code, message=None):
         raise for_code(code)(message)
 
 
+class Transactor:
+    """Its loop runs during the calls only."""
+
+    def __init__(self, bootstrap, request):
+        self.run = asyncio.new_event_loop().run_until_complete
+        self.run(self.start(bootstrap, request))
+
+    async def start(self, bootstrap, request):
+        self.producer = AIOKafkaProducer(**login(), bootstrap_servers=bootstrap, transactional_id=request["id"],
+                                         transaction_timeout_ms=request["timeout_ms"])
+        await self.producer.start()
+
+    def begin(self, _):
+        self.run(self.producer.begin_transaction())
+
+    def send(self, request):
+        async def send():
+            await asyncio.gather(*[
+                await self.producer.send(request["topic"], key=r["key"].encode(), value=r["value"].encode(), partition=r["partition"])
+                for r in request["records"]])
+        self.run(send())
+
+    def offsets(self, request):
+        self.run(self.producer.send_offsets_to_transaction({TopicPartition(request["topic"], 0): request["offset"]}, request["group"]))
+
+    def commit(self, _):
+        self.run(self.producer.commit_transaction())
+
+    def abort(self, _):
+        self.run(self.producer.abort_transaction())
+
+
 class Driver(driver.Driver):
-    member_class = Member
+    member_class, transactor_class = Member, Transactor
 
     def with_admin(self, work):
         async def run():

@@ -59,8 +59,37 @@ class Member(driver.Member):
         self.consumer.close()
 
 
+class Transactor:
+    def __init__(self, bootstrap, request):
+        self.producer = Producer({**login(), "bootstrap.servers": bootstrap, "transactional.id": request["id"],
+                                  "transaction.timeout.ms": request["timeout_ms"], **request.get("settings", {})})
+        self.producer.init_transactions(50)
+
+    def begin(self, _):
+        self.producer.begin_transaction()
+
+    def send(self, request):
+        errors = []
+        for record in request["records"]:
+            self.producer.produce(request["topic"], **record, on_delivery=lambda error, _: errors.append(error))
+        if self.producer.flush(50) or any(errors):
+            raise RuntimeError(next(filter(None, errors), "not all records were acknowledged"))
+
+    def offsets(self, request):
+        consumer = Consumer({"group.id": request["group"], "log_level": 0})
+        group = consumer.consumer_group_metadata()
+        consumer.close()
+        self.producer.send_offsets_to_transaction([TopicPartition(request["topic"], 0, request["offset"])], group, 50)
+
+    def commit(self, _):
+        self.producer.commit_transaction(50)
+
+    def abort(self, _):
+        self.producer.abort_transaction(50)
+
+
 class Driver(driver.Driver):
-    member_class = Member
+    member_class, transactor_class = Member, Transactor
 
     @property
     def admin(self):

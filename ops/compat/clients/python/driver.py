@@ -70,7 +70,7 @@ class Member:
     def __init__(self, request):
         self.topic, self.group, self.protocol = request["topic"], request["group"], request["protocol"]
         self.topics = [self.topic, *request.get("others", [])]
-        self.limit = request.get("limit")
+        self.limit, self.committed = request.get("limit"), request.get("committed", False)
         self.file = open(request["file"], "w")
         self.read, self.next, self.assigned, self.failed = 0, {}, [], None
         self.leaving = threading.Event()
@@ -106,11 +106,21 @@ class Member:
 
 
 class Driver:
-    member_class = None
+    """`transactor_class(bootstrap, request)` is a transactional producer with `begin`, `send`, `offsets`, `commit` and `abort`."""
+    member_class = transactor_class = None
 
     def __init__(self):
         self.bootstrap = sys.argv[-1]
         self.member = None
+        self.transactors = {}
+
+    def init(self, request):
+        self.transactors[request["producer"]] = self.transactor_class(self.bootstrap, request)
+        return {}
+
+    def transact(self, request):
+        getattr(self.transactors[request["producer"]], request["call"])(request)
+        return {}
 
     def join(self, request):
         self.member = self.member_class(request)

@@ -47,6 +47,7 @@ class Member(driver.Member):
         self.consumer = KafkaConsumer(
             **login(), bootstrap_servers=self.bootstrap.split(","), group_id=self.group, auto_offset_reset="earliest",
             enable_auto_commit=False, session_timeout_ms=10_000, max_poll_records=5000,
+            isolation_level="read_committed" if self.committed else "read_uncommitted",
             partition_assignment_strategy=[ASSIGNORS[self.protocol]])
         self.consumer.subscribe(self.topics, listener=Revoked(self))
 
@@ -67,8 +68,34 @@ class Member(driver.Member):
         self.consumer.close(autocommit=False)
 
 
+class Transactor:
+    def __init__(self, bootstrap, request):
+        self.producer = KafkaProducer(**login(), bootstrap_servers=bootstrap.split(","), transactional_id=request["id"],
+                                      transaction_timeout_ms=request["timeout_ms"])
+        self.producer.init_transactions()
+
+    def begin(self, _):
+        self.producer.begin_transaction()
+
+    def send(self, request):
+        sent = [self.producer.send(request["topic"], key=r["key"].encode(), value=r["value"].encode(), partition=r["partition"])
+                for r in request["records"]]
+        for future in sent:
+            future.get(50)
+
+    def offsets(self, request):
+        offsets = {TopicPartition(request["topic"], 0): OffsetAndMetadata(request["offset"], "", -1)}
+        self.producer.send_offsets_to_transaction(offsets, request["group"])
+
+    def commit(self, _):
+        self.producer.commit_transaction()
+
+    def abort(self, _):
+        self.producer.abort_transaction()
+
+
 class Driver(driver.Driver):
-    member_class = Member
+    member_class, transactor_class = Member, Transactor
 
     def __init__(self):
         super().__init__()

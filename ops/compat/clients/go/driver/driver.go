@@ -20,7 +20,11 @@ type Request struct {
 	Count, Rate                                              int
 	Limit                                                    *int
 	Idempotent                                               *bool
-	Timestamp                                                int64
+	Timestamp, Offset                                        int64
+	Producer, ID, Call                                       string
+	TimeoutMs                                                int `json:"timeout_ms"`
+	Committed                                                bool
+	Records                                                  []Written
 }
 
 // Topics are those that a member subscribes to.

@@ -152,6 +152,9 @@ func join(r driver.Request) (driver.Answer, error) {
 		kgo.OnPartitionsLost(func(_ context.Context, _ *kgo.Client, gone map[string][]int32) {
 			member.Owns(gone[r.Topic], false)
 		}))
+	if r.Committed {
+		options = append(options, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	}
 	switch r.Protocol {
 	case "classic":
 		options = append(options, kgo.Balancers(kgo.RangeBalancer()), kgo.SessionTimeout(10*time.Second))
@@ -256,5 +259,6 @@ func remove(r driver.Request) (driver.Answer, error) {
 
 func main() {
 	driver.Serve(map[string]driver.Handler{"version": version, "create": create, "produce": produce, "join": join,
-		"state": state, "leave": leave, "lookup": lookup, "configs": configs, "groups": groups, "delete": remove})
+		"state": state, "leave": leave, "lookup": lookup, "configs": configs, "groups": groups, "delete": remove,
+		"init": driver.Init(newTransactor), "transact": driver.Transact})
 }

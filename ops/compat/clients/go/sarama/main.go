@@ -134,6 +134,9 @@ func join(r driver.Request) (driver.Answer, error) {
 	config := config()
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Offsets.AutoCommit.Enable = false
+	if r.Committed {
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+	}
 	config.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{strategy()}
 	var err error
 	if member, err = driver.NewMember(r); err != nil {
@@ -232,5 +235,6 @@ func remove(r driver.Request) (driver.Answer, error) {
 
 func main() {
 	driver.Serve(map[string]driver.Handler{"version": version, "create": create, "produce": produce, "join": join,
-		"state": state, "leave": leave, "lookup": lookup, "configs": configs, "groups": groups, "delete": remove})
+		"state": state, "leave": leave, "lookup": lookup, "configs": configs, "groups": groups, "delete": remove,
+		"init": driver.Init(newTransactor), "transact": driver.Transact})
 }

@@ -2,6 +2,7 @@
 
 mod member;
 mod produce;
+mod transactions;
 
 use std::io::{BufRead, Write};
 use std::time::Duration;
@@ -57,13 +58,14 @@ pub fn text<'a>(request: &'a Value, field: &str) -> &'a str {
 fn main() {
     let bootstrap = std::env::args().next_back().unwrap_or_default();
     let mut member = None;
+    let mut producers = transactions::Producers::default();
     for line in std::io::stdin().lock().lines() {
         let Ok(request) =
             line.map_err(Failure::from).and_then(|line| Ok(serde_json::from_str::<Value>(&line)?))
         else {
             break;
         };
-        let answer = match answer(&bootstrap, &request, &mut member) {
+        let answer = match answer(&bootstrap, &request, &mut member, &mut producers) {
             Ok(answer) => answer,
             Err(Failure::NotAvailable(why)) => json!({ "na": why }),
             Err(Failure::Error(error)) => json!({ "error": error }),
@@ -73,7 +75,12 @@ fn main() {
     }
 }
 
-fn answer(bootstrap: &str, request: &Value, member: &mut Option<member::Member>) -> Answer {
+fn answer(
+    bootstrap: &str,
+    request: &Value,
+    member: &mut Option<member::Member>,
+    producers: &mut transactions::Producers,
+) -> Answer {
     let left = || Failure::Error("no member".into());
     match text(request, "do") {
         "version" => Ok(json!({ "version": version() })),
@@ -85,6 +92,8 @@ fn answer(bootstrap: &str, request: &Value, member: &mut Option<member::Member>)
         }
         "state" => member.as_ref().ok_or_else(left)?.state(),
         "leave" => member.take().ok_or_else(left)?.leave(),
+        "init" => producers.init(bootstrap, request),
+        "transact" => producers.call(request),
         "lookup" => lookup(bootstrap, request),
         "configs" => configs(bootstrap, request),
         "groups" => groups(bootstrap, request),

@@ -64,6 +64,9 @@ public final class Main {
             case "configs" -> configs(topic, request, answer);
             case "groups" -> groups(request.get("group").asText(), answer);
             case "delete" -> delete(topic, request.get("group").asText());
+            case "init" -> Transactor.init(bootstrap, request);
+            case "transact" -> Transactor.call(request);
+            case "scenarios" -> answer.put("passed", Scenarios.run(bootstrap, topic));
             case "programs" -> answer.put("na", "see the tools");
             default -> throw new IllegalArgumentException(request.toString());
         }

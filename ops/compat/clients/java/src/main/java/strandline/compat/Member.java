@@ -41,6 +41,9 @@ final class Member extends Thread implements ConsumerRebalanceListener {
             case "cooperative" -> classic(settings, CooperativeStickyAssignor.class);
             default -> classic(settings, RangeAssignor.class);
         }
+        if (request.path("committed").asBoolean()) {
+            settings.put("isolation.level", "read_committed");
+        }
         limit = request.path("limit").asInt(Integer.MAX_VALUE);
         file = Files.newBufferedWriter(Path.of(request.get("file").asText()));
         consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
