@@ -136,7 +136,9 @@ pub enum ServeError {
     #[error("{0}")]
     Group(GroupError),
     /// The cluster's metadata version is below the first one with transactions.
-    #[error("transactions need metadata version 6; upgrade every node of the cluster")]
+    #[error(
+        "transactions need metadata version 6; run `strandline cluster upgrade` when all nodes run this release"
+    )]
     TransactionsUnavailable,
     /// A transactional batch belongs to no open transaction of its partition; nothing was appended.
     #[error("{0}")]

@@ -325,6 +325,7 @@ fn transactions_are_refused_until_the_cluster_is_upgraded() {
     });
     node.stop();
     node.metadata_version_max = MetadataVersion::LATEST;
+    node.config.upgrade_automatic = true;
     node.start();
     runtime.block_on(async {
         let (mut wire, mut tries) = (Wire::introduced(node).await, 0..600);
