@@ -242,6 +242,8 @@ fn a_tenant_follows_its_own_events_within_its_quota_until_the_rules_move_it() {
     for user in ["ann", "ben"] {
         cluster.admin(&["acl", "add", "--user", user, "--topic", "ingest.tenant", "--allow", "read,write"]);
     }
+    // The gateway remembers a refusal for a second.
+    wait_for("the right to be in force", LIMIT, || Stream::request(&address, "", &[&ben]).status != 403);
     post(&ben, "/api/events", &events(0..3));
     post(&ann, "/api/events", &events(2..4));
     assert_eq!(Stream::request(&address, "tenant=ben", &[&ann]).status, 403);
