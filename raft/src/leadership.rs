@@ -155,7 +155,10 @@ pub async fn watch_leadership(inner: Arc<Inner>, publish: watch::Sender<Leadersh
             let metrics = metrics.borrow_watched();
             inner.peers.set_addresses(metrics.membership_config.nodes().map(|(id, node)| (*id, &*node.addr)));
         }
-        let now = leadership_of(&inner.raft, *delayed_vote.borrow_and_update());
+        let delayed = *delayed_vote.borrow_and_update();
+        // Raft handles nothing until the vote is saved, which may take days. Its ticks would fill the memory.
+        inner.raft.runtime_config().tick(delayed.is_none());
+        let now = leadership_of(&inner.raft, delayed);
         publish.send_if_modified(|known| {
             let changed = *known != now;
             *known = now;

@@ -121,6 +121,11 @@ async fn limit_log_bytes(inner: Arc<Inner>) {
     }
 }
 
+/// Bound of openraft's queue of notifications. It must never be reached: Raft's task is the only reader and also sends to
+/// the queue, so it would wait for itself forever. The queue grows while that task waits for the disk, and takes memory
+/// only for what it holds.
+const NOTIFICATIONS_MAX: u64 = 1 << 24;
+
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     let config = Config {
         cluster_name: "strandline".to_owned(),
@@ -135,7 +140,7 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         max_in_snapshot_log_to_keep: config.keep_entries,
         purge_batch_size: 64,
         api_channel_size: Some(1024),
-        notification_channel_size: Some(1024),
+        notification_channel_size: Some(NOTIFICATIONS_MAX),
         state_machine_channel_size: Some(64),
         enable_pre_vote: Some(true),
         // Raft does not allow a restarted leader to continue without an election.
