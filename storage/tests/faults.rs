@@ -301,6 +301,27 @@ fn without_flush_ack_appends_are_flushed_at_once_and_survive_the_death_of_the_pr
 }
 
 #[test]
+fn without_flush_ack_the_records_after_a_new_log_start_survive_the_death_of_the_process() {
+    for (before, start) in (1..=12).flat_map(|before| (1..=before).map(move |start| (before, start))) {
+        let disk = SimDisk::new(1);
+        let node = Node::open(&disk);
+        let log = os_log(&node.store, FlushMode::Os);
+        node.checkpoint();
+        for id in 0..20 {
+            if id == before {
+                log.advance_log_start(Offset(start as i64)).unwrap();
+            }
+            log.check_and_append(&batch(id, 1, 900), LeaderEpoch(1), NOW).unwrap();
+        }
+        node.host.run_named("journal").unwrap();
+        let node = Node::open(&node.kill());
+        let state = check_consistent(&os_log(&node.store, FlushMode::Os));
+        let ids: Vec<_> = state.batches.iter().map(|batch| batch.id).collect();
+        assert_eq!(ids, Vec::from_iter(start..20), "the start was raised after {before} records");
+    }
+}
+
+#[test]
 fn an_interval_syncs_what_was_appended_before_each_file_or_all_at_once() {
     for (logs, (syncs, filesystem_syncs)) in [(1, (1, 0)), (4, (4, 0)), (5, (0, 1))] {
         let disk = SimDisk::new(1);

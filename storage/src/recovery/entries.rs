@@ -147,7 +147,10 @@ impl Replay<'_> {
         match &entry.op {
             Op::Append { number, end, .. } => self.adopt(tp, log, *number, Some(*end))?,
             Op::AdvanceStart { start, next_number } => {
-                self.adopt(tp, log, numbers::before(*next_number), Some(*start))?;
+                // With the batch at `start`, if there is one. Otherwise its file would seem to hold only deleted
+                // records, and be dropped with all that follows.
+                let until = Offset(start.0.saturating_add(1));
+                self.adopt(tp, log, numbers::before(*next_number), Some(until))?;
             }
             Op::Reset { next_number, .. }
             | Op::Truncate { next_number, .. }
