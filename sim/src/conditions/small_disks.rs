@@ -129,23 +129,20 @@ fn resize(harness: &mut Harness<'_>, id: u64, rng: &mut StdRng) -> u64 {
 fn check_promises(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
     let nodes = harness.world.node_ids();
     let mut sizes: BTreeMap<u64, u64> = nodes.iter().map(|id| (*id, resize(harness, *id, rng))).collect();
-    let (mut promises, unlimited) = (Promises::default(), BTreeMap::new());
-    let (controller, mut was_handed_over) = (harness.controller(), false);
+    let mut promises = Promises::default();
     let mut watch = |harness: &mut Harness<'_>, sizes: &BTreeMap<u64, u64>, millis: u64| {
         let until_us = harness.world.now_us() + millis * 1_000;
         while harness.world.now_us() < until_us {
-            // Known limitation: a controller that has just taken over knows no disk before its first heartbeat, and
-            // plans all the same. After a crash it waits longer than that for the lost node.
-            was_handed_over |= controller
-                .is_none_or(|id| harness.world.node(id).is_up() && harness.controller() != Some(id));
-            sample(harness, if was_handed_over { &unlimited } else { sizes }, &mut promises)?;
+            sample(harness, sizes, &mut promises)?;
             harness.run_for(SAMPLE_EVERY)?;
         }
         Ok::<(), Failure>(())
     };
     // The controller learns of the sizes.
     watch(harness, &sizes, 2_000)?;
-    let node = *nodes.choose(rng).expect("there are nodes");
+    // A controller that is drained or dies leaves the copies to a successor, which knows no disk yet.
+    let any = *nodes.choose(rng).expect("there are nodes");
+    let node = harness.controller().filter(|_| rng.random_bool(0.4)).unwrap_or(any);
     let variant = rng.random_range(0..4);
     match variant {
         0 => drop(harness.commands.submit(AdminCommand::Drain { node, leaders_only: false })),

@@ -317,6 +317,12 @@ impl Sessions {
         self.sessions.get(&id).map(|session| now_ms.saturating_sub(session.last_heard_ms))
     }
 
+    /// Whether an unfenced broker has not reported to this controller yet, and still has time to do so.
+    pub fn awaits_first_heartbeat(&self, now_ms: u64) -> bool {
+        let has_time = |session: &Session| now_ms < session.last_heard_ms + self.config.session_timeout_ms;
+        self.sessions.values().any(|session| session.never_heard && has_time(session))
+    }
+
     pub fn is_shutting_down(&self, id: BrokerId) -> bool {
         self.sessions.get(&id).is_some_and(|session| session.shutting_down)
     }

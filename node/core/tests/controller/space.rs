@@ -1,11 +1,11 @@
 //! Space on disks as a limit for new replicas.
 
-use super::{Led, led};
+use super::{Led, commands, led};
 use crate::common::{Cluster, TOPIC, id, ids, tp};
 use strandline_core::controller::reassignment::drain_progress_on;
 use strandline_core::controller::restoration::{Fitness, plan_drain};
 use strandline_core::controller::space::Space;
-use strandline_core::controller::{ControllerConfig, ReportedDisk};
+use strandline_core::controller::{ControllerConfig, Membership, ReportedDisk};
 use strandline_core::disk::DiskHealth;
 use strandline_metadata::{Command, MetadataVersion};
 
@@ -151,6 +151,21 @@ fn a_size_that_nobody_reports_holds_nothing_up_for_long() {
     led.size = 0;
     led.lose(4);
     assert_eq!(led.held_by(3), 1, "nodes of earlier releases report no sizes");
+}
+
+#[test]
+fn a_new_controller_plans_no_copy_before_every_broker_has_reported_its_room() {
+    let mut led = with_topic(3, &[1, 2], 1);
+    led.drain(2);
+    let membership = Membership::default();
+    for now_ms in (100..2_000).step_by(100) {
+        led.controller.log_sizes(id(1), &[(tp(0), SIZE)], now_ms);
+        let proposed = commands(led.controller.tick(&led.cluster.image, &membership, now_ms));
+        assert!(!format!("{proposed:?}").contains("SetReassignment"), "{proposed:?}");
+    }
+    led.now_ms = 2_000;
+    led.carry_on(2_000);
+    assert_eq!(led.held_by(3), 1);
 }
 
 #[test]
