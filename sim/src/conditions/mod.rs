@@ -6,14 +6,17 @@
 //! clients that the seed drew, and draws its own targets and times.
 
 mod backup;
+mod command_effects;
 mod commanding;
 mod common;
 mod deaf_node;
+mod lost_majority;
 mod missing_volume;
 mod older_copy;
 mod operator;
 mod recovering_connections;
 mod restart_alone;
+mod shell;
 mod slow_disks;
 mod small_disks;
 mod topics_while_away;
@@ -68,6 +71,7 @@ pub const ALL: &[(usize, Condition)] = &[
     (10, older_copy::OLDER_COPY),
     (11, version_skew::VERSION_SKEW),
     (12, backup::BACKUP),
+    (13, lost_majority::LOST_MAJORITY),
 ];
 
 /// The condition of the exploration with this seed.

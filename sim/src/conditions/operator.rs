@@ -3,9 +3,11 @@
 //!
 //! ```text
 //!   commands, perhaps a lost disk ─▶ faults end ─▶ drains end or say why not ─▶ clean-up ─▶ moves beside an absent node
+//!   ─▶ single commands, each with its effect checked
 //! ```
 
 use super::Condition;
+use super::command_effects::check_effect;
 use super::commanding::{Interruption, LATE_EFFECTS, Operator};
 use crate::harness::Harness;
 use crate::history::commands::{Command, Invocation, Query, TopicSpec};
@@ -22,6 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const COMMANDS_FOR: Duration = Duration::from_secs(45);
+/// Number of commands whose effects are checked after the faults.
+const CALM_COMMANDS: usize = 12;
 const MOST_OWN_TOPICS: usize = 4;
 const MIN_INSYNC: &str = "min.insync.replicas";
 const UNKNOWN_NODE: u64 = 41;
@@ -66,6 +70,10 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     operator.settle(healed + LATE_EFFECTS)?;
     if rng.random_bool(0.6) {
         move_beside_absent_node(operator, rng)?;
+    }
+    for _ in 0..CALM_COMMANDS {
+        let invocation = draw(operator, rng);
+        check_effect(operator, &invocation)?;
     }
     Ok(())
 }

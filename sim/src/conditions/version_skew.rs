@@ -156,19 +156,27 @@ fn install(harness: &mut Harness<'_>, node: u64, release: u32, rng: &mut StdRng)
 /// Checks that a cluster at version `used` has its features, and refuses later ones with the advice to upgrade.
 fn expect_answers(harness: &mut Harness<'_>, used: u32) -> Result<(), Failure> {
     for (since, command) in features(harness) {
-        let number = harness.commands.submit(command.clone());
-        let answered = |harness: &mut Harness<'_>| {
-            harness.commands.result(number).map(drop).ok_or(format!("{command:?}"))
-        };
-        harness.until(Duration::from_secs(30), "a command got no answer", answered)?;
-        match harness.commands.result(number).expect("it was answered") {
-            Ok(()) if since <= used => {}
-            Err(why) if since > used && why.contains("strandline cluster upgrade") => {}
-            answer => {
-                let what =
-                    format!("{command:?} needs metadata version {since}; version {used} answers {answer:?}");
-                return Err(Failure::Safety(Violation { invariant: NAME, what }));
+        if since <= used {
+            harness.carry_out(command)?;
+            continue;
+        }
+        // An attempt may time out on a connection that a fault has silenced.
+        let mut number = harness.commands.submit(command.clone());
+        let refused = format!("{command:?} was not refused with the advice to upgrade");
+        let mut last = "no answer".to_owned();
+        harness.until(Duration::from_secs(30), &refused, |harness| {
+            match harness.commands.result(number) {
+                Some(Err(why)) if !why.contains("strandline cluster upgrade") => {
+                    (number, last) = (harness.commands.submit(command.clone()), why);
+                    Err(last.clone())
+                }
+                Some(_) => Ok(()),
+                None => Err(last.clone()),
             }
+        })?;
+        if harness.commands.result(number) == Some(Ok(())) {
+            let what = format!("{command:?} needs metadata version {since}, and version {used} accepts it");
+            return Err(Failure::Safety(Violation { invariant: NAME, what }));
         }
     }
     Ok(())

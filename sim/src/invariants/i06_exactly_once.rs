@@ -6,7 +6,8 @@
 //! number twice, and no gap between the batches of one producer and epoch.
 //!
 //! Attempts of other producers may appear more than once. An acks=leader acknowledgement may refer to a copy
-//! that is lost, and an unclean election starts another history.
+//! that is lost, and an unclean election starts another history. A replica that was copied after a batch had been
+//! deleted does not know the batch, and accepts it again ("Idempotent producers" in replication.md).
 
 use super::batch::Batch;
 use super::ledger::Shared;
@@ -35,7 +36,8 @@ impl ExactlyOnce {
             Some(epoch) => !partition.unclean.unsettled && epoch >= partition.unclean.epoch,
             None => partition.is_current(sent.begun),
         };
-        if !judged || history != partition.unclean.epoch || first == offset {
+        if !judged || history != partition.unclean.epoch || first == offset || first < partition.skipped_below
+        {
             return Ok(());
         }
         violated(format!(
@@ -134,6 +136,21 @@ mod tests {
         bench.send(2).unwrap();
         bench.read(1, 2).unwrap();
         assert_violation(bench.acked(2, 3), "is at offset 1 and was acknowledged at offset 3");
+    }
+
+    #[test]
+    fn only_a_replica_that_never_had_the_first_copy_excuses_a_second() {
+        for (end_of_third, is_excused) in [(3, false), (0, true)] {
+            let mut bench = bench();
+            bench.send(1).unwrap();
+            bench.read(0, 1).unwrap();
+            bench.ends(&[(1, 3), (2, 3), (3, end_of_third)]);
+            bench.step().unwrap();
+            bench.ends(&[(3, 3)]);
+            bench.replica(3).log_start = 2;
+            bench.step().unwrap();
+            assert_eq!(bench.read(4, 1).is_ok(), is_excused);
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use super::{Check, Invariant, Observation, named};
 use crate::history::commands::{Command, Invocation};
 use crate::history::{Event, EventKind, Outcome, Tp};
 use crate::observe::{ImageView, PartitionView};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 named!("I27-intended-replicas");
@@ -40,14 +40,14 @@ pub struct IntendedReplicas {
     topics: BTreeMap<Arc<str>, Requests>,
     /// Fewest registered nodes since the first topic was asked for.
     fewest_nodes: usize,
-    /// A command may have replaced a node that has lost its disk.
-    replaces: bool,
+    /// Calls that may have replaced a node that has lost its disk.
+    replacements: BTreeSet<u64>,
 }
 
 impl IntendedReplicas {
     pub fn new(ledger: Shared) -> Self {
-        let (image, topics) = Default::default();
-        IntendedReplicas { ledger, image, topics, fewest_nodes: usize::MAX, replaces: false }
+        let (image, topics, replacements) = Default::default();
+        IntendedReplicas { ledger, image, topics, fewest_nodes: usize::MAX, replacements }
     }
 
     fn begin(&mut self, call: u64, command: &Command) {
@@ -62,7 +62,7 @@ impl IntendedReplicas {
                 (topic, None, Some(*value as usize))
             }
             Command::Replace { node, with } => {
-                self.replaces |= with.is_none_or(|with| with == *node);
+                self.replacements.extend(with.is_none_or(|with| with == *node).then_some(call));
                 return;
             }
             _ => return,
@@ -121,7 +121,7 @@ impl IntendedReplicas {
         let is_lost =
             |node| is_away(earlier, node) && is_away(&self.image, node) && !earlier.draining.contains(node);
         let abandons = before.moving_to.is_some() && dropped.iter().any(|node| !before.isr.contains(node));
-        abandons || self.replaces && !dropped.iter().any(is_lost)
+        abandons || !self.replacements.is_empty() && !dropped.iter().any(is_lost)
     }
 }
 
@@ -141,6 +141,7 @@ impl Invariant for IntendedReplicas {
                 Ok(())
             }
             EventKind::CommandEnded { call, outcome: Outcome::Failed(_), .. } => {
+                self.replacements.remove(call);
                 for requests in self.topics.values_mut() {
                     requests.replicas.remove(call);
                     requests.minimums.remove(call);

@@ -230,6 +230,9 @@ impl Ledger {
             let flushed_late = self.is_flushed_late(tp);
             let partition = self.partitions.entry(tp.clone()).or_default();
             let known = partition.replicas.get(&node);
+            if view.log_start > known.map_or(0, |seen| seen.view.log_end) {
+                partition.skipped_below = partition.skipped_below.max(view.log_start);
+            }
             let held = match flushed_late {
                 true => view.log_end,
                 false => view.flushed_end,

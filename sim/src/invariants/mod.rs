@@ -4,7 +4,7 @@
 
 pub mod batch;
 mod commits;
-mod i01_durability;
+pub mod i01_durability;
 mod i02_one_value;
 mod i03_phantoms;
 mod i04_order;
@@ -127,7 +127,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
 /// Defines the name of an invariant and a function that reports a violation of it.
 macro_rules! named {
     ($name:literal) => {
-        const NAME: &str = $name;
+        pub(crate) const NAME: &str = $name;
 
         fn violated(what: String) -> super::Check {
             Err(super::Violation { invariant: NAME, what })

@@ -82,6 +82,8 @@ pub struct PartitionLedger {
     pub proof: String,
     /// Upper bound of the log start: records below may have been deleted.
     pub deletable_below: i64,
+    /// Highest offset at which a replica has begun without having had the records before it.
+    pub skipped_below: i64,
     pub unclean: UncleanElection,
     /// First record seen at each offset, in the current history.
     pub known_records: BTreeMap<i64, KnownRecord>,

@@ -2,15 +2,14 @@
 //! disks are lost, and one of the backups is restored into a new cluster on the same machines: with faults, with
 //! nodes that are down or join later, interrupted and repeated. I28 compares the two clusters.
 
-mod shell;
-
 use super::Condition;
+use super::shell::{self, SETTLING, Shell, Terms, calmly, read_logs, run_calm, settle};
 use crate::faults::FaultKind;
 use crate::faults::plan::{self, Scope};
 use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
 use crate::history::Tp;
-use crate::invariants::i19_liveness::{converged, identical, restored};
+use crate::invariants::i19_liveness::converged;
 use crate::invariants::i28_backup::{Log, Original, States, broken, promises};
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
@@ -18,9 +17,7 @@ use crate::workload::access;
 use crate::world::Failure;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use shell::{Shell, Terms};
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use strandline_backup::format::Manifest;
@@ -34,11 +31,6 @@ pub const BACKUP: Condition = Condition {
     script,
     check,
 };
-
-/// Time limit for the new cluster to form, and to recover.
-const SETTLING: Duration = Duration::from_secs(90);
-/// Attempts of a command without faults. The first may still meet connections that a fault has silenced.
-const CALM_TRIES: usize = 3;
 
 /// A backup that reported success.
 struct Backup {
@@ -159,13 +151,13 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let backups = harness.of_condition.take().and_then(|kept| kept.downcast::<Vec<Backup>>().ok());
     let mut backups = *backups.expect("the script has left them");
     let shell = Shell::open(harness, "restore");
-    if backups.is_empty() {
-        let mut states = States::default();
-        states.see(harness.world.views());
-        backups.push(calmly(harness, "no backup succeeds", |harness| {
-            Ok(back_up(harness, &shell, Terms::CALM, &mut states)?.ok_or_else(String::new))
-        })?);
-    }
+    let mut states = States::default();
+    states.see(harness.world.views());
+    let whole = |backup: &Backup| backup.manifest.missing().next().is_none();
+    let calm = calmly(harness, "no backup has all partitions", |harness| {
+        Ok(back_up(harness, &shell, Terms::CALM, &mut states)?.filter(whole).ok_or_else(String::new))
+    })?;
+    backups.push(calm);
     let originals = originals(harness, &shell)?;
     for (backup, original) in backups.iter().flat_map(|one| originals.iter().map(move |other| (one, other))) {
         if let Some(bounds) = backup.bounds(&original.tp) {
@@ -180,41 +172,6 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     form_new_cluster(harness, &mut rng)?;
     restore(harness, &shell, &backup, seed, &mut rng)?;
     compare(harness, &shell, &backup, &originals)
-}
-
-/// Repeats an attempt in a cluster without faults, where it must succeed.
-fn calmly<T>(
-    harness: &mut Harness<'_>,
-    what: &str,
-    mut attempt: impl FnMut(&mut Harness<'_>) -> Result<Result<T, String>, Failure>,
-) -> Result<T, Failure> {
-    let mut reasons = Vec::new();
-    loop {
-        match attempt(harness)? {
-            Ok(result) => return Ok(result),
-            Err(why) => reasons.push(why),
-        }
-        if reasons.len() == CALM_TRIES {
-            harness.describe();
-            broken(format!("{what} in a cluster without faults: {reasons:?}")).map_err(Failure::Liveness)?;
-        }
-        harness.run_for(Duration::from_secs(2))?;
-    }
-}
-
-/// Runs a command that ends with an error of the SDK.
-fn run_calm<T: 'static>(
-    harness: &mut Harness<'_>,
-    shell: &Shell,
-    command: impl AsyncFnOnce(Client) -> Result<T, Error> + 'static,
-) -> Result<Result<T, String>, Failure> {
-    let result = shell.run(harness, Terms::CALM, |_| {}, command)?;
-    Ok(result
-        .map_or_else(|| Err("it does not end".to_owned()), |ended| ended.map_err(|error| error.to_string())))
-}
-
-fn read_logs(harness: &mut Harness<'_>, shell: &Shell) -> Result<BTreeMap<Tp, Log>, Failure> {
-    calmly(harness, "the logs cannot be read", |harness| run_calm(harness, shell, shell::read_logs))
 }
 
 /// The partitions of the first cluster that have had no unclean election.
@@ -305,19 +262,6 @@ fn restore(
     calmly(harness, "no restore succeeds", |harness| match run_calm(harness, shell, shell::delete_topics)? {
         Ok(()) => attempt(harness, Terms::CALM),
         failed => Ok(failed),
-    })
-}
-
-/// Ends all faults, and waits until each partition has its replicas and all of them are equal.
-fn settle(harness: &mut Harness<'_>) -> Result<(), Failure> {
-    harness.heal();
-    // Requests that a fault has held back arrive now.
-    harness.run_for(Duration::from_secs(2))?;
-    harness.until(SETTLING, "the new cluster did not recover", |harness| {
-        let (views, agreed) = (harness.world.views(), harness.agreed());
-        converged(views, harness.plan.nodes)?;
-        restored(&agreed, |_, _| true)?;
-        identical(views)
     })
 }
 

@@ -3,6 +3,8 @@
 use crate::harness::Harness;
 use crate::harness::controls::hosts;
 use crate::history::Tp;
+use crate::invariants::Violation;
+use crate::invariants::i19_liveness::{NAME, converged, identical, restored};
 use crate::invariants::i28_backup::{Log, StoredRecord};
 use crate::workload::produce::attempt_of_parts;
 use crate::workload::read::checksum_of;
@@ -17,6 +19,11 @@ use std::rc::Rc;
 use std::time::Duration;
 use strandline_client::{Client, Error, OffsetSpec, ReadOptions, TopicPartition};
 use tokio::sync::oneshot::{self, error::TryRecvError};
+
+/// Time limit for a cluster to form, and to recover.
+pub const SETTLING: Duration = Duration::from_secs(90);
+/// Attempts of a command without faults. The first may still meet connections that a fault has silenced.
+const CALM_TRIES: usize = 3;
 
 type Job = Box<dyn FnOnce(Client) -> LocalBoxFuture<'static, ()>>;
 
@@ -111,8 +118,57 @@ impl Drop for Shell {
     }
 }
 
-/// Reads all partitions of the cluster.
-pub async fn read_logs(client: Client) -> Result<BTreeMap<Tp, Log>, Error> {
+/// Repeats an attempt in a cluster without faults, where it must succeed.
+pub fn calmly<T>(
+    harness: &mut Harness<'_>,
+    what: &str,
+    mut attempt: impl FnMut(&mut Harness<'_>) -> Result<Result<T, String>, Failure>,
+) -> Result<T, Failure> {
+    let mut reasons = Vec::new();
+    loop {
+        match attempt(harness)? {
+            Ok(result) => return Ok(result),
+            Err(why) => reasons.push(why),
+        }
+        if reasons.len() == CALM_TRIES {
+            harness.describe();
+            let what = format!("{what} in a cluster without faults: {reasons:?}");
+            return Err(Failure::Liveness(Violation { invariant: NAME, what }));
+        }
+        harness.run_for(Duration::from_secs(2))?;
+    }
+}
+
+/// Runs a command that ends with an error of the SDK.
+pub fn run_calm<T: 'static>(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    command: impl AsyncFnOnce(Client) -> Result<T, Error> + 'static,
+) -> Result<Result<T, String>, Failure> {
+    let result = shell.run(harness, Terms::CALM, |_| {}, command)?;
+    Ok(result
+        .map_or_else(|| Err("it does not end".to_owned()), |ended| ended.map_err(|error| error.to_string())))
+}
+
+/// Reads all partitions of a cluster without faults.
+pub fn read_logs(harness: &mut Harness<'_>, shell: &Shell) -> Result<BTreeMap<Tp, Log>, Failure> {
+    calmly(harness, "the logs cannot be read", |harness| run_calm(harness, shell, all_logs))
+}
+
+/// Ends all faults, and waits until each partition has its replicas and all of them are equal.
+pub fn settle(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    harness.heal();
+    // Requests that a fault has held back arrive now.
+    harness.run_for(Duration::from_secs(2))?;
+    harness.until(SETTLING, "the cluster did not recover", |harness| {
+        let (views, agreed) = (harness.world.views(), harness.agreed());
+        converged(views, harness.plan.nodes)?;
+        restored(&agreed, |_, _| true)?;
+        identical(views)
+    })
+}
+
+async fn all_logs(client: Client) -> Result<BTreeMap<Tp, Log>, Error> {
     let topics = client.admin().list_confirmed_topics().await?;
     let partitions = topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.clone(), partition.partition))
