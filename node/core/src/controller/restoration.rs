@@ -105,7 +105,7 @@ impl Controller {
         let mut placer = Placer::new(image, &fitness);
         let (mut planned, mut unknown) = (0, 0);
         // A new controller learns the room on each disk from its first heartbeat.
-        let mut is_counted = !self.sessions.awaits_first_heartbeat(now_ms);
+        let mut is_counted = !self.sessions.awaits_first_heartbeat(image, now_ms);
         // Space that copies still need is not free for others, so it must be known first.
         for &tp in image.new_replicas.keys() {
             is_counted &= self.sizes.is_known(tp, now_ms);

@@ -317,10 +317,13 @@ impl Sessions {
         self.sessions.get(&id).map(|session| now_ms.saturating_sub(session.last_heard_ms))
     }
 
-    /// Whether an unfenced broker has not reported to this controller yet, and still has time to do so.
-    pub fn awaits_first_heartbeat(&self, now_ms: u64) -> bool {
-        let has_time = |session: &Session| now_ms < session.last_heard_ms + self.config.session_timeout_ms;
-        self.sessions.values().any(|session| session.never_heard && has_time(session))
+    /// Whether an unfenced broker has not reported to this controller yet. One that stays silent is fenced after a session
+    /// timeout, for which there is as much time again.
+    pub fn awaits_first_heartbeat(&self, image: &Image, now_ms: u64) -> bool {
+        self.sessions.iter().any(|(id, session)| {
+            let has_time = now_ms < session.last_heard_ms + 2 * self.config.session_timeout_ms;
+            session.never_heard && has_time && image.unfenced(*id, session.epoch)
+        })
     }
 
     pub fn is_shutting_down(&self, id: BrokerId) -> bool {

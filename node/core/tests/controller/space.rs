@@ -1,6 +1,6 @@
 //! Space on disks as a limit for new replicas.
 
-use super::{Led, commands, led};
+use super::{Led, led};
 use crate::common::{Cluster, TOPIC, id, ids, tp};
 use strandline_core::controller::reassignment::drain_progress_on;
 use strandline_core::controller::restoration::{Fitness, plan_drain};
@@ -160,8 +160,8 @@ fn a_new_controller_plans_no_copy_before_every_broker_has_reported_its_room() {
     let membership = Membership::default();
     for now_ms in (100..2_000).step_by(100) {
         led.controller.log_sizes(id(1), &[(tp(0), SIZE)], now_ms);
-        let proposed = commands(led.controller.tick(&led.cluster.image, &membership, now_ms));
-        assert!(!format!("{proposed:?}").contains("SetReassignment"), "{proposed:?}");
+        let effects = led.controller.tick(&led.cluster.image, &membership, now_ms);
+        assert!(!format!("{effects:?}").contains("SetReassignment"), "{effects:?}");
     }
     led.now_ms = 2_000;
     led.carry_on(2_000);
