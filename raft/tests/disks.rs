@@ -104,22 +104,26 @@ fn a_leader_with_a_full_disk_works_through_the_others_and_hands_over_before_its_
 
 #[test]
 fn a_voter_goes_on_after_its_vote_has_long_waited_for_space() {
-    // Raft ticks every millisecond, so that some seconds stand for a minute.
-    let cluster = Cluster::simulated(3, |config| config.heartbeat_ms = 5);
-    let (leader, full) = (cluster.leader(), cluster.follower());
-    let successor = 6 - leader - full;
+    // Raft ticks every 5 ms, so that more than 1 024 ticks come while the vote waits.
+    let cluster = Cluster::simulated(3, |config| config.heartbeat_ms = 25);
+    let full = cluster.follower();
+    let others: Vec<u64> = (1..=3).filter(|node| *node != full).collect();
     let Place::Sim(disk) = &cluster.nodes[&full].place else { unreachable!("the cluster is simulated") };
     let term = |node| cluster.handle(node).leadership().borrow().term;
     let before = term(full);
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
     cluster.eventually("a vote that waits", || {
         // An attempt may fail on a busy machine; any election will do.
-        let _ = cluster.runtime.block_on(cluster.handle(leader).transfer_leader(successor));
+        for (from, to) in [(others[0], others[1]), (others[1], others[0])] {
+            if cluster.handle(from).is_leader() {
+                let _ = cluster.runtime.block_on(cluster.handle(from).transfer_leader(to));
+            }
+        }
         (term(full) > before).then_some(())
     });
-    std::thread::sleep(Duration::from_secs(3));
+    std::thread::sleep(Duration::from_secs(6));
     disk.clear_faults();
-    assert!(cluster.register(leader, 1));
+    cluster.eventually("a registration", || cluster.register(others[0], 1).then_some(()));
     assert_eq!(brokers(&cluster.up_to_date(full)), [1]);
 }
 

@@ -66,6 +66,7 @@ pub struct LogStore {
     waker: Waker,
     queue_bytes_max: usize,
     delayed_vote: watch::Sender<Option<Vote>>,
+    is_stalled: watch::Sender<bool>,
 }
 
 impl Debug for LogStore {
@@ -107,6 +108,7 @@ impl LogStore {
             waker: host.spawn(Box::new(worker)),
             queue_bytes_max: config.queue_bytes,
             delayed_vote: watch::Sender::default(),
+            is_stalled: watch::Sender::default(),
         })
     }
 
@@ -172,6 +174,11 @@ impl LogStore {
         self.delayed_vote.subscribe()
     }
 
+    /// Whether Raft has been waiting for a vote, a truncation or a purge for longer than usual.
+    pub fn is_stalled(&self) -> watch::Receiver<bool> {
+        self.is_stalled.subscribe()
+    }
+
     /// From now on, a write that finds no space fails, with everything after it. Otherwise it is repeated until
     /// there is space.
     pub fn fail_without_space(&self) {
@@ -198,7 +205,7 @@ impl LogStore {
         purge: Option<LogId>,
         change: impl FnOnce(&mut Shared),
     ) -> io::Result<()> {
-        let (waiter, done) = oneshot::channel();
+        let (waiter, mut done) = oneshot::channel();
         let record = frame::encode_record(&record);
         self.enqueue(|shared| {
             change(shared);
@@ -206,7 +213,16 @@ impl LogStore {
             shared.push(Op { record, entry: None, purge, done });
             Ok(())
         })?;
-        done.await.map_err(|_| io::Error::other("the raft log's writer has stopped"))?
+        let written = match tokio::time::timeout(VOTE_PATIENCE, &mut done).await {
+            Ok(written) => written,
+            Err(_) => {
+                self.is_stalled.send_replace(true);
+                let written = done.await;
+                self.is_stalled.send_replace(false);
+                written
+            }
+        };
+        written.map_err(|_| io::Error::other("the raft log's writer has stopped"))?
     }
 
     /// Waits until everything that was appended before this call is durable.
