@@ -322,6 +322,26 @@ fn without_flush_ack_the_records_after_a_new_log_start_survive_the_death_of_the_
 }
 
 #[test]
+fn without_flush_ack_a_torn_tail_of_one_file_does_not_cost_the_next_files() {
+    use strandline_storage::disk::{Disk, OpenMode};
+    let disk = SimDisk::new(1);
+    let node = Node::open(&disk);
+    let log = os_log(&node.store, FlushMode::Os);
+    node.checkpoint();
+    for id in 0..10 {
+        log.check_and_append(&batch(id, 1, 900), LeaderEpoch(1), NOW).unwrap();
+    }
+    let (first, len) = crate::common::files(&disk, "00000000000000000000-").remove(0);
+    let part = batch(99, 1, 900).slice(..200);
+    disk.open(&first, OpenMode::ReadWrite)
+        .unwrap()
+        .write_all_at(&[std::io::IoSlice::new(&part)], len)
+        .unwrap();
+    let node = Node::open(&node.kill());
+    assert_eq!(check_consistent(&os_log(&node.store, FlushMode::Os)).end, 10);
+}
+
+#[test]
 fn an_interval_syncs_what_was_appended_before_each_file_or_all_at_once() {
     for (logs, (syncs, filesystem_syncs)) in [(1, (1, 0)), (4, (4, 0)), (5, (0, 1))] {
         let disk = SimDisk::new(1);

@@ -288,7 +288,8 @@ impl Replay<'_> {
                         log.files.segments.get(&(active.number, active.base)),
                         until,
                     )?;
-                    if !whole {
+                    // A write that found no space leaves a torn tail, and the log continues in the next file.
+                    if !whole && (inner.damaged.is_some() || active.number == number) {
                         return Ok(());
                     }
                 }
