@@ -9,6 +9,7 @@ use crate::invariants::i26_commands::NAME;
 use crate::observe::{Facts, ImageView};
 use crate::world::Failure;
 use std::time::Duration;
+use strandline_record::BrokerId;
 
 /// Attempts to get a known outcome. The first may still meet connections that a fault has silenced.
 const TRIES: usize = 3;
@@ -103,8 +104,10 @@ fn has_effect(command: &Command, before: &ImageView, after: &ImageView, facts: &
         Command::Cordon { node, cordoned } => after.cordoned.contains(node) == *cordoned,
         Command::Drain { node, leaders_only: true } => after.standby.contains(node),
         Command::Drain { node, leaders_only: false } => after.draining.contains(node),
-        Command::Undrain { node } => !after.draining.contains(node) && !after.standby.contains(node),
-        // The others have nothing to do at rest, or leave the choice to the cluster.
+        Command::AlterSetting { node, key, value } => {
+            facts.contains_key(&format!("setting {key} of {:?}", node.map(BrokerId))) == value.is_some()
+        }
+        // The effects of the others are not checked. Most have nothing to do at rest, or leave the choice to the cluster.
         _ => true,
     }
 }

@@ -177,6 +177,10 @@ fn compare(
     if !(kept.bounds.end..=acknowledged.bounds.end).contains(&end) {
         return Err(format!("ends at {end}; survivors had {:?} of {:?}", kept.bounds, acknowledged.bounds));
     }
+    // The other topics may have a retention.
+    if *tp.topic == *TOPIC && log.bounds.start != 0 {
+        return Err(format!("begins at {}", log.bounds.start));
+    }
     if end < acknowledged.bounds.end && !is_unclean {
         return Err(format!("lacks the records from {end} on, and shows no unclean election"));
     }

@@ -139,8 +139,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_replica_that_never_had_the_first_copy_excuses_a_second() {
-        for (end_of_third, is_excused) in [(3, false), (0, true)] {
+    fn only_a_leader_that_never_had_the_first_copy_excuses_a_second() {
+        for (end_of_third, leads, is_excused) in [(3, true, false), (0, false, false), (0, true, true)] {
             let mut bench = bench();
             bench.send(1).unwrap();
             bench.read(0, 1).unwrap();
@@ -148,6 +148,9 @@ mod tests {
             bench.step().unwrap();
             bench.ends(&[(3, 3)]);
             bench.replica(3).log_start = 2;
+            if leads {
+                bench.elect(3, 2);
+            }
             bench.step().unwrap();
             assert_eq!(bench.read(4, 1).is_ok(), is_excused);
         }

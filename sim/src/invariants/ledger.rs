@@ -231,7 +231,10 @@ impl Ledger {
             let partition = self.partitions.entry(tp.clone()).or_default();
             let known = partition.replicas.get(&node);
             if view.log_start > known.map_or(0, |seen| seen.view.log_end) {
-                partition.skipped_below = partition.skipped_below.max(view.log_start);
+                partition.begun_at.insert(node, view.log_start);
+            }
+            if let (Role::Leader { .. }, Some(start)) = (view.role, partition.begun_at.get(&node)) {
+                partition.skipped_below = partition.skipped_below.max(*start);
             }
             let held = match flushed_late {
                 true => view.log_end,

@@ -82,7 +82,9 @@ pub struct PartitionLedger {
     pub proof: String,
     /// Upper bound of the log start: records below may have been deleted.
     pub deletable_below: i64,
-    /// Highest offset at which a replica has begun without having had the records before it.
+    /// For each node, the offset at which its replica has begun without having had the records before it.
+    pub begun_at: BTreeMap<u64, i64>,
+    /// The highest of these offsets among the replicas that have led since.
     pub skipped_below: i64,
     pub unclean: UncleanElection,
     /// First record seen at each offset, in the current history.
