@@ -224,11 +224,30 @@ fn invalid_batches_are_refused_with_specific_codes() {
     });
 }
 
+/// As those of @platformatic/kafka do.
+#[test]
+fn idempotent_producers_that_begin_with_id_0_and_epoch_0_get_ids_of_their_own() {
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        wire.create_topic("t", 1, &[]).await;
+        let init = InitProducerIdRequest::default().with_transactional_id(None);
+        let init = init.with_producer_id(ProducerId(0)).with_producer_epoch(0);
+        for offset in 0..2 {
+            let own = wire.ask(4, &init).await;
+            let batch = built(Compression::None, Some((own.producer_id.0, own.producer_epoch, 0)), &["v"]);
+            let taken = wire.produce_until_taken(9, &produce("t", 0, -1, batch)).await;
+            assert_eq!((taken.error_code, taken.base_offset), (0, offset));
+        }
+    });
+}
+
 #[test]
 fn a_repeated_batch_of_an_idempotent_producer_gets_the_first_offset() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 1, &[]).await;
+        // The first producer has id 0, and so gets another id instead of its next epoch.
+        wire.ask(4, &InitProducerIdRequest::default().with_transactional_id(None)).await;
         let init = wire.ask(4, &InitProducerIdRequest::default().with_transactional_id(None)).await;
         assert_eq!((init.error_code, init.producer_epoch), (0, 0));
         let id = init.producer_id.0;

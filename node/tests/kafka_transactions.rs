@@ -134,6 +134,23 @@ fn a_producer_that_repeats_init_producer_id_does_not_fence_itself() {
     });
 }
 
+/// As those of @platformatic/kafka do.
+#[test]
+fn a_producer_that_begins_with_id_0_and_epoch_0_is_a_new_one() {
+    with_topic(async |node, wire| {
+        let init = init_request("p").with_producer_id(ProducerId(0)).with_producer_epoch(0);
+        for (epoch, value) in [(0, "first"), (1, "second"), (2, "third")] {
+            let mut producer = Transactional::on(Wire::introduced(node).await, &init, Explicit).await;
+            assert_eq!((producer.id.0 > 0, producer.epoch), (true, epoch));
+            producer.write(0, value).await;
+            if value == "third" {
+                producer.end(true).await;
+            }
+        }
+        assert_eq!(committed_values(wire, 0, 6).await, ["third"]);
+    });
+}
+
 #[test]
 fn a_producer_goes_on_after_its_transaction_has_timed_out() {
     for flow in FLOWS {

@@ -84,7 +84,11 @@ impl Caller {
             .filter(|ms| (1..=max_ms).contains(&u64::from(*ms)))
             .ok_or(ServeError::InvalidTransactionTimeout { asked_ms: timeout_ms, max_ms })?;
         let (service, id) = (&self.service, &Arc::<str>::from(id));
-        service.image_with_transactions().await?;
+        let image = service.image_with_transactions().await?;
+        // No transactional id gets producer id 0, which some Kafka clients name when they have none.
+        if image.next_producer_id == 0 {
+            service.controller.allocate_producer_ids(1).await?;
+        }
         let deadline = Instant::now() + MARKER_WAIT;
         if current.is_none() {
             // Otherwise each repetition of the request would use up an epoch.

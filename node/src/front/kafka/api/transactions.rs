@@ -80,7 +80,12 @@ pub async fn init_producer_id(
     call: &Call,
     request: &InitProducerIdRequest,
 ) -> Result<InitProducerIdResponse, Refusal> {
-    let (producer, epoch) = (request.producer_id, request.producer_epoch);
+    let (producer, epoch) = match (request.producer_id, request.producer_epoch) {
+        // Each new producer of @platformatic/kafka names this identity. Two that shared its successor would have their
+        // batches taken for each other's repetitions.
+        (messages::ProducerId(0), 0) => (messages::ProducerId(-1), -1),
+        named => named,
+    };
     let answer = match &request.transactional_id {
         _ if (producer.0 < 0) != (epoch < 0) => Err(InvalidRequest.code()),
         None => {
