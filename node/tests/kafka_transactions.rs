@@ -197,6 +197,25 @@ fn a_late_request_on_an_abandoned_connection_does_not_touch_the_next_transaction
 }
 
 #[test]
+fn a_node_that_was_cut_off_does_not_repeat_a_request_that_another_has_overtaken() {
+    let mut nodes = cluster(3, 39);
+    nodes.iter_mut().for_each(|node| node.start());
+    runtime().block_on(async {
+        client(&nodes[0], 3).await;
+        let mut one = Transactional::new(&nodes[0], "other", Explicit).await.wire;
+        let mut two = Wire::introduced(&nodes[0]).await;
+        // Without a majority, both requests are taken before either is decided.
+        nodes[1..].iter().for_each(|node| node.hang(Duration::from_secs(1)));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let init = init_request("p");
+        let (first, second) = tokio::join!(one.ask(4, &init), two.ask(4, &init));
+        let codes = [first.error_code, second.error_code];
+        assert!(codes.contains(&NotCoordinator.code()), "{codes:?}");
+        Transactional::new(&nodes[0], "p", Explicit).await;
+    });
+}
+
+#[test]
 fn invalid_requests_are_refused_and_open_nothing() {
     with_topic(async |node, wire| {
         for timeout_ms in [-1, 0, 900_001] {

@@ -4,6 +4,7 @@
 use super::Node;
 use super::wire::Wire;
 use bytes::Bytes;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -41,7 +42,11 @@ impl Transactional {
     }
 
     pub async fn on(mut wire: Wire, request: &InitProducerIdRequest, flow: TransactionFlow) -> Self {
-        let init = wire.ask(4, request).await;
+        let mut init = wire.ask(4, request).await;
+        // The node had not heard of the id's last producer yet.
+        if init.error_code == ResponseError::NotCoordinator.code() {
+            init = wire.ask(4, request).await;
+        }
         assert_eq!(init.error_code, 0);
         let name = request.transactional_id.clone().unwrap();
         Transactional {

@@ -25,8 +25,6 @@ use tokio::time::Instant;
 
 /// Longest wait of a request for the markers of earlier transactions. They usually take a few milliseconds.
 const MARKER_WAIT: Duration = Duration::from_secs(5);
-/// Most proposals of one command that is rejected because this node's image was behind.
-const MAX_ATTEMPTS: usize = 3;
 /// Most partitions that one request adds to a transaction, so that its command fits into a Raft entry.
 const MAX_ADDED_PARTITIONS: usize = 20_000;
 
@@ -98,9 +96,9 @@ impl Caller {
                 .await_markers(0, deadline, |image| is_open(image) || !image.transactions.is_closing(id))
                 .await?;
         }
-        let begin =
-            |image: &Image| Command::BeginProducer { id: id.clone(), timeout_ms, current, seen: image.index };
-        let reply = service.propose_when_current(begin).await?;
+        // The image from before the waits, so that a producer that has begun during them is not fenced.
+        let begin = Command::BeginProducer { id: id.clone(), timeout_ms, current, seen: image.index };
+        let reply = service.propose_unless_outdated(begin).await?;
         // A successor's markers must not delay the answer.
         let is_replaced = |image: &Image| image.transactions.held_by(id, reply.identity).is_err();
         let is_settled = |image: &Image| !image.transactions.is_closing(id) || is_replaced(image);
@@ -162,16 +160,16 @@ impl Caller {
         group::check_commit_size(&offsets)?;
         let image = self.service.image_with_transactions().await?;
         let (member, now_ms) = (owner.member_in(&image, group), self.context().clock.wall_ms());
-        let add = |_: &Image| Command::AddTransactionOffsets {
+        let add = Command::AddTransactionOffsets {
             id: id.into(),
             identity,
             flow,
             group: group.into(),
-            member: member.clone(),
-            offsets: offsets.clone(),
+            member,
+            offsets,
             now_ms,
         };
-        let error = match self.service.propose_when_current(add).await {
+        let error = match self.service.propose_unless_outdated(add).await {
             Err(ServeError::Rejected(Rejection::UnknownMember)) => match owner.instance {
                 Some(instance) if has_instance(&*self.service.newest_image().await?, group, instance) => {
                     GroupError::FencedInstanceId
@@ -261,23 +259,14 @@ impl Service {
         }
     }
 
-    /// Proposes a command that is rejected if this node's image was behind, and then again from a newer image. The
-    /// command is not a late one: this future is dropped when its client goes away.
-    async fn propose_when_current(
-        &self,
-        command: impl Fn(&Image) -> Command,
-    ) -> Result<TransactionReply, ServeError> {
-        let metadata = &self.context().metadata;
-        let mut image = metadata.image();
-        for _ in 1..MAX_ATTEMPTS {
-            image = match self.propose_for_transaction(command(&image)).await {
-                Err(ServeError::Rejected(Rejection::Outdated { changed, .. })) => {
-                    metadata.image_at(changed, PROPOSE_DEADLINE).await?
-                }
-                decided => return decided,
-            };
+    /// Proposes a command that is rejected if this node's image was behind. The node then catches up, but only the
+    /// client repeats the request: a node that was cut off cannot tell whether its client has gone on elsewhere.
+    async fn propose_unless_outdated(&self, command: Command) -> Result<TransactionReply, ServeError> {
+        let proposed = self.propose_for_transaction(command).await;
+        if let Err(ServeError::Rejected(Rejection::Outdated { changed, .. })) = &proposed {
+            self.context().metadata.image_at(*changed, PROPOSE_DEADLINE).await?;
         }
-        self.propose_for_transaction(command(&image)).await
+        proposed
     }
 
     /// Waits for an image from Raft index `index` on in which the markers that a request needs are confirmed.
