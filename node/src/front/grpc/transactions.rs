@@ -110,7 +110,7 @@ async fn add_offsets(caller: &Caller, request: AddTransactionOffsetsRequest) -> 
 }
 
 async fn describe(caller: &Caller, id: &str) -> Result<TransactionsResponse, ServeError> {
-    let image = caller.service.newest_image().await?;
+    let image = caller.image_to_describe(&[id]).await?;
     let found = caller.describe_transaction(&image, id)?;
     let partitions = found
         .partitions

@@ -87,8 +87,8 @@ pub fn group_code(error: &ServeError) -> Code {
     }
 }
 
-/// Returns the error code for InitProducerId without a transactional id. Every retriable error becomes "load in progress": with any
-/// other code a producer would look for the coordinator of its transactions, and it has none.
+/// Returns the error code for InitProducerId without a transactional id. Every retriable error becomes "load in
+/// progress": with any other code a producer would look for the coordinator of its transactions, and it has none.
 pub fn producer_id_code(error: &ServeError) -> Code {
     match ResponseError::try_from_code(group_code(error)) {
         Some(retriable) if retriable.is_retriable() => CoordinatorLoadInProgress.code(),

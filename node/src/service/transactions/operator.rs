@@ -88,7 +88,15 @@ impl Caller {
         Ok(visible.map(|(id, producer)| summary(&image, id, producer)).collect())
     }
 
-    /// Describes a transactional id as it is in `image`, which is usually [`Service::newest_image`].
+    /// Returns the image in which to describe these ids. A client without rights causes no round of Raft.
+    pub async fn image_to_describe(&self, ids: &[&str]) -> Result<Arc<Image>, ServeError> {
+        if ids.iter().any(|id| self.sees(Describe, Resource::TransactionalId(id))) {
+            return self.service.newest_image().await;
+        }
+        Ok(self.context().image())
+    }
+
+    /// Describes a transactional id as it is in `image`, which is that of [`Caller::image_to_describe`].
     pub fn describe_transaction(
         &self,
         image: &Image,

@@ -2,7 +2,6 @@
 
 use super::transactions::identity;
 use super::{Code, NONE, partition_of, text, topic_name};
-use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::{code, transaction_code};
@@ -23,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_core::group::GroupError;
 use strandline_core::group::consumer::compile_pattern;
-use strandline_metadata::AclOperation::Describe;
 use tokio::time::Instant;
 
 /// The states of a transaction in Kafka. The last two never occur here.
@@ -95,12 +93,8 @@ async fn matching(
 }
 
 pub async fn describe(call: &Call, request: DescribeTransactionsRequest) -> DescribeTransactionsResponse {
-    let sees = |id: &TransactionalId| call.sees(Describe, Resource::TransactionalId(id));
-    // A client without rights causes no round of Raft.
-    let image = match request.transactional_ids.iter().any(sees) {
-        true => call.service.newest_image().await,
-        false => Ok(call.context().image()),
-    };
+    let ids: Vec<&str> = request.transactional_ids.iter().map(|id| id.as_str()).collect();
+    let image = call.image_to_describe(&ids).await;
     // Each id once, so that a small request cannot ask for many copies of a large transaction.
     let mut seen = BTreeSet::new();
     let states = request.transactional_ids.into_iter().filter(|id| seen.insert(id.clone())).map(|id| {
