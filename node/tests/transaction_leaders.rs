@@ -8,11 +8,12 @@ use kafka_protocol::error::ResponseError::{self, *};
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::*;
 use std::time::{Duration, Instant};
-use strandline_kafka::requests::{create_topic, fetch, produce, produced};
+use strandline_kafka::requests::{create_topic, fetch, metadata_of, produce, produced};
 use strandline_metadata::transactions::TransactionFlow::{Explicit, Implicit};
 use strandline_record::TransactionOutcome::{self, Aborted, Committed};
 use strandline_record::{BatchIter, Compression, Marker};
 use strandline_storage::disk::sim::{SimFault, SimOp};
+use strandline_wire::v1;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Versions of Produce in the two flows.
@@ -188,6 +189,30 @@ fn a_marker_that_found_no_room_is_written_later() {
         }
         node.disk.clear_faults();
         expect_log(wire, &[DATA, Some(Committed)]).await;
+    });
+}
+
+#[test]
+fn a_transactional_batch_over_grpc_waits_for_all_replicas_whatever_its_request_says() {
+    let (mut nodes, runtime) = (three_nodes(385), runtime());
+    let wire = &mut runtime.block_on(with_topic(&nodes, 2, &[("min.insync.replicas", "2")]));
+    let mut producer = runtime.block_on(Transactional::new(&nodes[0], "a", Implicit));
+    runtime.block_on(producer.write(0, "value"));
+    let mut grpc = runtime.block_on(client(&nodes[0], 3));
+    nodes[1].kill();
+    runtime.block_on(async {
+        let topic_id = wire.ask(12, &metadata_of("t")).await.topics[0].topic_id.as_bytes().to_vec().into();
+        let batches = request(&producer, 1).topic_data[0].partition_data[0].records.clone().unwrap();
+        let request = v1::ProduceRequest {
+            acks: v1::Acks::Leader as i32,
+            timeout_ms: 500,
+            partitions: vec![v1::ProducePartition { topic_id, partition: 0, leader_epoch: -1, batches }],
+            transactional_id: "a".to_owned(),
+            ..Default::default()
+        };
+        let mut answers = grpc.produce(tokio_stream::once(request)).await.unwrap().into_inner();
+        let answer = answers.message().await.unwrap().unwrap();
+        assert!(answer.partitions[0].error.is_some(), "only the leader has the batch");
     });
 }
 

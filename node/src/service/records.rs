@@ -59,6 +59,7 @@ impl<'a> Appends<'a> {
 
     /// Prepares the batches of a request that names a transactional id. Call it once, before the first
     /// [`Appends::append`], with the batches that the client may write. A failure is reported by each `append`.
+    /// The batches are acknowledged by all in-sync replicas, whatever the request asks for.
     ///
     /// The front must not begin a later request of the same connection until the batches are appended.
     pub async fn enlist<'b>(
@@ -67,6 +68,8 @@ impl<'a> Appends<'a> {
         transactional_id: &str,
         batches: impl Iterator<Item = (TopicPartition, &'b Bytes)>,
     ) {
+        // A commit must not outlast records that only one replica had.
+        self.acks = Acks::All;
         self.scope.transaction =
             Some(Enlistment::new(&self.service.broker, flow, transactional_id, batches).await);
     }

@@ -104,8 +104,6 @@ async fn begin(
         (Some(id), Ok(_)) => call.may_transact(id).err().map(|error| code(&error)),
         (None, Ok(_)) => None,
     };
-    // A commit must not outlast records that only one replica had.
-    let acks = acks.ok().filter(|_| request.transactional_id.is_none()).unwrap_or(Acks::All);
     let image = call.context().image();
     let (mut places, mut begun, mut results) =
         (Vec::new(), Vec::new(), Vec::<Option<PartitionOutcome>>::new());
@@ -156,7 +154,7 @@ async fn begin(
         finish(&call, places, all.collect());
     });
     let results = ProduceCall::new(begun.len(), done);
-    let mut appends = Appends::new(&service, acks, timeout, results);
+    let mut appends = Appends::new(&service, acks.unwrap_or(Acks::All), timeout, results);
     if let Some(id) = &request.transactional_id {
         // Boxed, so that requests without a transaction need no memory for it.
         Box::pin(appends.enlist(flow, id, begun.iter().map(with_borrowed_batch))).await;
