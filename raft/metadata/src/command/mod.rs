@@ -314,7 +314,7 @@ pub enum Command {
     ///
     /// With `current`, the id's previous identity gets the present one without a change, and any other that is not
     /// the present one is `Fenced`; an unknown id is created. Without it, the command is `Outdated` if another
-    /// producer has begun after `seen`: a proposer whose client still waits proposes it again from a newer image.
+    /// producer has begun after `seen`: a client that still waits repeats its request.
     /// Also rejected with `InvalidName`, `Invalid` (a time-out of 0) and `Full`.
     BeginProducer {
         id: Arc<str>,
@@ -347,7 +347,7 @@ pub enum Command {
     /// Rejected with `UnknownProducer`, `Fenced` or `Aborted`; `Full`; and as `CommitOffsets` is, but never with
     /// `GroupNotEmpty` or `RebalanceInProgress`. Within `Ordered`, which `RaftHandle::propose` adds, it is `Outdated`
     /// if the proposer's image lacks the end of an older client's last transaction, or another proposer's pending
-    /// offset in this one: a proposer whose client still waits proposes it again from a newer image.
+    /// offset in this one: a client that still waits repeats its request.
     AddTransactionOffsets {
         id: Arc<str>,
         identity: ProducerIdentity,
