@@ -46,9 +46,11 @@ fn setup(plan: &mut RunPlan, _: Seed) {
     plan.nodes = plan.nodes.min(4);
 }
 
-/// Drops the faults that may leave a partition with fewer replicas.
+/// Drops the faults that may leave a partition with fewer replicas, or the survivor with damage that nobody has noticed.
 fn script(harness: &mut Harness<'_>, _: Seed) -> Result<(), Failure> {
-    harness.schedule.retain(|fault| !matches!(fault.kind, FaultKind::Membership | FaultKind::Operation));
+    harness.schedule.retain(|fault| {
+        !matches!(fault.kind, FaultKind::Membership | FaultKind::Operation | FaultKind::BitRot)
+    });
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use strandline_sim::history::{Attempt, EventKind, Outcome, Tp};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Attempt(Attempt),
-    /// A commit, a transaction, a deletion of records, or a request of access control or the registry, by its call number.
+    /// A commit, transaction, deletion of records, or request of access control or the registry, by its call number.
     Call(u64),
     Partition(Tp),
     Group(Arc<str>),

@@ -107,7 +107,7 @@ pub const TORN_TRANSACTION: Scenario = Scenario {
 pub const HANGING_TRANSACTION: Scenario = Scenario {
     name: "hanging-transaction",
     hazard: 52,
-    about: "an unclean election brings back the records of a transaction without its marker, and their producer is gone",
+    about: "an unclean election brings back records of a transaction without its marker, and their producer is gone",
     setup: |plan| {
         let transactions = transactional(plan, some_aborts());
         (transactions.second_topic, transactions.new_ids) = (SecondTopic::Fragile, true);
