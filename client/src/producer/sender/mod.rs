@@ -144,6 +144,8 @@ impl Sender {
             self.take_due_batches(now);
             self.expire(now);
             self.recover(now);
+            // Before sending, so that an abort writes no more batches, and after it, because sending can fail some.
+            self.discard_failed_transaction();
             self.transmit(now);
             self.discard_failed_transaction();
             self.report();

@@ -68,6 +68,17 @@ async fn a_dropped_transaction_is_aborted_and_leaves_nothing_to_the_next() {
 }
 
 #[tokio::test]
+async fn an_abort_does_not_send_the_records_that_linger() {
+    let (broker, _server, client) = start();
+    let producer = producer(&client);
+    // This opens the stream, so that later batches can leave at once.
+    with_record(&producer).await.commit().await.unwrap();
+    with_record(&producer).await.abort().await.unwrap();
+    with_record(&producer).await.commit().await.unwrap();
+    assert_eq!(broker.state.lock().transactions.batches, [(1, 0, 1), (3, 0, 1)]);
+}
+
+#[tokio::test]
 async fn an_abort_does_not_wait_for_batches_in_flight() {
     let (broker, _server, client) = start();
     let producer = client.producer().transactional_id("p").linger(Duration::ZERO).build().unwrap();
