@@ -80,6 +80,11 @@ impl Enlistment {
             }
         }
         self.skipped.sort_unstable();
+        // A request may name a partition any number of times. This node's partitions bound the command.
+        if let Some((_, partitions)) = &mut missing {
+            partitions.sort_unstable();
+            partitions.dedup();
+        }
         missing
     }
 

@@ -86,6 +86,7 @@ impl Partition {
         markers.forget_confirmed(&image.transactions, self.tp);
         let new = image.transactions.closing(self.tp).filter(|closing| !markers.has(closing));
         let mut producers: Vec<ProducerId> = new.map(|closing| closing.identity.id).collect();
+        producers.dedup();
         if sweeps {
             let open =
                 self.log.open_transactions().map_err(|error| ServeError::Storage(error.to_string()))?;
