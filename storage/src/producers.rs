@@ -14,7 +14,8 @@
 //! forgets nobody.
 //!
 //! A producer whose transaction is open, or whose last marker is not below the high watermark, counts as having just
-//! written. A marker raises its producer's epoch but never lowers it.
+//! written. A marker raises its producer's epoch but never lowers it. It has no sequence, so a producer of which only
+//! markers are known may continue their epoch at any sequence, like an unknown one.
 
 use crate::error::AppendError;
 use crate::time::{TIME_UNKNOWN, age_ms};
@@ -216,6 +217,10 @@ impl Producers {
                     {
                         return Err(AppendError::Invalid("the append has the same batch twice".to_owned()));
                     }
+                    Err(AppendError::OutOfOrderSequence { .. })
+                        if stamp.epoch.get() == producer.epoch
+                            && producer.batches.is_empty()
+                            && self.transactions.has_only_markers(stamp.id) => {}
                     checked => checked?,
                 }
                 self.transactions.check(header, stamp.id, stamp.epoch.get() > producer.epoch)?;

@@ -103,6 +103,35 @@ fn nothing_else_gets_into_an_open_transaction() {
 }
 
 #[test]
+fn a_replica_that_began_at_a_marker_lets_its_producer_continue() {
+    let mut it = open();
+    it.write(Some(1), &key(0));
+    let marker = it.end(1, Committed, false);
+    it.log().advance_log_start(Offset(marker)).unwrap();
+    let (_node, copy) = it.copy();
+    let offer = |epoch, sequence| {
+        copy.check_and_append(&batch(&[(0, None)], Some((1, epoch, sequence)), true), LeaderEpoch(2), NOW)
+    };
+    assert!(matches!(offer(1, 1), Err(AppendError::OutOfOrderSequence { expected: 0, .. })));
+    assert!(copy.has_only_markers_of(ProducerId(1)));
+    offer(0, 1).unwrap();
+    assert!(!copy.has_only_markers_of(ProducerId(1)));
+    assert!(matches!(offer(0, 3), Err(AppendError::OutOfOrderSequence { expected: 2, .. })));
+}
+
+#[test]
+fn the_cached_stable_end_loads_nothing() {
+    let mut it = open();
+    it.write(Some(1), &key(0));
+    it.node.run();
+    let it = it.restart(Node::kill, 0);
+    let log = it.log();
+    assert_eq!(log.stable_end_cached(Offset(1)), None);
+    log.prepare_append().unwrap();
+    assert_eq!(log.stable_end_cached(Offset(1)), Some(Offset(0)));
+}
+
+#[test]
 fn a_log_with_idempotency_keys_accepts_markers_but_no_transactional_records() {
     let mut it = open();
     it.write(Some(1), &key(7));

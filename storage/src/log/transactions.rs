@@ -120,6 +120,13 @@ impl PartitionLog {
         })
     }
 
+    /// Whether the log knows a producer only by its markers. It then takes any sequence in their epoch.
+    pub fn has_only_markers_of(self: &Arc<Self>, id: ProducerId) -> bool {
+        let found =
+            self.with_producers(&mut self.lock(), |producers| producers.transactions.has_only_markers(id));
+        matches!(found, Ok(true))
+    }
+
     /// Returns [`AppendError::Duplicate`] if `batch` repeats one that the log remembers. It appends nothing, so it also
     /// serves for a batch whose transaction has ended.
     pub fn duplicate_of(self: &Arc<Self>, batch: &[u8]) -> Option<AppendError> {
@@ -168,6 +175,15 @@ impl PartitionLog {
         let mut inner = self.lock();
         self.with_producers(&mut inner, |_| ())?;
         Ok(inner.stable_end(high_watermark))
+    }
+
+    /// Like [`stable_end`](Self::stable_end), but never waits for the disk. `None`: the state is not in memory.
+    pub fn stable_end_cached(&self, high_watermark: Offset) -> Option<Offset> {
+        if !self.has_transactions() {
+            return Some(high_watermark);
+        }
+        let inner = self.lock();
+        inner.loaded.is_some().then(|| inner.stable_end(high_watermark))
     }
 
     /// Keeps retention and compaction below the oldest marker that this leader has not yet confirmed to the cluster, so

@@ -35,6 +35,8 @@ pub struct Progress {
     pub open: Option<Offset>,
     /// Number and offset of the last marker.
     pub last_ended: Option<(TransactionNumber, Offset)>,
+    /// Whether a batch of records was seen, and not only markers.
+    has_written: bool,
 }
 
 /// A transaction whose marker is not known to be below the high watermark.
@@ -70,6 +72,11 @@ impl Transactions {
         self.producers.get(&producer).copied().unwrap_or_default()
     }
 
+    /// Whether a producer has markers here, but no batch of records was seen.
+    pub fn has_only_markers(&self, producer: ProducerId) -> bool {
+        self.producers.get(&producer).is_some_and(|progress| !progress.has_written)
+    }
+
     /// Checks that a producer's batch does not get mixed into its open transaction. `new_epoch`: the batch has a higher
     /// epoch than the producer had.
     pub fn check(
@@ -93,6 +100,7 @@ impl Transactions {
         let offset = header.base_offset();
         if !header.is_control() {
             let progress = self.producers.entry(stamp.id).or_default();
+            progress.has_written = true;
             if progress.open.is_none() {
                 progress.open = Some(offset);
                 self.open.insert(offset, stamp.id);

@@ -27,18 +27,20 @@ impl Partition {
         }
         let image = self.image_of_leadership(state)?;
         let logged = self.end_earlier_transactions(state, &image, stamp.id, deferred)?;
+        let takes_any_sequence =
+            || logged.is_none_or(|logged| logged.open.is_none() && self.log.has_only_markers_of(stamp.id));
         let identity = ProducerIdentity { id: stamp.id, epoch: stamp.epoch };
         if let Err(rejection) = check_batch(&image.transactions, self.tp, (&enlistment.id, identity), logged)
         {
             let error = enlistment.refusal(self.tp, identity, rejection);
-            // The log takes any sequence from an unknown producer, so the next batch could overtake this one.
-            if logged.is_none() && matches!(error, ServeError::TransactionUnverified(_)) {
+            // The log does not know the producer's sequence, so the next batch could overtake this one.
+            if takes_any_sequence() && matches!(error, ServeError::TransactionUnverified(_)) {
                 self.leading(state, None)?.postponed.admit(stamp, true)?;
             }
             return Err(error);
         }
         // Each of these transactions has its own epoch, and the log forgets no producer with an open one.
-        if enlistment.flow == TransactionFlow::Implicit && logged.is_none() && stamp.base_sequence != 0 {
+        if enlistment.flow == TransactionFlow::Implicit && stamp.base_sequence != 0 && takes_any_sequence() {
             let (producer, found) = (stamp.id.get(), stamp.base_sequence);
             return Err(self.append_error(AppendError::OutOfOrderSequence { producer, expected: 0, found }));
         }
