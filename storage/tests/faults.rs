@@ -342,6 +342,23 @@ fn without_flush_ack_a_torn_tail_of_one_file_does_not_cost_the_next_files() {
 }
 
 #[test]
+fn without_flush_ack_a_log_that_begins_inside_a_batch_survives_the_death_of_the_process() {
+    let disk = SimDisk::new(1);
+    let node = Node::open(&disk);
+    let log = os_log(&node.store, FlushMode::Os);
+    node.checkpoint();
+    log.reset_to(Offset(5)).unwrap();
+    for (id, base) in (0..8).zip((3..).step_by(6)) {
+        log.append_as_follower(&crate::common::stamped(&batch(id, 6, 150), base, 1), NOW, &[]).unwrap();
+    }
+    node.host.run_named("journal").unwrap();
+    let node = Node::open(&node.kill());
+    let log = os_log(&node.store, FlushMode::Os);
+    assert_eq!((log.log_start(), log.log_end()), (Offset(5), Offset(51)));
+    check_consistent(&log);
+}
+
+#[test]
 fn an_interval_syncs_what_was_appended_before_each_file_or_all_at_once() {
     for (logs, (syncs, filesystem_syncs)) in [(1, (1, 0)), (4, (4, 0)), (5, (0, 1))] {
         let disk = SimDisk::new(1);

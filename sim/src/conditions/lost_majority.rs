@@ -63,6 +63,10 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     }
     lost.shuffle(rng);
     let survivor = lost.pop().expect("there are three");
+    // A topic with two replicas may have both on the lost disks.
+    if harness.agreed().partitions.values().any(|of| of.replicas.iter().all(|node| lost.contains(node))) {
+        return Ok(());
+    }
     harness.world.dismiss_oracle()?;
     let shell = Shell::open(harness, "recovery");
     calmly(harness, "no topic can be created", |harness| run_calm(harness, &shell, create_topic))?;

@@ -298,10 +298,13 @@ impl Replay<'_> {
             if next > number || next == number && until.is_none() {
                 return Ok(());
             }
-            let follows = |(base, _): &(Offset, u64)| inner.start <= *base && *base <= inner.end;
+            // The first batch of a follower's empty log may begin before the log start.
+            let is_empty = inner.start == inner.end;
+            let follows =
+                |(base, _): &(Offset, u64)| (is_empty || inner.start <= *base) && *base <= inner.end;
             match log.files.numbered(next).rfind(follows) {
                 Some((base, len)) => {
-                    if base < inner.end {
+                    if base < inner.end && !is_empty {
                         match patiently(self.reads, || inner.cut(self.shared, tp, base)) {
                             Ok(end) if end == base => {}
                             Ok(_) => return Ok(()),
@@ -353,7 +356,8 @@ impl Replay<'_> {
             lose_end(inner);
             return Ok(false);
         };
-        let mut scanner = Scanner::new(&*file, active.bytes, *len, inner.end, true);
+        let expected = if active.bytes == 0 { active.base } else { inner.end };
+        let mut scanner = Scanner::new(&*file, active.bytes, *len, expected, true);
         let mut whole = false;
         while until.is_none_or(|until| inner.end < until) {
             match self.read(|| scanner.next_batch())? {
