@@ -133,10 +133,10 @@ fn what_cannot_be_done_is_refused_with_a_code_of_its_own() {
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(error.contains("/no/such/directory/run.trace"), "{error}");
     // A hazard without a scenario, and a file without a run.
-    let output = sim(&["run", "--seed", "1", "--scenario", "late-transaction"]);
+    let output = sim(&["run", "--seed", "1", "--scenario", "apply-torn"]);
     assert_eq!(output.status.code(), Some(2));
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(error.contains("there are no transactions"), "{error}");
+    assert!(error.contains("rebuilds the applied state"), "{error}");
     said(&["regressions", "/dev/null"], 2);
     let help = said(&["--help"], 0);
     assert!(help.contains("Exit codes:") && help.contains("check-determinism"), "{help}");

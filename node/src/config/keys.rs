@@ -478,7 +478,7 @@ node_config! {
         /// Longest time-out that a producer may ask for its transactions. Readers of committed records may wait
         /// this long behind a producer that has died.
         transaction_max_timeout: Duration = ms(900_000), "transaction.max.timeout.ms", "900000" [1, 2_147_483_647] same_everywhere;
-        /// Time for which a transactional id without an open transaction is kept after its last use; time in which
+        /// Time for which an unused transactional id is kept. One with an open transaction stays, and time in which
         /// no node runs does not count. The metadata leader applies its own value.
         transactional_id_expiration: Duration = ms(604_800_000), "transactional.id.expiration.ms", "604800000" [1000] same_everywhere;
     }

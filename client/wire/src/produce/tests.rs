@@ -57,7 +57,11 @@ proptest! {
     #[test]
     fn the_pieces_of_a_request_add_up_to_the_bytes_that_tonic_sends(requests in requests()) {
         for request in requests {
-            prop_assert_eq!(Vec::from(encode_in_pieces(request.clone())).concat(), plain(&request));
+            // Only the transactional id has another place: the pieces have it before the partitions.
+            let sent = Vec::from(encode_in_pieces(request.clone())).concat();
+            prop_assert_eq!(sent.len(), plain(&request).len());
+            prop_assert_eq!(&ProduceRequest::decode(&sent[PREFIX..]).unwrap(), &request);
+            prop_assert!(!request.transactional_id.is_empty() || sent == plain(&request));
         }
     }
 
