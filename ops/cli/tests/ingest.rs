@@ -61,8 +61,20 @@ fn contains(found: &Value, expected: &Value) -> bool {
     }
 }
 
+/// Answers a query. A gateway that is behind the archive refuses queries until it has caught up.
+fn query(address: &str, path: &str) -> Value {
+    let mut answer = http::get(address, path);
+    wait_for("the store to be complete", Duration::from_secs(20), || {
+        if answer.status == 503 {
+            answer = http::get(address, path);
+        }
+        answer.status != 503
+    });
+    answer.expect(200)
+}
+
 fn totals(address: &str) -> Value {
-    http::get(address, "/api/aggregations").expect(200)["aggregations"][0].clone()
+    query(address, "/api/aggregations")["aggregations"][0].clone()
 }
 
 fn event(number: u32) -> String {
@@ -103,7 +115,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
             totals(&dev.http(node))["count"] == 5
         });
         wait_for("every view to have seen the failure", Duration::from_secs(20), || {
-            http::get(&dev.http(node), "/api/events?status=failed").expect(200)["count"] == 1
+            query(&dev.http(node), "/api/events?status=failed")["count"] == 1
         });
     }
     let letters = || {
@@ -128,7 +140,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
             totals(&dev.http(node))["count"] == 6
         });
         assert_eq!(totals(&dev.http(node))["sum"], 1723.5);
-        assert_eq!(http::get(&dev.http(node), "/api/events?status=failed").expect(200)["count"], 0);
+        assert_eq!(query(&dev.http(node), "/api/events?status=failed")["count"], 0);
         // An event that was sent again has an offset in the log, but no record.
         wait_for("nothing to be left to bring in", Duration::from_secs(20), || {
             http::get(&dev.http(node), "/get_status").expect(200)["lag"] == 0
@@ -151,7 +163,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     );
     dev.cli().produce_ok(&["ingest.events"], "client,amount\nfile,3\nfile,3\n");
     wait_for("all events of the files to count", Duration::from_secs(20), || {
-        let sums = http::get(&dev.http(1), "/api/aggregations?clientId=file").expect(200);
+        let sums = query(&dev.http(1), "/api/aggregations?clientId=file");
         sums["aggregations"][0]["count"] == 6 && sums["aggregations"][0]["sum"] == 1209.5
     });
     // Events with little content are no duplicates of each other.
