@@ -122,6 +122,9 @@ fn a_consumer_is_referred_to_a_follower_in_its_rack_and_reads_from_it() {
         };
         assert_eq!(named.preferred_read_replica.0 as usize, follower + 1);
         assert_eq!((named.error_code, named.records), (0, Some(Bytes::new())));
+        // A consumer that comes back with the same offset may have found it deleted there.
+        let again = leading.ask(11, &near(0)).await.responses[0].partitions[0].clone();
+        assert!(again.preferred_read_replica.0 < 0 && !again.records.unwrap().is_empty());
         let own = fetch("t", 0, 0).with_rack_id(text(["a", "b", "c"][leader]));
         let read = leading.ask(11, &own).await.responses[0].partitions[0].clone();
         assert!(read.preferred_read_replica.0 < 0 && !read.records.unwrap().is_empty());

@@ -6,6 +6,7 @@
 //! - It must not act on the producer's next transaction (KAFKA-17754), which has the same epoch before KIP-890. So it
 //!   counts only if nothing has changed the transactional id behind its connection's back ([`Connection::seen`]).
 
+use super::redirects::Redirects;
 use aws_lc_rs::digest;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -29,6 +30,7 @@ pub struct Connection {
     /// Address of the client with a slash in front, as Kafka writes it.
     pub host: Arc<str>,
     pub number: ConnectionNumber,
+    pub redirects: Redirects,
     /// Raft index of this node's image when it accepted the connection.
     accepted_at: u64,
     changes: Mutex<BTreeMap<Box<str>, OwnChange>>,
@@ -45,7 +47,7 @@ struct OwnChange {
 
 impl Connection {
     pub fn new(host: Arc<str>, number: ConnectionNumber, accepted_at: u64) -> Self {
-        Connection { host, number, accepted_at, changes: Mutex::default() }
+        Connection { host, number, redirects: Redirects::default(), accepted_at, changes: Mutex::default() }
     }
 
     /// The Raft index up to which changes of a transactional id came before the connection's present request.

@@ -20,6 +20,7 @@ mod dispatch;
 pub(crate) mod frame;
 mod late;
 mod listener;
+mod redirects;
 pub mod requests;
 mod sasl;
 mod session;

@@ -271,7 +271,8 @@ async fn read_one(
         isolation: isolation_of(request.isolation_level),
     };
     let rack: &str = &request.rack_id;
-    let near = near_replica(call, image, tp, rack);
+    let redirects = &call.connection.redirects;
+    let near = near_replica(call, image, tp, rack).filter(|_| !redirects.has_returned(tp, whole.from));
     // If another replica serves the records, only errors and offsets are needed here.
     let asked = match near {
         Some(_) => ReadRequest { max_bytes: 0, min_one_batch: false, ..whole },
@@ -284,6 +285,9 @@ async fn read_one(
         },
         Err(error) => Err(error),
     };
+    if near.is_some() && read.is_ok() {
+        redirects.note(tp, whole.from);
+    }
     match read {
         Ok(fetched) if call.version < KNOWS_ZSTD && has_zstd(&fetched) => {
             let log_start = fetched.log_start.0;
