@@ -82,7 +82,8 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     for id in harness.world.node_ids() {
         harness.world.node(id).machine().device.limit_logs(None);
     }
-    Ok(())
+    // A node reports a disk that was full as such for a while, and takes no new replicas until then.
+    harness.run_for(Duration::from_secs(30))
 }
 
 /// Starts a producer of records of about 8 KiB for the topic with this number, and returns its stop signal.

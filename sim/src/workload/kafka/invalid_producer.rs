@@ -166,7 +166,8 @@ fn draw(rng: &mut StdRng, records: usize) -> WrongField {
             Records,
             Records,
         ];
-        return WrongField::Header(*fields.choose(rng).expect("it is not empty"), by);
+        let field = *fields.choose(rng).expect("it is not empty");
+        return WrongField::Header(field, if matches!(field, BaseTimestamp) { not_old(by) } else { by });
     }
     let fields = [
         RecordField::Length,
@@ -176,7 +177,14 @@ fn draw(rng: &mut StdRng, records: usize) -> WrongField {
         RecordField::ValueLength,
         RecordField::Headers,
     ];
-    WrongField::Record(rng.random_range(0..records), *fields.choose(rng).expect("it is not empty"), by)
+    let (record, field) = (rng.random_range(0..records), *fields.choose(rng).expect("it is not empty"));
+    WrongField::Record(record, field, if matches!(field, RecordField::Timestamp) { not_old(by) } else { by })
+}
+
+/// Turns an error of days or years back into one ahead. A record with an old timestamp is valid, and retention rightly
+/// deletes it.
+fn not_old(by_ms: i64) -> i64 {
+    if by_ms < -100 { by_ms.wrapping_neg() } else { by_ms }
 }
 
 #[cfg(test)]
