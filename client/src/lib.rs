@@ -13,6 +13,7 @@ mod doctor;
 mod error;
 mod inner;
 mod isolation;
+pub mod links;
 mod login;
 mod metadata;
 #[cfg(test)]

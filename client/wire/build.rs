@@ -7,6 +7,7 @@ fn main() {
         "proto/access.proto",
         "proto/registry.proto",
         "proto/transactions.proto",
+        "proto/links.proto",
         "proto/peer.proto",
     ];
     let files = protox::compile(files, ["proto"]).expect("proto files compile");
@@ -14,6 +15,8 @@ fn main() {
         .bytes(".")
         // A hash map has a different order in each process, and messages must not depend on it.
         .btree_map(".")
+        // It has passwords and keys.
+        .skip_debug([".strandline.v1.LinkLogin", ".strandline.v1.LinkTls"])
         .codec_path("crate::codec::PreallocatingCodec")
         .compile_fds(files)
         .expect("generated code");

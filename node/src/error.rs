@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::{fmt, io};
 use strandline_core::group::GroupError;
+use strandline_metadata::links::LinkRejection;
 use strandline_metadata::{AclOperation, Rejection, ResourceType};
 use strandline_record::{BrokerId, InvalidRecord, LeaderEpoch, Offset};
 use uuid::Uuid;
@@ -162,6 +163,24 @@ pub enum ServeError {
     TransactionWithDedup,
     #[error("an open transaction has offsets for this partition; try again")]
     UnstableOffsets,
+    /// The cluster's metadata version is below the first one with links.
+    #[error(
+        "links need metadata version 7; run `strandline cluster upgrade` when all nodes run this release"
+    )]
+    LinksUnavailable,
+    /// A request to the other cluster of a link failed or got no answer. A retry may succeed.
+    #[error("{0}")]
+    OtherCluster(String),
+    /// An order for a link does not fit its state. Nothing was changed, and a retry fails again.
+    #[error("{0}")]
+    LinkRefused(String),
+}
+
+/// The refusals of the metadata, such as `Image::check_writable`'s, are the same whether or not Raft was asked.
+impl From<LinkRejection> for ServeError {
+    fn from(rejection: LinkRejection) -> Self {
+        ServeError::Rejected(Rejection::Link(rejection))
+    }
 }
 
 /// Reason why a node did not start or had to stop.

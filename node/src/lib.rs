@@ -12,6 +12,7 @@ mod error;
 mod front;
 mod group;
 mod health;
+mod link;
 mod membership;
 mod net;
 mod partition;

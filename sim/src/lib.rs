@@ -16,6 +16,7 @@ mod in_turmoil;
 pub mod interpose;
 pub mod invariants;
 pub mod life;
+pub mod linked;
 pub mod net;
 pub mod network;
 pub mod observe;

@@ -7,13 +7,14 @@
 
 use crate::conditions::{self, Condition};
 use crate::faults::FaultCounters;
-use crate::faults::plan::{self, Scope};
+use crate::faults::plan::{self, PlannedFault, Scope};
 use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
 use crate::history::registry::Reply;
 use crate::history::transactions::Step;
 use crate::history::{Admission, Event, EventKind, Outcome};
 use crate::invariants::i19_liveness::identical;
+use crate::linked;
 use crate::pace::Pace;
 use crate::run_plan::draw_run_plan;
 use crate::scenarios::{self, Scenario};
@@ -218,7 +219,8 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
         // Transactions need the newest metadata version.
         plan.transactions = None;
     }
-    if scenario.is_some() || options.dense {
+    // Two clusters at the dense pace would take minutes.
+    if scenario.is_some() && plan.linked.is_none() || options.dense {
         plan.pace = Pace::DENSE;
     }
     let mut harness = Harness::new(seed, options.trace.clone(), plan, options.recovers_within, watcher);
@@ -248,6 +250,10 @@ fn whole(
     options: &RunOptions,
     scenario: Option<&'static Scenario>,
 ) -> Result<(), Failure> {
+    if let Some(plan) = harness.plan.linked {
+        let faults = if scenario.is_some() { Vec::new() } else { draw_faults(harness, options) };
+        return linked::run(harness, plan, options, faults);
+    }
     harness.form()?;
     harness.make_topics()?;
     harness.start_clients();
@@ -272,18 +278,22 @@ fn whole(
     harness.world.finish()
 }
 
-/// The phase with faults of an exploration.
-fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<(), Failure> {
+fn draw_faults(harness: &Harness<'_>, options: &RunOptions) -> Vec<PlannedFault> {
     let scope = Scope { faulty_us: options.faulty_for.as_micros() as u64, nodes: harness.plan.nodes };
     let mut faults = plan::draw(Seed::new(options.seed).fork("faults"), scope);
     faults.truncate(options.limits.faults);
+    faults
+}
+
+/// The phase with faults of an exploration.
+fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<(), Failure> {
     let begun = harness.world.now_us();
-    harness.schedule = Schedule::new(begun, faults);
+    harness.schedule = Schedule::new(begun, draw_faults(harness, options));
     if let Some((condition, seed)) = options.condition() {
         options.trace.note("run", format_args!("condition: {}", condition.name));
         (condition.script)(harness, seed)?;
     }
-    while harness.world.now_us() < begun + scope.faulty_us {
+    while harness.world.now_us() < begun + options.faulty_for.as_micros() as u64 {
         harness.step()?;
     }
     Ok(())

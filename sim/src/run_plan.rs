@@ -1,6 +1,7 @@
 //! The plan of one run: its nodes, topics and clients, drawn from the seed.
 
 use crate::history::{Acks, TopicSettings};
+use crate::linked::LinkedPlan;
 use crate::pace::Pace;
 use crate::run::Limits;
 use crate::seeds::Seed;
@@ -17,6 +18,7 @@ use crate::world::{KAFKA_PORT, PEER_PORT};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use strandline_client::{Assignor, Compression};
 use strandline_node::config::{FormCluster, HostPort, NodeConfig};
@@ -41,6 +43,8 @@ pub struct RunPlan {
     pub registry: Option<RegistryPlan>,
     /// Transactional clients, with their own topics that are not in `topics`.
     pub transactions: Option<TransactionPlan>,
+    /// Two clusters with a link, which have their own clients.
+    pub linked: Option<LinkedPlan>,
     pub pace: Pace,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
     pub releases: BTreeMap<u64, u32>,
@@ -151,6 +155,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         access: access::draw(seed.fork("access"), limits.clients),
         registry: registry::draw(seed.fork("registry"), limits.clients),
         transactions: transactions::draw(seed.fork("transactions"), limits),
+        linked: None,
         pace: Pace::draw(seed.fork("pace")),
         releases: BTreeMap::new(),
         overrides: Overrides::default(),
@@ -159,7 +164,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
 }
 
 /// A compacted topic: only the last record of each key stays. A segment fills within seconds.
-fn compacted(plain: TopicSettings) -> TopicPlan {
+pub(crate) fn compacted(plain: TopicSettings) -> TopicPlan {
     let config = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     TopicPlan {
         name: "states".to_owned(),
@@ -245,15 +250,14 @@ impl RunPlan {
     /// Configurations of all nodes. The first three form the cluster, the others join it.
     pub fn node_configs(&self) -> Vec<NodeConfig> {
         let founders = (self.nodes as u64).min(3);
-        let members: BTreeMap<BrokerId, HostPort> =
-            (1..=founders).map(|id| (BrokerId(id), peer(id))).collect();
-        (1..=self.nodes as u64)
-            .map(|id| match id <= founders {
-                true => {
-                    NodeConfig { form_cluster: Some(FormCluster(members.clone())), ..self.node_config(id) }
-                }
-                false => self.joining(id),
-            })
+        let joining = (founders + 1..=self.nodes as u64).map(|id| self.joining(id));
+        self.founders(1..=founders).into_iter().chain(joining).collect()
+    }
+
+    /// Configurations of nodes that form a cluster together.
+    pub fn founders(&self, ids: RangeInclusive<u64>) -> Vec<NodeConfig> {
+        let members: BTreeMap<BrokerId, HostPort> = ids.clone().map(|id| (BrokerId(id), peer(id))).collect();
+        ids.map(|id| NodeConfig { form_cluster: Some(FormCluster(members.clone())), ..self.node_config(id) })
             .collect()
     }
 
@@ -280,7 +284,8 @@ impl RunPlan {
         if self.transactions.as_ref().is_some_and(|plan| plan.second_topic == SecondTopic::Short) {
             config.log_retention_check_interval = Duration::from_secs(1);
         }
-        if self.kafka.is_some() || self.transactions.as_ref().is_some_and(|plan| plan.kafka) {
+        let has_kafka_transactions = self.transactions.as_ref().is_some_and(|plan| plan.kafka);
+        if self.kafka.is_some() || has_kafka_transactions || self.linked.is_some() {
             config.broker_rack = Some(kafka::rack_of(id));
             config.listen_kafka = Some(HostPort::new("0.0.0.0", KAFKA_PORT));
             // Dead members must be noticed within the time that a run has for recovery.

@@ -34,6 +34,7 @@ mod high_watermarks;
 mod index;
 mod journal;
 mod log;
+mod lost;
 mod meta;
 mod meters;
 mod numbers;
@@ -61,6 +62,7 @@ pub use log::{
     AppendOutcome, BackupBatches, BatchesAndAborted, CheckedBackup, CheckedBatches, FlushListener,
     FlushedEnd, OpenTransaction, PartitionLog, ProducerTransaction, ReadBatches,
 };
+pub use lost::{LostBatches, LostRange};
 pub use meta::Meta;
 pub use meters::StoreMetrics;
 pub use producers::KnownProducer;

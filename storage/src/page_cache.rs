@@ -1,10 +1,11 @@
 //! Which pages of the segments leave the page cache once they are on disk.
 //!
-//! Followers are hardly ever read from, so theirs leave at once, and new bytes reuse the warm memory. Consumers
-//! read from leaders, soon after the records were written: those pages stay until newer ones of this store have
-//! taken their place.
+//! Followers are hardly ever read from, so theirs leave after a checkpoint or a sync of bulk, except for a tail. New
+//! bytes then reuse the warm memory. Consumers read from leaders, soon after the records were written: those pages stay
+//! until newer ones of this store have taken their place.
 
-use crate::log::{Inner, open_segment};
+use crate::disk::DiskFile;
+use crate::log::{Inner, PartitionLog, open_segment};
 use crate::segment::Segment;
 use crate::shared::Shared;
 use std::collections::VecDeque;
@@ -15,8 +16,14 @@ use strandline_record::TopicPartition;
 const TAIL_BYTES: u64 = 8 << 20;
 /// Least length of a range, except for the last one of a segment. Keeps the list of ranges short.
 const STEP_BYTES: u64 = 1 << 20;
+/// Largest unit of the page cache. The kernel releases only the units that lie completely within a range.
+const FOLIO_BYTES: u64 = 2 << 20;
 /// Size of the page cache kept for leaders' logs, all together. The kernel takes these pages whenever it needs memory.
 const KEPT_BYTES: u64 = 1 << 30;
+
+fn whole_folios(bytes: u64) -> u64 {
+    bytes / FOLIO_BYTES * FOLIO_BYTES
+}
 
 /// Synced bytes of a segment that are no longer needed in memory.
 #[derive(Debug)]
@@ -43,6 +50,26 @@ impl ColdRange {
         Some(ColdRange { tp, segment, range, led: inner.led })
     }
 
+    /// Takes what became cold in a follower's active segment, now that the file `number` is synced up to `end`.
+    pub fn take_followed(log: &PartitionLog, number: u64, end: u64) -> Option<ColdRange> {
+        let mut inner = log.lock();
+        let active = *inner.active().filter(|active| active.number == number && !inner.led)?;
+        ColdRange::take(&mut inner, log.topic_partition(), Segment { bytes: whole_folios(end), ..active })
+    }
+
+    /// Releases the pages unless the file was closed. To open it could keep the space of a removed file.
+    pub fn release_if_open(&self, shared: &Shared) {
+        if let Some(file) = shared.files.opened(&(self.tp, self.segment.number)) {
+            self.release_in(&*file);
+        }
+    }
+
+    /// Includes the folio that the range before this one covered only in part.
+    fn release_in(&self, file: &dyn DiskFile) {
+        let start = whole_folios(self.range.start);
+        file.advise_dont_need(start, self.range.end - start);
+    }
+
     fn len(&self) -> u64 {
         self.range.end - self.range.start
     }
@@ -59,7 +86,7 @@ impl ColdRange {
     fn release(&self, shared: &Shared) {
         // Retention or compaction may have removed the file.
         if let Ok(file) = open_segment(shared, self.tp, &self.segment) {
-            file.advise_dont_need(self.range.start, self.len());
+            self.release_in(&*file);
         }
     }
 }
@@ -144,5 +171,20 @@ mod tests {
         assert_eq!(take(TAIL_BYTES + STEP_BYTES), Some((0..STEP_BYTES, true)));
         assert_eq!(take(TAIL_BYTES + 2 * STEP_BYTES - 1), None);
         assert_eq!(take(TAIL_BYTES + 3 * STEP_BYTES), Some((STEP_BYTES..3 * STEP_BYTES, true)));
+    }
+
+    #[test]
+    fn a_sync_releases_whole_folios_of_a_followers_active_segment_once() {
+        let store = store();
+        let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
+        log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+        let number = log.lock().segments[0].number;
+        let take = |number, end| ColdRange::take_followed(&log, number, end).map(|cold| cold.range);
+        let synced = TAIL_BYTES + 2 * FOLIO_BYTES - 1;
+        assert_eq!(take(number, synced), None, "consumers read from a leader");
+        log.lock().led = false;
+        assert_eq!(take(number + 1, synced), None);
+        assert_eq!(take(number, synced), Some(0..FOLIO_BYTES));
+        assert_eq!(take(number, synced), None);
     }
 }

@@ -5,6 +5,7 @@ mod common;
 mod compaction;
 mod compaction_faults;
 mod compaction_model;
+mod copy;
 mod crash_points;
 mod damage;
 mod dedup;

@@ -23,14 +23,26 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc::Permit;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Maximum number of requests that wait to be written.
 const QUEUED_MAX: usize = 1024;
 /// Maximum number of requests in one write.
 const REQUESTS_PER_WRITE: usize = 128;
 
-type Reply = oneshot::Sender<Result<Bytes, RequestError>>;
+/// A call that was made, and may have been dropped since.
+struct Reply {
+    to: oneshot::Sender<Result<Bytes, RequestError>>,
+    /// The end of its time limit.
+    due: Instant,
+}
+
+impl Reply {
+    fn channel(within: Duration) -> (Reply, oneshot::Receiver<Result<Bytes, RequestError>>) {
+        let (to, replied) = oneshot::channel();
+        (Reply { to, due: Instant::now() + within }, replied)
+    }
+}
 
 struct Outgoing {
     frame: Bytes,
@@ -56,7 +68,8 @@ impl Shared {
 
 /// A connection, which closes when it is dropped. It is dead after a missing or invalid response.
 ///
-/// A call may be dropped while it waits. Its request is still written whole, and its response is discarded.
+/// A call may be dropped while it waits. Its request is still written whole, and its response is discarded. Its time
+/// limit still holds, so that impatient callers do not keep a silent connection alive.
 pub struct Connection {
     client_id: StrBytes,
     queue: mpsc::Sender<Outgoing>,
@@ -88,6 +101,10 @@ impl Connection {
     }
 
     pub fn is_dead(&self) -> bool {
+        let is_abandoned = |(_, reply): &(i32, Reply)| reply.to.is_closed() && reply.due <= Instant::now();
+        if self.shared.pending.lock().front().is_some_and(is_abandoned) {
+            self.shared.end();
+        }
         self.shared.is_dead.load(Relaxed)
     }
 
@@ -104,7 +121,24 @@ impl Connection {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(text(software))
             .with_client_software_version(text(version));
-        let response = self.call(3, &request, within).await?;
+        self.ask_versions(3, &request, within).await
+    }
+
+    /// Returns the versions that the broker supports. Asks in version 0, which every broker understands.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn versions(&self, within: Duration) -> Result<Versions, RequestError> {
+        self.ask_versions(0, &ApiVersionsRequest::default(), within).await
+    }
+
+    async fn ask_versions(
+        &self,
+        version: i16,
+        request: &ApiVersionsRequest,
+        within: Duration,
+    ) -> Result<Versions, RequestError> {
+        let response = self.call(version, request, within).await?;
         match response.error_code {
             0 => Ok(Versions(response.api_keys)),
             code => Err(RequestError::NotSent(format!("code {code} to ApiVersions"))),
@@ -146,7 +180,27 @@ impl Connection {
         request: &Q,
         within: Duration,
     ) -> Result<(), RequestError> {
-        self.enqueue(self.room(within).await?, version, request, None)
+        let encode = |correlation| frame::encode(correlation, version, &self.client_id, request);
+        self.enqueue(self.room(within).await?, encode, None)
+    }
+
+    /// Like [`call`](Self::call), for version 0 of a request that `kafka-protocol` lacks in that version. `body` and the
+    /// argument of `decode` have no header.
+    pub(crate) async fn call_v0<T>(
+        &self,
+        key: ApiKey,
+        body: &[u8],
+        decode: impl FnOnce(Bytes) -> Option<T>,
+        within: Duration,
+    ) -> Result<T, RequestError> {
+        let (reply, replied) = Reply::channel(within);
+        let encode = |correlation| frame::encode_v0(correlation, key, &self.client_id, body);
+        self.enqueue(self.room(within).await?, encode, Some(reply))?;
+        // The reader has checked the correlation id, which is the whole header.
+        let decode = |frame: Bytes| {
+            decode(frame.slice(4..)).ok_or_else(|| RequestError::Malformed(format!("{key:?}")))
+        };
+        self.response(replied, decode, within).await
     }
 
     async fn room(&self, within: Duration) -> Result<Permit<'_, Outgoing>, RequestError> {
@@ -163,13 +217,26 @@ impl Connection {
         request: &Q,
         within: Duration,
     ) -> impl Future<Output = Result<Q::Response, RequestError>> + use<Q> {
-        let (reply, replied) = oneshot::channel();
-        let queued = room.and_then(|room| self.enqueue(room, version, request, Some(reply)));
-        let (shared, replied) = (self.shared.clone(), timeout(within, replied));
+        let (reply, replied) = Reply::channel(within);
+        let encode = |correlation| frame::encode(correlation, version, &self.client_id, request);
+        let queued = room.and_then(|room| self.enqueue(room, encode, Some(reply)));
+        let response = self.response(replied, move |bytes| Ok(frame::decode::<Q>(version, bytes)?.1), within);
         async move {
             queued?;
+            response.await
+        }
+    }
+
+    fn response<T, D: FnOnce(Bytes) -> Result<T, RequestError>>(
+        &self,
+        replied: oneshot::Receiver<Result<Bytes, RequestError>>,
+        decode: D,
+        within: Duration,
+    ) -> impl Future<Output = Result<T, RequestError>> + use<T, D> {
+        let (shared, replied) = (self.shared.clone(), timeout(within, replied));
+        async move {
             let response = match replied.await {
-                Ok(Ok(bytes)) => bytes.and_then(|bytes| Ok(frame::decode::<Q>(version, bytes)?.1)),
+                Ok(Ok(bytes)) => bytes.and_then(decode),
                 Ok(Err(_)) => Err(RequestError::NoResponse("the connection ended".to_owned())),
                 Err(_) => Err(RequestError::NoResponse(format!("not within {within:?}"))),
             };
@@ -178,18 +245,18 @@ impl Connection {
         }
     }
 
-    fn enqueue<Q: Request>(
+    /// Queues the frame that `encode` returns for the next correlation id.
+    fn enqueue(
         &self,
         room: Permit<'_, Outgoing>,
-        version: i16,
-        request: &Q,
+        encode: impl FnOnce(i32) -> Result<Bytes, RequestError>,
         reply: Option<Reply>,
     ) -> Result<(), RequestError> {
         if self.is_dead() {
             return Err(not_sent("the connection has ended"));
         }
         let correlation = self.next_correlation.fetch_add(1, Relaxed);
-        let frame = frame::encode(correlation, version, &self.client_id, request)?;
+        let frame = encode(correlation)?;
         room.send(Outgoing { frame, correlation, reply });
         Ok(())
     }
@@ -240,11 +307,11 @@ async fn read(mut io: impl AsyncRead + Unpin, shared: Arc<Shared>) {
         let correlation = frame.get(..4).map(|mut bytes| bytes.get_i32());
         if correlation != Some(due) {
             let what = format!("correlation {correlation:?} where {due} was due");
-            let _ = reply.send(Err(RequestError::Malformed(what)));
+            let _ = reply.to.send(Err(RequestError::Malformed(what)));
             break;
         }
         // The call may have been dropped.
-        let _ = reply.send(Ok(frame));
+        let _ = reply.to.send(Ok(frame));
     }
     shared.end();
 }

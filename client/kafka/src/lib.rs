@@ -1,14 +1,17 @@
-//! The client side of Kafka's protocol, for the load generator, the simulation and tests.
+//! The client side of Kafka's protocol, for links between clusters, the load generator, the simulation and tests.
 //!
 //! A [`Connection`] runs over any byte stream; for TLS, `Tls::connector` of the SDK opens one. Streams, tasks
 //! and random numbers come from the caller and time comes from tokio, so the simulation controls all of them.
-//! The caller also finds leaders and retries.
+//! [`remote::Remote`] adds leaders, coordinators and reconnecting. The caller retries.
 
 pub mod acl;
 mod connection;
 pub mod frame;
+pub mod properties;
+pub mod remote;
 pub mod requests;
 pub mod sasl;
+pub mod users;
 
 pub use connection::{Connection, Versions};
 

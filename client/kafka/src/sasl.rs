@@ -8,11 +8,14 @@ use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredent
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use std::num::NonZeroU32;
 use std::time::Duration;
-use strandline_client::scram::Keys;
-pub use strandline_client::scram::ScramMechanism;
+use strandline_wire::scram::Keys;
+pub use strandline_wire::v1::ScramMechanism;
 
-/// Maximum number of iterations that a broker may demand. They block the caller's thread.
-const ITERATIONS_MAX: u32 = 1_000_000;
+/// Maximum number of iterations that a broker may demand. They block the caller's thread, so this is Kafka's own
+/// limit, which takes some milliseconds.
+const ITERATIONS_MAX: u32 = 16_384;
+/// Longest challenge, which is hashed on that thread too. Redpanda's have about 400 bytes.
+const CHALLENGE_BYTES_MAX: usize = 16 << 10;
 /// Iterations for a new password: the fewest that brokers accept.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
@@ -60,8 +63,11 @@ impl Scram<'_> {
     }
 
     /// Returns the client's proof for the broker's challenge, and the message with which the broker must
-    /// reply. Returns `None` if the challenge is invalid.
+    /// reply. Returns `None` if the challenge is invalid or demands too much work.
     pub fn prove(&self, challenge: &str) -> Option<(String, String)> {
+        if challenge.len() > CHALLENGE_BYTES_MAX {
+            return None;
+        }
         let field = |name: &str| challenge.split(',').find_map(|field| field.strip_prefix(name));
         let nonce = field("r=").filter(|nonce| nonce.starts_with(self.nonce))?;
         let salt = STANDARD.decode(field("s=")?).ok()?;
@@ -94,31 +100,62 @@ impl Connection {
     /// # Errors
     /// [`RequestError::LoginRefused`] if the broker refuses the credentials.
     pub async fn log_in(&self, login: &Login<'_>, within: Duration) -> Result<(), RequestError> {
-        let handshake = SaslHandshakeRequest::default().with_mechanism(text(login.mechanism()));
-        let code = self.call(1, &handshake, within).await?.error_code;
-        if code != 0 {
-            return Err(RequestError::NotSent(format!("code {code} to SaslHandshake {}", login.mechanism())));
-        }
-        let challenge = self.authenticate(login.first_message(), within).await?;
-        let Login::Scram(scram) = login else {
-            // A token is refused with a challenge (RFC 7628, section 3.2.2).
-            return if challenge.is_empty() { Ok(()) } else { Err(RequestError::LoginRefused(challenge)) };
-        };
-        let (proof, verifier) = scram
-            .prove(&challenge)
-            .ok_or_else(|| RequestError::Malformed(format!("{challenge:?} does not follow RFC 5802")))?;
-        if self.authenticate(proof, within).await? != verifier {
-            return Err(RequestError::Malformed("the broker's SCRAM signature is wrong".to_owned()));
-        }
-        Ok(())
+        self.log_in_for(login, 2, within).await.map(drop)
     }
 
-    async fn authenticate(&self, message: String, within: Duration) -> Result<String, RequestError> {
+    /// Logs in with a version of SaslAuthenticate, and returns the lifetime of the login if it is limited.
+    pub(crate) async fn log_in_for(
+        &self,
+        login: &Login<'_>,
+        version: i16,
+        within: Duration,
+    ) -> Result<Option<Duration>, RequestError> {
+        let handshake = SaslHandshakeRequest::default().with_mechanism(text(login.mechanism()));
+        let handshake = self.call(1, &handshake, within).await?;
+        if handshake.error_code != 0 {
+            let offered: Vec<&str> = handshake.mechanisms.iter().map(|name| name.as_str()).collect();
+            let offered = if offered.is_empty() { "no SASL login".to_owned() } else { offered.join(", ") };
+            let (code, mechanism) = (handshake.error_code, login.mechanism());
+            let why = format!("code {code} to SaslHandshake {mechanism}; the listener offers {offered}");
+            return Err(RequestError::LoginRefused(why));
+        }
+        let (challenge, lifetime) = self.authenticate(login.first_message(), version, within).await?;
+        let Login::Scram(scram) = login else {
+            // A token is refused with a challenge (RFC 7628, section 3.2.2).
+            return if challenge.is_empty() {
+                Ok(lifetime)
+            } else {
+                Err(RequestError::LoginRefused(challenge))
+            };
+        };
+        let (proof, verifier) = scram.prove(&challenge).ok_or_else(|| {
+            RequestError::LoginRefused(format!(
+                "the broker's SCRAM challenge is invalid, or demands more than {ITERATIONS_MAX} iterations; set \
+                 the user's password again with fewer"
+            ))
+        })?;
+        let (signature, lifetime) = self.authenticate(proof, version, within).await?;
+        if signature != verifier {
+            return Err(RequestError::Malformed("the broker's SCRAM signature is wrong".to_owned()));
+        }
+        Ok(lifetime)
+    }
+
+    async fn authenticate(
+        &self,
+        message: String,
+        version: i16,
+        within: Duration,
+    ) -> Result<(String, Option<Duration>), RequestError> {
         let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-        let response = self.call(2, &request, within).await?;
+        let response = self.call(version, &request, within).await?;
         let why = response.error_message.as_deref().unwrap_or_default();
+        let lifetime = u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
         match response.error_code {
-            0 => Ok(String::from_utf8_lossy(&response.auth_bytes).into_owned()),
+            0 => Ok((
+                String::from_utf8_lossy(&response.auth_bytes).into_owned(),
+                lifetime.map(Duration::from_millis),
+            )),
             code => Err(RequestError::LoginRefused(format!("code {code}: {why}"))),
         }
     }

@@ -5,7 +5,7 @@ use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Encodable, HeaderVersion};
 use std::time::Duration;
-use strandline_client::scram::ScramMechanism::ScramSha256;
+use strandline_wire::v1::ScramMechanism::ScramSha256;
 use tokio::io::AsyncWriteExt;
 
 const SOON: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ fn broker(responses: Vec<Vec<u8>>) -> Connection {
     Connection::new(client, "test", tokio::spawn)
 }
 
-fn framed<R: Encodable + HeaderVersion>(correlation: i32, version: i16, response: R) -> Vec<u8> {
+pub fn framed<R: Encodable + HeaderVersion>(correlation: i32, version: i16, response: R) -> Vec<u8> {
     let (header, mut bytes) = (ResponseHeader::default().with_correlation_id(correlation), Vec::new());
     header.encode(&mut bytes, R::header_version(version)).unwrap();
     response.encode(&mut bytes, version).unwrap();
@@ -49,6 +49,16 @@ async fn dropped_calls_and_requests_without_a_response_do_not_disturb_later_ones
     drop(connection.begin(3, &request, SOON));
     connection.send(9, &ProduceRequest::default(), SOON).await.unwrap();
     assert_eq!(connection.begin(3, &request, SOON).await.unwrap().throttle_time_ms, 2 << 16);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_connection_ends_although_nobody_waits_for_its_response() {
+    let connection = broker(vec![vec![]]);
+    drop(connection.begin(3, &HeartbeatRequest::default(), SOON));
+    tokio::time::sleep(SOON / 2).await;
+    assert!(!connection.is_dead());
+    tokio::time::sleep(SOON).await;
+    assert!(connection.is_dead());
 }
 
 #[tokio::test(start_paused = true)]
@@ -94,6 +104,13 @@ fn the_scram_proof_is_that_of_the_standard_and_invalid_challenges_get_none() {
     for challenge in ["e=unknown-user", &CHALLENGE.replace("rOpr", ""), &format!("{CHALLENGE}00000")] {
         assert_eq!(SCRAM.prove(challenge), None);
     }
+}
+
+#[test]
+fn a_scram_challenge_that_would_occupy_the_thread_gets_no_proof() {
+    let with = |iterations: &str| SCRAM.prove(&CHALLENGE.replace("4096", iterations));
+    assert!(with("16384").is_some());
+    assert_eq!([with("16385"), with(&format!("4096,x={}", "a".repeat(1 << 20)))], [None, None]);
 }
 
 #[tokio::test(start_paused = true)]

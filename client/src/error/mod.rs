@@ -35,6 +35,7 @@ struct Inner {
     last_broker_error: Option<ErrorCode>,
     /// The broker does not have the called operation.
     unsupported: bool,
+    copied_topic: bool,
     /// 0 for none.
     registry_code: u32,
     source: Option<Source>,
@@ -129,6 +130,7 @@ impl Error {
             leader: None,
             last_broker_error: None,
             unsupported: false,
+            copied_topic: false,
             registry_code: 0,
             source: None,
             abort_cause: None,
@@ -173,6 +175,9 @@ impl Error {
             Err(_) => ErrorCode::Unknown,
         };
         let mut result = Self::new(ErrorKind::Broker(code), describe(code, &error.message));
+        if error.copied_topic {
+            result = result.modify(|inner| inner.copied_topic = true);
+        }
         if let Some(id) = error.leader_id {
             let endpoint = (!error.leader_endpoint.is_empty()).then(|| error.leader_endpoint.clone());
             result = result
@@ -317,6 +322,11 @@ impl Error {
     /// Whether the cluster refused this because of its access rules. The message has the command that allows it.
     pub fn is_access_denied(&self) -> bool {
         self.code() == Some(ErrorCode::AccessDenied)
+    }
+
+    /// Whether the cluster refused a write because the topic is a read-only copy of another cluster's.
+    pub fn is_copied_topic(&self) -> bool {
+        self.0.copied_topic
     }
 
     /// Whether the same call may succeed later without any change. The client has already retried until its

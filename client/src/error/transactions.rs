@@ -27,7 +27,7 @@ impl Error {
                 )
             );
         Error::new(ErrorKind::TransactionAborted, message).modify(|inner| {
-            inner.retriable = may_pass;
+            inner.retriable = may_pass && !cause.is_copied_topic();
             inner.abort_cause = Some(cause.clone());
         })
     }

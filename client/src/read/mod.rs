@@ -188,7 +188,7 @@ pub(crate) fn out_of_range(
 }
 
 /// Decodes the answer to a fetch.
-fn page(
+pub(crate) fn page(
     tp: &TopicPartition,
     offset: i64,
     options: ReadOptions,

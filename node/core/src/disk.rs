@@ -74,6 +74,7 @@ pub struct DiskSample {
 pub struct DiskMonitor {
     limits: DiskLimits,
     health: DiskHealth,
+    latest: DiskHealth,
     /// The worst finding since `calm_since_ms`, when the last one as bad as `health` was made.
     since: DiskHealth,
     calm_since_ms: u64,
@@ -87,16 +88,23 @@ impl DiskMonitor {
         let mut monitor = DiskMonitor {
             limits,
             health: DiskHealth::NearlyFull,
+            latest: DiskHealth::NearlyFull,
             since: DiskHealth::Healthy,
             calm_since_ms: now_ms,
             slow_intervals: 0,
         };
         monitor.health = monitor.judge(&first);
+        monitor.latest = monitor.health;
         monitor
     }
 
     pub fn health(&self) -> DiskHealth {
         self.health
+    }
+
+    /// The finding of the last sample, without the wait of [`CALM_MS`]: for work that can stop and go on at no cost.
+    pub fn latest(&self) -> DiskHealth {
+        self.latest
     }
 
     /// Free space below which others should lead.
@@ -114,6 +122,7 @@ impl DiskMonitor {
     /// Takes in a sample. Called about every second or more often.
     pub fn sample(&mut self, sample: &DiskSample, now_ms: u64) -> DiskHealth {
         let found = self.judge(sample);
+        self.latest = found;
         if found >= self.health {
             (self.health, self.since, self.calm_since_ms) = (found, DiskHealth::Healthy, now_ms);
             return found;
@@ -213,7 +222,9 @@ mod tests {
         let stalled = DiskSample { stalled_ms: 3_000, ..free(50 * GIB) };
         for round in 0..10 {
             assert_eq!(disk.sample(&stalled, round * 20_000), DiskHealth::Stalled);
+            assert_eq!(disk.latest(), DiskHealth::Stalled);
             assert_eq!(disk.sample(&free(50 * GIB), round * 20_000 + 19_000), DiskHealth::Stalled);
+            assert_eq!(disk.latest(), DiskHealth::Healthy);
         }
         assert_eq!(disk.sample(&free(50 * GIB), 210_000), DiskHealth::Healthy);
     }

@@ -5,6 +5,7 @@
 //! * `group`: consumer groups of both protocols, at their coordinator;
 //! * `controller`: sessions, fencing, placement, reassignment, voters (runs on the Raft leader);
 //! * `transaction_timeouts`: which open transactions to abort;
+//! * `link`: copying from and to another cluster;
 //! * `clock`: whether a node's wall clock agrees with the others;
 //! * `disk`: whether a node's disk is well enough to lead;
 //! * `access`: who a client is and what it may do.
@@ -17,5 +18,6 @@ pub mod clock;
 pub mod controller;
 pub mod disk;
 pub mod group;
+pub mod link;
 pub mod partition;
 pub mod transaction_timeouts;

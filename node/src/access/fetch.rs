@@ -1,9 +1,9 @@
-//! One GET request by https, for the keys of the identity provider.
+//! Single requests by https to identity providers: for their keys, and for the tokens of links.
 
 use super::Access;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
-use hyper::{Request, StatusCode, Uri, header};
+use hyper::{Method, Request, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -23,6 +23,38 @@ const HTTPS: u16 = 443;
 
 /// Fetches a document of at most `max_bytes`. Does not follow redirects.
 pub async fn get(access: &Access, url: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
+    send(access, url, Request::builder(), String::new(), max_bytes).await
+}
+
+impl Access {
+    /// Posts a form with this `Authorization` header, and returns an answer of at most `max_bytes`.
+    pub async fn post_form(
+        &self,
+        url: &str,
+        authorization: &str,
+        form: String,
+        max_bytes: usize,
+    ) -> Result<Vec<u8>, String> {
+        let request = Request::builder()
+            .method(Method::POST)
+            .header(header::AUTHORIZATION, authorization)
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        send(self, url, request, form, max_bytes).await
+    }
+
+    /// Returns the authorities that the system trusts, and those of `tls.ca.file`.
+    pub async fn public_authorities(&self) -> Result<RootCertStore, String> {
+        authorities(self).await
+    }
+}
+
+async fn send(
+    access: &Access,
+    url: &str,
+    request: hyper::http::request::Builder,
+    body: String,
+    max_bytes: usize,
+) -> Result<Vec<u8>, String> {
     let uri: Uri = url.parse().map_err(|_| "it is not a URL".to_owned())?;
     let host = uri.host().ok_or("the URL has no host")?.to_owned();
     let name = host.trim_matches(['[', ']']).to_owned();
@@ -42,10 +74,11 @@ pub async fn get(access: &Access, url: &str, max_bytes: usize) -> Result<Vec<u8>
     let failed = |error: hyper::Error| format!("{address} did not answer as expected: {error}");
     let (mut sender, connection) = http1::handshake(TokioIo::new(encrypted)).await.map_err(failed)?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let request = Request::get(path)
+    let request = request
+        .uri(path)
         .header(header::HOST, uri.authority().map_or(host.as_str(), |authority| authority.as_str()))
         .header(header::ACCEPT, "application/json")
-        .body(Empty::<bytes::Bytes>::new())
+        .body(Full::new(bytes::Bytes::from(body)))
         .map_err(|error| error.to_string())?;
     let exchange = async {
         let response = sender.send_request(request).await.map_err(failed)?;

@@ -202,7 +202,7 @@ impl Access {
     }
 
     /// Random bytes that nobody can guess.
-    fn random<const N: usize>(&self) -> [u8; N] {
+    pub fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         rand::Rng::fill_bytes(&mut *self.rng.lock(), &mut bytes);
         bytes

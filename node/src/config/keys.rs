@@ -530,6 +530,12 @@ node_config! {
         /// Enables development mode. `?simulateFailure=true` then makes the store fail for an event.
         ingest_development: bool = false, "ingest.development", "true";
     }
+    "Links" {
+        /// Hosts of other clusters to which this node may connect for a link. These are patterns of `host` or
+        /// `host:port`, separated by commas, in which `*` stands for any text. They also apply to the addresses
+        /// that the other cluster advertises, and to OAuth token endpoints. `none` matches no real host.
+        link_hosts: String = "*".to_owned(), "link.hosts", "*.kafka.example,10.2.*" same_everywhere;
+    }
     "Process" {
         /// Threads that serve requests.
         worker_threads: usize = 2, "worker.threads", "2" [1, 1024];

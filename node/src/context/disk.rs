@@ -152,6 +152,11 @@ impl Observed {
         let free = format!("{} of {} are free", size(sample.free_bytes), size(sample.total_bytes));
         match self.monitor.health() {
             DiskHealth::Healthy => String::new(),
+            DiskHealth::NearlyFull if sample.free_bytes >= self.monitor.leads_above_bytes(sample) => format!(
+                "the disk with {path} was nearly full; now {free}, and this node leads again once the free space has \
+                 stayed well above {}",
+                size(self.monitor.leads_above_bytes(sample))
+            ),
             DiskHealth::NearlyFull => format!(
                 "the disk with {path} is nearly full: {free}, and other nodes lead in place of this one below {} \
                  (disk.reserved.bytes and disk.leader.headroom.bytes); free space, shorten the retention of topics, \

@@ -220,6 +220,22 @@ const METHODS: &[&str] = &[
     "ListTransactions",
     "DescribeTransaction",
     "AbortTransaction",
+    "CheckLink",
+    "StartLink",
+    "ChangeLink",
+    "FinishLink",
+    "Cutover",
+    "GoBack",
+    "StepMirror",
+    "SkipBatch",
+    "CopyAgain",
+    "ReturnGroup",
+    "LinkStatus",
+    "VerifyLink",
+    "ListLost",
+    "ReadLost",
+    "ReadStrays",
+    "AddStrays",
 ];
 
 impl Grpc {
@@ -342,6 +358,7 @@ mod tests {
             include_str!("../../../client/wire/proto/access.proto"),
             include_str!("../../../client/wire/proto/registry.proto"),
             include_str!("../../../client/wire/proto/transactions.proto"),
+            include_str!("../../../client/wire/proto/links.proto"),
         ];
         let methods: Vec<&str> = services
             .iter()

@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::controller::{Controller, SessionEvent, log_ends};
 use crate::error::{Place, RunError};
+use crate::link::{Links, steer};
 use crate::partition::broker::Broker;
 use futures::Stream;
 use prost::Message;
@@ -12,8 +13,8 @@ use std::time::Duration;
 use strandline_record::BrokerId;
 use strandline_wire::peer::peer_server::Peer;
 use strandline_wire::peer::{
-    ForgetReply, ForgetRequest, Introduction, JoinReply, JoinRequest, LogEndsReply, LogEndsRequest,
-    ProbeReply, ProbeRequest, ReportReply, ReportRequest, SessionBeat, SessionReply,
+    ForgetReply, ForgetRequest, Introduction, JoinReply, JoinRequest, LinkCall, LinkReply, LogEndsReply,
+    LogEndsRequest, ProbeReply, ProbeRequest, ReportReply, ReportRequest, SessionBeat, SessionReply,
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
@@ -29,6 +30,7 @@ const MOVED_PROBE: Duration = Duration::from_millis(300);
 pub struct PeerService {
     pub broker: Arc<Broker>,
     pub controller: Arc<Controller>,
+    pub links: Arc<Links>,
 }
 
 /// Admission of a node: the cluster, the term of the leader that admits it, and the index of that leader's
@@ -262,6 +264,12 @@ impl Peer for PeerService {
             crate::health::report::own(&self.broker, request.get_ref().figures).encode_to_vec().into();
         let disk_room_bytes = Some(self.context().disk.room_bytes());
         Ok(Response::new(ReportReply { report, disk_room_bytes }))
+    }
+
+    async fn link(&self, request: Request<LinkCall>) -> Result<Response<LinkReply>, Status> {
+        Ok(Response::new(LinkReply {
+            answer: steer::nodes::answer(&self.links, request.into_inner()).await?,
+        }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {

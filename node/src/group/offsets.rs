@@ -20,14 +20,22 @@ use strandline_record::{Generation, TopicPartition};
 /// Maximum partitions in one commit, and bytes of metadata for each (Kafka's `offset.metadata.max.bytes`).
 const MAX_OFFSETS: usize = 10_000;
 const MAX_METADATA: usize = 4096;
+/// Maximum bytes of metadata in one commit, so that its command fits into a Raft proposal of 16 MiB. Raft refuses a
+/// larger one with an error that clients retry.
+const MAX_TOTAL_METADATA: usize = 15 << 20;
 
 /// Refuses a commit that exceeds the limits.
 pub fn check_commit_size(offsets: &[(TopicPartition, CommittedOffset)]) -> Result<(), ServeError> {
     if offsets.len() > MAX_OFFSETS {
         return Err(ServeError::InvalidRequest(format!("one commit names at most {MAX_OFFSETS} partitions")));
     }
-    if offsets.iter().any(|(_, o)| o.metadata.as_ref().is_some_and(|m| m.len() > MAX_METADATA)) {
+    let lengths = || offsets.iter().map(|(_, offset)| offset.metadata.as_deref().map_or(0, str::len));
+    if lengths().any(|length| length > MAX_METADATA) {
         return Err(ServeError::InvalidRequest(format!("offset metadata has at most {MAX_METADATA} bytes")));
+    }
+    if lengths().sum::<usize>() > MAX_TOTAL_METADATA {
+        let why = format!("one commit has at most {MAX_TOTAL_METADATA} bytes of offset metadata");
+        return Err(ServeError::InvalidRequest(why));
     }
     Ok(())
 }
@@ -138,5 +146,32 @@ impl Groups {
         self.context.metadata.linearize().await?;
         let command = Command::DeleteOffsets { group: group.into(), partitions };
         self.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(|_| ())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline_record::{Offset, PartitionId, TopicId};
+
+    #[test]
+    fn a_commit_that_would_not_fit_into_a_proposal_is_invalid() {
+        let tp = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
+        let commit = |bytes: usize| {
+            let offset = CommittedOffset {
+                offset: Offset(i64::MAX),
+                leader_epoch: None,
+                metadata: Some("m".repeat(bytes).into()),
+                commit_time_ms: i64::MAX,
+                origin: Default::default(),
+            };
+            vec![(tp, offset); MAX_OFFSETS]
+        };
+        assert!(matches!(check_commit_size(&commit(MAX_METADATA)), Err(ServeError::InvalidRequest(_))));
+        let offsets = commit(MAX_TOTAL_METADATA / MAX_OFFSETS);
+        assert!(check_commit_size(&offsets).is_ok());
+        assert!(
+            Command::CommitOffsets { group: "g".into(), member: None, offsets }.encode().len() < 16 << 20
+        );
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::context::Context;
 use crate::error::ServeError;
+use crate::link::Links;
 use crate::partition::broker::Broker;
 use std::sync::Arc;
 use strandline_metadata::Image;
@@ -19,11 +20,12 @@ pub use strandline_raft::Metrics as RaftMetrics;
 pub struct Inspect {
     context: Arc<Context>,
     broker: Arc<Broker>,
+    links: Arc<Links>,
 }
 
 impl Inspect {
-    pub(crate) fn new(context: Arc<Context>, broker: Arc<Broker>) -> Self {
-        Inspect { context, broker }
+    pub(crate) fn new(links: Arc<Links>) -> Self {
+        Inspect { context: links.context.clone(), broker: links.broker.clone(), links }
     }
 
     /// A token with which the gateway in this process logs in at any node of the cluster. Valid for ten minutes;
@@ -35,7 +37,7 @@ impl Inspect {
     /// The node's metrics, with at most `limit` series each for topics, partitions and groups. Does not keep
     /// the node alive.
     pub fn metrics(&self, limit: usize) -> crate::health::metrics::NodeMetrics {
-        crate::health::metrics::NodeMetrics::new(&self.broker, limit)
+        crate::health::metrics::NodeMetrics::new(&self.links, limit)
     }
 
     pub fn node(&self) -> BrokerId {

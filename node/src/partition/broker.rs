@@ -209,6 +209,15 @@ impl Broker {
             let last = TopicPartition { topic: *topic, partition: PartitionId(i32::MAX) };
             affected.extend(self.partitions.read().range(first..=last).map(|(tp, _)| *tp));
         }
+        if !(delta.links.links.is_empty() && delta.links.topics.is_empty()) {
+            // A link's settings decide whether its topics have a way back.
+            let has_changed = |topic| {
+                let link = image.links.topic(topic).map(|linked| &linked.link);
+                delta.links.topics.contains(&topic)
+                    || link.is_some_and(|link| delta.links.links.contains(link))
+            };
+            affected.extend(self.partitions.read().keys().filter(|tp| has_changed(tp.topic)));
+        }
         if !delta.brokers.is_empty() {
             // Epochs and addresses of brokers matter to every leader and follower that talks to them.
             let concerned = self.partitions.read();

@@ -1,6 +1,7 @@
 //! Moving the log start offset, for a client (DeleteRecords) or after retention. Each deletion leaves a line in the
 //! node's log.
 
+use super::leading::Leading;
 use super::{Partition, RoleState, ServeError};
 use strandline_record::Offset;
 use strandline_storage::{Deletion, RecordSpan, RetentionRule};
@@ -25,6 +26,9 @@ impl Partition {
 
     fn raise_log_start(&self, to: Offset) -> Result<Offset, ServeError> {
         let mut state = self.state.lock();
+        if state.link.pulls() {
+            self.check_open(&mut state, None)?;
+        }
         let leading = self.leading(&mut state, None)?;
         let high_watermark = leading.core.high_watermark();
         if to > high_watermark || to < Offset::ZERO {
@@ -33,6 +37,11 @@ impl Partition {
                 end: high_watermark,
             });
         }
+        self.move_log_start(leading, to)
+    }
+
+    /// Raises the log start to `to`, which is at most the high watermark, and tells the followers.
+    pub(super) fn move_log_start(&self, leading: &mut Leading, to: Offset) -> Result<Offset, ServeError> {
         self.log.advance_log_start(to).map_err(|error| ServeError::Storage(error.to_string()))?;
         leading.core.log_start_moved(self.log.log_start());
         for feed in leading.feeds.values() {

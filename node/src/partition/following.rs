@@ -196,6 +196,7 @@ impl Partition {
             Action::OffsetsChanged(learned) => {
                 self.learned(learned);
                 self.log.set_tombstone_bound(Offset(data.held_by_all));
+                state.link.set_uncopied(&self.log, Offset(data.held_by_all));
                 NextFetch::None
             }
             Action::Append { base } => {
@@ -207,6 +208,7 @@ impl Partition {
                 let learned = core.appended(self.log.log_end(), self.log.last_epoch());
                 self.learned(learned);
                 self.log.set_tombstone_bound(Offset(data.held_by_all));
+                state.link.set_uncopied(&self.log, Offset(data.held_by_all));
                 if problem != following.problem
                     && let Some(over) = std::mem::replace(&mut following.problem, problem)
                 {

@@ -14,9 +14,11 @@
 //!   under the lock, and raised from time to time.
 
 pub mod broker;
+mod copy;
 mod damage;
 mod delete_records;
 mod feed;
+mod fence;
 mod flush;
 mod follower_reads;
 mod following;
@@ -29,10 +31,12 @@ mod read;
 pub mod replica;
 mod replicate;
 mod restore;
+mod rewind;
 mod schema_ids;
 pub mod transactions;
 mod wait;
 
+pub use copy::{CopyEnds, OwnBatches, ReadUpTo};
 pub use following::NextFetch;
 pub use metrics::{LeaderMetrics, PartitionMetrics};
 pub use offsets::{PartitionOffsets, ReplicaRole};
@@ -45,9 +49,11 @@ use crate::context::Context;
 use crate::context::meters::TopicMeters;
 use crate::error::ServeError;
 use crate::partition::replica::Fetchers;
+use copy::AppliedLink;
 use following::Following;
 use leading::Leading;
 use parking_lot::Mutex;
+use rewind::RewindState;
 use schema_ids::{AcceptedIds, CatchUp};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -91,6 +97,8 @@ struct State {
     image_index: u64,
     /// When to apply the image again although it has not changed.
     retry_role_at_ms: Option<u64>,
+    link: AppliedLink,
+    rewind: RewindState,
     waiters: Waiters,
     stopped: bool,
 }
@@ -146,6 +154,8 @@ impl Partition {
                 settings,
                 image_index: 0,
                 retry_role_at_ms: None,
+                link: AppliedLink::default(),
+                rewind: RewindState::default(),
                 waiters: Waiters::default(),
                 stopped: false,
             }),
@@ -186,6 +196,8 @@ impl Partition {
                 return;
             }
             state.image_index = image.index;
+            self.apply_rewind(&mut state, image, agreed.unclean_epoch);
+            self.apply_link(&mut state, image);
             if let Some(topic) = image.topics.get(&self.tp.topic) {
                 self.apply_settings(&mut state, topic, agreed);
             }
@@ -207,6 +219,9 @@ impl Partition {
         now_ms: u64,
         deferred: &mut DeferredActions,
     ) {
+        if state.rewind.is_running {
+            return;
+        }
         let registered = self.context.broker_epoch();
         let role = loop {
             match state.replica.image(image, registered, |epoch| self.log.epoch_start_above(epoch)) {
@@ -228,12 +243,16 @@ impl Partition {
                 }
             }
         };
+        let waiting_producers = state.take_waiting_producers(agreed.leader_epoch);
         self.end_role(state, deferred);
         tracing::debug!(partition = %self.tp, topic = %self.topic, ?role, "taking a role");
         match role {
             Role::Idle(_) => {}
-            Role::Leader { .. } => self.begin_leading(state, image, now_ms),
+            Role::Leader { epoch } => self.lead_or_rewind(state, image, epoch, now_ms),
             Role::Follower { leader, .. } => self.begin_following(state, leader, agreed),
+        }
+        if let RoleState::Leader(leading) = &mut state.role {
+            leading.postponed = waiting_producers;
         }
     }
 
@@ -261,6 +280,7 @@ impl Partition {
     /// Ends the current role and everything that waits on it.
     fn end_role(&self, state: &mut State, deferred: &mut DeferredActions) {
         self.log.set_tombstone_bound(Offset::ZERO);
+        state.link.set_uncopied(&self.log, Offset::ZERO);
         match std::mem::replace(&mut state.role, RoleState::Idle) {
             RoleState::Idle => return,
             RoleState::Leader(mut leading) => {
@@ -275,7 +295,12 @@ impl Partition {
 
     fn apply_settings(&self, state: &mut State, topic: &Topic, agreed: &strandline_metadata::Partition) {
         let defaults = self.context.topic_defaults();
-        let settings = TopicSettings::with_defaults(&topic.configs, defaults, agreed.target_replication());
+        let mut settings =
+            TopicSettings::with_defaults(&topic.configs, defaults, agreed.target_replication());
+        if state.link.pulls() {
+            // The log start follows that of the other cluster.
+            (settings.log.retention_ms, settings.log.retention_bytes) = (None, None);
+        }
         if settings != state.settings {
             self.log.set_config(settings.log.clone());
             self.deduplicates.store(settings.log.dedup.is_some(), Ordering::Relaxed);
@@ -408,6 +433,7 @@ impl Partition {
                 RoleState::Idle => Effects::default(),
             };
             self.follow_up(&mut state, effects, &mut deferred);
+            self.end_rewind_if_due(&mut state, now_ms, &mut deferred);
             if state.replica.is_damaged()
                 && let Some(agreed) = self.context.image().partition(self.tp)
             {
@@ -486,6 +512,7 @@ impl Partition {
         {
             let mut state = self.state.lock();
             state.stopped = true;
+            self.clear_rewind_problem(&mut state);
             self.end_role(&mut state, &mut deferred);
             deferred.wake.extend(state.waiters.take());
         }

@@ -68,7 +68,7 @@ impl Partition {
         let state = self.state.lock();
         let image = self.context.image();
         let agreed = image.partition(self.tp).filter(|agreed| agreed.leader.is_none())?;
-        if state.stopped || !matches!(state.role, RoleState::Idle) {
+        if state.stopped || state.rewind.is_running || !matches!(state.role, RoleState::Idle) {
             return None;
         }
         let end = self.log.damaged().unwrap_or_else(|| self.log.log_end());

@@ -68,7 +68,10 @@ impl Partition {
         let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
-            let in_order = state.keep_order(&batch, false);
+            let (in_order, checked) = match self.pass_fence(&mut state, &batch, leader_epoch) {
+                Ok(duplicate) => (state.keep_order(&batch, false), duplicate.map_or(checked, Err)),
+                Err(refusal) => (Err(refusal), checked),
+            };
             let offered = Offered { checked, bytes: &batch, transaction: scope.transaction.as_ref() };
             let append = |()| self.append(&mut state, offered, acks, leader_epoch, &mut deferred);
             let appended = match (in_order.and_then(append), doubt) {

@@ -150,18 +150,24 @@ impl Partition {
         }
         // Otherwise the log would load its transactions on this thread.
         self.prepare_append().await;
-        match isolation {
-            Isolation::Uncommitted => Ok(self.log.stable_end(high_watermark)),
-            Isolation::Committed => {
-                self.log.try_stable_end(high_watermark).map_err(|error| self.read_error(error))
-            }
-        }
+        let end = match isolation {
+            Isolation::Uncommitted => Ok(self.stable_end_in_memory(high_watermark)),
+            Isolation::Committed if self.log.is_ready_to_append() => self.log.try_stable_end(high_watermark),
+            // The load has failed, and the next attempt waits for the disk too.
+            Isolation::Committed => self.on_reader(move |log| log.try_stable_end(high_watermark)).await,
+        };
+        end.map_err(|error| self.read_error(error))
+    }
+
+    /// Returns the stable end without waiting for the disk, or the log start if the transactions are not loaded.
+    fn stable_end_in_memory(&self, high_watermark: Offset) -> Offset {
+        self.log.stable_end_cached(high_watermark).unwrap_or_else(|| self.log.log_start().min(high_watermark))
     }
 
     /// Returns the offsets of this replica, and the stable end at their high watermark.
     pub fn offsets_with_stable_end(&self) -> (PartitionOffsets, Offset) {
         let offsets = self.offsets();
-        let stable_end = self.log.stable_end(offsets.high_watermark);
+        let stable_end = self.stable_end_in_memory(offsets.high_watermark);
         (offsets, stable_end)
     }
 

@@ -153,12 +153,14 @@ impl Partition {
             _ => Vec::new(),
         };
         let mut state = self.state.lock();
+        let uncopied = state.link.uncopied();
         let leading = self.leading(&mut state, None).ok()?;
         if leading.core.epoch() != epoch {
             return None;
         }
         let (high_watermark, log_start) = (leading.core.high_watermark(), leading.core.log_start());
-        let held_by_all = leading.core.min_flushed_end().unwrap_or(Offset::ZERO);
+        // Followers may lead next, so they keep the records that have yet to be copied to another cluster.
+        let held_by_all = leading.core.min_flushed_end().unwrap_or(Offset::ZERO).min(uncopied);
         let feed = leading.feeds.get_mut(&session.broker)?;
         if !Arc::ptr_eq(&feed.session, session) || feed.outstanding != Some(outstanding) {
             return None;

@@ -43,6 +43,7 @@ impl Partition {
         leader_epoch: Option<LeaderEpoch>,
         deferred: &mut DeferredActions,
     ) -> Result<(Produced, Offset), ServeError> {
+        self.check_open(state, leader_epoch)?;
         let leading = self.leading(state, leader_epoch)?;
         leading.core.check_produce(Acks::All).map_err(refused)?;
         let epoch = leading.core.epoch();

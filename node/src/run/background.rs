@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::env::clock::every;
 use crate::group::Groups;
+use crate::link::Links;
 use crate::membership::lifecycle::holds_registration;
 use crate::partition::broker::Broker;
 use crate::partition::orphans::Orphans;
@@ -19,8 +20,13 @@ const SAVE_HIGH_WATERMARKS_MS: u64 = 5_000;
 /// Interval between checks whether maintenance is due.
 const MAINTENANCE: Duration = Duration::from_secs(1);
 
-/// Applies every new metadata image to partitions and groups, until the node stops.
-pub async fn follow_metadata(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups>) {
+/// Applies every new metadata image to partitions, groups and links, until the node stops.
+pub async fn follow_metadata(
+    context: Arc<Context>,
+    broker: Arc<Broker>,
+    groups: Arc<Groups>,
+    links: Arc<Links>,
+) {
     let mut images = context.raft.images();
     let mut orphans = Orphans::default();
     let mut first = true;
@@ -54,6 +60,7 @@ pub async fn follow_metadata(context: Arc<Context>, broker: Arc<Broker>, groups:
         }
         broker.apply(&image, &delta, &mut orphans);
         groups.apply(&image, &delta);
+        links.apply(&image, &delta);
         applied = image;
     }
 }

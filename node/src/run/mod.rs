@@ -20,7 +20,7 @@ use crate::env::Env;
 use crate::env::descriptors;
 use crate::error::RunError;
 use crate::front::grpc::{
-    AccessFront, GrpcFront, LoginLayer, OperationsFront, RegistryFront, TransactionsFront,
+    AccessFront, GrpcFront, LinksFront, LoginLayer, OperationsFront, RegistryFront, TransactionsFront,
 };
 use crate::front::kafka::KafkaFront;
 use crate::front::peer_listener;
@@ -29,6 +29,7 @@ use crate::front::spans;
 use crate::group::Groups;
 use crate::health::cluster_log;
 use crate::health::inspect::Inspect;
+use crate::link::Links;
 use crate::membership::lifecycle::{self, RaftGate};
 use crate::membership::majority;
 use crate::membership::removal;
@@ -49,6 +50,7 @@ use strandline_storage::disk::Watchdog;
 use strandline_storage::{RecoveryReport, Store, StoreConfig, TIME_UNKNOWN};
 use strandline_wire::peer::peer_server::PeerServer;
 use strandline_wire::v1::access_server::AccessServer;
+use strandline_wire::v1::links_server::LinksServer;
 use strandline_wire::v1::operations_server::OperationsServer;
 use strandline_wire::v1::registry_server::RegistryServer;
 use strandline_wire::v1::strandline_server::StrandlineServer;
@@ -137,16 +139,21 @@ async fn run_node(
     let peers = Peers::new(connect);
     let context = Context::new(config, env, store, raft, peers, tls, stopping.clone());
     let broker = Broker::new(context.clone());
-    on_start(Inspect::new(context.clone(), broker.clone()));
     let groups = Groups::new(context.clone());
+    let links = Links::new(broker.clone());
+    on_start(Inspect::new(links.clone()));
     let controller = Controller::new(context.clone());
     let session = Arc::new(Session::default());
     let gate = RaftGate::default();
 
     let tasks = CriticalTasks { tracker: TaskTracker::new(), env: context.env.clone() };
-    tasks.spawn("peer listener", serve_peers(&context, &broker, &controller, &gate, peer_listener));
-    let service =
-        Arc::new(Service { broker: broker.clone(), groups: groups.clone(), controller: controller.clone() });
+    tasks.spawn("peer listener", serve_peers(&context, &broker, &controller, &links, &gate, peer_listener));
+    let service = Arc::new(Service {
+        broker: broker.clone(),
+        groups: groups.clone(),
+        controller: controller.clone(),
+        links: links.clone(),
+    });
     tasks.spawn("gRPC listener", serve_grpc(&service, grpc_listener));
     tasks.spawn("logins", access::keep(context.access.clone(), stopping.clone()));
     tasks.spawn("settings", settings::follow(context.clone()));
@@ -186,12 +193,13 @@ async fn run_node(
         Ok(_) => {
             tasks.spawn(
                 "metadata follower",
-                background::follow_metadata(context.clone(), broker.clone(), groups.clone()),
+                background::follow_metadata(context.clone(), broker.clone(), groups.clone(), links.clone()),
             );
             tasks.spawn("ticker", background::tick(context.clone(), broker.clone(), groups.clone()));
             tasks.spawn("maintenance", background::maintain(context.clone(), broker.clone()));
             tasks.spawn("markers", broker.confirmations().run(context.clone()));
             tasks.spawn("transactions", transactions::watch(context.clone()));
+            tasks.spawn("links", links.clone().run());
             tasks.spawn("cluster log", cluster_log::run(context.clone()));
             tasks.spawn("log ends", background::read_log_ends(context.clone(), broker.clone()));
             tasks.spawn(
@@ -323,12 +331,17 @@ fn serve_peers(
     context: &Arc<Context>,
     broker: &Arc<Broker>,
     controller: &Arc<Controller>,
+    links: &Arc<Links>,
     gate: &RaftGate,
     listener: Box<dyn crate::env::Listener>,
 ) -> impl Future<Output = ()> + use<> {
-    let service = PeerServer::new(PeerService { broker: broker.clone(), controller: controller.clone() })
-        .max_decoding_message_size(net::MAX_MESSAGE)
-        .max_encoding_message_size(net::MAX_MESSAGE);
+    let service = PeerServer::new(PeerService {
+        broker: broker.clone(),
+        controller: controller.clone(),
+        links: links.clone(),
+    })
+    .max_decoding_message_size(net::MAX_MESSAGE)
+    .max_encoding_message_size(net::MAX_MESSAGE);
     let raft = context.raft.service();
     let gate = gate.clone();
     let guarded =
@@ -355,12 +368,14 @@ fn serve_grpc(
 ) -> impl Future<Output = ()> + use<> {
     let context = service.context();
     let strandline = StrandlineServer::new(GrpcFront { service: service.clone() });
+    let transactions = TransactionsServer::new(TransactionsFront { service: service.clone() });
     let router = net::server()
         .trace_fn(spans::call_span)
         .layer(LoginLayer::new(service.clone()))
         .add_service(strandline.max_decoding_message_size(net::MAX_MESSAGE))
         .add_service(OperationsServer::new(OperationsFront { service: service.clone() }))
-        .add_service(TransactionsServer::new(TransactionsFront { service: service.clone() }))
+        .add_service(transactions.max_decoding_message_size(net::MAX_MESSAGE))
+        .add_service(LinksServer::new(LinksFront { service: service.clone() }))
         .add_service(AccessServer::new(AccessFront { service: service.clone() }))
         .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
     let stopping = context.stopping.clone();

@@ -3,6 +3,7 @@
 use super::{Caller, TopicRef};
 use crate::access::Resource;
 use crate::error::ServeError;
+use crate::group::coordinator;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::group::GroupPhase;
@@ -20,7 +21,17 @@ impl Caller {
 
     pub async fn join_group(&self, group: &str, request: JoinRequest) -> Result<JoinAnswer, ServeError> {
         self.may(Read, Resource::Group(group))?;
+        self.take_group(&self.context().image(), group).await?;
         self.service.groups.join(group, request).await
+    }
+
+    /// Makes a group of a link run here before a member joins or commits, if this node coordinates it. The caller has
+    /// checked the right to read the group.
+    pub async fn take_group(&self, image: &Image, group: &str) -> Result<(), ServeError> {
+        if image.links.is_empty() || coordinator(image, group) != Some(self.context().id) {
+            return Ok(());
+        }
+        self.service.links.take_group(image, group).await
     }
 
     pub async fn sync_group(&self, group: &str, request: SyncRequest) -> Result<SyncAnswer, ServeError> {
@@ -151,6 +162,9 @@ impl OffsetChange<'_> {
         sequence: Option<u64>,
         offsets: Vec<OffsetToCommit<'_>>,
     ) -> Result<(), ServeError> {
+        if !offsets.is_empty() {
+            self.caller.take_group(&self.image, self.group).await?;
+        }
         let committed = self.stamped(offsets);
         let generation = (generation >= 0).then_some(Generation(generation));
         let groups = &self.caller.service.groups;

@@ -17,6 +17,7 @@
 mod caller;
 pub mod cluster;
 mod groups;
+mod links;
 mod records;
 mod topics;
 pub mod transactions;
@@ -29,6 +30,7 @@ use crate::context::Context;
 use crate::controller::Controller;
 use crate::error::ServeError;
 use crate::group::Groups;
+use crate::link::Links;
 use crate::partition::broker::Broker;
 use std::sync::Arc;
 use strandline_metadata::Image;
@@ -38,6 +40,7 @@ pub struct Service {
     pub broker: Arc<Broker>,
     pub groups: Arc<Groups>,
     pub controller: Arc<Controller>,
+    pub links: Arc<Links>,
 }
 
 impl Service {

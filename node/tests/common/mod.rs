@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test program uses its own part")]
 #![allow(clippy::disallowed_methods, reason = "tests choose free ports and wait")]
 
+pub mod linked;
 pub mod strangers;
 pub mod transactional;
 pub mod wire;

@@ -2,8 +2,8 @@
 
 use crate::client_settings::LoginArgs;
 use crate::commands::{
-    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, ingest, produce,
-    schema, serve, topic, txn, user,
+    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, ingest, link,
+    produce, schema, serve, topic, txn, user,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -92,6 +92,10 @@ pub enum Command {
     Ingest(ingest::IngestCommand),
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    #[command(subcommand)]
+    Migrate(link::migrate::MigrateCommand),
+    #[command(subcommand)]
+    Mirror(link::mirror::MirrorCommand),
     #[command(subcommand)]
     User(user::UserCommand),
     #[command(subcommand)]
@@ -270,6 +274,19 @@ mod tests {
             "strandline bench load --via http --rate 20k --concurrency 500 --duration 10s --size 200 --html r.html",
             "strandline bench load --via kafka --rate max --brokers a:1,b:2 --acks leader --batch 10 --keys 100 --json",
             "strandline bench load --via grpc --find-limit --limit-p99 50ms --warmup 2s",
+            "strandline migrate check --from a:1,b:2 --from-config c.properties --topic t* --exclude-group g",
+            "strandline migrate start --from a:1 --login-file /etc/c --since 7d --rate 10MB --hold-deletes --no-wait",
+            "strandline migrate start --again t --link old",
+            "strandline migrate status --wait=5s --partitions",
+            "strandline migrate cutover t u --fence --quiet 2s --no-way-back",
+            "strandline migrate group g --back",
+            "strandline migrate skip t:3 17",
+            "strandline migrate lost t --records --format %v",
+            "strandline mirror start --from a:1 --from-client-config env --from-config a --back-config b",
+            "strandline mirror start --again t",
+            "strandline mirror switch t --from a:1 --wait 10s",
+            "strandline mirror promote --yes",
+            "strandline mirror rejoin --from a:1,b:2",
             "strandline completions bash",
             "strandline config list",
         ] {
@@ -305,6 +322,16 @@ mod tests {
             "strandline topic reassign t",
             "strandline topic elect-leader t --yes",
             "strandline cluster replace-node",
+            "strandline migrate check",
+            "strandline migrate start",
+            "strandline migrate start --from kafka-1",
+            "strandline migrate start --from a:1 --since 7",
+            "strandline migrate start --from a:1 --from-config a --login-file b",
+            "strandline migrate start --again t --rate 1MB",
+            "strandline migrate skip t 17",
+            "strandline migrate status --watch --wait",
+            "strandline mirror start",
+            "strandline mirror switch",
         ] {
             assert_eq!(read(line).unwrap_err().exit_code(), 2, "{line}");
         }

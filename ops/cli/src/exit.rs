@@ -28,8 +28,8 @@ pub enum Exit {
     /// The node was removed from its cluster (`strandline serve`); starting it again does not help.
     Removed = 7,
     /// `strandline cluster doctor` has found something that needs attention soon, a backup lacks partitions that could
-    /// not be read, a node cannot be stopped without harm, a checked schema is not compatible, or an import or a
-    /// restore has left out schemas.
+    /// not be read, a node cannot be stopped without harm, a checked schema is not compatible, an import or a
+    /// restore has left out schemas, something is in the way of a move, or the copy of a partition has stopped.
     Warning = 8,
     /// `strandline cluster doctor` has found something that needs attention now.
     Critical = 9,
@@ -44,13 +44,14 @@ Exit codes:
     1  failure
     2  the command line or a configuration value is wrong; nothing was done (a node: also if its data directory is a
        copy that another process has replaced)
-    3  the topic, group, node, offset or schema does not exist
+    3  the topic, group, node, offset, schema or link does not exist
     4  no node answered in time, or the cluster has no leader; nothing was done, try again
     5  outcome unknown: the operation may or may not have taken effect
     6  refused by the cluster (exists already, too few replicas, not empty, …); nothing was done
     7  the node was removed from its cluster; starting it again does not help
     8  `strandline cluster doctor` has warnings, `cluster backup` could not read some partitions, `cluster restore`
-       or `schema import` left something out, or `cluster can-stop` or `schema check` says no
+       or `schema import` left something out, `cluster can-stop`, `schema check` or `migrate check` says no, or a link
+       has stopped copying a partition
     9  `strandline cluster doctor` has critical findings
    70  the node stopped because a disk operation failed; it recovers at its next start
   130  interrupted";

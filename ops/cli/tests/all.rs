@@ -25,6 +25,7 @@ mod ingest_senders;
 mod ingest_tenants;
 mod ingest_validation;
 mod ingest_webhooks;
+mod links;
 mod load;
 mod main_job;
 mod membership;

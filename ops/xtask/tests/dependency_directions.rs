@@ -23,7 +23,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("wire", &["record"]),
     ("schema", &[]),
     ("client", &["record", "schema", "wire"]),
-    ("kafka", &["client"]),
+    ("kafka", &["wire"]),
     ("gateway", &["client", "metrics", "schema"]),
     ("node", &["core", "kafka", "metadata", "metrics", "raft", "record", "schema", "storage", "wire"]),
     ("ingest", &["client", "gateway", "metrics", "schema"]),
@@ -50,7 +50,7 @@ const PURE_MAY_USE: &[(&str, &[&str])] = &[
     ("metadata", &["bytes", "crc-fast", "postcard", "rpds", "serde", "strsim", "thiserror", "uuid"]),
     // SCRAM needs hashes and a comparison in constant time; random bytes are passed in.
     ("core", &["aws-lc-rs", "bytes", "postcard", "regex", "serde", "thiserror", "uuid"]),
-    ("wire", &["bytes", "prost", "tonic", "tonic-prost"]),
+    ("wire", &["aws-lc-rs", "bytes", "prost", "tonic", "tonic-prost"]),
     ("metrics", &["prometheus-client"]),
 ];
 

@@ -23,6 +23,7 @@ const ROOMS: &[(&str, &str)] = &[
     ("group", "Coordinates consumer groups and their offsets"),
     ("membership", "Joins the cluster, keeps the session, notices a removal"),
     ("controller", "Runs the controller and the operations that change the cluster"),
+    ("link", "Copies from and to other clusters, and changes the direction of topics"),
     ("health", "Watches the disk; reports state and metrics"),
     ("service", "Serves the requests that both client protocols have"),
     ("front", "Translates gRPC, Kafka and peer requests"),

@@ -8,6 +8,7 @@
 
 use crate::access::{AccessChanges, Acl, UserCredentials};
 use crate::consumer_group::ConsumerGroup;
+use crate::links::{Links, LinksDelta};
 use crate::node_configs::NodeConfigs;
 use crate::offset_clock::OffsetClock;
 use crate::quotas::{QuotaEntity, QuotaValues};
@@ -17,6 +18,7 @@ use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use strandline_record::{
     BrokerEpoch, BrokerId, Generation, LeaderEpoch, Offset, PartitionEpoch, PartitionId, TopicId,
@@ -128,6 +130,9 @@ pub struct Image {
     /// Measures how long transactional ids have been idle. It only runs while there are some.
     #[serde(skip)]
     pub transaction_clock: OffsetClock,
+    /// From metadata version 7 on.
+    #[serde(skip)]
+    pub links: Links,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.
@@ -284,6 +289,13 @@ pub struct CommitOrigin {
     pub index: u64,
 }
 
+impl CommitOrigin {
+    /// Whether a link has copied the offset from another cluster.
+    pub fn is_copied(&self) -> bool {
+        self.proposer == 0 && self.sequence == 0 && self.index > 0
+    }
+}
+
 /// Keys of everything that changed while a run of entries was applied; the values are in the new image. The
 /// work that follows a delta is proportional to its size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -310,6 +322,7 @@ pub struct Delta {
     pub node_configs: bool,
     pub registry: RegistryDelta,
     pub transactions: TransactionsDelta,
+    pub links: LinksDelta,
 }
 
 impl Delta {
@@ -322,7 +335,7 @@ impl Delta {
         let Delta { brokers, topics, partitions, groups, offsets, offset_keys, users, .. } = self;
         let RegistryDelta { schemas, subjects, contexts } = &self.registry;
         let TransactionsDelta { ids, closing } = &self.transactions;
-        let cluster = brokers.len() + topics.len() + partitions.len() + users.len();
+        let cluster = brokers.len() + topics.len() + partitions.len() + users.len() + self.links.key_count();
         let consumers = groups.len() + offsets.len() + offset_keys.len();
         cluster + consumers + schemas.len() + subjects.len() + contexts.len() + ids.len() + closing.len()
     }
@@ -347,6 +360,7 @@ impl Delta {
         self.node_configs |= other.node_configs;
         self.registry.merge(other.registry);
         self.transactions.merge(other.transactions);
+        self.links.merge(other.links);
     }
 }
 
@@ -465,6 +479,15 @@ impl Image {
             .range((group.clone(), first)..)
             .take_while(move |((g, _), _)| *g == group)
             .map(|((_, tp), offset)| (*tp, offset))
+    }
+
+    /// The groups that have committed offsets, in the order of their ids, without a visit to each offset.
+    pub fn groups_with_offsets(&self) -> impl Iterator<Item = &Arc<str>> {
+        let last = TopicPartition { topic: TopicId(Uuid::max()), partition: PartitionId(i32::MAX) };
+        std::iter::successors(self.offsets.first().map(|((group, _), _)| group), move |group| {
+            let after = (Bound::Excluded((Arc::clone(group), last)), Bound::Unbounded);
+            self.offsets.range(after).next().map(|((next, _), _)| next)
+        })
     }
 
     /// Returns the `Arc` that the image already uses for a group id, or a new one, so that equal ids share

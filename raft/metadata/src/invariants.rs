@@ -116,6 +116,7 @@ impl Image {
         }
         self.registry.check(self.index)?;
         self.check_transactions()?;
+        self.check_links()?;
         self.check_consumer_groups()
     }
 

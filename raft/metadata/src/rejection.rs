@@ -1,6 +1,7 @@
 //! Reasons for which `apply` rejects a command.
 
 use crate::consumer_group::GroupEpoch;
+use crate::links::LinkRejection;
 use crate::registry::Refusal;
 use crate::transactions::TransactionRejection;
 use serde::{Deserialize, Serialize};
@@ -88,6 +89,14 @@ pub enum Rejection {
     Registry(Refusal),
     #[error("{0}")]
     Transaction(TransactionRejection),
+    #[error("{0}")]
+    Link(LinkRejection),
+}
+
+impl From<LinkRejection> for Rejection {
+    fn from(rejection: LinkRejection) -> Self {
+        Rejection::Link(rejection)
+    }
 }
 
 impl From<TransactionRejection> for Rejection {

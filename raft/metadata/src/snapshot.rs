@@ -100,8 +100,8 @@ part_table! {
         13 node_configs,
         14 transaction_clock,
     }
-    // These grow with the number of partitions, groups, topics, users, rules, schemas or transactional ids. The state
-    // store stores them with the items that they belong to.
+    // These grow with the number of partitions, groups, topics, users, rules, schemas, transactional ids or links. The
+    // state store stores them with the items that they belong to.
     large {
         2 former_members,
         11 new_replicas,
@@ -115,6 +115,7 @@ part_table! {
         108 inherited_configs,
         109 registry,
         110 transactions,
+        111 links,
     }
 }
 

@@ -17,8 +17,10 @@ impl MetadataVersion {
     pub const V5: Self = Self(5);
     /// Transactions.
     pub const V6: Self = Self(6);
+    /// Links to other clusters.
+    pub const V7: Self = Self(7);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V6;
+    pub const LATEST: Self = Self::V7;
 }
 
 impl Default for MetadataVersion {

@@ -6,6 +6,7 @@ mod common;
 mod consumer_groups;
 mod group_bytes;
 mod groups;
+mod links;
 mod node_configs;
 mod partitions;
 mod properties;

@@ -25,6 +25,12 @@
 //!   y │ context                      ContextState
 //!   d │ transactional id             TransactionalProducer
 //!   h │ topic id 16 │ partition BE   list of ClosingTransaction
+//!   L │ link                         Link
+//!   T │ topic id 16                  LinkedTopic
+//!   G │ postcard of link and group   Raft index at which the group came here
+//!   R │ topic id 16 │ partition BE   Rewind
+//!   N │ postcard of link and note    one byte
+//!   D                                Raft index of the last removal of or from a link
 //!   x │ number u32 BE                a part of the snapshot (`strandline_metadata::snapshot`)
 //! ```
 
@@ -32,6 +38,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use strandline_metadata::links::{LinkNote, Links, LinksDelta};
 use strandline_metadata::registry::{SchemaKey, Subject};
 use strandline_metadata::snapshot;
 use strandline_metadata::transactions::ClosingTransaction;
@@ -47,6 +54,8 @@ const QUOTAS: &[u8] = b"q";
 const ACLS: &[u8] = b"a";
 /// Key of the latest changes of users and access rules.
 const ACCESS_CHANGES: &[u8] = b"c";
+/// Key of `Links::removed_at`.
+const LINK_REMOVAL: &[u8] = b"D";
 
 /// New values by their keys. `None` removes an item.
 pub(super) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -105,6 +114,44 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
     for (group, tp) in &delta.offset_keys {
         put(batch, offset_key(group, *tp), image.committed_offset(group, *tp).map(encode_offset));
     }
+    if !delta.links.is_empty() {
+        write_links(batch, &image.links, &delta.links);
+    }
+}
+
+fn write_links(batch: &mut Changes, links: &Links, delta: &LinksDelta) {
+    for name in &delta.links {
+        put(batch, [b"L", name.as_bytes()].concat(), links.get(name).map(encode));
+    }
+    for id in &delta.topics {
+        put(batch, [b"T".as_slice(), id.0.as_bytes()].concat(), links.topic(*id).map(encode));
+    }
+    for key in &delta.groups {
+        put(batch, [b"G".as_slice(), &encode(key)].concat(), links.groups.get(key).map(encode));
+    }
+    for tp in &delta.rewinds {
+        put(batch, rewind_key(*tp), links.rewinds.get(tp).map(encode));
+    }
+    for key in &delta.notes {
+        put(batch, [b"N".as_slice(), &encode(key)].concat(), links.has_note(&key.0, &key.1).then(|| vec![1]));
+    }
+    put(batch, LINK_REMOVAL.to_vec(), (links.removed_at > 0).then(|| encode(&links.removed_at)));
+}
+
+/// The items of all links; none for a cluster that never had one.
+fn link_items(links: &Links) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + use<> {
+    let notes =
+        links.notes.iter().flat_map(|(link, notes)| notes.iter().map(|note| (link.clone(), note.clone())));
+    let all = LinksDelta {
+        links: links.by_name.keys().cloned().collect(),
+        topics: links.topics.keys().copied().collect(),
+        groups: links.groups.keys().cloned().collect(),
+        rewinds: links.rewinds.keys().copied().collect(),
+        notes: notes.collect(),
+    };
+    let mut items = Changes::new();
+    write_links(&mut items, links, &all);
+    items.into_iter().filter_map(|(key, value)| Some((key, value?)))
 }
 
 /// All items except `m` and the small parts.
@@ -132,6 +179,7 @@ pub(super) fn all_items(image: &Image) -> impl Iterator<Item = (Vec<u8>, Vec<u8>
         .chain(image.registry.contexts().iter().map(|(name, state)| (context_key(name), encode(state))))
         .chain(image.transactions.iter().map(|(id, producer)| (transactional_key(id), encode(producer))))
         .chain(closing.into_iter().filter_map(|tp| Some((closing_key(tp), encode_closing(image, tp)?))))
+        .chain(link_items(&image.links))
         .chain([
             (QUOTAS.to_vec(), encode(&image.quotas)),
             (ACLS.to_vec(), encode(&image.acls)),
@@ -163,6 +211,15 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
         b'h' => {
             let (tp, closing): (_, Vec<ClosingTransaction>) = (decode_tp(key)?, decode(value)?);
             closing.into_iter().for_each(|closing| image.transactions.put_closing(tp, closing));
+        }
+        b'L' => image.links.by_name.insert_mut(text(key)?.into(), decode(value)?),
+        b'T' => image.links.topics.insert_mut(decode_topic(key)?, decode(value)?),
+        b'G' => image.links.groups.insert_mut(decode(key)?, decode(value)?),
+        b'R' => image.links.rewinds.insert_mut(decode_tp(key)?, decode(value)?),
+        b'D' => image.links.removed_at = decode(value)?,
+        b'N' => {
+            let (link, note): (Arc<str>, LinkNote) = decode(key)?;
+            image.links.set_note(&link, &note, true);
         }
         b'x' => {
             let number = key.try_into().map_err(|_| invalid("the key of a part"))?;
@@ -264,6 +321,10 @@ fn given_up_key(tp: TopicPartition) -> Vec<u8> {
 
 fn closing_key(tp: TopicPartition) -> Vec<u8> {
     [b"h".as_slice(), tp.topic.0.as_bytes(), &tp.partition.0.to_be_bytes()].concat()
+}
+
+fn rewind_key(tp: TopicPartition) -> Vec<u8> {
+    [b"R".as_slice(), tp.topic.0.as_bytes(), &tp.partition.0.to_be_bytes()].concat()
 }
 
 fn transactional_key(id: &str) -> Vec<u8> {

@@ -27,6 +27,9 @@ const FORMER_MEMBERS_PART: u32 = 2;
 const NEW_REPLICAS_PART: u32 = 11;
 /// Keys per batch when the whole state is written.
 const CHUNK: usize = 4096;
+/// Bound of sled's cache; a small state uses less. A write reads the page of each item. With 100 000 items, a cache of
+/// 4 MiB loses the tree's inner pages, and a write takes three times as long.
+const CACHE_BYTES: u64 = 16 << 20;
 /// Time to wait for a file that is still locked by its previous user.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
 const LOCK_RETRY: Duration = Duration::from_millis(2);
@@ -91,8 +94,7 @@ impl SledStore {
         if self.db.is_none() {
             let config = sled::Config::new()
                 .path(&self.path)
-                // The data is read once at the start and only written after that.
-                .cache_capacity(1 << 20)
+                .cache_capacity(CACHE_BYTES)
                 .mode(sled::Mode::LowSpace)
                 // This is also the size of sled's write buffers.
                 .segment_size(64 << 10)

@@ -7,13 +7,16 @@ use crate::types::LogId;
 use proptest::prelude::*;
 use std::path::Path;
 use std::sync::Arc;
+use strandline_metadata::links::{Link, LinkKind, LinkNote, LinkState, LinkTopicChange, LinkedTopic};
 use strandline_metadata::registry::{NewVersion, SchemaKind, ScopeChange, StoredSchema, Subject, Versions};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_metadata::{
     BrokerEndpoints, Command, CommittedOffset, ConsumerGroupChange, Delta, Group, GroupEpoch, Image,
     MetadataVersion, ProposalOrder, Response, command::tp, machine,
 };
-use strandline_record::{BrokerEpoch, BrokerId, Generation, Offset, TopicId, TransactionOutcome};
+use strandline_record::{
+    BrokerEpoch, BrokerId, Generation, LeaderEpoch, Offset, TopicId, TransactionOutcome,
+};
 use uuid::Uuid;
 
 const CLUSTER: Uuid = Uuid::from_u128(1);
@@ -248,6 +251,42 @@ fn transactions_are_restored_after_each_of_their_steps() {
     assert!(image.transactions.is_empty());
     // The whole state is written while one transaction is closing and one is open.
     for full_at in [9, usize::MAX] {
+        let dir = tempfile::tempdir().unwrap();
+        let reopen = |old| -> Box<dyn StateStore> {
+            drop(old);
+            Box::new(SledStore::new(&dir.path().join("state")))
+        };
+        check_store(reopen, &runs, full_at);
+    }
+}
+
+#[test]
+fn links_are_restored_after_each_of_their_steps() {
+    let (topic, name, seen) = (TopicId(CLUSTER), || Arc::<str>::from("old"), u64::MAX);
+    let link = Link::new("old", LinkKind::Kafka, "there", vec!["old:9092".into()]);
+    let linked = LinkedTopic::new(&link, None, LinkState::Copying, 0);
+    let notes = || vec![LinkNote::User("u".into()), LinkNote::Fence { topic: "t".into() }];
+    let steps = topic_on_one_broker(2).into_iter().chain([
+        Command::PutLink { link: Box::new(link), seen },
+        Command::SetLinkTopics {
+            link: name(),
+            changes: vec![LinkTopicChange::new(topic, Some(linked))],
+            seen,
+        },
+        Command::SetLinkGroups { link: name(), here: vec!["g".into()], there: vec![] },
+        Command::AlterLinkNotes { link: name(), add: notes(), remove: vec![] },
+        Command::RewindPartition { tp: tp(topic, 1), leader_epoch: LeaderEpoch(2), offset: Offset(0) },
+        Command::AlterLinkNotes { link: name(), add: vec![], remove: notes().split_off(1) },
+        Command::DeleteTopic { id: topic },
+        Command::DeleteLink { name: name(), seen },
+    ]);
+    let runs: Vec<_> = steps.map(|command| vec![command]).collect();
+    let (mut image, _) = formed();
+    for (index, command) in (image.index + 1..).zip(runs.iter().flatten()) {
+        let response = machine::apply(&mut image, index, command, &mut Delta::default());
+        assert!(!matches!(response, Response::Rejected(_)), "{command:?}: {response:?}");
+    }
+    for full_at in [runs.len() - 3, usize::MAX] {
         let dir = tempfile::tempdir().unwrap();
         let reopen = |old| -> Box<dyn StateStore> {
             drop(old);

@@ -159,6 +159,7 @@ impl Replication {
                 out.push(Action::ElectUnclean(b));
             }
         }
+        self.rewind_commands(s, out);
         if used.min_isr_changes < bounds.min_isr_changes {
             out.push(Action::SetMinIsr(3 - agreed.min_isr));
         }

@@ -39,6 +39,7 @@ impl Replication {
                 replica.acks = acks;
             }
             if image.leader as usize == b {
+                self.cut_for_rewind(replica, &image);
                 replica.role = Role::Leader(Leader {
                     epoch: image.leader_epoch,
                     start: replica.log.end(),
@@ -53,7 +54,7 @@ impl Replication {
                 if !rules.truncates_by_epoch {
                     replica.truncate(replica.high_watermark);
                 }
-                let member = self.bounds.uncleans > 0 && has(image.isr | image.elr, b);
+                let member = self.bounds.may_lose_records() && has(image.isr | image.elr, b);
                 replica.role = Role::Follower { epoch: image.leader_epoch, member };
                 let nothing_left = replica.log.is_empty() && replica.log.last_epoch() == 0;
                 let excused = image.unclean_epoch > replica.high_watermark_epoch;
@@ -95,7 +96,7 @@ impl Replication {
         if self.rules.hw_starts_at_flushed {
             replica.high_watermark = replica.high_watermark.min(own_end).max(replica.log.start());
         }
-        if self.bounds.uncleans > 0 {
+        if self.bounds.may_lose_records() {
             replica.high_watermark_epoch = replica.epoch();
         }
         let (epoch, log, end) = (replica.epoch(), replica.log, replica.high_watermark);
@@ -142,7 +143,7 @@ impl Replication {
                 }
                 let high_watermark = high_watermark.min(replica.log.end()).max(replica.log.start());
                 (replica.high_watermark, replica.saved) = (high_watermark, None);
-                if self.bounds.uncleans > 0 {
+                if self.bounds.may_lose_records() {
                     replica.high_watermark_epoch = epoch;
                 }
                 self.delete(replica, log_start.min(high_watermark));
@@ -162,7 +163,7 @@ impl Replication {
         replica.flushed = if self.rules.reset_counts_once_flushed { 0 } else { offset };
         // The leader has deleted everything below, so it is below the high watermark.
         (replica.high_watermark, replica.saved) = (offset, None);
-        if self.bounds.uncleans > 0 {
+        if self.bounds.may_lose_records() {
             replica.high_watermark_epoch = replica.epoch();
         }
         self.count_cut(replica);

@@ -55,7 +55,7 @@ impl Replication {
                 None => return,
             }
         }
-        let tracks_epoch = self.bounds.uncleans > 0;
+        let tracks_epoch = self.bounds.may_lose_records();
         let replica = &mut s.replicas[b];
         if end > replica.high_watermark {
             replica.high_watermark = end;

@@ -34,6 +34,7 @@ mod model;
 pub mod mutants;
 mod properties;
 mod replica;
+mod rewind;
 mod rules;
 pub mod scenarios;
 pub mod search;

@@ -92,6 +92,11 @@ impl Log {
         Some((self.epoch_at(last), last + 1))
     }
 
+    /// Offset of the first record of `epoch` or a later one; the log end if there is none.
+    pub fn start_of_epochs_from(&self, epoch: u8) -> u8 {
+        (self.start..self.end).find(|&offset| self.epoch_at(offset) >= epoch).unwrap_or(self.end)
+    }
+
     /// End of the records that it shares with `other`, counted from its own start.
     pub fn common_end(&self, other: &Log) -> u8 {
         let same = |&offset: &u8| self.get(offset) == other.get(offset);

@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let verdicts: Vec<bool> = match arg(0) {
         "check" => named(arg(1)).iter().map(|name| check(&rules, name, limit(30))).collect(),
         "walk" => named(arg(1)).iter().map(|name| walks(&rules, name, limit(10))).collect(),
-        "mutants" => (mutants::MUTANTS.iter().filter(|(rule, _)| rule.contains(arg(1))))
+        "mutants" => (mutants::all().filter(|(rule, _)| rule.contains(arg(1))))
             .map(|(rule, scenario)| missed(rule, scenario, limit(30)))
             .collect(),
         _ => {

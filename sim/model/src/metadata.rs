@@ -35,10 +35,21 @@ pub struct Metadata {
     pub elr: u8,
     pub min_isr: u8,
     pub unclean_epoch: u8,
+    /// The last rewind. It stays after EndRewind, for the properties.
+    pub rewind: Option<Rewind>,
     /// The flush mode is not `ack`, so appended records count without a flush.
     pub flush_later: bool,
     /// Replicas that a ReplicaDamaged command has named. Each replica is damaged at most once in the model.
     pub reported: u8,
+}
+
+/// A cut that a link to another cluster has asked for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Rewind {
+    pub leader_epoch: u8,
+    pub offset: u8,
+    /// No EndRewind has been applied for it.
+    pub is_pending: bool,
 }
 
 /// AlterPartition{requester, leader_epoch, partition_epoch, isr with broker epochs}.
@@ -170,6 +181,22 @@ impl Metadata {
         m.isr = bit(b);
         m.elr = 0;
         Some(m.seal(self))
+    }
+
+    /// RewindPartition: an unclean election of the present leader.
+    pub fn rewind(&self, offset: u8, rules: &Rules) -> Self {
+        let mut m = *self;
+        m.leader_epoch += 1;
+        m.unclean_epoch = m.leader_epoch;
+        if rules.rewind_empties_isr {
+            (m.isr, m.elr) = (bit(m.leader as usize), 0);
+        }
+        m.rewind = Some(Rewind { leader_epoch: m.leader_epoch, offset, is_pending: true });
+        m.seal(self)
+    }
+
+    pub fn end_rewind(&self) -> Self {
+        Metadata { rewind: self.rewind.map(|rewind| Rewind { is_pending: false, ..rewind }), ..*self }
     }
 
     pub fn replica_damaged(&self, b: usize, rules: &Rules) -> Self {

@@ -32,6 +32,7 @@ impl Model for Replication {
             elr: 0,
             min_isr: bounds.start_min_isr,
             unclean_epoch: 0,
+            rewind: None,
             flush_later: bounds.flush_later,
             reported: 0,
         };
@@ -169,6 +170,11 @@ impl Replication {
                 used.uncleans += 1;
                 agreed.elect_unclean(b)?
             }
+            Action::RewindPartition(offset) => {
+                used.rewinds += 1;
+                agreed.rewind(offset, rules)
+            }
+            Action::EndRewind => agreed.end_rewind(),
             Action::SetMinIsr(min_isr) => {
                 used.min_isr_changes += 1;
                 agreed.set_min_isr(min_isr, rules)

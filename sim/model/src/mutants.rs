@@ -56,6 +56,20 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("reset_counts_once_flushed", "delete-crash"),
 ];
 
+/// The same for the rules of rewinds, which `ops/docs/design/links.md` states.
+pub const REWIND_MUTANTS: &[(&str, &str)] = &[
+    ("rewind_empties_isr", "rewind-delete"),
+    ("rewind_binds_later_leaders", "rewind-crash"),
+    ("rewind_spares_new_records", "rewind"),
+    ("rewind_spares_empty_logs", "rewind-delete"),
+    ("rewind_ends_once_acknowledged", "rewind-crash"),
+];
+
+/// Both lists of mutants.
+pub fn all() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
+    MUTANTS.iter().chain(REWIND_MUTANTS)
+}
+
 /// Rules without which no property fails as long as all others hold, and the reason to keep them.
 pub const SECOND_LINES: &[(&str, &str)] = &[
     (

@@ -10,21 +10,21 @@ use stateright::Property;
 
 type Condition = fn(&Replication, &State) -> bool;
 
-const ALWAYS: [(&str, Condition); 14] = [
+const ALWAYS: [(&str, Condition); 15] = [
     ("I1 a current leader has all that was acknowledged", |_, s| {
         let current = |r: &&Replica| r.leader().is_some_and(|l| l.epoch >= s.agreed().leader_epoch);
         s.between_lineages() || s.replicas.iter().filter(current).all(|r| has_all(s, &r.log))
     }),
     ("I2 one value for each offset", |_, s| !s.two_values),
     ("I2 nothing below a high watermark is other than what was seen", |m, s| {
-        m.bounds.uncleans > 0
+        m.bounds.may_lose_records()
             || s.replicas.iter().all(|r| {
                 let end = r.high_watermark.min(s.committed.end());
                 (r.log.start()..end).all(|o| r.log.get(o) == s.committed.get(o))
             })
     }),
     ("I5 no high watermark is above the true one", |m, s| {
-        m.bounds.uncleans > 0 || s.replicas.iter().all(|r| r.high_watermark <= s.committed.end())
+        m.bounds.may_lose_records() || s.replicas.iter().all(|r| r.high_watermark <= s.committed.end())
     }),
     ("I7 logs match", |_, s| {
         (0..BROKERS).all(|a| (a + 1..BROKERS).all(|b| s.replicas[a].log.matches(&s.replicas[b].log)))
@@ -76,6 +76,17 @@ const ALWAYS: [(&str, Condition); 14] = [
         })
     }),
     ("a truncation below the own high watermark never happens", |_, s| !s.assertion),
+    ("no leader after a rewind has a record that was cut", |_, s| {
+        // A later unclean election may bring any records back.
+        let rewind = s.agreed().rewind.filter(|rewind| rewind.leader_epoch == s.agreed().unclean_epoch);
+        rewind.is_none_or(|rewind| {
+            let mut bound = leaders(s).filter(|(_, l)| l.epoch >= rewind.leader_epoch);
+            bound.all(|(r, _)| {
+                r.log.is_empty()
+                    || r.log.start_of_epochs_from(rewind.leader_epoch) <= rewind.offset.max(r.log.start())
+            })
+        })
+    }),
     ("a diverging answer makes progress", |_, s| !s.no_progress),
 ];
 

@@ -150,4 +150,16 @@ rules! {
     members_keep_their_log,
     /// A log that began again, or a raised log start, is acknowledged only once it is on disk.
     reset_counts_once_flushed,
+
+    // Rewinds.
+    /// RewindPartition leaves only the leader in the ISR, and nobody in the ELR.
+    rewind_empties_isr,
+    /// Leaders of later epochs cut too, not only that of the rewind's epoch.
+    rewind_binds_later_leaders,
+    /// A log that has a record of the rewind's epoch or a later one is not cut.
+    rewind_spares_new_records,
+    /// A log without an epoch is cut only in the rewind's own epoch.
+    rewind_spares_empty_logs,
+    /// EndRewind is proposed only when a record after the cut is acknowledged.
+    rewind_ends_once_acknowledged,
 }

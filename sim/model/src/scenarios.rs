@@ -153,6 +153,15 @@ scenarios! {
     // The same as "unclean-delete" with two histories before it.
     Deep "unclean-reset" => records: 3, leader_epochs: 4, preferred: 1, fences: 2, unfences: 1, uncleans: 1,
         deletions: 1, alters: 1, lag: 1, start_isr: 0b011, start_min_isr: 1;
+    // A link rewinds the partition, and the other replica joins and leads.
+    Quick "rewind" => records: 2, leader_epochs: 3, rewinds: 1, preferred: 1, alters: 1, lag: 1,
+        start_min_isr: 1, start_isr: 0b011, start_replicas: 0b011;
+    // A power loss undoes the cut, and the same replica leads again.
+    Quick "rewind-crash" => records: 1, leader_epochs: 4, rewinds: 1, crashes: 1, unfences: 1, lag: 2,
+        start_min_isr: 1, start_isr: 0b011, start_replicas: 0b011;
+    // A replica begins at a log start above the cut, and leads with its empty log.
+    Quick "rewind-delete" like "rewind" => deletions: 1;
+    Deep "rewind-all" like "rewind" => leader_epochs: 4, crashes: 1, unfences: 1, deletions: 1;
     // The same as "elections" with two replicas, which is much faster.
     Quick "elections-two" like "elections" => start_isr: 0b011, start_replicas: 0b011;
     Quick "messages-two" like "messages" => start_isr: 0b011, start_replicas: 0b011;
@@ -173,5 +182,6 @@ scenarios! {
         start_replicas: 0b011;
     Wide "wide-later" like "wide" => flush_changes: 1, reassignments: 1;
     Wide "wide-unclean" like "wide" => uncleans: 2, deletions: 2, damages: 0;
+    Wide "wide-rewind" like "wide" => rewinds: 1, deletions: 2, damages: 0;
     Wide "wide-unclean-delete" like "wide-unclean" => uncleans: 1;
 }

@@ -16,6 +16,8 @@ pub struct Bounds {
     pub alters: u8,
     pub damages: u8,
     pub uncleans: u8,
+    /// Number of RewindPartition commands.
+    pub rewinds: u8,
     pub min_isr_changes: u8,
     pub flush_changes: u8,
     /// Number of SetReplicas and SetReassignment commands.
@@ -53,6 +55,7 @@ impl Bounds {
         alters: 0,
         damages: 0,
         uncleans: 0,
+        rewinds: 0,
         min_isr_changes: 0,
         flush_changes: 0,
         reassignments: 0,
@@ -69,6 +72,11 @@ impl Bounds {
         slow_flush: false,
         acks: false,
     };
+
+    /// Whether a new history may begin, without some acknowledged records.
+    pub fn may_lose_records(&self) -> bool {
+        self.uncleans > 0 || self.rewinds > 0
+    }
 
     /// Whether flushes are separate steps. If no unflushed record can be lost, a slow flush has the same
     /// effect as a slow fetch.
@@ -87,6 +95,7 @@ pub struct Used {
     pub preferred: u8,
     pub alters: u8,
     pub uncleans: u8,
+    pub rewinds: u8,
     pub min_isr_changes: u8,
     pub flush_changes: u8,
     pub reassignments: u8,
@@ -205,6 +214,9 @@ pub enum Action {
     UnfenceBroker(usize),
     ElectPreferred(usize),
     ElectUnclean(usize),
+    /// The leader must cut its log at this offset.
+    RewindPartition(u8),
+    EndRewind,
     SetMinIsr(u8),
     SetFlush(bool),
     SetReplicas(u8),

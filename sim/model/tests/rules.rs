@@ -24,7 +24,7 @@ fn no_property_fails_with_all_rules_on_and_everything_is_reached() {
 
 #[test]
 fn every_rule_that_is_turned_off_is_missed() {
-    for (rule, scenario) in mutants::MUTANTS {
+    for (rule, scenario) in mutants::all() {
         let report = exhaust(Rules::all().without(rule), scenario, LIMIT);
         assert!(report.failure.is_some(), "{rule} is not missed in {scenario} ({} states)", report.unique);
     }
@@ -42,7 +42,7 @@ fn a_new_replica_counts_for_the_minimum_once_it_has_been_in_sync() {
 
 #[test]
 fn every_rule_has_a_mutant_or_a_reason_why_not() {
-    let tried = mutants::MUTANTS.iter().chain(mutants::SECOND_LINES).map(|(rule, _)| *rule);
+    let tried = mutants::all().chain(mutants::SECOND_LINES).map(|(rule, _)| *rule);
     let all = Rules::NAMES.iter().copied();
     assert_eq!(tried.collect::<BTreeSet<_>>(), all.collect::<BTreeSet<_>>());
 }

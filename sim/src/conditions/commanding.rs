@@ -10,7 +10,7 @@ use crate::invariants::i19_liveness::{self, converged, restored};
 use crate::invariants::i26_commands::moves_ended;
 use crate::observe::ImageView;
 use crate::workload::operator::{NAME, Terminal, operate};
-use crate::world::{Failure, software};
+use crate::world::{Failure, NodeState, software};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,13 +85,20 @@ impl<'h, 'a> Operator<'h, 'a> {
         match (self.image.brokers.get(&self.removable).map(|broker| broker.epoch), self.wiped) {
             (Some(epoch), Some(former)) if epoch != former => self.wiped = None,
             (Some(_), _) => {}
-            (None, Some(_)) => self.wiped = Some(u64::MAX),
-            (None, None) => {
+            (None, Some(_)) if !self.was_removed_while_joining() => self.wiped = Some(u64::MAX),
+            (None, _) => {
                 self.wipe();
                 self.readmit();
             }
         }
         Ok(())
+    }
+
+    /// A command may remove the node when it is a member of Raft but no broker yet. Only the node's own end shows that.
+    fn was_removed_while_joining(&self) -> bool {
+        let state = self.harness.world.node(self.removable).state();
+        self.harness.injector.operator_is_idle()
+            && matches!(state, NodeState::Ended(Some(why)) if why.contains("was removed from cluster"))
     }
 
     pub fn pause(&mut self, duration: Duration) -> Result<(), Failure> {

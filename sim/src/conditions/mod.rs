@@ -8,15 +8,16 @@
 mod backup;
 mod command_effects;
 mod commanding;
-mod common;
+pub(crate) mod common;
 mod deaf_node;
+mod linked;
 mod lost_majority;
 mod missing_volume;
 mod older_copy;
 mod operator;
 mod recovering_connections;
 mod restart_alone;
-mod shell;
+pub(crate) mod shell;
 mod slow_disks;
 mod small_disks;
 mod topics_while_away;
@@ -33,8 +34,8 @@ use std::time::Duration;
 
 /// Shorter explorations have no condition, because a condition may last for minutes.
 pub const SHORTEST_EXPLORATION: Duration = Duration::from_secs(20);
-/// Each condition takes one of this many equal shares of the seeds. A new one takes a free share, and leaves the
-/// seeds of the others alone.
+/// Each condition takes one of this many equal shares of the seeds. A new one takes a free share that no seed
+/// of `sim/seeds.txt` draws, and leaves the seeds of the others alone.
 const SHARES: usize = 25;
 
 #[derive(Debug)]
@@ -72,6 +73,8 @@ pub const ALL: &[(usize, Condition)] = &[
     (11, version_skew::VERSION_SKEW),
     (12, backup::BACKUP),
     (13, lost_majority::LOST_MAJORITY),
+    (17, linked::MIGRATION),
+    (18, linked::MIRROR),
 ];
 
 /// The condition of the exploration with this seed.

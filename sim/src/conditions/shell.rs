@@ -25,7 +25,9 @@ pub const SETTLING: Duration = Duration::from_secs(90);
 /// Attempts of a command without faults. The first may still meet connections that a fault has silenced.
 const CALM_TRIES: usize = 3;
 
-type Job = Box<dyn FnOnce(Client) -> LocalBoxFuture<'static, ()>>;
+/// Builds a client for the cluster with these addresses.
+pub type Connect = Box<dyn Fn(&str) -> Client>;
+type Job = Box<dyn FnOnce(Connect) -> LocalBoxFuture<'static, ()>>;
 
 /// The circumstances of one command.
 #[derive(Clone, Copy, Debug)]
@@ -56,21 +58,26 @@ impl Terms {
 /// Its process ends when this is dropped.
 pub struct Shell {
     name: &'static str,
+    bootstrap: String,
     job: Rc<Cell<Option<(Duration, Job)>>>,
     closed: Signal,
 }
 
 impl Shell {
     pub fn open(harness: &mut Harness<'_>, name: &'static str) -> Shell {
-        let shell = Shell { name, job: Rc::default(), closed: Signal::default() };
-        let (bootstrap, next, closed) = (harness.world.bootstrap(), shell.job.clone(), shell.closed.clone());
+        let bootstrap = harness.world.bootstrap();
+        let shell = Shell { name, bootstrap, job: Rc::default(), closed: Signal::default() };
+        let (next, closed) = (shell.job.clone(), shell.closed.clone());
         let code = async move |world: ClientWorld| {
             let world = ClientWorld { login: world.login.as_ref().map(|_| access::administrator()), ..world };
             while !closed.is_set() {
                 if let Some((patience, job)) = next.take() {
-                    let seed = world.seed.nth(world.recorder.now_us()).value();
-                    let client = world.sdk(&bootstrap).seed(seed).operation_timeout(patience).build();
-                    job(client.expect("the options are usable")).await;
+                    let (seed, world) = (world.seed.nth(world.recorder.now_us()).value(), world.clone());
+                    let connect = move |bootstrap: &str| {
+                        let client = world.sdk(bootstrap).seed(seed).operation_timeout(patience).build();
+                        client.expect("the options are usable")
+                    };
+                    job(Box::new(connect)).await;
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -84,13 +91,27 @@ impl Shell {
         &self,
         harness: &mut Harness<'_>,
         terms: Terms,
-        mut see: impl FnMut(&Harness<'_>),
+        see: impl FnMut(&Harness<'_>),
         command: impl AsyncFnOnce(Client) -> T + 'static,
     ) -> Result<Option<T>, Failure> {
+        let bootstrap = self.bootstrap.clone();
+        self.run_anywhere(harness, terms, see, async move |connect: Connect| {
+            command(connect(&bootstrap)).await
+        })
+    }
+
+    /// Like [`Shell::run`], for a command that chooses its clusters.
+    pub fn run_anywhere<T: 'static>(
+        &self,
+        harness: &mut Harness<'_>,
+        terms: Terms,
+        mut see: impl FnMut(&Harness<'_>),
+        command: impl AsyncFnOnce(Connect) -> T + 'static,
+    ) -> Result<Option<T>, Failure> {
         let (sender, mut receiver) = oneshot::channel();
-        let job: Job = Box::new(move |client| {
+        let job: Job = Box::new(move |connect| {
             Box::pin(async move {
-                let _ = sender.send(tokio::time::timeout(terms.interrupt_after, command(client)).await.ok());
+                let _ = sender.send(tokio::time::timeout(terms.interrupt_after, command(connect)).await.ok());
             })
         });
         self.job.set(Some((terms.patience, job)));
@@ -168,7 +189,8 @@ pub fn settle(harness: &mut Harness<'_>) -> Result<(), Failure> {
     })
 }
 
-async fn all_logs(client: Client) -> Result<BTreeMap<Tp, Log>, Error> {
+/// Reads the committed records of all partitions.
+pub async fn all_logs(client: Client) -> Result<BTreeMap<Tp, Log>, Error> {
     let topics = client.admin().list_confirmed_topics().await?;
     let partitions = topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.clone(), partition.partition))

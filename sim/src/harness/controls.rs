@@ -144,6 +144,10 @@ impl Harness<'_> {
     pub fn repair(&mut self, fault: FaultId) {
         self.injector.repair(&mut self.world, fault);
     }
+
+    pub fn repair_in(&mut self, fault: FaultId, after: Duration) {
+        self.injector.repair_in(&self.world, fault, after);
+    }
 }
 
 /// Queries.

@@ -244,7 +244,7 @@ impl Harness<'_> {
                 trace.note("state", format_args!("node-{id}: {tp} {replica:?}"));
             }
         }
-        if let Some(newest) = self.world.views().values().max_by_key(|view| view.image.index) {
+        if let Some(newest) = self.world.reported_views().max_by_key(|view| view.image.index) {
             for (tp, partition) in &newest.image.partitions {
                 trace.note("state", format_args!("agreed: {tp} {partition:?}"));
             }

@@ -86,6 +86,8 @@ pub struct Ledger {
     reused: BTreeSet<Arc<str>>,
     pub final_logs: BTreeMap<Tp, FinalLogs>,
     pub transactions: TransactionLedger,
+    /// Logs may have come through a link, which leaves out markers and aborted records.
+    pub has_copies: bool,
 }
 
 impl Ledger {
@@ -116,7 +118,7 @@ impl Ledger {
     /// Whether the partition may have offsets without a record.
     pub fn has_holes(&self, tp: &Tp) -> bool {
         let topic = self.topic(tp);
-        topic.compacted || topic.keyed
+        topic.compacted || topic.keyed || self.has_copies
     }
 
     /// Whether records may be acknowledged before they are flushed.

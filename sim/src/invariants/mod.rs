@@ -41,7 +41,14 @@ mod i32_stable_end;
 mod i33_markers;
 pub mod i34_nothing_hangs;
 mod i35_copies;
+pub mod i36_same_log;
+mod i37_one_writer;
+pub mod i38_moved_records;
+pub mod i39_moved_groups;
+pub mod i40_caught_up;
 pub mod ledger;
+pub mod link_ledger;
+pub mod link_oracle;
 mod member_epochs;
 mod partition_ledger;
 #[cfg(test)]
@@ -98,7 +105,7 @@ pub trait Invariant {
     }
 }
 
-/// All invariants checked during a run; `README.md` in this directory lists them.
+/// All invariants checked during a run with one cluster; `README.md` in this directory lists them.
 pub fn all() -> Vec<Box<dyn Invariant>> {
     let ledger = ledger::Shared::default();
     let shared = || ledger.clone();

@@ -9,6 +9,7 @@ pub(super) fn newest(image: &Image) -> Option<(u32, &'static str)> {
     }
     let keys = || image.topics.values().flat_map(|topic| topic.configs.keys());
     let features = [
+        (7, "links", !image.links.is_empty()),
         (6, "transactional ids", !image.transactions.is_empty()),
         (5, "a topic key that checks schema ids", keys().any(|key| key.starts_with("confluent."))),
         (4, "settings of nodes", !image.node_configs.is_empty()),

@@ -3,10 +3,12 @@
 
 mod facts;
 mod features;
+mod links;
 mod registry;
 mod transactions;
 
 pub use facts::Facts;
+pub use links::{Direction, LinksView};
 pub use registry::{RegistryView, SchemaView, VersionView};
 pub use transactions::TransactionsView;
 
@@ -180,6 +182,7 @@ pub struct ImageView {
     pub access: Arc<AccessView>,
     pub registry: Arc<RegistryView>,
     pub transactions: TransactionsView,
+    pub links: LinksView,
 }
 
 /// A topic's id, and the settings that change what its log may look like.
@@ -464,6 +467,7 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         standby: image.standby.iter().map(|id| id.0).collect(),
         access: access_of(image, before),
         transactions: transactions::view_of(image),
+        links: links::view_of(image),
         registry: registry::view_of(
             &image.registry,
             before.map(|(seen, view)| (&seen.registry, &view.registry)),

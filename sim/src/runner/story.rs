@@ -86,14 +86,15 @@ impl Watcher for Story {
                 self.change(vec![Subject::Node(id)], format!("node-{id} stopped{why}"));
             }
         }
-        for (id, view) in views {
+        for view in world.reported_views() {
+            let id = &view.node;
             if view.raft.leader && view.raft.term > self.raft.0 {
                 self.raft = (view.raft.term, *id);
                 let text = format!("node-{id} leads Raft in term {}", view.raft.term);
                 self.change(vec![Subject::Node(*id)], text);
             }
         }
-        let newest = views.values().map(|view| &view.image).max_by_key(|image| image.index);
+        let newest = world.reported_views().map(|view| &view.image).max_by_key(|image| image.index);
         if let Some(image) = newest
             && self.image.as_ref().is_none_or(|seen| seen.index < image.index)
         {

@@ -9,6 +9,7 @@ mod groups;
 mod invalid_batches;
 mod isr;
 mod lasting;
+mod links;
 mod logs;
 mod metadata;
 mod network;
@@ -36,7 +37,7 @@ pub struct Scenario {
     pub about: &'static str,
     /// Adapts the drawn plan: nodes, topics and clients.
     pub setup: fn(&mut RunPlan),
-    /// The phase with faults.
+    /// The phase with faults. A plan with two clusters has its own script instead.
     pub script: fn(&mut Harness<'_>) -> Result<(), Failure>,
 }
 
@@ -128,6 +129,11 @@ static SCENARIOS: &[Scenario] = &[
     transactions::HANGING_TRANSACTION,
     transactions::ABORTED_READ,
     transactions::STALE_MARKER,
+    links::TWO_WRITERS,
+    links::DIVERGED_COPY,
+    links::INTERRUPTED_REWIND,
+    links::MOVED_GROUP,
+    links::LOST_PRIMARY,
 ];
 
 /// All scenarios, ordered by hazard.
@@ -182,7 +188,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/hazards.md`.
-    const HAZARDS: u8 = 54;
+    const HAZARDS: u8 = 59;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

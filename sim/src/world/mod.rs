@@ -27,6 +27,7 @@ use crate::seeds::Seed;
 use crate::trace::Trace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,6 +78,8 @@ pub struct World {
     nodes: BTreeMap<u64, NodeHost>,
     clients: BTreeMap<Arc<str>, ClientHost>,
     views: BTreeMap<u64, NodeView>,
+    /// Ids of the nodes whose metadata reports show.
+    reported: RangeInclusive<u64>,
     /// Files that every machine has from its start on.
     files: Vec<(PathBuf, Vec<u8>)>,
     /// Login of the clients that are added next.
@@ -121,6 +124,7 @@ impl World {
             nodes: BTreeMap::new(),
             clients: BTreeMap::new(),
             views: BTreeMap::new(),
+            reported: 0..=u64::MAX,
             files: Vec::new(),
             login: None,
             failing_power: BTreeMap::new(),
@@ -270,6 +274,12 @@ impl World {
         Ok(())
     }
 
+    /// Lets other invariants check the run. No node may have started yet.
+    pub fn replace_oracle(&mut self, invariants: Vec<Box<dyn Invariant>>) {
+        assert!(self.nodes.is_empty(), "an oracle must see the whole run");
+        self.invariants = invariants;
+    }
+
     pub fn seed(&self) -> Seed {
         self.seed
     }
@@ -288,6 +298,16 @@ impl World {
     /// State of the running nodes after the last step.
     pub fn views(&self) -> &BTreeMap<u64, NodeView> {
         &self.views
+    }
+
+    /// Chooses the cluster whose partitions and groups reports show, in a world with several.
+    pub fn report_on(&mut self, nodes: RangeInclusive<u64>) {
+        self.reported = nodes;
+    }
+
+    /// The [views](World::views) of that cluster.
+    pub fn reported_views(&self) -> impl Iterator<Item = &NodeView> {
+        self.views.range(self.reported.clone()).map(|(_, view)| view)
     }
 
     pub fn node_ids(&self) -> Vec<u64> {

@@ -79,6 +79,14 @@ impl BatchBuilder {
         builder
     }
 
+    /// Like [`BatchBuilder::rewrite`], for a batch that begins at `base`, which is one of the offsets of `header`.
+    pub(crate) fn rewrite_from(header: &BatchHeader, base: Offset) -> Self {
+        let mut builder = Self::rewrite(header);
+        builder.base_offset = base;
+        builder.last_offset_delta -= (base.get() - header.base_offset().get()) as i32;
+        builder
+    }
+
     /// Sets the codec's compression level, clamped to its range.
     pub fn compression_level(mut self, level: Option<i32>) -> Self {
         self.level = level;

@@ -11,8 +11,8 @@
 use crate::input::{InMemory, RecordInput, Stream};
 use crate::schema_ids::{PartSchema, SchemaIdCheck, guid_of_header, id_of_payload};
 use crate::{
-    BatchError, BatchHeader, Compression, HEADER_BYTES, NO_TIMESTAMP, RecordPart, SchemaIdJudge,
-    TimestampType,
+    BatchError, BatchHeader, Compression, DecodeLimits, HEADER_BYTES, NO_TIMESTAMP, RecordPart,
+    SchemaIdJudge, TimestampType, decode_verified_batch,
 };
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -94,6 +94,24 @@ thread_local! {
 /// lengths that fit.
 pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, RecordsError> {
     check_batch::<false>(batch, rules, |_, _| {})
+}
+
+/// Like [`check_records`], for a batch from a log. Compaction may have removed some of its records, and they need no
+/// keys, because a topic may have been compacted only later.
+pub fn check_stored_records(
+    batch: &Bytes,
+    max_decompressed_bytes: usize,
+) -> Result<RecordFacts, RecordsError> {
+    let header = BatchHeader::parse(batch).map_err(RecordsError::Unreadable)?;
+    if header.count() > header.last_offset_delta() {
+        return check_records(batch, RecordRules { max_decompressed_bytes, keys_required: false });
+    }
+    decode_verified_batch(batch.clone(), DecodeLimits { max_decompressed_bytes })
+        .and_then(|decoded| {
+            decoded.iter().try_fold(NO_TIMESTAMP, |max, record| Ok(max.max(record?.timestamp_ms)))
+        })
+        .map(|max_timestamp| RecordFacts { max_timestamp })
+        .map_err(RecordsError::Unreadable)
 }
 
 /// Like [`check_records`], and in the same pass lets `judge` decide about the schema ids. Also returns the records

@@ -39,6 +39,9 @@ pub enum BatchError {
     /// The records would decompress to more than the limit.
     #[error("the records decompress to more than {limit} bytes")]
     DecompressedTooLarge { limit: usize },
+    /// More offsets than [`crate::GAP_MAX`] lie between two batches.
+    #[error("the offsets jump from {from} to {to}")]
+    GapTooLarge { from: i64, to: i64 },
 }
 
 impl BatchError {

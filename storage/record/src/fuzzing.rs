@@ -1,11 +1,13 @@
 //! Entry points for the fuzzer (`storage/fuzz`) and for the tests that replay its corpus.
 
 use crate::batch::at;
+use crate::copy::{Entry, legacy_crc};
 use crate::records::correct_header;
 use crate::{
-    BatchBuilder, BatchIter, BatchLimits, DecodeLimits, DecodedBatch, HEADER_BYTES, RecordPart, RecordRules,
-    SchemaId, SchemaIdJudge, check_records, check_records_and_schema_ids, crc32c, decode_batch,
-    decode_verified_batch, validate_batch,
+    BatchBuilder, BatchIter, BatchLimits, COPIED_RECORDS_BYTES_MAX, DecodeLimits, DecodedBatch,
+    FetchedBatches, HEADER_BYTES, LENGTH_PREFIX_BYTES, Offset, ProducerId, RecordPart, RecordRules, SchemaId,
+    SchemaIdJudge, SharedBatchIter, check_records, check_records_and_schema_ids, committed_in_log, crc32c,
+    decode_batch, decode_verified_batch, validate_batch,
 };
 use bytes::Bytes;
 
@@ -58,6 +60,53 @@ pub fn batch_decoder(data: &[u8]) {
     if let Ok(batch) = decoded {
         check(&batch, valid);
     }
+}
+
+/// Converts arbitrary bytes as a fetch answer, as they are and with corrected checksums. The first byte chooses the
+/// wanted offset and whether batches are skipped. Panics if the result is not a contiguous run of readable batches.
+pub fn fetch_answer(data: &[u8]) {
+    let Some((&choice, data)) = data.split_first() else { return };
+    let from = Offset(i64::from(choice & 15));
+    let skips: Vec<Offset> = (0..i64::from(choice >> 4)).map(Offset).collect();
+    for bytes in [Bytes::copy_from_slice(data), with_checksums(data)] {
+        let aborted = [(ProducerId(7), Offset(2))];
+        let copy =
+            FetchedBatches { bytes: &bytes, from, upto: None, aborted: &aborted, skips: &skips }.committed();
+        let (copy, mut next, mut records) = (copy.batches, from, 0);
+        for batch in SharedBatchIter::new(copy.bytes().clone()) {
+            let (header, batch) = batch.expect("a copy has whole batches");
+            assert_eq!(header.base_offset(), next, "a copy is contiguous");
+            assert!(header.producer().is_none() && !header.is_transactional() && !header.is_control());
+            let limits = DecodeLimits { max_decompressed_bytes: COPIED_RECORDS_BYTES_MAX };
+            let decoded = decode_batch(batch, limits).expect("a copy is intact");
+            decoded
+                .iter()
+                .for_each(|record| records += u64::from(record.map(|_| true).expect("a copy can be read")));
+            next = header.next_offset();
+        }
+        assert_eq!((from, next, records), (copy.start(), copy.end(), copy.count()));
+        assert_eq!(
+            committed_in_log(copy.bytes(), from, &[]).batches.count(),
+            records,
+            "a copy can be copied"
+        );
+    }
+}
+
+/// Corrects the checksums of batches and of messages of the old formats.
+fn with_checksums(data: &[u8]) -> Bytes {
+    let (mut rest, mut corrected) = (Bytes::copy_from_slice(data), Vec::new());
+    while let Some(Entry { bytes: Ok(entry), .. }) = Entry::take(&mut rest) {
+        let mut entry = entry.to_vec();
+        if entry[at::MAGIC] < 2 {
+            let crc = legacy_crc(&entry[at::MAGIC..]);
+            entry[LENGTH_PREFIX_BYTES..at::MAGIC].copy_from_slice(&crc.to_be_bytes());
+        } else if entry.len() >= HEADER_BYTES {
+            correct_header(&mut entry);
+        }
+        corrected.extend(entry);
+    }
+    corrected.into()
 }
 
 /// Makes one whole batch of these bytes by correcting length, magic and checksum; `None` if the rest of the

@@ -3,12 +3,13 @@
 //! A batch travels from producer to disk to replica to consumer as the same bytes. Producers build it
 //! ([`BatchBuilder`]). The leader reads through its records once ([`check_records`]). Brokers read the header
 //! ([`BatchHeader`]), validate the batch ([`validate_batch`]) and rewrite base offset and leader epoch in
-//! place. Consumers decode it ([`decode_batch`]).
+//! place. Consumers decode it ([`decode_batch`]). Links between clusters copy committed records ([`FetchedBatches`]).
 
 mod batch;
 mod builder;
 mod check;
 mod compression;
+mod copy;
 mod error;
 pub mod fuzzing;
 mod ids;
@@ -25,6 +26,7 @@ pub use batch::*;
 pub use builder::*;
 pub use check::*;
 pub use compression::*;
+pub use copy::*;
 pub use error::*;
 pub use ids::*;
 pub use marker::*;

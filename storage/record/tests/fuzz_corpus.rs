@@ -3,12 +3,21 @@
 use std::path::Path;
 
 #[test]
-#[allow(clippy::disallowed_methods)] // a test's own input, no data of a node
 fn the_batch_decoder_handles_every_seed_of_the_corpus() {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/batch_decoder");
+    replay("batch_decoder", strandline_record::fuzzing::batch_decoder);
+}
+
+#[test]
+fn the_conversion_of_fetch_answers_handles_every_seed_of_the_corpus() {
+    replay("fetch_answer", strandline_record::fuzzing::fetch_answer);
+}
+
+#[allow(clippy::disallowed_methods)] // a test's own input, no data of a node
+fn replay(target: &str, run: fn(&[u8])) {
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
     let mut seeds = 0;
     for seed in std::fs::read_dir(corpus).unwrap() {
-        strandline_record::fuzzing::batch_decoder(&std::fs::read(seed.unwrap().path()).unwrap());
+        run(&std::fs::read(seed.unwrap().path()).unwrap());
         seeds += 1;
     }
     assert!(seeds >= 10, "{seeds} seeds");

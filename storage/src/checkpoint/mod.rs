@@ -336,8 +336,8 @@ pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> i
     [&to, &orphaned, &from].into_iter().try_for_each(|dir| shared.disk.sync_dir(dir))
 }
 
-/// Returns the directory for orphaned logs, which is created if it is missing, and an unused path in it.
-fn orphaned_dir(shared: &Shared, name: &str) -> io::Result<(PathBuf, PathBuf)> {
+/// Returns the directory for orphaned logs, which is created durably if it is missing.
+pub fn orphaned_root(shared: &Shared) -> io::Result<PathBuf> {
     let logs = shared.root.join(LOGS);
     // A directory moves only within its file system.
     let parent = match shared.disk.filesystem(&logs)? == shared.disk.filesystem(&shared.root)? {
@@ -346,6 +346,13 @@ fn orphaned_dir(shared: &Shared, name: &str) -> io::Result<(PathBuf, PathBuf)> {
     };
     let orphaned = parent.join(ORPHANED);
     shared.disk.create_dir_all(&orphaned)?;
+    shared.disk.sync_dir(&parent)?;
+    Ok(orphaned)
+}
+
+/// Returns the directory for orphaned logs, and an unused path in it.
+fn orphaned_dir(shared: &Shared, name: &str) -> io::Result<(PathBuf, PathBuf)> {
+    let orphaned = orphaned_root(shared)?;
     let mut n = 0u32;
     let to = loop {
         let to = orphaned.join(format!("{name}.{n}"));
@@ -354,7 +361,6 @@ fn orphaned_dir(shared: &Shared, name: &str) -> io::Result<(PathBuf, PathBuf)> {
         }
         n += 1;
     };
-    shared.disk.sync_dir(&parent)?;
     Ok((orphaned, to))
 }
 

@@ -115,8 +115,8 @@ impl Worker for SyncWorker {
             load
         };
         let began = self.shared.disk.clock();
-        // One call for all files; it makes their names durable too. Nobody else uses this descriptor, so no other
-        // thread can receive an error that belongs here.
+        // One call for all files; it makes their names durable too. A checkpoint may share the descriptor: their
+        // syncs take turns, and a failure is reported to all later ones.
         let synced = self.shared.disk.sync_filesystem(&self.shared.root.join(LOGS));
         let took = self.shared.disk.clock().saturating_sub(began);
         *self.exchange.step.lock() = match &synced {

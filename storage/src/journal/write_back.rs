@@ -8,19 +8,24 @@
 //!   this:                  └─ above the allowance: start writing one piece
 //! ```
 //!
+//! Bulk is synced in the segments instead. Then this worker releases the followers' pages, see [`crate::page_cache`].
+//!
 //! Durability does not depend on this module: only a checkpoint's sync frees the journal.
 
 use super::Pending;
 use super::format::Op;
 use crate::disk::BLOCK;
 use crate::files::FileKey;
+use crate::log::PartitionLog;
+use crate::page_cache::ColdRange;
 use crate::shared::Shared;
 use crate::worker::{Waker, Worker, WorkerHost};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use strandline_record::TopicPartition;
 
 /// Smallest range that is worth a request to the device. Shorter ones grow, or are left to the checkpoint.
 const PIECE_BYTES_MIN: u64 = 64 << 10;
@@ -38,6 +43,16 @@ struct Backlog {
     /// Sum of the ranges of `ready`.
     ready_bytes: u64,
     allowance_bytes: u64,
+    /// Logs whose synced pages may have to be released.
+    synced: BTreeMap<TopicPartition, SyncedEnd>,
+}
+
+/// The segment file `number` of a log is on disk up to the position `end`.
+#[derive(Debug)]
+struct SyncedEnd {
+    log: Weak<PartitionLog>,
+    number: u64,
+    end: u64,
 }
 
 /// Bytes of a range that count as ready.
@@ -49,7 +64,7 @@ impl Backlog {
     fn add(&mut self, key: FileKey, written: Range<u64>) {
         let range = self.ranges.entry(key).or_insert(written.start..written.start);
         let before = ready_bytes(range);
-        // After a truncation the range may reach beyond the end of the file, which does no harm.
+        // After a truncation the range reaches beyond the end of the file, which does no harm.
         *range = range.start.min(written.start)..range.end.max(written.end);
         let after = ready_bytes(range);
         self.ready_bytes += after - before;
@@ -77,7 +92,9 @@ impl Backlog {
     }
 
     fn clear(&mut self) {
-        *self = Backlog { allowance_bytes: self.allowance_bytes, ..Backlog::default() };
+        self.ranges.clear();
+        self.ready.clear();
+        self.ready_bytes = 0;
     }
 }
 
@@ -113,6 +130,20 @@ impl WriteBack {
         }
     }
 
+    /// Records the appends of a group that was synced in the segments, with everything before it.
+    pub fn synced(&self, group: &[Pending]) {
+        self.forget();
+        let mut backlog = self.backlog.lock();
+        for Pending { entry, notify } in group {
+            if let (Op::Append { number, position, bytes, .. }, Some((log, _))) = (&entry.op, notify) {
+                let end = u64::from(*position) + bytes.len() as u64;
+                backlog.synced.insert(entry.tp, SyncedEnd { log: Arc::downgrade(log), number: *number, end });
+            }
+        }
+        drop(backlog);
+        self.waker.wake();
+    }
+
     /// Forgets all ranges, because a sync of the segments covers them. This bounds the backlog by the files that one
     /// journal file names.
     pub fn forget(&self) {
@@ -133,6 +164,12 @@ impl Worker for WriteBackWorker {
     }
 
     fn run(&mut self) -> io::Result<()> {
+        let synced = std::mem::take(&mut self.backlog.lock().synced);
+        for SyncedEnd { log, number, end } in synced.into_values() {
+            if let Some(cold) = log.upgrade().and_then(|log| ColdRange::take_followed(&log, number, end)) {
+                cold.release_if_open(&self.shared);
+            }
+        }
         while !self.shared.is_stopped() && !self.shared.is_failed() {
             let Some((key, piece)) = self.backlog.lock().take() else { break };
             // A file that is no longer open was removed, or has not been written to for long.
@@ -151,7 +188,11 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition};
-    use strandline_record::{LeaderEpoch, LogConfig};
+    use crate::worker::ManualHost;
+    use crate::{CommitMode, Store, StoreConfig};
+    use std::path::Path;
+    use strandline_record::{BatchBuilder, BrokerId, Compression, LeaderEpoch, LogConfig, Offset};
+    use uuid::Uuid;
 
     fn backlog() -> Backlog {
         Backlog { allowance_bytes: ALLOWANCE_BYTES, ..Backlog::default() }
@@ -194,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_replace_truncated_ones_are_written_back_again() {
+    fn bytes_that_are_written_again_are_written_back_again() {
         let (mut backlog, key) = (backlog(), (partition(0), 0));
         backlog.add(key, 0..ALLOWANCE_BYTES + 1);
         assert_eq!(backlog.take(), Some((key, 0..PIECE_BYTES_MAX)));
@@ -213,5 +254,25 @@ mod tests {
             host.run_all().unwrap();
         }
         assert!(disk.counters().write_backs >= 3, "{:?}", disk.counters());
+    }
+
+    #[test]
+    fn a_follower_releases_bulk_from_the_page_cache_without_a_checkpoint() {
+        let (disk, host) = (SimDisk::new(1), ManualHost::new());
+        let mut config = StoreConfig::new(BrokerId(1), Uuid::from_u128(2));
+        config.commit_mode = CommitMode::Segments;
+        let (store, _) = Store::open(Arc::new(disk.clone()), Path::new("/data"), config, &host, 0).unwrap();
+        store.allow_segment_commits();
+        let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
+        host.run_all().unwrap();
+        let before = disk.counters().releases;
+        for offset in 0..13 {
+            let mut batch = BatchBuilder::new(Compression::None);
+            batch.set_base_offset(Offset(offset)).set_leader_epoch(LeaderEpoch(1));
+            batch.append(1, None, Some(&vec![7; 1 << 20]), &[]);
+            log.append_as_follower(&batch.build().to_vec().into(), 0, &[]).unwrap();
+            host.run_all().unwrap();
+        }
+        assert_eq!(disk.counters().releases - before, 2, "two folios lie before the tail");
     }
 }

@@ -138,8 +138,7 @@ impl JournalWriter {
     /// Syncs the segments of a group. `false`: the group must go to the journal.
     fn sync_segments(&self, load: Load) -> io::Result<bool> {
         let Some(sync) = &self.sync else {
-            // One call for all files; it makes their names durable too. Nobody else uses this descriptor, so no
-            // other thread can receive an error that belongs here.
+            // One call for all files; it makes their names durable too.
             self.shared.disk.sync_filesystem(&self.shared.root.join(LOGS)).map_err(Fatal::wrap)?;
             return Ok(true);
         };
@@ -171,7 +170,7 @@ impl JournalWriter {
         match place {
             Place::Journal => self.write_back.journaled(group),
             Place::Segments => {
-                self.write_back.forget();
+                self.write_back.synced(group);
                 // These bytes are read again after a crash, like those that bypass the journal.
                 self.shared.appended_unjournaled(load.bytes);
             }

@@ -91,6 +91,22 @@ pub(super) fn validate(bytes: &[u8], limits: BatchLimits) -> Result<Vec<BatchHea
     Ok(headers)
 }
 
+/// Gives consecutive batches, and their parsed headers, the leader epoch.
+pub(super) fn stamp_epoch(
+    bytes: &mut [u8],
+    headers: &mut [BatchHeader],
+    epoch: LeaderEpoch,
+) -> Result<(), AppendError> {
+    let mut at = 0;
+    for header in headers {
+        let batch = &mut bytes[at..];
+        write_leader_epoch(batch, epoch);
+        at += header.size_in_bytes();
+        *header = BatchHeader::parse(batch).map_err(rejected)?;
+    }
+    Ok(())
+}
+
 /// Checks that all batches belong to one transaction or none to any, so that one decision holds for all of them.
 fn check_one_transaction(headers: &[BatchHeader]) -> Result<(), AppendError> {
     let transaction = |header: &BatchHeader| {
@@ -107,7 +123,7 @@ fn check_one_transaction(headers: &[BatchHeader]) -> Result<(), AppendError> {
 /// Splits consecutive batches into runs that span at most [`SPAN_MAX`] offsets, or a single batch. One batch
 /// may span more than that in any size: fillers of compacted logs do, and so do batches accepted by releases
 /// without this check.
-fn split_by_span(headers: &[BatchHeader]) -> impl Iterator<Item = &[BatchHeader]> {
+pub(super) fn split_by_span(headers: &[BatchHeader]) -> impl Iterator<Item = &[BatchHeader]> {
     let mut rest = headers;
     std::iter::from_fn(move || {
         let base = rest.first()?.base_offset().get();

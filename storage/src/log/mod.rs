@@ -11,6 +11,7 @@
 mod aborted;
 mod append;
 mod doubt;
+mod mirror;
 mod read;
 mod restore;
 mod state;
@@ -176,6 +177,8 @@ pub(crate) struct Inner {
     pub transactions: TransactionBounds,
     /// Retention and compaction remove nothing at or above this offset.
     pub unconfirmed_marker: Option<Offset>,
+    /// First record that has yet to be copied to another cluster. Retention and compaction stay below it too.
+    pub uncopied: Option<Offset>,
     pub loaded: Option<AppendState>,
     /// Idempotency keys (`dedup.key`).
     pub dedup: DedupRule,
@@ -245,6 +248,7 @@ impl PartitionLog {
             tombstone_bound: Offset::ZERO,
             transactions: TransactionBounds { first: record.transactions_from, decided_to: Offset::ZERO },
             unconfirmed_marker: None,
+            uncopied: None,
             loaded: None,
             dedup,
             cache: TailCache::default(),

@@ -15,14 +15,15 @@
 //! batches, appends only what is missing.
 
 use super::PartitionLog;
-use super::append::{AppendOutcome, DECOMPRESSED_MAX, FOLLOWER_BATCH_MAX, SPAN_MAX, rejected, validate};
+use super::append::{
+    AppendOutcome, DECOMPRESSED_MAX, FOLLOWER_BATCH_MAX, SPAN_MAX, rejected, stamp_epoch, validate,
+};
 use crate::error::AppendError;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{
-    BatchHeader, BatchLimits, DecodeLimits, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ProducerStamp,
-    RecordRules, RecordsError, check_records, clear_transactional, decode_verified_batch, filler_batch,
-    stamp_producer, write_leader_epoch,
+    BatchHeader, BatchLimits, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ProducerStamp, RecordsError,
+    check_stored_records, clear_transactional, filler_batch, stamp_producer,
 };
 
 /// Consecutive batches of a backup.
@@ -70,22 +71,6 @@ impl CheckedBackup {
     }
 }
 
-/// Checks the records of a stored batch as those of a producer's batch are checked, except that compaction
-/// may have removed some of them, and that they need no keys: a topic may have been compacted only later.
-fn check_stored(header: &BatchHeader, batch: &Bytes) -> Result<(), AppendError> {
-    if header.count() == header.last_offset_delta().saturating_add(1) {
-        let rules = RecordRules { max_decompressed_bytes: DECOMPRESSED_MAX, keys_required: false };
-        return check_records(batch, rules).map(|_| ()).map_err(|error| match error {
-            RecordsError::Unreadable(error) => AppendError::Invalid(error.to_string()),
-            RecordsError::Invalid(records) => AppendError::InvalidRecords(records),
-        });
-    }
-    let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
-    decode_verified_batch(batch.clone(), limits)
-        .and_then(|decoded| decoded.iter().try_for_each(|record| record.map(|_| ())))
-        .map_err(|error| AppendError::Invalid(error.to_string()))
-}
-
 impl PartitionLog {
     /// Checks batches of a backup without appending them, and without holding a lock while reading them.
     pub fn check_backup(&self, backup: &BackupBatches) -> Result<CheckedBackup, AppendError> {
@@ -117,7 +102,10 @@ impl PartitionLog {
                     header.last_offset()
                 )));
             }
-            check_stored(&header, &batch)?;
+            check_stored_records(&batch, DECOMPRESSED_MAX).map_err(|error| match error {
+                RecordsError::Unreadable(error) => AppendError::Invalid(error.to_string()),
+                RecordsError::Invalid(records) => AppendError::InvalidRecords(records),
+            })?;
             checked.fill(next, header.base_offset())?;
             checked.push(&batch)?;
             next = header.next_offset();
@@ -142,13 +130,7 @@ impl PartitionLog {
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
         let CheckedBackup { mut bytes, mut headers, producer } = checked;
-        let mut at = 0;
-        for header in &mut headers {
-            let batch = &mut bytes[at..];
-            write_leader_epoch(batch, epoch);
-            at += header.size_in_bytes();
-            *header = BatchHeader::parse(batch).map_err(rejected)?;
-        }
+        stamp_epoch(&mut bytes, &mut headers, epoch)?;
         let (first, last) = (headers[0], headers[headers.len() - 1]);
         self.shared.make_room_for_keys();
         let mut inner = self.lock();

@@ -226,6 +226,7 @@ impl Inner {
     /// The offset below which retention and compaction may remove batches.
     pub(crate) fn removal_bound(&self) -> Offset {
         let stable = self.stable_end(self.retention_bound);
+        let stable = self.uncopied.map_or(stable, |first| first.min(stable));
         self.unconfirmed_marker.map_or(stable, |marker| marker.min(stable))
     }
 }

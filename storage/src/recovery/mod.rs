@@ -262,7 +262,7 @@ pub(crate) fn open(
     }
     let volumes = Volumes::find(&*disk, root).map_err(failed(root))?;
     volumes.watch(&*disk).map_err(failed(root))?;
-    // The journal's worker syncs bulk through its own descriptor.
+    // The journal's worker syncs bulk through this descriptor.
     disk.watch_filesystem(&root.join(LOGS)).map_err(failed(root))?;
     volumes::mark(&*disk, root, meta.directory).map_err(failed(root))?;
     let manifest = manifest.unwrap_or(Manifest {

@@ -2,11 +2,13 @@
 //!
 //! * `authorize`: an index of the access rules, and the decision for one operation;
 //! * `filter`: selection of access rules for lists and removals;
+//! * `numbers`: Kafka's numbers for the parts of a rule;
 //! * `principal`: names of the subjects of client certificates (`ssl.principal.mapping.rules`);
 //! * `scram`: the server's side of SCRAM (RFC 5802, RFC 7677).
 
 pub mod authorize;
 pub mod filter;
+pub mod numbers;
 pub mod principal;
 pub mod scram;
 

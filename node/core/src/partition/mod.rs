@@ -19,7 +19,7 @@
 //! On each replica: log start ≤ high watermark ≤ log end, and flushed end ≤ log end. All four are exclusive
 //! ends (positions of the next record). The leader's high watermark never passes the smallest flushed end in
 //! its *maximal* ISR, and never decreases within an epoch. Only truncation (decided by epoch and end offset,
-//! never by a high watermark) or damage lowers a log end.
+//! never by a high watermark), damage or a rewind ([`Rewinding`]) lowers a log end.
 
 mod flush;
 mod follower;
@@ -28,6 +28,7 @@ mod isr;
 mod leader;
 mod progress;
 mod replica;
+mod rewind;
 mod role;
 pub mod transactions;
 
@@ -41,6 +42,7 @@ pub use leader::{
 };
 pub use progress::ReplicaState;
 pub use replica::{DamageChange, LogState, Replica, RoleChange};
+pub use rewind::{Rewinding, RewoundTopic};
 pub use role::{IdleReason, Role};
 
 /// Looks up a leader epoch in a log's epoch cache. The result is the largest epoch at or below the given one,

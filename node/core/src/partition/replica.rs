@@ -258,6 +258,11 @@ impl Replica {
     /// The log has been truncated to these offsets, and has no damage left.
     pub fn repaired(&mut self, log_start: Offset, log_end: Offset) {
         self.damage = None;
+        self.truncated(log_start, log_end);
+    }
+
+    /// The log has been truncated to these offsets while the replica had no role.
+    pub fn truncated(&mut self, log_start: Offset, log_end: Offset) {
         self.truncations += 1;
         self.high_watermark = self.high_watermark.min(log_end).max(log_start);
     }

@@ -6,6 +6,7 @@ import { AccessPage } from "./pages/access";
 import { ClusterPage } from "./pages/cluster";
 import { GroupsPage } from "./pages/groups";
 import { IngestPage } from "./pages/ingest";
+import { LinksPage } from "./pages/links";
 import { Overview } from "./pages/overview";
 import { SchemasPage } from "./pages/schemas";
 import { TopicsPage } from "./pages/topics";
@@ -23,11 +24,12 @@ const PAGES: [string, string][] = [
   ["groups", "Groups"],
   ["schemas", "Schemas"],
   ["ingest", "Ingest"],
+  ["links", "Links"],
   ["access", "Access"],
 ];
 
 /// Pages that need the right to describe the cluster.
-const OF_CLUSTER = ["", "cluster", "access"];
+const OF_CLUSTER = ["", "cluster", "links", "access"];
 
 const THEMES: Record<Choice, [Choice, string]> = {
   system: ["light", "◐ System"],
@@ -143,6 +145,7 @@ export function App() {
         <Boundary key={route.parts.join("/")}>
           {page === "" && showsCluster && <Overview live={live} theme={theme} />}
           {page === "cluster" && showsCluster && <ClusterPage live={live} />}
+          {page === "links" && showsCluster && <LinksPage topic={route.parts[1]} />}
           {page === "access" && showsCluster && <AccessPage />}
           {OF_CLUSTER.includes(page) && isRefused && visible !== undefined && <NotAllowed />}
           {page === "topics" && <TopicsPage name={route.parts[1]} parameters={route.parameters} />}

@@ -53,7 +53,7 @@ fn problem(app: &App, topic: &str, error: Error) -> Problem {
     let cause = error.abort_cause().unwrap_or(&error);
     let problem = failed(app, topic, cause.clone());
     // These would tell the caller of a doubt or a conflict, although the request can simply be repeated.
-    let is_of_transaction = cause.code() == Some(ErrorCode::Rejected)
+    let is_of_transaction = (cause.code() == Some(ErrorCode::Rejected) && !cause.is_copied_topic())
         || matches!(problem.status(), StatusCode::GATEWAY_TIMEOUT | StatusCode::INTERNAL_SERVER_ERROR);
     match is_of_transaction {
         true => Problem::new(StatusCode::SERVICE_UNAVAILABLE, "transaction-aborted", error.message())

@@ -193,6 +193,7 @@ pub(crate) fn refuses_gateway(error: &Error) -> bool {
 fn meaning(error: &Error) -> (StatusCode, &'static str, Option<&'static str>) {
     use StatusCode as S;
     match error.kind() {
+        _ if error.is_copied_topic() => (S::CONFLICT, "copied-topic", None),
         ErrorKind::Broker(code) => of_code(*code),
         ErrorKind::Indeterminate => (S::GATEWAY_TIMEOUT, "outcome-unknown", Some(UNKNOWN)),
         ErrorKind::Connection => (S::SERVICE_UNAVAILABLE, "cluster-unreachable", Some(LATER)),
@@ -300,6 +301,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ),
     ("method-not-allowed", "405: the path supports other methods"),
     ("topic-exists", "409: a topic of this name exists already"),
+    ("copied-topic", "409: the topic is a read-only copy of another cluster's; write to that cluster"),
     ("rejected", "409: the cluster refuses the change, such as a user that exists; `detail` says why"),
     ("group-not-empty", "409: the group has members; stop them first"),
     (

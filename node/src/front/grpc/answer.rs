@@ -37,6 +37,9 @@ replies! {
     OffsetFetchResponse, ListGroupsResponse, DescribeGroupResponse,
     // Transactions.
     ProducerResponse, TransactionsResponse, AbortTransactionResponse,
+    // Links.
+    CheckLinkResponse, MovedTopicsResponse, LinkStatusResponse, VerifyLinkResponse, ListLostResponse,
+    LinkRecordsResponse, AddStraysResponse,
     // The cluster.
     UpgradeResponse, DescribeQuotasResponse, DescribeNodesResponse, MovesResponse, DescribeReplicationResponse,
     ListMovesResponse, CancelMovesResponse, DescribeElectionResponse, DrainProgressResponse, ListSettingsResponse,

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::error::ServeError;
 use crate::service::TopicRef;
 use strandline_core::group::GroupError;
+use strandline_metadata::links::LinkRejection;
 use strandline_metadata::transactions::TransactionRejection;
 use strandline_metadata::{Image, Rejection};
 use strandline_record::{BrokerId, Isolation, LeaderEpoch, PartitionId, TopicId, TopicPartition};
@@ -48,6 +49,8 @@ pub fn error(context: &Context, error: &ServeError) -> v1::Error {
     let code = code(error);
     context.meters.grpc.failed(code);
     let mut wire = v1::Error { code: code as i32, message: error.to_string(), ..Default::default() };
+    wire.copied_topic =
+        matches!(error, ServeError::Rejected(Rejection::Link(LinkRejection::CopiedTopic { .. })));
     if let ServeError::NotLeader { leader, epoch } = error {
         wire.leader_epoch = Some(epoch.0);
         if let Some(leader) = leader {
@@ -108,6 +111,8 @@ fn code(error: &ServeError) -> ErrorCode {
         ServeError::InvalidTransactionTimeout { .. } | ServeError::TransactionWithDedup => {
             ErrorCode::InvalidRequest
         }
+        ServeError::LinksUnavailable | ServeError::LinkRefused(_) => ErrorCode::Rejected,
+        ServeError::OtherCluster(_) => ErrorCode::RequestTimedOut,
     }
 }
 
@@ -131,7 +136,9 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::UnknownBroker(_) => ErrorCode::NodeNotFound,
         Rejection::NoEligibleReplica => ErrorCode::LeaderNotAvailable,
         Rejection::Transaction(rejection) => transaction_code(*rejection),
-        Rejection::TooManyGroups(_)
+        Rejection::Link(LinkRejection::Switching { .. }) => ErrorCode::NotEnoughReplicas,
+        Rejection::Link(_)
+        | Rejection::TooManyGroups(_)
         | Rejection::AlreadyFormed
         | Rejection::NotFormed
         | Rejection::WrongCluster(_)

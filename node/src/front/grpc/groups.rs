@@ -152,6 +152,10 @@ pub async fn committed(
     let mut unstable = Vec::new();
     if request.require_stable {
         let pending = caller.unstable_offsets(&image, &request.group);
+        if request.all {
+            // A partition's first offset may be pending.
+            wanted.extend(pending.iter().copied().filter(|tp| !all.contains_key(tp)));
+        }
         let pending = wanted.extract_if(.., |tp| pending.contains(tp));
         unstable.extend(pending.map(|tp| TopicPartitions {
             topic_id: convert::topic_id_bytes(tp.topic),

@@ -6,6 +6,7 @@ mod body;
 mod convert;
 mod fetch;
 mod groups;
+mod links;
 mod login;
 mod metadata;
 mod operations;
@@ -17,6 +18,7 @@ mod stream_rights;
 mod transactions;
 
 pub use access::AccessFront;
+pub use links::LinksFront;
 pub use login::LoginLayer;
 pub use operations::OperationsFront;
 pub use registry::RegistryFront;

@@ -121,6 +121,28 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("AbortTransaction", Login),
         ],
     ),
+    (
+        // The service checks the right on the cluster, and names the order in the audit log.
+        "strandline.v1.Links",
+        &[
+            ("CheckLink", Login),
+            ("StartLink", Login),
+            ("ChangeLink", Login),
+            ("FinishLink", Login),
+            ("Cutover", Login),
+            ("GoBack", Login),
+            ("StepMirror", Login),
+            ("SkipBatch", Login),
+            ("CopyAgain", Login),
+            ("ReturnGroup", Login),
+            ("LinkStatus", Login),
+            ("VerifyLink", Login),
+            ("ListLost", Login),
+            ("ReadLost", Login),
+            ("ReadStrays", Login),
+            ("AddStrays", Login),
+        ],
+    ),
 ];
 
 /// Returns the name of the method at `path`, such as `/strandline.v1.Strandline/Fetch`, and what it needs.
@@ -135,12 +157,13 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    const PROTOCOLS: [&str; 5] = [
+    const PROTOCOLS: [&str; 6] = [
         include_str!("../../../../client/wire/proto/strandline.proto"),
         include_str!("../../../../client/wire/proto/operations.proto"),
         include_str!("../../../../client/wire/proto/access.proto"),
         include_str!("../../../../client/wire/proto/registry.proto"),
         include_str!("../../../../client/wire/proto/transactions.proto"),
+        include_str!("../../../../client/wire/proto/links.proto"),
     ];
 
     /// Paths of all methods in a protocol file.

@@ -6,6 +6,7 @@ use crate::error::ServeError;
 use kafka_protocol::error::ResponseError::{self, *};
 use kafka_protocol::messages::ApiKey;
 use strandline_core::group::GroupError;
+use strandline_metadata::links::LinkRejection;
 use strandline_metadata::transactions::TransactionRejection;
 use strandline_metadata::{Rejection, ResourceType};
 
@@ -61,6 +62,8 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::InvalidTransactionTimeout { .. } => InvalidTransactionTimeout,
         ServeError::TransactionWithDedup => PolicyViolation,
         ServeError::UnstableOffsets => UnstableOffsetCommit,
+        ServeError::LinksUnavailable | ServeError::LinkRefused(_) => PolicyViolation,
+        ServeError::OtherCluster(_) => RequestTimedOut,
     }
 }
 
@@ -107,6 +110,8 @@ pub fn transaction_code(error: &ServeError, key: ApiKey, version: i16) -> Code {
     match response_error(error) {
         InvalidProducerEpoch if knows_fenced => ProducerFenced.code(),
         InvalidTxnState if key == ApiKey::TxnOffsetCommit && version >= 4 => TransactionAbortable.code(),
+        // A topic that changes its direction. After this code the client adds the partition again.
+        NotEnoughReplicas if key == ApiKey::AddPartitionsToTxn => ConcurrentTransactions.code(),
         // The client then looks for its coordinator again, and so leaves a node that is cut off.
         RequestTimedOut => CoordinatorNotAvailable.code(),
         _ => group_code(error),
@@ -150,6 +155,9 @@ fn of_rejection(rejection: &Rejection) -> ResponseError {
         Rejection::NotLeader | Rejection::StalePartition { .. } => NotLeaderOrFollower,
         Rejection::StaleBrokerEpoch { .. } => StaleBrokerEpoch,
         Rejection::Transaction(rejection) => of_transaction(*rejection),
+        // Every client repeats a batch after this code.
+        Rejection::Link(LinkRejection::Switching { .. }) => NotEnoughReplicas,
+        Rejection::Link(_) => PolicyViolation,
         Rejection::AlreadyFormed
         | Rejection::NotFormed
         | Rejection::WrongCluster(_)

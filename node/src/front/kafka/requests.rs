@@ -265,7 +265,7 @@ requests! { |call|
         shape { [{ [{ string, string }], [{ string, float64, bool }] }], bool }
         => quotas::alter(call, call.decode()?).await;
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest), versions 0..=0, flexible 0,
-        needs [Describe Cluster],
+        needs [Describe Cluster, Alter Cluster], note "Alter only for a mirror that asks for the keys",
         shape { [{ string }] }
         => scram::describe(call, &call.decode()?);
     AlterUserScramCredentials(AlterUserScramCredentialsRequest), versions 0..=0, flexible 0,

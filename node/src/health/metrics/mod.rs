@@ -12,6 +12,7 @@
 
 mod cluster;
 mod groups;
+mod links;
 mod registry;
 mod requests;
 mod storage;
@@ -21,6 +22,7 @@ mod transactions;
 pub use table::METRICS;
 
 use crate::context::Context;
+use crate::link::Links;
 use crate::partition::PartitionMetrics;
 use crate::partition::broker::Broker;
 use std::collections::BTreeMap;
@@ -32,13 +34,14 @@ use strandline_wire::v1::Figure;
 #[derive(Debug)]
 pub struct NodeMetrics {
     broker: Weak<Broker>,
+    links: Weak<Links>,
     /// Maximum series of each kind: topics, partitions, groups.
     limit: usize,
 }
 
 impl NodeMetrics {
-    pub(crate) fn new(broker: &Arc<Broker>, limit: usize) -> Self {
-        NodeMetrics { broker: Arc::downgrade(broker), limit }
+    pub(crate) fn new(links: &Arc<Links>, limit: usize) -> Self {
+        NodeMetrics { broker: Arc::downgrade(&links.broker), links: Arc::downgrade(links), limit }
     }
 }
 
@@ -47,6 +50,9 @@ impl Source for NodeMetrics {
         let Some(broker) = self.broker.upgrade() else { return };
         let partitions = gather(&broker, self.limit, page);
         groups::gather(broker.context(), &partitions, self.limit, page);
+        if let Some(links) = self.links.upgrade() {
+            links::gather(&links, page);
+        }
     }
 }
 
@@ -59,7 +65,7 @@ pub(super) fn figures(broker: &Broker) -> BTreeMap<String, Figure> {
     page.figures().map(figure).collect()
 }
 
-/// Gathers all metrics but those of groups, which have only labelled series and visit every committed offset.
+/// Gathers all metrics but those of groups and links, which have only labelled series and visit much state.
 /// Returns the state of the partitions, sorted.
 fn gather(broker: &Broker, limit: usize, page: &mut Page) -> Vec<PartitionMetrics> {
     let context: &Context = broker.context();

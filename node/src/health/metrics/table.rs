@@ -124,6 +124,26 @@ table! {
     TRANSACTIONS_SWEPT = counter("strandline_transactions_swept_total", &[],
         "Markers written for transactions that were open in a log but not in the metadata, as after an unclean election");
 
+    // Links to other clusters.
+    LINK_PARTITIONS = gauge("strandline_link_partitions", &["link", "state"],
+        "Partitions of a link that are led by this node, by state: copying, closing, open, returning or stopped");
+    LINK_LAG_RECORDS = gauge("strandline_link_lag_records", &["link"],
+        "Offsets that the copy lacks, as last seen, in the partitions led by this node");
+    LINK_LAG_SECONDS = gauge("strandline_link_lag_seconds", &["link"],
+        "The copy is known to have all records older than this, in the partitions led by this node; take the maximum over the nodes. It grows while the other cluster is unreachable");
+    LINK_UNMEASURED = gauge("strandline_link_unmeasured_partitions", &["link"],
+        "Partitions led by this node whose lag in seconds is not known yet");
+    LINK_PROBLEMS = gauge("strandline_link_problems", &["link"],
+        "Problems of a link that this node sees, such as an unreachable broker or a missing right");
+    LINK_BYTES = counter("strandline_link_bytes_total", &["link", "direction"],
+        "Bytes of record batches copied from the other cluster (in) and back to it (out)");
+    LINK_CUT = counter("strandline_link_cut_records_total", &["link"],
+        "Offsets cut from logs here because the other cluster does not have them, including markers and aborted records");
+    LINK_MISSED = counter("strandline_link_missed_records_total", &["link"],
+        "Offsets deleted before they were copied, in either direction, including those without a record");
+    LINK_STRAYS = counter("strandline_link_stray_writes_total", &["link"],
+        "Records that others wrote to the old cluster after the cutover");
+
     // The node and its view of the cluster.
     NODE_INFO = gauge("strandline_node_info", &["node"], "Always 1; the label is the id of this node");
     REGISTERED = gauge("strandline_node_registered", &[], "1 once this process has registered with its cluster");

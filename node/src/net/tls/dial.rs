@@ -101,8 +101,8 @@ impl Dialer {
     }
 }
 
-/// The name that the handshake mentions. The other node's certificate is verified by `tls.peer.names`.
-fn server_name(address: &str) -> ServerName<'static> {
+/// The name that the handshake mentions. Another node's certificate is verified by `tls.peer.names` instead.
+pub fn server_name(address: &str) -> ServerName<'static> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     ServerName::try_from(host.to_owned())
         .unwrap_or_else(|_| ServerName::try_from(crate::config::DEFAULT_NODE_NAME).expect("a constant name"))

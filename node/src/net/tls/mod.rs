@@ -3,6 +3,7 @@
 //! * `files`: PEM files, and configurations that follow them
 //! * `verify`: which certificates are accepted
 //! * `handshakes`: the handshakes of a listener; `dial`: connections to other nodes
+//! * `other_cluster`: connections of links
 //! * `watch`: looks for changed files and expiring certificates, and reports problems
 //! * `explain`: failures in words
 
@@ -11,10 +12,11 @@ mod dial;
 mod explain;
 mod files;
 mod handshakes;
+pub mod other_cluster;
 mod verify;
 mod watch;
 
-pub use dial::TLS_FAILED;
+pub use dial::{TLS_FAILED, server_name};
 pub use explain::Cause;
 pub use handshakes::{Failed, Handshakes, ListenerTls, Ready};
 pub use watch::watch;

@@ -147,3 +147,33 @@ impl ClientCertVerifier for ClientVerifier {
 
     verify_signatures_with!(nodes.algorithms);
 }
+
+/// Accepts every server certificate of these authorities, for a link that does not check host names.
+#[derive(Debug)]
+pub struct AnyHostVerifier {
+    pub authorities: RootCertStore,
+    pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for AnyHostVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.authorities,
+            chain,
+            now,
+            self.algorithms.all,
+        )?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verify_signatures_with!(algorithms);
+}

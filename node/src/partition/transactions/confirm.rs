@@ -11,9 +11,10 @@ use strandline_metadata::Command;
 use strandline_metadata::transactions::WrittenMarker;
 use tokio::sync::{Notify, Semaphore};
 
-/// Time for which a confirmation that no transaction waits for collects others. A command of its own would delay the
-/// first batch of the producer's next transaction, which needs Raft at the same moment.
-const LINGER: Duration = Duration::from_millis(5);
+/// Time for which a confirmation that no transaction waits for collects others. A Raft entry for each would delay
+/// the producer's next transaction, which needs two or three itself. A producer that starts waits this long for its
+/// predecessor's markers.
+const LINGER: Duration = Duration::from_millis(50);
 /// Most markers in one command.
 const MAX_MARKERS: usize = 4096;
 /// Most commands that are being proposed.

@@ -73,6 +73,7 @@ impl Enlistment {
             let accepts = broker.partition(tp).is_some_and(|partition| {
                 partition.leads() && !partition.deduplicates.load(Ordering::Relaxed)
             });
+            let accepts = accepts && image.check_writable(tp.topic).is_ok();
             if accepts && missing.as_ref().is_none_or(|(first, _)| *first == identity) {
                 missing.get_or_insert_with(|| (identity, Vec::new())).1.push(tp);
             } else {

@@ -23,7 +23,8 @@ use strandline_metadata::{Broker, Command, CommitMember, Image, MetadataVersion,
 use strandline_record::{Generation, TopicPartition, TransactionOutcome};
 use tokio::time::Instant;
 
-/// Longest wait of a request for the markers of earlier transactions. They usually take a few milliseconds.
+/// Longest wait of a request for the markers of earlier transactions. Their confirmation usually takes
+/// less than 100 ms.
 const MARKER_WAIT: Duration = Duration::from_secs(5);
 /// Most partitions that one request adds to a transaction, so that its command fits into a Raft entry.
 const MAX_ADDED_PARTITIONS: usize = 20_000;
@@ -159,6 +160,7 @@ impl Caller {
         let (group, offsets) = (change.group, change.stamped(offsets));
         group::check_commit_size(&offsets)?;
         let image = self.service.image_with_transactions().await?;
+        self.service.links.take_group(&image, group).await?;
         let (member, now_ms) = (owner.member_in(&image, group), self.context().clock.wall_ms());
         let add = Command::AddTransactionOffsets {
             id: id.into(),

@@ -22,6 +22,10 @@ use strandline_raft::{
 use strandline_record::{BrokerEpoch, BrokerId, Offset, TopicId, TopicPartition, TransactionOutcome};
 use uuid::Uuid;
 
+/// The allocator of a node. Much of the state store's time is spent in it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
 const PARTITIONS: usize = 1_000;
 /// Tasks of a node that take every delta.

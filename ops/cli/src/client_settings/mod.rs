@@ -10,7 +10,7 @@ pub mod prompt;
 use crate::cli::Global;
 use crate::exit::Failure;
 use clap::Args;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use strandline_client::{Client, ClientBuilder, Settings};
 
@@ -44,6 +44,8 @@ pub struct LoginArgs {
     #[arg(long, global = true, value_name = "FILE", requires = "client_certificate", help_heading = HEADING)]
     pub client_key: Option<PathBuf>,
     #[arg(skip)]
+    ignores_environment: bool,
+    #[arg(skip)]
     typed: TypedPassword,
 }
 
@@ -71,6 +73,12 @@ impl TypedPassword {
 }
 
 impl LoginArgs {
+    /// Returns the options of a client that takes its settings from this file alone. Flags and environment are meant for
+    /// another cluster.
+    pub fn of_file(path: &Path) -> Self {
+        LoginArgs { client_config: Some(path.to_owned()), ignores_environment: true, ..LoginArgs::default() }
+    }
+
     /// Combines flags, files and environment.
     fn settings(&self) -> Result<Settings, Failure> {
         let mut flags = Settings::default();
@@ -90,7 +98,7 @@ impl LoginArgs {
         if let Some(path) = &self.client_config {
             flags = flags.or(Settings::from_file(path)?);
         }
-        Ok(flags.or(Settings::from_env()?))
+        Ok(if self.ignores_environment { flags } else { flags.or(Settings::from_env()?) })
     }
 }
 

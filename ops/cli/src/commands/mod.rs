@@ -14,6 +14,7 @@ pub mod dlq;
 pub mod gateway;
 pub mod group;
 pub mod ingest;
+pub mod link;
 pub mod produce;
 mod reference;
 pub mod schema;
@@ -61,6 +62,8 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Dlq(command) => run_on_one_thread(dlq::run(command, &global, out)),
         Command::Ingest(command) => run_on_one_thread(ingest::run(command, &global, out)),
         Command::Cluster(command) => run_on_threads(1, cluster::run(command, &global, out)),
+        Command::Migrate(command) => run_on_threads(1, link::migrate::run(command, &global, out)),
+        Command::Mirror(command) => run_on_threads(1, link::mirror::run(command, &global, out)),
         Command::User(command) => run_on_one_thread(user::run(command, &global, out)),
         Command::Acl(command) => run_on_one_thread(acl::run(command, &global, out)),
         Command::Bench(command) => {

@@ -10,6 +10,7 @@ mod decoding;
 mod doors;
 mod gateways;
 mod ingest_rules;
+mod link_tokens;
 mod quotas;
 mod table;
 mod tokens;

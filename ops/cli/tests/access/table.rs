@@ -31,11 +31,12 @@ pub enum Operation {
     ListAcls,
     AlterAcls,
     NodeFigures,
+    ListLinks,
 }
 
 /// Operations and the right that each needs, on its topic, its group or the cluster. Kafka's documentation has
 /// the same table.
-const NEEDS: [(Operation, AclOperation); 22] = [
+const NEEDS: [(Operation, AclOperation); 23] = [
     (Operation::Produce, Write),
     (Operation::Fetch, Read),
     (Operation::ListOffsets, Describe),
@@ -58,6 +59,7 @@ const NEEDS: [(Operation, AclOperation); 22] = [
     (Operation::ListAcls, Describe),
     (Operation::AlterAcls, Alter),
     (Operation::NodeFigures, Describe),
+    (Operation::ListLinks, Describe),
 ];
 
 /// Whether the right `needed` on the cluster is enough, without one on a topic or group.
@@ -75,6 +77,7 @@ fn is_on_cluster(operation: Operation) -> bool {
             | ListAcls
             | AlterAcls
             | NodeFigures
+            | ListLinks
     )
 }
 

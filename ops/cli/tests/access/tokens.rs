@@ -34,7 +34,7 @@ impl Provider {
     }
 
     /// A token with which a node lets the user in for `seconds` from now on.
-    fn token(&self, user: &str, seconds: u64) -> String {
+    pub(super) fn token(&self, user: &str, seconds: u64) -> String {
         self.sign(&format!(r#""sub":"{user}","exp":{}"#, now() + seconds - CLOCK_SKEW))
     }
 
@@ -53,7 +53,7 @@ fn now() -> u64 {
 }
 
 /// Starts a node that accepts the provider's tokens.
-fn start(provider: &Provider, more: &[&str]) -> Secured {
+pub(super) fn start(provider: &Provider, more: &[&str]) -> Secured {
     Secured::start_with(|directory| {
         let keys = directory.join("jwks.json");
         std::fs::write(&keys, provider.jwks()).expect("it is written");

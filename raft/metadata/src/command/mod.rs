@@ -24,8 +24,8 @@
 //! them, such as [`Group`]. `command/tests.rs` contains the released encodings. If
 //! [`MetadataVersion::LATEST`] has been released already, add the next version.
 //!
-//! * **A command**: add the variant at the end of [`Command`], and its version to `variant_since`. Add a
-//!   sample and its encoding to the tests.
+//! * **A command**: add the variant at the end of [`Command`], and its version to `variant_since`
+//!   (`versions.rs`). Add a sample and its encoding to the tests.
 //! * **A field of a command**: mark it `#[serde(skip)]`. The default of its type must mean "as before". Add
 //!   an arm to `added_fields` and one to `set_added_field`, with the next free number of that command.
 //! * **A variant of a type within a command** (such as [`Election`]): add it at the end, and let
@@ -36,14 +36,14 @@
 //! * **A [`Response`] or [`Rejection`]**: add it at the end. Old nodes forward old commands and cannot decode
 //!   new responses, so use these too only from a version on.
 
-use crate::access::{Acl, CredentialChange, ResourceType};
+use crate::access::{Acl, CredentialChange};
 use crate::consumer_group::ConsumerGroupChange;
 use crate::image::{BrokerEndpoints, BrokerProcess, CommittedOffset, Group, Partition, TopicConfigs};
+use crate::links::{Link, LinkNote, LinkTopicChange, LinkedTopic};
 use crate::quotas::QuotaEntity;
 use crate::registry::{NewVersion, ScopeChange, Subject, Versions};
 use crate::transactions::{EndReason, ProducerIdentity, TransactionFlow, TransactionReply, WrittenMarker};
 use crate::version::MetadataVersion;
-use encoding::{AddedField, added_field, decode_all};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,6 +54,7 @@ use strandline_record::{
 use uuid::Uuid;
 
 mod encoding;
+mod versions;
 
 pub use crate::rejection::Rejection;
 pub use encoding::DecodeError;
@@ -329,7 +330,7 @@ pub enum Command {
     /// is this command without partitions.
     ///
     /// Rejected, in this order, with `UnknownProducer`, `Fenced` or `Aborted`; `LateRequest`; `UnknownTopic` or
-    /// `UnknownPartition`; `MarkersPending`; `Full`.
+    /// `UnknownPartition`; `CopiedTopic` or `Switching`; `MarkersPending`; `Full`.
     AddToTransaction {
         id: Arc<str>,
         identity: ProducerIdentity,
@@ -394,6 +395,100 @@ pub enum Command {
         elapsed_ms: u64,
         expiration_ms: u64,
     },
+    /// Creates or replaces a link. `Outdated` if the link has changed after `seen`, the index of the proposer's image,
+    /// or is new and something has left a link since. Also rejected with `Invalid` ([`Link::check`], too many links),
+    /// `ClusterLinked` and `OtherCluster`; these and the like are variants of
+    /// [`LinkRejection`](crate::links::LinkRejection).
+    PutLink {
+        link: Box<Link>,
+        seen: u64,
+    },
+    /// Deletes a link with its notes and its list of groups. Rejected with `UnknownLink`, `Outdated` and `HasTopics`.
+    DeleteLink {
+        name: Arc<str>,
+        seen: u64,
+    },
+    /// Adds topics to a link, changes them, or takes them out: all or none. A topic that joins, leaves or changes its
+    /// state gets a new leader epoch in every partition. One that becomes returning has its open transactions aborted.
+    /// When a link to Strandline no longer pulls any topic, its list of groups is emptied.
+    ///
+    /// Rejected with `UnknownLink`, `UnknownTopic`, `OtherLink`; `Outdated` if a topic has changed after `seen`;
+    /// `StalePartition` or `PartitionCountChanged` ([`LinkTopicChange::leader_epochs`]); `WrongState`;
+    /// `TransactionsOpen`; `Invalid` (limits, a topic named twice).
+    SetLinkTopics {
+        link: Arc<str>,
+        changes: Vec<LinkTopicChange>,
+        seen: u64,
+    },
+    /// `CreateTopic` for a topic that belongs to a link from its first moment. Also rejected with `UnknownLink`, and
+    /// with `Outdated` if the link has changed after `seen`.
+    CreateLinkedTopic {
+        id: TopicId,
+        name: Arc<str>,
+        assignments: Vec<Vec<BrokerId>>,
+        configs: TopicConfigs,
+        now_ms: i64,
+        linked: Box<LinkedTopic>,
+        seen: u64,
+    },
+    /// `AddPartitions` for a topic that pulls, which refuses that command. Rejected with `NotCopied` for other topics.
+    AddLinkedPartitions {
+        topic: TopicId,
+        expected: i32,
+        assignments: Vec<Vec<BrokerId>>,
+    },
+    /// Moves groups to this side (`here`) and back (`there`): all or none. Rejected with `UnknownLink`, `InvalidName`,
+    /// `TooManyGroups`, and `GroupNotEmpty` if a group of `there` has members or pending offsets.
+    SetLinkGroups {
+        link: Arc<str>,
+        here: Vec<Arc<str>>,
+        there: Vec<Arc<str>>,
+    },
+    /// Sets offsets that a group has committed there, without their leader epochs; a negative one removes the offset.
+    /// Partitions for which [`Links::shares_offsets`](crate::links::Links::shares_offsets) does not hold are skipped.
+    /// Rejected with `GroupRunsHere` if the group has moved here, or has members or pending offsets; with `Outdated` if
+    /// one of the topics or offsets has changed after `seen`; and for the limits of `CommitOffsets`.
+    CopyOffsets {
+        link: Arc<str>,
+        group: Arc<str>,
+        offsets: Vec<(TopicPartition, CommittedOffset)>,
+        seen: u64,
+    },
+    /// Removes, then adds notes of a link. Rejected with `UnknownLink` and `Invalid` (limits).
+    AlterLinkNotes {
+        link: Arc<str>,
+        add: Vec<LinkNote>,
+        remove: Vec<LinkNote>,
+    },
+    /// Cuts a copied partition at `offset`, as an unclean election of its present leader: a new leader epoch, and an
+    /// ISR of the leader alone. Records a [`Rewind`](crate::links::Rewind), lowers committed offsets above the cut, and
+    /// answers with `Response::Partition`. Rejected with `NotCopied` unless the topic pulls or `offset` is below that
+    /// of a rewind that has not ended, `StalePartition` unless `leader_epoch` is current, `NoEligibleReplica` without a
+    /// leader, and `Invalid` for a negative offset.
+    RewindPartition {
+        tp: TopicPartition,
+        leader_epoch: LeaderEpoch,
+        offset: strandline_record::Offset,
+    },
+    /// Forgets the rewind that began `leader_epoch`, once a record after the cut is acknowledged, and all below the
+    /// rewind's offset. Without that rewind it has no effect.
+    EndRewind {
+        tp: TopicPartition,
+        leader_epoch: LeaderEpoch,
+    },
+    /// `DeleteTopic` for topics that pull: all or none. Rejected with `UnknownTopic`, `NotCopied` for other topics, and
+    /// `Outdated` if a topic or its link has changed after `seen`.
+    DeleteLinkedTopics {
+        topics: BTreeSet<TopicId>,
+        seen: u64,
+    },
+    /// `AlterTopicConfigs` for a topic that pulls. Also rejected like `DeleteLinkedTopics`.
+    AlterLinkedConfigs {
+        topic: TopicId,
+        set: TopicConfigs,
+        unset: BTreeSet<Arc<str>>,
+        seen: u64,
+    },
 }
 
 /// Position of a proposal relative to others. A proposal can stay in the queue or the log of an isolated
@@ -442,89 +537,6 @@ pub enum Response {
     SchemaRegistered { id: u32, version: u32 },
     SchemasDeleted(Vec<u32>),
     Transaction(TransactionReply),
-}
-
-impl Command {
-    /// The version that introduced the variant, or a variant of a type within it.
-    fn variant_since(&self) -> MetadataVersion {
-        match self {
-            Command::FormCluster { .. }
-            | Command::RegisterBroker { .. }
-            | Command::UnfenceBroker { .. }
-            | Command::FenceBroker { .. }
-            | Command::SetDraining { .. }
-            | Command::UnregisterBroker { .. }
-            | Command::CreateTopic { .. }
-            | Command::DeleteTopic { .. }
-            | Command::AddPartitions { .. }
-            | Command::AlterTopicConfigs { .. }
-            | Command::AlterPartition { .. }
-            | Command::ElectLeader {
-                kind: Election::Preferred | Election::Unclean | Election::To(_), ..
-            }
-            | Command::ReplicaDamaged { .. }
-            | Command::SetReplicas { .. }
-            | Command::SetReassignment { .. }
-            | Command::AllocateProducerIds { .. }
-            | Command::PutGeneration { .. }
-            | Command::CommitOffsets { .. }
-            | Command::DeleteOffsets { .. }
-            | Command::DeleteGroup { .. }
-            | Command::Batch(_)
-            | Command::PutAssignment { .. }
-            | Command::ReplaceMember { .. }
-            | Command::AlterQuotas { .. }
-            | Command::AlterConsumerGroup { .. } => MetadataVersion::V1,
-            // The proposer has asked all members whether they support the version, so no version is required.
-            Command::SetMetadataVersion { .. } => MetadataVersion::V1,
-            Command::RecoverPartition { .. } => MetadataVersion::V2,
-            Command::ExpireOffsets { .. } | Command::Ordered { .. } => MetadataVersion::V2,
-            Command::AlterAcls { add, remove }
-                if add.iter().chain(remove).any(|acl| acl.resource == ResourceType::Subject) =>
-            {
-                MetadataVersion::V5
-            }
-            Command::SetReplication { .. }
-            | Command::SetCordoned { .. }
-            | Command::AlterCredentials { .. }
-            | Command::AlterAcls { .. }
-            | Command::OrderReassignment { .. }
-            | Command::SetStandby { .. } => MetadataVersion::V3,
-            Command::InheritConfigs { .. } | Command::AlterNodeConfigs { .. } => MetadataVersion::V4,
-            Command::RegisterSchema { .. }
-            | Command::DeleteSchemas { .. }
-            | Command::AlterRegistryScope { .. } => MetadataVersion::V5,
-            Command::BeginProducer { .. }
-            | Command::AddToTransaction { .. }
-            | Command::AddTransactionOffsets { .. }
-            | Command::EndTransaction { .. }
-            | Command::AbortTransaction { .. }
-            | Command::MarkersWritten { .. }
-            | Command::ExpireTransactionalIds { .. } => MetadataVersion::V6,
-        }
-    }
-
-    /// Fields added to variants after their release, without those that have their default.
-    fn added_fields(&self) -> Vec<AddedField> {
-        match self {
-            // The proposer has asked all members, as above.
-            Command::FormCluster { metadata_version, .. } => {
-                added_field(1, MetadataVersion::V1, metadata_version)
-            }
-            Command::RegisterBroker { process, .. } => added_field(1, MetadataVersion::V3, process),
-            _ => Vec::new(),
-        }
-    }
-
-    /// Sets an added field. Returns `false` if the command has no field with that number.
-    fn set_added_field(&mut self, number: u32, value: &[u8]) -> Result<bool, DecodeError> {
-        match (self, number) {
-            (Command::FormCluster { metadata_version, .. }, 1) => *metadata_version = decode_all(value)?,
-            (Command::RegisterBroker { process, .. }, 1) => *process = decode_all(value)?,
-            _ => return Ok(false),
-        }
-        Ok(true)
-    }
 }
 
 /// Returns partition `number` of `topic`.

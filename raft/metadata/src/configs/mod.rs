@@ -157,7 +157,7 @@ const HEADER_NAME_MAX: usize = 255;
 /// Longest value of [`ConfigKind::Text`], in bytes: lists of throttled replicas grow with the partitions.
 const TEXT_MAX: usize = 64 << 10;
 
-fn dedup_key(value: &str) -> Option<DedupKey> {
+pub(crate) fn dedup_key(value: &str) -> Option<DedupKey> {
     match value.strip_prefix("header:") {
         Some(name) => Some(DedupKey::Header(name.into())),
         None => (value == "key").then_some(DedupKey::Key),

@@ -83,7 +83,7 @@ fn elect_unclean(image: &Image, tp: TopicPartition, partition: &mut Partition) -
 }
 
 /// Starts a new history of the partition with the log of this replica.
-fn begin_new_history(partition: &mut Partition, leader: BrokerId) {
+pub(super) fn begin_new_history(partition: &mut Partition, leader: BrokerId) {
     partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
     partition.unclean_epoch = partition.leader_epoch;
     partition.leader = Some(leader);

@@ -64,6 +64,7 @@ pub(super) fn expire(
         image.empty_since.remove_mut(&group);
         delta.groups.insert(group);
     }
+    super::links::expire_groups(image, until, delta);
     Ok(Response::Done)
 }
 

@@ -117,10 +117,7 @@ pub(super) fn replace_member(
 pub(super) fn delete(image: &mut Image, id: &Arc<str>, delta: &mut Delta) -> Applied {
     let group = image.groups.get(id);
     let consumers = image.consumer_groups.get(id);
-    if group.is_some_and(|g| !g.members.is_empty()) || consumers.is_some_and(|g| !g.members.is_empty()) {
-        return Err(Rejection::GroupNotEmpty);
-    }
-    if image.transactions.pending_offsets(id).next().is_some() {
+    if image.is_group_in_use(id) {
         return Err(Rejection::GroupNotEmpty);
     }
     let offsets: Vec<_> = image.group_offsets(id).map(|(tp, _)| tp).collect();

@@ -17,6 +17,8 @@
 //!   registry    RegisterSchema  DeleteSchemas  AlterRegistryScope
 //!   transactions  BeginProducer  AddToTransaction  AddTransactionOffsets  EndTransaction  AbortTransaction
 //!                 MarkersWritten  ExpireTransactionalIds
+//!   links       PutLink  DeleteLink  SetLinkTopics  CreateLinkedTopic  AddLinkedPartitions  SetLinkGroups
+//!               CopyOffsets  AlterLinkNotes  RewindPartition  EndRewind  DeleteLinkedTopics  AlterLinkedConfigs
 //!   order, access_order  Ordered
 //!   here        FormCluster  AllocateProducerIds  SetMetadataVersion
 //! ```
@@ -37,6 +39,7 @@ mod consumer_groups;
 mod election;
 mod expiry;
 mod groups;
+mod links;
 mod node_configs;
 mod offsets;
 mod order;
@@ -49,6 +52,7 @@ mod topics;
 mod transactions;
 
 pub use groups::{ASSIGNMENT_RESERVE_BYTES, MAX_GROUP_BYTES, MAX_GROUP_ID_BYTES, MAX_GROUPS, check_group_id};
+pub use links::pause_all_links;
 pub use offsets::{MAX_OFFSET_BYTES, MAX_OFFSET_METADATA_BYTES};
 pub use replication::MAX_REPLICAS;
 pub use topics::{MAX_TOPIC_NAME_BYTES, MAX_TOPIC_PARTITIONS, altered_configs, check_topic_name};
@@ -125,6 +129,7 @@ fn decide(
         }
         Command::DeleteTopic { id } => topics::delete(image, *id, delta),
         Command::AddPartitions { topic, expected, assignments } => {
+            links::refuse_copy(image, *topic)?;
             topics::add_partitions(image, *topic, *expected, assignments, delta)
         }
         Command::AlterTopicConfigs { topic, set, unset } => {
@@ -214,6 +219,42 @@ fn decide(
         Command::MarkersWritten { markers } => transactions::confirm_markers(image, markers, delta),
         Command::ExpireTransactionalIds { clock_ms, elapsed_ms, expiration_ms } => {
             transactions::expire(image, *clock_ms, *elapsed_ms, *expiration_ms, delta)
+        }
+        Command::PutLink { link, seen } => links::put(image, link, *seen, delta),
+        Command::DeleteLink { name, seen } => links::delete(image, name, *seen, delta),
+        Command::SetLinkTopics { link, changes, seen } => {
+            links::set_topics(image, link, changes, *seen, delta)
+        }
+        Command::CreateLinkedTopic { id, name, assignments, configs, now_ms, linked, seen } => {
+            links::create_topic(image, *id, linked, *seen, delta, |image, delta| {
+                topics::create(image, *id, name, assignments, configs, *now_ms, delta)
+            })
+        }
+        Command::AddLinkedPartitions { topic, expected, assignments } => {
+            links::check_pulls(image, *topic)?;
+            topics::add_partitions(image, *topic, *expected, assignments, delta)
+        }
+        Command::SetLinkGroups { link, here, there } => links::set_groups(image, link, (here, there), delta),
+        Command::CopyOffsets { link, group, offsets, seen } => {
+            links::copy_offsets(image, link, group, offsets, *seen, delta)
+        }
+        Command::AlterLinkNotes { link, add, remove } => {
+            links::alter_notes(image, link, (add, remove), delta)
+        }
+        Command::RewindPartition { tp, leader_epoch, offset } => {
+            links::rewind(image, *tp, *leader_epoch, *offset, delta)
+        }
+        Command::EndRewind { tp, leader_epoch } => links::end_rewind(image, *tp, *leader_epoch, delta),
+        Command::DeleteLinkedTopics { topics: ids, seen } => {
+            ids.iter().try_for_each(|id| links::check_same_copy(image, *id, *seen))?;
+            for id in ids {
+                topics::delete(image, *id, delta)?;
+            }
+            Ok(Response::Done)
+        }
+        Command::AlterLinkedConfigs { topic, set, unset, seen } => {
+            links::check_same_copy(image, *topic, *seen)?;
+            topics::alter_configs(image, *topic, set, unset, delta)
         }
         Command::Batch(_) | Command::Ordered { .. } => {
             Err(Rejection::Invalid("commands are nested too deeply".to_owned()))

@@ -1,7 +1,7 @@
 //! CreateTopic, DeleteTopic, AddPartitions, AlterTopicConfigs.
 
 use super::store::{Applied, put_partition};
-use super::{election, partitions, replication, transactions};
+use super::{election, links, partitions, replication, transactions};
 use crate::command::{Rejection, Response};
 use crate::configs;
 use crate::image::{Delta, Image, Partition, Topic, TopicConfigs};
@@ -83,6 +83,7 @@ pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Appli
         delta.offset(&key.0, key.1);
     }
     transactions::remove_topic(image, id, delta);
+    links::remove_topic(image, &topic, delta);
     if image.metadata_version >= MetadataVersion::V2 {
         if image.deleted_topics.len() == DELETED_TOPICS {
             image.deleted_topics.remove(0);

@@ -283,6 +283,13 @@ impl Injector {
             self.end(world, fault, &end);
         }
     }
+
+    /// Lets such a fault end by itself `after` this time.
+    pub fn repair_in(&mut self, world: &World, fault: FaultId, after: Duration) {
+        if let Some(end) = self.ends.remove(&(FOR_GOOD, fault)) {
+            self.ends.insert((until(world, Some(after)), fault), end);
+        }
+    }
 }
 
 /// Whole microseconds; more than fit mean forever.

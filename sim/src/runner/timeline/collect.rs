@@ -8,7 +8,7 @@ use strandline_sim::faults::FaultKind;
 use strandline_sim::faults::links::FaultId;
 use strandline_sim::history::transactions::Step;
 use strandline_sim::history::{Event, EventKind, Outcome, Session, Tp};
-use strandline_sim::observe::{GroupView, ImageView, NodeView, PartitionView, Role};
+use strandline_sim::observe::{GroupView, ImageView, PartitionView, Role};
 use strandline_sim::watch::Watcher;
 use strandline_sim::world::{NodeState, World};
 
@@ -123,14 +123,14 @@ impl Watcher for Timeline {
         for id in world.node_ids() {
             self.node(now, id, world);
         }
-        let newest = world.views().values().map(|view| &view.image).max_by_key(|image| image.index);
+        let newest = world.reported_views().map(|view| &view.image).max_by_key(|image| image.index);
         if let Some(image) = newest
             && self.image.as_ref().is_none_or(|seen| seen.index < image.index)
         {
             self.image(now, image.clone());
         }
         if now.is_multiple_of(SAMPLE_MS) {
-            self.offsets(now, world.views());
+            self.offsets(now, world);
             for name in world.client_names() {
                 let up = world.client(&name).is_up();
                 self.lanes.clients.entry(name).or_default().up.now(now, up);
@@ -229,10 +229,10 @@ impl Timeline {
         self.image = Some(image);
     }
 
-    fn offsets(&mut self, now: u64, views: &BTreeMap<u64, NodeView>) {
+    fn offsets(&mut self, now: u64, world: &World) {
         let Some(image) = &self.image else { return };
         for tp in image.partitions.keys() {
-            if let Some((high_watermark, log_end)) = of_leader(tp, views) {
+            if let Some((high_watermark, log_end)) = of_leader(tp, world) {
                 let lane = self.lanes.partitions.entry(tp.to_string()).or_default();
                 let last = lane.offsets.last();
                 if last.is_none_or(|(_, hw, end)| (*hw, *end) != (high_watermark, log_end)) {
@@ -248,8 +248,8 @@ fn by_name<S: Serializer>(kind: &FaultKind, serializer: S) -> Result<S::Ok, S::E
 }
 
 /// High watermark and log end of the leader with the largest epoch. An outdated leader may still be running.
-fn of_leader(tp: &Tp, views: &BTreeMap<u64, NodeView>) -> Option<(i64, i64)> {
-    let replicas = views.values().filter_map(|view| view.replicas.get(tp));
+fn of_leader(tp: &Tp, world: &World) -> Option<(i64, i64)> {
+    let replicas = world.reported_views().filter_map(|view| view.replicas.get(tp));
     let leaders = replicas.filter_map(|replica| match replica.role {
         Role::Leader { epoch } => Some((epoch, replica)),
         _ => None,

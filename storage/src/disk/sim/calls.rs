@@ -433,7 +433,9 @@ impl DiskFile for SimFile {
     }
 
     /// Does nothing, since the simulated page cache holds everything.
-    fn advise_dont_need(&self, _offset: u64, _len: u64) {}
+    fn advise_dont_need(&self, _offset: u64, _len: u64) {
+        self.disk.state.lock().counters.releases += 1;
+    }
 
     /// Does nothing, since unsynced pages may survive a power loss in any case.
     fn start_write_back(&self, _offset: u64, _len: u64) -> io::Result<()> {

@@ -145,6 +145,8 @@ pub struct SimCounters {
     pub dir_syncs: u64,
     pub filesystem_syncs: u64,
     pub write_backs: u64,
+    /// Requests to release pages from the page cache.
+    pub releases: u64,
     /// Bits flipped by simulated bit rot.
     pub flips: u64,
     /// Pages made unreadable.

@@ -82,6 +82,7 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("GET",    "/v1/cluster/partitions",                         Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/groups",                             Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/figures",                            Rule::Cluster(Describe)),
+    ("GET",    "/v1/links",                                      Rule::Cluster(Describe)),
     ("GET",    "/v1/live",                                       Rule::Cluster(Describe)),
     ("GET",    "/v1/me",                                         Rule::LoggedIn),
     ("GET",    "/v1/users",                                      Rule::Cluster(Describe)),

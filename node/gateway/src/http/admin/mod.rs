@@ -1,10 +1,11 @@
 //! Administration over HTTP, for the dashboard and for scripts: settings and partitions of topics, resets of groups,
-//! users and access rules.
+//! users and access rules, and the status of links.
 //!
 //! The gateway makes each change with its own login, after [`super::access`] has asked the cluster whether the caller
 //! has the right that the same Kafka request needs. The nodes' other checks do not depend on who asks.
 
 mod acls;
+mod links;
 mod me;
 mod reset;
 mod topics;
@@ -33,6 +34,7 @@ use utoipa::OpenApi;
     acls::list,
     acls::add,
     acls::remove,
+    links::list,
 ))]
 struct Api;
 
@@ -53,4 +55,5 @@ pub(super) fn routes() -> Router<AppState> {
         .route("/v1/users/{user}/password", put(users::set_password))
         .route("/v1/acls", get(acls::list).post(acls::add))
         .route("/v1/acls/remove", post(acls::remove))
+        .route("/v1/links", get(links::list))
 }

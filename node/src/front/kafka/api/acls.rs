@@ -7,6 +7,7 @@ use super::{Code, NONE, text};
 use crate::access::{CLUSTER_NAME, Resource};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
+use crate::link::catalog::tags;
 use crate::service::cluster::{ALTER_ACCESS, READ_ACCESS};
 use kafka_protocol::error::ResponseError::{InvalidRequest, SecurityDisabled, UnsupportedVersion};
 use kafka_protocol::messages::create_acls_request::AclCreation;
@@ -21,12 +22,13 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::access::authorize::{OPERATIONS, wire_number};
+use strandline_core::access::authorize::wire_number;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
-use strandline_metadata::access::check_reach;
-use strandline_metadata::{
-    Acl, AclOperation, AclPermission, Command, Image, PatternType, Rejection, ResourceType,
+use strandline_core::access::numbers::{
+    kind, operation, pattern, permission, wire_kind, wire_pattern, wire_permission,
 };
+use strandline_metadata::access::check_reach;
+use strandline_metadata::{Acl, AclOperation, Command, Image, Rejection, ResourceType};
 
 /// In filters: everything fits.
 const ANY: i8 = 1;
@@ -34,63 +36,6 @@ const ANY: i8 = 1;
 const MATCH: i8 = 2;
 
 type Failure = (Code, Option<StrBytes>);
-
-fn kind(wire: i8) -> Option<ResourceType> {
-    match wire {
-        2 => Some(ResourceType::Topic),
-        3 => Some(ResourceType::Group),
-        4 => Some(ResourceType::Cluster),
-        5 => Some(ResourceType::TransactionalId),
-        7 => Some(ResourceType::User),
-        _ => None,
-    }
-}
-
-fn wire_kind(kind: ResourceType) -> i8 {
-    match kind {
-        ResourceType::Topic => 2,
-        ResourceType::Group => 3,
-        ResourceType::Cluster => 4,
-        ResourceType::TransactionalId => 5,
-        ResourceType::User => 7,
-        // UNKNOWN. No filter of a Kafka request selects such a rule.
-        ResourceType::Subject => 0,
-    }
-}
-
-fn pattern(wire: i8) -> Option<PatternType> {
-    match wire {
-        3 => Some(PatternType::Literal),
-        4 => Some(PatternType::Prefixed),
-        _ => None,
-    }
-}
-
-fn wire_pattern(pattern: PatternType) -> i8 {
-    match pattern {
-        PatternType::Literal => 3,
-        PatternType::Prefixed => 4,
-    }
-}
-
-fn operation(wire: i8) -> Option<AclOperation> {
-    OPERATIONS.into_iter().find(|operation| wire_number(*operation) == wire)
-}
-
-fn permission(wire: i8) -> Option<AclPermission> {
-    match wire {
-        2 => Some(AclPermission::Deny),
-        3 => Some(AclPermission::Allow),
-        _ => None,
-    }
-}
-
-fn wire_permission(permission: AclPermission) -> i8 {
-    match permission {
-        AclPermission::Deny => 2,
-        AclPermission::Allow => 3,
-    }
-}
 
 /// Reads the filter of a request. The numbers are resource type, pattern type, operation and permission.
 fn filter<'a>(
@@ -161,7 +106,10 @@ pub fn describe(call: &Call, request: &DescribeAclsRequest) -> DescribeAclsRespo
     };
     let image = call.context().image();
     let mut resources: BTreeMap<_, Vec<AclDescription>> = BTreeMap::new();
-    for acl in image.acls.iter().filter(|acl| filter.matches(acl)) {
+    // Kafka's protocol has no number for subjects, so only a link gets their rules.
+    let is_link = request.unknown_tagged_fields.contains_key(&tags::TAG);
+    let is_wanted = |acl: &&Acl| filter.matches(acl) || is_link && acl.resource == ResourceType::Subject;
+    for acl in image.acls.iter().filter(is_wanted) {
         resources.entry((acl.resource, acl.pattern, acl.name.clone())).or_default().push(
             AclDescription::default()
                 .with_principal(text(&acl.principal))
@@ -171,7 +119,9 @@ pub fn describe(call: &Call, request: &DescribeAclsRequest) -> DescribeAclsRespo
         );
     }
     let resources = resources.into_iter().map(|((kind, pattern, name), acls)| {
+        let subject = (kind == ResourceType::Subject).then(|| (tags::TAG, bytes::Bytes::new()));
         DescribeAclsResource::default()
+            .with_unknown_tagged_fields(subject.into_iter().collect())
             .with_resource_type(wire_kind(kind))
             .with_pattern_type(wire_pattern(pattern))
             .with_resource_name(text(&name))

@@ -11,6 +11,7 @@ use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::front::kafka::versions::METADATA_VERSION;
+use crate::link::catalog::tags;
 use crate::service::cluster::{ALTER_SETTINGS, READ_SETTINGS};
 use kafka_protocol::error::ResponseError::{InvalidRequest, UnsupportedVersion};
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Altered;
@@ -104,6 +105,7 @@ pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigs
         types: call.version >= 3,
         documentation: call.version >= 3 && request.include_documentation,
     };
+    let asker = request.unknown_tagged_fields.get(&tags::TAG);
     let results = request.resources.into_iter().map(|resource| {
         let wanted = |name: &str| {
             let keys = resource.configuration_keys.as_ref();
@@ -125,7 +127,13 @@ pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigs
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
         match described {
-            Ok(configs) => result.with_error_code(NONE).with_configs(configs),
+            Ok(configs) => {
+                let place =
+                    asker.map(|id| tags::encode_place(&call.context().image(), id, &resource.resource_name));
+                let tagged =
+                    place.filter(|_| kind == TOPIC).map(|place| (tags::TAG, place)).into_iter().collect();
+                result.with_error_code(NONE).with_configs(configs).with_unknown_tagged_fields(tagged)
+            }
             Err((code, message)) => result.with_error_code(code).with_error_message(message),
         }
     });

@@ -72,6 +72,9 @@ pub async fn heartbeat(
     for topic in subscribed {
         allowed = allowed.and_then(|()| call.may(Describe, Resource::Topic(topic)));
     }
+    if allowed.is_ok() && request.member_epoch == JOIN_EPOCH {
+        allowed = call.take_group(&call.context().image(), &request.group_id).await;
+    }
     if let Err(error) = allowed {
         return refused(group_code(&error), &error.to_string());
     }

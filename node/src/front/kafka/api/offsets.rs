@@ -5,6 +5,7 @@ use super::{Code, NONE, epoch_of};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
+use crate::link::pull::rewind::{CONFIRM_TAG, confirm};
 use crate::service::{Replicas, TopicRef};
 use kafka_protocol::error::ResponseError::{
     ClusterAuthorizationFailed, LeaderNotAvailable, PolicyViolation, UnsupportedVersion,
@@ -35,14 +36,29 @@ const LATEST_TIERED: i64 = -5;
 pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     // Followers use another listener (CVE-2018-1288).
     let follower = request.replica_id.0 >= 0;
+    // The other cluster of a link asks with this field before it cuts its copy.
+    let (tag, mut newest) = (request.unknown_tagged_fields.get(&CONFIRM_TAG), None);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         let replicas = call.replicas(Describe, TopicRef::Name(&topic.name));
+        let tag = tag.filter(|_| replicas.is_ok());
+        if tag.is_some() && newest.is_none() {
+            newest = Some(Box::pin(call.service.newest_image()).await);
+        }
         for asked in &topic.partitions {
-            partitions.push(match follower {
-                true => unknown_offset(asked).with_error_code(ClusterAuthorizationFailed.code()),
-                false => list_offset(call, &replicas, asked, isolation_of(request.isolation_level)).await,
+            let refusal = match tag.zip(newest.as_ref()) {
+                _ if follower => Some(ClusterAuthorizationFailed.code()),
+                None => None,
+                Some((_, Err(error))) => Some(code(error)),
+                Some((tag, Ok(image))) => {
+                    let (number, epoch) = (asked.partition_index, asked.current_leader_epoch);
+                    confirm(image, tag, &topic.name, number, epoch).err().map(|error| error.code())
+                }
+            };
+            partitions.push(match refusal {
+                Some(code) => unknown_offset(asked).with_error_code(code),
+                None => list_offset(call, &replicas, asked, isolation_of(request.isolation_level)).await,
             });
         }
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));

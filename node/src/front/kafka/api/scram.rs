@@ -6,6 +6,7 @@ use super::cluster::refused;
 use super::{Code, NONE, text};
 use crate::access::Resource;
 use crate::front::kafka::call::Call;
+use crate::link::catalog::tags;
 use crate::service::cluster::{ALTER_ACCESS, READ_ACCESS};
 use kafka_protocol::error::ResponseError::{
     DuplicateResource, ResourceNotFound, UnacceptableCredential, UnsupportedSaslMechanism,
@@ -53,7 +54,9 @@ pub fn describe(
     request: &DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
-    if let Err(error) = call.may(READ_ACCESS, Resource::Cluster) {
+    // A mirror asks for the keys, with the right that a backup needs for them.
+    let with_keys = request.unknown_tagged_fields.contains_key(&tags::TAG);
+    if let Err(error) = call.may(if with_keys { ALTER_ACCESS } else { READ_ACCESS }, Resource::Cluster) {
         let (code, why) = refused(&error);
         return response.with_error_code(code).with_error_message(why);
     }
@@ -65,11 +68,11 @@ pub fn describe(
         None => count
             .extend(image.users.keys().filter(|name| !is_reserved(name)).map(|name| (name.to_string(), 1))),
     }
-    let results = count.into_iter().map(|(user, count)| described(&image, &user, count));
+    let results = count.into_iter().map(|(user, count)| described(&image, &user, count, with_keys));
     response.with_results(results.collect())
 }
 
-fn described(image: &Image, user: &str, count: usize) -> DescribeUserScramCredentialsResult {
+fn described(image: &Image, user: &str, count: usize, with_keys: bool) -> DescribeUserScramCredentialsResult {
     let result = DescribeUserScramCredentialsResult::default().with_user(text(user)).with_error_message(None);
     let failed =
         |code, why: String| result.clone().with_error_code(code).with_error_message(Some(text(&why)));
@@ -79,7 +82,9 @@ fn described(image: &Image, user: &str, count: usize) -> DescribeUserScramCreden
         Some(credentials) => {
             let infos = credentials.iter().map(|(mechanism, credential)| {
                 let iterations = i32::try_from(credential.iterations).unwrap_or(i32::MAX);
+                let keys = with_keys.then(|| (tags::TAG, tags::encode_keys(credential)));
                 CredentialInfo::default()
+                    .with_unknown_tagged_fields(keys.into_iter().collect())
                     .with_mechanism(wire_mechanism(*mechanism))
                     .with_iterations(iterations)
             });

@@ -6,7 +6,7 @@
 
 mod decode;
 mod ends;
-mod writer;
+pub(super) mod writer;
 
 use super::connect;
 use crate::cli::Global;

@@ -45,15 +45,25 @@ pub struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     pub fn new(args: &ConsumeArgs, output: Output, out: W) -> Result<Writer<W>, Failure> {
-        let format = match (&args.format, output.json) {
+        let writer = Writer::with_format(args.format.as_ref(), "%v", output, out)?;
+        Ok(Writer { tracks_offsets: args.group.is_some(), ..writer })
+    }
+
+    /// Creates a writer that tracks no offsets. `default` is the format without `--format` and `--json`.
+    pub fn with_format(
+        format: Option<&RecordFormat>,
+        default: &str,
+        output: Output,
+        out: W,
+    ) -> Result<Writer<W>, Failure> {
+        let format = match (format, output.json) {
             (Some(_), true) => return Err(Failure::usage("--format cannot be used with --json")),
             (None, true) => None,
             (Some(format), false) => Some(format.clone()),
-            (None, false) => Some("%v".parse().expect("the default is right")),
+            (None, false) => Some(default.parse().expect("the default is right")),
         };
         let buffer = Vec::with_capacity(256 << 10);
-        let tracks_offsets = args.group.is_some();
-        Ok(Writer { out, format, buffer, records: Vec::new(), tracks_offsets, failed_at: None })
+        Ok(Writer { out, format, buffer, records: Vec::new(), tracks_offsets: false, failed_at: None })
     }
 
     /// Notes that the consumer has returned records. None of them counts as written before the next

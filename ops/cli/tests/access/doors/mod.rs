@@ -110,6 +110,7 @@ pub async fn grpc(client: &Client, operation: Operation) -> Outcome {
         ListAcls => judged(admin.list_acls(&AclFilter::default()).await),
         AlterAcls => judged(admin.add_acls(&[]).await),
         NodeFigures => judged(admin.node_figures().await),
+        ListLinks => judged(admin.links().list().await),
     }
 }
 
@@ -252,7 +253,7 @@ pub async fn kafka(wire: &Connection, operation: Operation) -> Outcome {
                 .with_permission_type(3);
             ask(wire, 2, &CreateAclsRequest::default().with_creations(vec![rule])).await
         }
-        NodeFigures => Outcome::Absent,
+        NodeFigures | ListLinks => Outcome::Absent,
     }
 }
 
@@ -280,6 +281,7 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
             ("PUT", format!("{group}/offsets"), r#"{"offsets":[{"topic":"table","partition":0,"offset":0}]}"#)
         }
         NodeFigures => ("GET", "/v1/cluster/figures".to_owned(), ""),
+        ListLinks => ("GET", "/v1/links".to_owned(), ""),
         AddPartitions => ("POST", format!("{topic}/partitions"), r#"{"partitions":1}"#),
         AlterTopicConfigs => ("POST", format!("{topic}/configs"), r#"{"set":{"retention.ms":"86400000"}}"#),
         DescribeTopicConfigs => ("GET", format!("{topic}/configs"), ""),

@@ -8,8 +8,9 @@ use crate::transactions::{
     ClosingTransaction, EndReason, EndedTransaction, MAX_PRODUCER_EPOCH, ProducerIdentity, TransactionFlow,
     TransactionRejection, TransactionalProducer, WrittenMarker,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use strandline_record::{ProducerEpoch, ProducerId, TransactionNumber, TransactionOutcome};
+use strandline_record::{ProducerEpoch, ProducerId, TopicId, TransactionNumber, TransactionOutcome};
 
 pub(in crate::machine) fn end(
     image: &mut Image,
@@ -81,6 +82,23 @@ pub(in crate::machine) fn abort(
     (producer.identity, producer.previous) = (next, Some(producer.identity));
     put(image, id, producer, delta);
     reply(image, next, ended)
+}
+
+/// Aborts the open transactions that have a partition of these topics: all or none.
+pub(in crate::machine) fn abort_in_topics(
+    image: &mut Image,
+    topics: &BTreeSet<TopicId>,
+    delta: &mut Delta,
+) -> Result<(), Rejection> {
+    let (mut next, mut changed) = (image.clone(), Delta::default());
+    for (id, producer, open) in image.transactions.open() {
+        if open.partitions.iter().any(|tp| topics.contains(&tp.topic)) {
+            abort(&mut next, id, (producer.identity.id, open.number), EndReason::Operator, &mut changed)?;
+        }
+    }
+    *image = next;
+    delta.merge(changed);
+    Ok(())
 }
 
 pub(in crate::machine) fn confirm_markers(

@@ -8,8 +8,8 @@ mod pending;
 mod removal;
 
 pub use ending::fence_all_producers;
-pub(super) use ending::{abort, confirm_markers, end};
-pub(super) use pending::{add_offsets, supersede_pending};
+pub(super) use ending::{abort, abort_in_topics, confirm_markers, end};
+pub(super) use pending::{add_offsets, lower_pending, supersede_pending};
 pub(super) use removal::{expire, remove_topic};
 
 use super::store::Applied;
@@ -100,6 +100,7 @@ pub(super) fn add_partitions(
     let is_new = |tp: &&TopicPartition| producer.open_in(identity, **tp).is_none();
     let new: BTreeSet<TopicPartition> = partitions.iter().filter(is_new).copied().collect();
     new.iter().try_for_each(|tp| super::store::existing_partition(image, *tp).map(drop))?;
+    new.iter().try_for_each(|tp| image.check_writable(tp.topic))?;
     if new.iter().any(|tp| image.transactions.awaits_marker(*tp, identity)) {
         return Err(TransactionRejection::MarkersPending { index: image.index }.into());
     }

@@ -13,7 +13,7 @@ use crate::transactions::{
     OpenTransaction, PendingOffset, TransactionFlow, TransactionRejection, Transactions,
 };
 use std::sync::Arc;
-use strandline_record::{TopicPartition, TransactionOutcome};
+use strandline_record::{Offset, TopicPartition, TransactionOutcome};
 
 pub(in crate::machine) fn add_offsets(
     image: &mut Image,
@@ -101,6 +101,28 @@ pub(in crate::machine) fn supersede_pending(
     delta: &mut Delta,
 ) {
     drop_pending(image, group, tp, |pending| order.is_none_or(|order| !is_newer(pending, order)), delta);
+}
+
+/// Lowers the pending offsets of a partition to the offset at which its log is cut.
+pub(in crate::machine) fn lower_pending(
+    image: &mut Image,
+    tp: TopicPartition,
+    cut: Offset,
+    delta: &mut Delta,
+) {
+    let before = image.transactions.clone();
+    for (id, _, open) in before.open() {
+        for (key, pending) in &open.offsets {
+            if key.1 != tp || pending.offset.offset <= cut {
+                continue;
+            }
+            let offset = CommittedOffset { offset: cut, leader_epoch: None, ..pending.offset.clone() };
+            let mut producer = image.transactions.get(id).expect("a pending offset has a holder").clone();
+            let open = producer.open.as_mut().expect("a pending offset has an open transaction");
+            open.offsets.insert_mut(key.clone(), PendingOffset { offset, origin: pending.origin });
+            put(image, id, producer, delta);
+        }
+    }
 }
 
 fn drop_pending(

@@ -1,0 +1,278 @@
+//! Decides the next step of a switch or a rejoin from the states of both clusters. *Here* is the cluster that is to be
+//! open after a switch.
+//!
+//! Every step names the version of the topic that it changes. A switch opens a topic here only if it has, in this
+//! order, read the version here, changed the version there, and found the version here unchanged. So of two switches in
+//! opposite directions at most one succeeds, and a request that arrives late has no effect.
+
+use std::collections::BTreeMap;
+use strandline_wire::v1::LinkTopicState::{Closing, Copying, Open, Returning};
+use strandline_wire::v1::{LinkPartitionInfo, LinkTopicInfo, LinkTopicState, MirrorStep};
+
+/// A switch closes no topic while the copy is further behind, because writers would wait for it.
+const CLOSE_WITHIN_MS: u64 = 5_000;
+
+/// A topic as both clusters had it at one moment.
+#[derive(Clone, Debug)]
+pub(super) struct Pair {
+    pub name: String,
+    pub here: Option<LinkTopicInfo>,
+    pub there: Option<LinkTopicInfo>,
+}
+
+impl Pair {
+    /// Whether a switch has closed the topic on one side, and not opened it on the other.
+    pub fn is_closed(&self) -> bool {
+        let sides = self.here.as_ref().zip(self.there.as_ref());
+        sides.is_some_and(|(here, there)| {
+            matches!(
+                (here.state(), there.state()),
+                (Copying | Closing, Returning) | (Returning, Copying | Closing)
+            )
+        })
+    }
+}
+
+/// For each topic that this switch has closed there: its version here before that.
+pub(super) type Claims = BTreeMap<String, u64>;
+
+/// The next step for all topics.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Plan {
+    /// These topics have their final states.
+    Done(Vec<String>),
+    Refuse(String),
+    Wait(String),
+    Here(Vec<MirrorStep>),
+    /// Like `Here`, for the step that opens the topics.
+    Open(Vec<MirrorStep>),
+    /// The claims hold once the steps have succeeded.
+    There(Vec<MirrorStep>, Claims),
+}
+
+/// The next step for one topic. Topics advance together, so the lowest step of all is taken.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Next {
+    Refuse(String),
+    /// The topic is open there, and begins to copy here.
+    Follow,
+    /// The topic is open here, and begins to copy there.
+    Release,
+    CatchUp(String),
+    /// The topic takes this state here.
+    Prepare(LinkTopicState),
+    CloseThere,
+    Wait(String),
+    Open,
+    /// The topic copies here, so the other side forgets its promotion.
+    EndPromotion,
+    Done,
+    /// The topic is not part of the operation.
+    Skip,
+}
+
+/// Plans a switch to this cluster.
+pub(super) fn switch(pairs: &[Pair], claims: &Claims) -> Plan {
+    combine(pairs, |pair| match (&pair.here, &pair.there) {
+        (Some(here), Some(there)) => switch_topic(here, there, claims.get(&pair.name) == Some(&here.version)),
+        (Some(here), None) if here.state() == Open => Next::Done,
+        // It was deleted there.
+        (Some(here), None) if !here.stopped.is_empty() => Next::Skip,
+        (Some(_), None) => Next::CatchUp("does not belong to the other cluster's link".to_owned()),
+        (None, Some(there)) if !pulls(there) => Next::CatchUp("has no copy here".to_owned()),
+        (None, _) => Next::Skip,
+    })
+}
+
+fn switch_topic(here: &LinkTopicInfo, there: &LinkTopicInfo, is_claimed: bool) -> Next {
+    match (here.state(), there.state()) {
+        (Open, Copying) => Next::Done,
+        (Open, Closing | Returning) => Next::Release,
+        (Open, Open) => Next::Refuse(
+            "is open on both clusters; run `strandline mirror rejoin` on the one that was replaced"
+                .to_owned(),
+        ),
+        (Returning, Open) => Next::Follow,
+        (Returning, Returning) | (Copying | Closing, Copying | Closing) => Next::Refuse(
+            "is closed on both clusters; run `strandline mirror promote` on the one with more records"
+                .to_owned(),
+        ),
+        // A switch away from here has not opened the topic there, so this side has every record.
+        (Returning, Copying | Closing) if is_claimed => Next::Open,
+        (Returning, Copying | Closing) => Next::CloseThere,
+        (Copying | Closing, Open | Returning) => {
+            let mut reasons =
+                here.partitions.iter().map(|partition| &partition.stopped).chain([&here.stopped]);
+            if let Some(reason) = reasons.find(|reason| !reason.is_empty()) {
+                return Next::Refuse(format!("has stopped: {reason}"));
+            }
+            match (here.state(), there.state(), is_claimed) {
+                (Copying, Open, _) => lag(here, there).map_or(Next::Prepare(Closing), Next::CatchUp),
+                (Copying, ..) => Next::Prepare(Closing),
+                (_, Returning, true) => shortfall(here, there).map_or(Next::Open, Next::Wait),
+                _ => Next::CloseThere,
+            }
+        }
+    }
+}
+
+/// Plans the return of a replaced primary. `is_ordered`: the operator has named the topics.
+pub(super) fn rejoin(pairs: &[Pair], is_ordered: bool) -> Plan {
+    // One topic is enough, because one that was created on both sides meanwhile was promoted on neither.
+    let was_replaced = pairs.iter().any(|pair| {
+        pair.here.as_ref().zip(pair.there.as_ref()).is_some_and(|(here, there)| {
+            !pulls(here) && there.state() == Open && there.promoted && !here.promoted
+        })
+    });
+    combine(pairs, |pair| {
+        let (Some(here), Some(there)) = (&pair.here, &pair.there) else { return Next::Skip };
+        match (here.state(), there.state()) {
+            (Copying, Open) if there.promoted => Next::EndPromotion,
+            (Copying, Open) => Next::Done,
+            (Open, Open) if !is_ordered && here.promoted && !there.promoted => Next::Refuse(
+                "was promoted on this cluster; run the command on the other one, or name the topics whose newest \
+                 records this cluster is to give up"
+                    .to_owned(),
+            ),
+            (Open, Open) if !is_ordered && (here.promoted || !was_replaced) => Next::Refuse(
+                "is open on both clusters, and was promoted on both or on neither; on the one that was replaced, \
+                 name the topics whose newest records it is to give up"
+                    .to_owned(),
+            ),
+            // A copy cannot give partitions up, and these would have nothing to follow.
+            (Open, Open) if here.partitions.len() > there.partitions.len() => Next::Refuse(format!(
+                "has {} partitions here and {} on the other cluster; add the missing ones there first",
+                here.partitions.len(),
+                there.partitions.len()
+            )),
+            // Its transactions must end before it copies.
+            (Open, Open) => Next::Prepare(Returning),
+            (Closing | Returning, Open) => Next::Follow,
+            (_, Copying) if !is_ordered && pairs.iter().any(is_open_there) => Next::Skip,
+            (_, state) => Next::Refuse(format!(
+                "is {} on the other cluster, not open; rejoin only after `strandline mirror promote` there",
+                super::LinkState::parse(state)
+            )),
+        }
+    })
+}
+
+/// Returns the steps that open topics with the records that they have.
+pub(super) fn promote<'a>(topics: impl Iterator<Item = &'a LinkTopicInfo>) -> Vec<MirrorStep> {
+    let closed = topics.filter(|topic| topic.state() != Open);
+    closed.map(|topic| MirrorStep { ends: ends(topic), promoted: true, ..step(topic, Open) }).collect()
+}
+
+fn combine(pairs: &[Pair], next: impl Fn(&Pair) -> Next) -> Plan {
+    let all: Vec<_> = pairs.iter().map(|pair| (next(pair), pair)).collect();
+    let Some((lowest, first)) = all.iter().min_by_key(|(next, _)| next) else {
+        return Plan::Done(Vec::new());
+    };
+    let due = all.iter().filter(|(next, _)| next == lowest).map(|(_, pair)| *pair);
+    let both = due.clone().filter_map(|pair| pair.here.as_ref().zip(pair.there.as_ref()));
+    let follow = |own: &LinkTopicInfo, other: &LinkTopicInfo| MirrorStep {
+        topic_id_there: other.topic_id.clone(),
+        ends: handed_over(own, other),
+        ..step(own, Copying)
+    };
+    let about = |text: &str| format!("topic '{}' {text}", first.name);
+    match lowest {
+        Next::Refuse(reason) => Plan::Refuse(about(reason)),
+        Next::CatchUp(reason) | Next::Wait(reason) => Plan::Wait(about(reason)),
+        Next::Follow => Plan::Here(both.map(|(here, there)| follow(here, there)).collect()),
+        Next::Release => Plan::There(both.map(|(here, there)| follow(there, here)).collect(), Claims::new()),
+        Next::Prepare(state) => Plan::Here(both.map(|(here, _)| step(here, *state)).collect()),
+        Next::CloseThere => {
+            let close = |(here, there): (&LinkTopicInfo, &LinkTopicInfo)| {
+                (
+                    step(there, if pulls(there) { Copying } else { Returning }),
+                    (here.name.clone(), here.version),
+                )
+            };
+            let (steps, claims) = both.map(close).unzip();
+            Plan::There(steps, claims)
+        }
+        Next::Open => Plan::Open(both.map(|(here, _)| open(here)).collect()),
+        Next::EndPromotion => Plan::There(both.map(|(_, there)| step(there, Open)).collect(), Claims::new()),
+        Next::Done => Plan::Done(due.map(|pair| pair.name.clone()).collect()),
+        Next::Skip => Plan::Done(Vec::new()),
+    }
+}
+
+fn step(topic: &LinkTopicInfo, state: LinkTopicState) -> MirrorStep {
+    MirrorStep {
+        topic: topic.name.clone(),
+        version: topic.version,
+        state: state.into(),
+        ..Default::default()
+    }
+}
+
+fn open(here: &LinkTopicInfo) -> MirrorStep {
+    // The ends of a copy count only in the epochs in which they were read.
+    let epochs = here.partitions.iter().filter(|_| pulls(here)).map(|partition| partition.leader_epoch);
+    MirrorStep { ends: ends(here), leader_epochs: epochs.collect(), ..step(here, Open) }
+}
+
+fn ends(topic: &LinkTopicInfo) -> Vec<i64> {
+    topic.partitions.iter().map(|partition| partition.leader.map_or(-1, |_| partition.log_end)).collect()
+}
+
+fn pulls(topic: &LinkTopicInfo) -> bool {
+    matches!(topic.state(), Copying | Closing)
+}
+
+fn is_open_there(pair: &Pair) -> bool {
+    pair.there.as_ref().is_some_and(|there| there.state() == Open)
+}
+
+/// Returns the offsets below which the open side has the records of `own`. Only a switch proves that.
+fn handed_over(own: &LinkTopicInfo, open: &LinkTopicInfo) -> Vec<i64> {
+    if own.state() != Returning || own.promoted || open.promoted {
+        return Vec::new();
+    }
+    open.partitions.iter().map_while(|partition| partition.opened_at).collect()
+}
+
+/// Says why the copy is too far behind to close the topic there.
+fn lag(here: &LinkTopicInfo, there: &LinkTopicInfo) -> Option<String> {
+    first_obstacle(here, there, |own, _| match own.behind_ms {
+        Some(behind_ms) if behind_ms <= CLOSE_WITHIN_MS => None,
+        Some(behind_ms) => Some(format!("is {} s behind", behind_ms / 1000)),
+        None => Some("has not been copied to its end yet".to_owned()),
+    })
+}
+
+/// Says why the copy is not known to have every record.
+fn shortfall(here: &LinkTopicInfo, there: &LinkTopicInfo) -> Option<String> {
+    first_obstacle(here, there, |own, other| {
+        if !other.settled {
+            Some("has records there that are not acknowledged yet".to_owned())
+        } else if own.log_end != other.log_end {
+            Some(format!("ends at offset {} here and at {} there", own.log_end, other.log_end))
+        } else {
+            (!own.settled).then(|| "has records here that are not acknowledged yet".to_owned())
+        }
+    })
+}
+
+fn first_obstacle(
+    here: &LinkTopicInfo,
+    there: &LinkTopicInfo,
+    check: impl Fn(&LinkPartitionInfo, &LinkPartitionInfo) -> Option<String>,
+) -> Option<String> {
+    let (own, other) = (here.partitions.len(), there.partitions.len());
+    if own != other {
+        return Some(format!("has {own} partitions here and {other} there"));
+    }
+    here.partitions.iter().zip(&there.partitions).find_map(|(own, other)| {
+        let obstacle = match (own.leader, other.leader) {
+            (None, _) => "has no leader here".to_owned(),
+            (_, None) => "has no leader there".to_owned(),
+            _ if !own.joined => "has not been compared with the other side yet".to_owned(),
+            _ => check(own, other)?,
+        };
+        let cause = if own.waiting.is_empty() { String::new() } else { format!(" ({})", own.waiting) };
+        Some(format!("is not ready: partition {} {obstacle}{cause}", own.partition))
+    })
+}

@@ -1,0 +1,154 @@
+//! Decides how this cluster follows the other one's topics, settings, access rules, quotas and users.
+//!
+//! * here: which topics to create, grow, mark or delete
+//! * [`settings`]: the settings of a copy
+//! * [`access`]: which rules, quotas and users to add and remove
+
+pub mod access;
+pub mod settings;
+#[cfg(test)]
+mod tests;
+
+use strandline_metadata::links::{Link, LinkKind, LinkState, LinkedTopic, TopicMark};
+use strandline_metadata::machine::check_topic_name;
+use strandline_metadata::{Image, Topic};
+use uuid::Uuid;
+
+/// Prefixes of the topics in which brokers and their hosts keep their own state.
+const INTERNAL_PREFIXES: [&str; 2] = ["__", "_redpanda."];
+/// Prefix of the topics that each Strandline cluster creates for its own ingest pipeline.
+const INGEST_PREFIX: &str = "ingest.";
+
+/// A topic as the other cluster shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TopicThere {
+    /// `None` before Kafka 2.8.
+    pub id: Option<Uuid>,
+    pub partitions: usize,
+}
+
+/// A topic's place in the link that another Strandline cluster has to this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlaceThere {
+    /// The topic is a copy, or does not belong to that link.
+    NoOrigin,
+    Open,
+    Returning,
+}
+
+/// The next step for a topic there that has no linked topic here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Joining {
+    /// Create a copy.
+    Create,
+    /// Another topic has the name here. An operator must delete or exclude it.
+    Conflict,
+    Ignore,
+}
+
+/// The next step for a linked topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Following {
+    /// Add partitions, up to this number.
+    Grow(usize),
+    /// Set or clear the mark.
+    Mark(Option<TopicMark>),
+    /// Record the topic's id there.
+    LearnId(Uuid),
+    /// The topic is marked as deleted, is still missing there, and the link follows deletions.
+    Delete,
+}
+
+/// Whether the link copies a topic of this name. Brokers' own topics must be named without a pattern. A mirror leaves
+/// the ingest topics out unless a pattern begins with their prefix.
+pub fn selects(link: &Link, name: &str) -> bool {
+    let mut patterns = link.topics.include.iter();
+    let is_meant = if INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        patterns.any(|pattern| **pattern == *name)
+    } else {
+        link.kind == LinkKind::Kafka
+            || !is_on_every_cluster(name)
+            || patterns.any(|one| is_on_every_cluster(one))
+    };
+    is_meant && link.topics.matches(name) && check_topic_name(name).is_ok()
+}
+
+/// Whether a topic that exists on both sides is expected to, and so is left alone without a complaint.
+pub fn is_on_every_cluster(name: &str) -> bool {
+    name.starts_with(INGEST_PREFIX)
+}
+
+/// Whether rules, quotas and users come from there. They stop coming at the cutover, so that clearing out the old
+/// cluster changes nothing here. Of two Strandline clusters, the one that copies more topics follows the other.
+pub fn follows_access(image: &Image, link: &Link) -> bool {
+    let topics = || image.links.topics_of(&link.name);
+    let copies = topics().filter(|(_, topic)| topic.state.pulls() && !topic.is_stopped()).count();
+    // An open topic counts also when it is marked as deleted there.
+    let origins = topics().filter(|(_, topic)| !topic.state.pulls()).count();
+    match link.kind {
+        LinkKind::Kafka => copies > 0 || origins == 0,
+        LinkKind::Strandline => copies > origins,
+    }
+}
+
+/// Decides about a selected topic there that is not in the link here. `place` is `None` for a link to Kafka.
+pub fn join(name: &str, exists_here: bool, place: Option<PlaceThere>) -> Joining {
+    match (place, exists_here) {
+        // The copy there of a topic that was deleted here must not bring that topic back.
+        (Some(PlaceThere::NoOrigin), _) => Joining::Ignore,
+        (_, false) => Joining::Create,
+        (_, true) if is_on_every_cluster(name) => Joining::Ignore,
+        (_, true) => Joining::Conflict,
+    }
+}
+
+/// Whether the catalog watches a linked topic: records come from there, or go to a topic that is known to exist there.
+pub fn is_watched(image: &Image, topic: &Topic, linked: &LinkedTopic) -> bool {
+    let has_existed = linked.remote_id.is_some() || !linked.opened_at.is_empty();
+    linked.state.pulls() || image.links.pushes(topic.id) && has_existed
+}
+
+/// Whether a step for this view would stop or delete the topic without an id that proves it. One broker's view may be
+/// outdated, so the caller asks the others first.
+pub fn needs_confirmation(
+    link: &Link,
+    topic: &Topic,
+    linked: &LinkedTopic,
+    there: Option<TopicThere>,
+) -> bool {
+    match follow(link, topic, linked, there) {
+        Some(Following::Delete | Following::Mark(Some(TopicMark::Deleted))) => true,
+        Some(Following::Mark(Some(TopicMark::Recreated))) => there.and_then(|there| there.id).is_none(),
+        _ => false,
+    }
+}
+
+/// Decides about a watched topic. `there` is `None` if it does not exist there.
+pub fn follow(
+    link: &Link,
+    topic: &Topic,
+    linked: &LinkedTopic,
+    there: Option<TopicThere>,
+) -> Option<Following> {
+    use TopicMark::{Deleted, Recreated, Stopped};
+    let mark = |next: TopicMark| (linked.mark.as_ref() != Some(&next)).then_some(Following::Mark(Some(next)));
+    if matches!(linked.mark, Some(Stopped(_))) {
+        return None;
+    }
+    let Some(there) = there else {
+        let may_delete = link.follow_deletes && linked.state == LinkState::Copying;
+        return mark(Deleted).or(may_delete.then_some(Following::Delete));
+    };
+    let (partitions, was_gone) =
+        (topic.partitions as usize, matches!(linked.mark, Some(Deleted | Recreated)));
+    match (linked.remote_id, there.id) {
+        (Some(known), Some(id)) if known != id => return mark(Recreated),
+        // The mark came from an outdated view.
+        (Some(_), Some(_)) if was_gone => return Some(Following::Mark(None)),
+        (Some(_), Some(_)) => {}
+        _ if was_gone || linked.state.pulls() && there.partitions < partitions => return mark(Recreated),
+        (None, Some(id)) if linked.state.pulls() => return Some(Following::LearnId(id)),
+        _ => {}
+    }
+    (linked.state.pulls() && there.partitions > partitions).then_some(Following::Grow(there.partitions))
+}

@@ -1,0 +1,164 @@
+//! Decides which committed offsets a link copies here, and which it sends there.
+//!
+//! Both sides have the same record at the same offset, so an offset is copied as it is. It is only ever lowered, to the
+//! end of the log that receives it: a group may then read records again, but it skips none.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use strandline_metadata::links::{Link, LinkKind};
+use strandline_metadata::machine::MAX_OFFSET_METADATA_BYTES;
+use strandline_metadata::{CommittedOffset, Image};
+use strandline_record::{Offset, PartitionId, TopicPartition};
+
+/// The offset that removes a committed one.
+const NO_OFFSET: Offset = Offset(-1);
+
+/// A committed offset as both sides know it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position {
+    pub offset: Offset,
+    pub metadata: Option<Arc<str>>,
+}
+
+/// Positions of one group.
+pub type Positions = BTreeMap<TopicPartition, Position>;
+
+/// A group's offsets there, by topic name and partition. `None`: the partition has one that cannot be read now.
+pub type OffsetsThere = BTreeMap<(String, i32), Option<Position>>;
+
+/// The changes that bring a group's offsets here up to those there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OffsetCopy {
+    /// Each with the offset that the group has here.
+    changes: BTreeMap<TopicPartition, (Position, Option<Offset>)>,
+    /// After the changes, the group has every offset that it has there.
+    pub is_complete: bool,
+    /// After the changes, a partition here still has no offset although it has one there. A consumer would start it as
+    /// its `auto.offset.reset` says, and might skip records.
+    pub lacks_offset: bool,
+}
+
+impl Position {
+    /// A position from the other cluster. Metadata that is too long for this one is left out.
+    pub fn new(offset: i64, metadata: Option<&str>) -> Self {
+        let metadata = metadata.filter(|text| (1..=MAX_OFFSET_METADATA_BYTES).contains(&text.len()));
+        Position { offset: Offset(offset), metadata: metadata.map(Arc::from) }
+    }
+
+    fn of(committed: &CommittedOffset) -> Self {
+        Position { offset: committed.offset, metadata: committed.metadata.clone() }
+    }
+
+    /// The position, but not above `end`.
+    pub fn at_most(self, end: Offset) -> Self {
+        Position { offset: self.offset.min(end), ..self }
+    }
+}
+
+impl OffsetCopy {
+    /// Compares a group's offsets on both sides. Only offsets that came from there are removed.
+    pub fn plan(image: &Image, link: &Link, group: &Arc<str>, there: &OffsetsThere) -> Self {
+        let mut copy = OffsetCopy { changes: BTreeMap::new(), is_complete: true, lacks_offset: false };
+        for ((name, number), position) in there {
+            let Some(topic) = image.topic_by_name(name) else {
+                copy.is_complete &= !link.topics.matches(name);
+                continue;
+            };
+            let tp = TopicPartition { topic: topic.id, partition: PartitionId(*number) };
+            if !image.links.shares_offsets(&link.name, topic.id) {
+                continue;
+            }
+            let Some(position) = position.clone().filter(|_| image.partition(tp).is_some()) else {
+                copy.is_complete = false;
+                copy.lacks_offset |=
+                    image.partition(tp).is_some() && image.committed_offset(group, tp).is_none();
+                continue;
+            };
+            let (position, here) =
+                (position.at_most(common_end(image, tp)), image.committed_offset(group, tp));
+            if here.is_none_or(|here| Position::of(here) != position) {
+                copy.changes.insert(tp, (position, here.map(|here| here.offset)));
+            }
+        }
+        for (tp, here) in image.group_offsets(group).filter(|(_, here)| here.origin.is_copied()) {
+            let name = image.topics.get(&tp.topic).map(|topic| topic.name.to_string()).unwrap_or_default();
+            if image.links.shares_offsets(&link.name, tp.topic)
+                && !there.contains_key(&(name, tp.partition.0))
+            {
+                copy.changes.insert(tp, (Position { offset: NO_OFFSET, metadata: None }, Some(here.offset)));
+            }
+        }
+        copy
+    }
+
+    /// The partitions in which the group moves forward, so that [`OffsetCopy::limit`] needs their ends.
+    pub fn advancing(&self) -> impl Iterator<Item = TopicPartition> + '_ {
+        let advances = |(position, here): &(Position, Option<Offset>)| Some(position.offset) > *here;
+        self.changes.iter().filter(move |(_, change)| advances(change)).map(|(tp, _)| *tp)
+    }
+
+    /// Lowers offsets to the ends of the logs here. An end that is unknown or too low, as after a leader's restart,
+    /// never takes a group back.
+    pub fn limit(&mut self, end_of: impl Fn(TopicPartition) -> Option<Offset>) {
+        self.changes.retain(|tp, (position, here)| {
+            let end = end_of(*tp).max(*here);
+            if end >= Some(position.offset) {
+                return true;
+            }
+            self.is_complete = false;
+            self.lacks_offset |= end.is_none();
+            position.offset = end.unwrap_or(NO_OFFSET);
+            end != *here
+        });
+    }
+
+    /// The offsets for `Command::CopyOffsets`.
+    pub fn offsets(&self, now_ms: i64) -> Vec<(TopicPartition, CommittedOffset)> {
+        let committed = |Position { offset, metadata }: Position| CommittedOffset {
+            offset,
+            leader_epoch: None,
+            metadata,
+            commit_time_ms: now_ms,
+            origin: Default::default(),
+        };
+        self.changes.iter().map(|(tp, (position, _))| (*tp, committed(position.clone()))).collect()
+    }
+}
+
+/// The offsets that a group has committed here and that belong there too.
+pub fn offsets_to_send(image: &Image, link: &Link, group: &Arc<str>) -> Positions {
+    let sends = match link.kind {
+        LinkKind::Kafka => link.way_back,
+        // A former primary still lists its old members, whose offsets may count records that the new one never had.
+        LinkKind::Strandline => image.links.runs_here(&link.name, group),
+    };
+    // So may any offset from before the topic began to copy, until the cut has lowered it.
+    let is_outdated = |tp: TopicPartition, here: &CommittedOffset| {
+        link.kind == LinkKind::Strandline
+            && image
+                .links
+                .topic(tp.topic)
+                .is_some_and(|topic| (1..topic.changed).contains(&here.origin.index))
+    };
+    let is_sent = |tp: TopicPartition, here: &CommittedOffset| {
+        sends
+            && !here.origin.is_copied()
+            && !is_outdated(tp, here)
+            && image.links.shares_offsets(&link.name, tp.topic)
+    };
+    let sent = image.group_offsets(group).filter(|(tp, here)| is_sent(*tp, here));
+    sent.map(|(tp, here)| (tp, Position::of(here).at_most(common_end(image, tp)))).collect()
+}
+
+/// The offset above which the two sides have different records: a topic without a way back parts where it opened.
+fn common_end(image: &Image, tp: TopicPartition) -> Offset {
+    match image.links.topic(tp.topic) {
+        Some(topic) if !topic.state.pulls() && !image.links.pushes(tp.topic) => {
+            topic.opened_at.get(tp.partition.0 as usize).copied().unwrap_or(Offset::ZERO)
+        }
+        _ => Offset(i64::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,8 @@
+//! The decisions of links between clusters (`ops/docs/design/links.md`).
+
+pub mod catalog;
+pub mod groups;
+pub mod pull;
+pub mod push;
+pub mod turn;
+pub mod watch;

@@ -1,0 +1,110 @@
+//! The SDK's service for links to other clusters.
+
+use super::answer::{Answer, Answers};
+use super::convert;
+use super::login::split;
+use crate::error::ServeError;
+use crate::service::Service;
+use std::sync::Arc;
+use strandline_wire::v1::links_server::Links;
+use strandline_wire::v1::{self, *};
+use tonic::Request;
+
+pub struct LinksFront {
+    pub service: Arc<Service>,
+}
+
+impl Answers for LinksFront {
+    fn error(&self, error: &ServeError) -> v1::Error {
+        convert::error(self.service.context(), error)
+    }
+}
+
+impl LinksFront {
+    fn moved(&self, topics: Result<Vec<String>, ServeError>) -> Answer<MovedTopicsResponse> {
+        self.answer(topics.map(|topics| MovedTopicsResponse { error: None, topics }))
+    }
+}
+
+#[tonic::async_trait]
+impl Links for LinksFront {
+    async fn check_link(&self, request: Request<CheckLinkRequest>) -> Answer<CheckLinkResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.check_link(request).await)
+    }
+
+    async fn start_link(&self, request: Request<StartLinkRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.start_link(request).await)
+    }
+
+    async fn change_link(&self, request: Request<ChangeLinkRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.change_link(request).await)
+    }
+
+    async fn finish_link(&self, request: Request<FinishLinkRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.finish_link(request).await)
+    }
+
+    async fn cutover(&self, request: Request<CutoverRequest>) -> Answer<MovedTopicsResponse> {
+        let (caller, request) = split(request);
+        self.moved(caller.cut_over(request).await)
+    }
+
+    async fn go_back(&self, request: Request<GoBackRequest>) -> Answer<MovedTopicsResponse> {
+        let (caller, request) = split(request);
+        self.moved(caller.go_back(request).await)
+    }
+
+    async fn step_mirror(&self, request: Request<StepMirrorRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.step_mirror(request).await)
+    }
+
+    async fn skip_batch(&self, request: Request<SkipBatchRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.skip_batch(request).await)
+    }
+
+    async fn copy_again(&self, request: Request<CopyAgainRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.copy_again(request).await)
+    }
+
+    async fn return_group(&self, request: Request<ReturnGroupRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.return_group(request).await)
+    }
+
+    async fn link_status(&self, request: Request<LinkStatusRequest>) -> Answer<LinkStatusResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.link_status(request).await)
+    }
+
+    async fn verify_link(&self, request: Request<VerifyLinkRequest>) -> Answer<VerifyLinkResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.verify_link(request).await)
+    }
+
+    async fn list_lost(&self, request: Request<ListLostRequest>) -> Answer<ListLostResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.list_lost(request).await)
+    }
+
+    async fn read_lost(&self, request: Request<ReadLostRequest>) -> Answer<LinkRecordsResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.read_lost(request).await)
+    }
+
+    async fn read_strays(&self, request: Request<ReadStraysRequest>) -> Answer<LinkRecordsResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.read_strays(request).await)
+    }
+
+    async fn add_strays(&self, request: Request<AddStraysRequest>) -> Answer<AddStraysResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.add_strays(request).await)
+    }
+}

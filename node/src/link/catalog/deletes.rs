@@ -1,0 +1,221 @@
+//! The first pass over compacted topics.
+//!
+//! If the pass copies an old value, and compaction there removes the key's deletion before the pass reaches it, the key
+//! stays alive here. That needs a pass that is longer than `delete.retention.ms`. So the link either raises that setting
+//! there meanwhile, or marks the topic when it sees such a pass.
+
+use super::describe::{self, DescribedTopics, TOPIC};
+use super::{Failure, Round};
+use crate::context::Context;
+use crate::controller::log_ends::ask_sizes;
+use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::link::Links;
+use crate::link::remote::{Isolation, LATEST, Remote, RemoteError, Target};
+use kafka_protocol::error::ResponseError::UnknownTopicOrPartition;
+use kafka_protocol::messages::{
+    AlterConfigsRequest, IncrementalAlterConfigsRequest, alter_configs_request as whole,
+    incremental_alter_configs_request as incremental,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use strandline_core::link::catalog::settings::{DELETE_RETENTION_MS, SettingsThere};
+use strandline_kafka::requests::text;
+use strandline_metadata::links::{Link, LinkNote, LinkedTopic, TopicMark};
+use strandline_metadata::{Command, Image, Topic};
+use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
+use tokio::time::Instant;
+
+/// The value of `delete.retention.ms` there during a pass: a year.
+const HELD_MS: u64 = 365 * 86_400_000;
+/// Operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+
+/// The passes that this node has watched while it leads.
+pub type Passes = BTreeMap<TopicId, Pass>;
+
+pub enum Pass {
+    /// The copy has not reached `ends`, the ends there at the time `since`.
+    Running {
+        since: Instant,
+        ends: Vec<i64>,
+    },
+    Complete,
+}
+
+/// Returns the topics whose deletions are held there, each with its own value from before.
+pub(super) fn held(image: &Image, link: &Link) -> BTreeMap<Arc<str>, Option<Arc<str>>> {
+    let held = image.links.notes_of(&link.name).filter_map(|note| match note {
+        LinkNote::HeldDeletes { topic, before } => Some((topic.clone(), before.clone())),
+        _ => None,
+    });
+    held.collect()
+}
+
+/// Updates the passes, holds and releases deletions, and marks topics whose pass takes too long.
+pub(super) async fn watch(
+    round: &Round<'_>,
+    described: &DescribedTopics,
+    passes: &mut Passes,
+) -> Result<(), Failure> {
+    let compacted = round.topics().filter_map(|(topic, linked)| {
+        let settings = &described.get(&*topic.name)?.as_ref().ok()?.settings;
+        settings.is_compacted().then_some((&**topic, &**linked, settings))
+    });
+    let compacted: Vec<_> = compacted.collect();
+    passes.retain(|id, _| round.image.links.pulls(*id));
+    let topics: Vec<&Topic> = compacted.iter().map(|(topic, ..)| *topic).collect();
+    begin_passes(round, &topics, passes).await;
+    let behind = complete_passes(round, &topics, passes).await;
+
+    let (held, mut outcome) = (held(&round.image, &round.link), Ok(()));
+    for (topic, linked, settings) in compacted {
+        let Some(Pass::Running { since, .. }) = passes.get(&topic.id) else { continue };
+        let retention_ms = settings.delete_retention_ms().unwrap_or(u64::MAX);
+        if round.link.hold_deletes && retention_ms < HELD_MS {
+            outcome = outcome.and(hold(round, topic, settings, held.contains_key(&topic.name)).await);
+        }
+        // A pass that began in this round has not taken any time yet.
+        let is_late =
+            since.elapsed() >= super::THOROUGH_INTERVAL && since.elapsed().as_millis() > retention_ms.into();
+        if is_late && behind.contains(&topic.id) && linked.mark.is_none() {
+            round
+                .set_topic(topic.id, LinkedTopic { mark: Some(TopicMark::StaleKeys), ..linked.clone() })
+                .await?;
+        }
+    }
+    for (name, before) in held {
+        let topic = round.image.topic_by_name(&name);
+        let linked = topic.and_then(|topic| round.image.links.topic(topic.id));
+        let pulls = linked.is_some_and(|linked| linked.state.pulls() && !linked.is_stopped());
+        let is_complete = topic.is_some_and(|topic| matches!(passes.get(&topic.id), Some(Pass::Complete)));
+        if !round.link.hold_deletes || !pulls || is_complete {
+            outcome = outcome.and(release(round.context, &round.remote, &round.link, name, before).await);
+        }
+    }
+    outcome
+}
+
+/// Notes the ends there of the topics that have no pass yet.
+async fn begin_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes) {
+    let new: Vec<&Topic> = topics.iter().copied().filter(|topic| !passes.contains_key(&topic.id)).collect();
+    let partitions = new.iter().flat_map(|topic| (0..topic.partitions).map(|index| (&*topic.name, index)));
+    let partitions: Vec<_> = partitions.collect();
+    let mut listed = round.remote.list_offsets(&partitions, LATEST, Isolation::Committed).await.into_iter();
+    for topic in new {
+        let ends: Vec<_> = listed.by_ref().take(topic.partitions as usize).collect();
+        if let Ok(ends) = ends.into_iter().map(|end| end.map(|end| end.offset)).collect() {
+            passes.insert(topic.id, Pass::Running { since: Instant::now(), ends });
+        }
+    }
+}
+
+/// Asks the leaders here how far they are. Returns the topics of which a partition is known to be short of its end.
+async fn complete_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes) -> Vec<TopicId> {
+    let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+    let partition = |topic: TopicId, index: usize| {
+        let tp = TopicPartition { topic, partition: PartitionId(index as i32) };
+        Some((tp, round.image.partition(tp)?.leader?))
+    };
+    for topic in topics {
+        let Some(Pass::Running { ends, .. }) = passes.get(&topic.id) else { continue };
+        for (tp, leader) in (0..ends.len()).filter_map(|index| partition(topic.id, index)) {
+            by_leader.entry(leader).or_default().push(tp);
+        }
+    }
+    let sizes = ask_sizes(round.context, &round.image, &by_leader).await;
+    let mut behind = Vec::new();
+    for topic in topics {
+        let Some(Pass::Running { ends, .. }) = passes.get(&topic.id) else { continue };
+        let has_reached = |(index, end): (usize, &i64)| {
+            Some(sizes.get(&partition(topic.id, index)?)?.high_watermark.0 >= *end)
+        };
+        let reached: Vec<Option<bool>> = ends.iter().enumerate().map(has_reached).collect();
+        if reached.contains(&Some(false)) {
+            behind.push(topic.id);
+        } else if !reached.contains(&None) {
+            passes.insert(topic.id, Pass::Complete);
+        }
+    }
+    behind
+}
+
+async fn hold(
+    round: &Round<'_>,
+    topic: &Topic,
+    settings: &SettingsThere,
+    is_noted: bool,
+) -> Result<(), Failure> {
+    if !is_noted {
+        let before = settings.own_value(DELETE_RETENTION_MS).map(Arc::from);
+        let add = vec![LinkNote::HeldDeletes { topic: topic.name.clone(), before }];
+        round
+            .propose(Command::AlterLinkNotes { link: round.link.name.clone(), add, remove: Vec::new() })
+            .await?;
+    }
+    Ok(alter(&round.remote, &topic.name, settings, Some(&HELD_MS.to_string())).await?)
+}
+
+/// Gives all topics there their own `delete.retention.ms` back, as far as that succeeds.
+pub(super) async fn release_all(links: &Links, link: &Link) {
+    let held = held(&links.context.image(), link);
+    for (name, before) in held {
+        if let Err(failure) = release(&links.context, &links.remotes.get(link), link, name, before).await {
+            return tracing::debug!(link = %link.name, %failure, "deletions are still held on the other cluster");
+        }
+    }
+}
+
+async fn release(
+    context: &Context,
+    remote: &Remote,
+    link: &Link,
+    topic: Arc<str>,
+    before: Option<Arc<str>>,
+) -> Result<(), Failure> {
+    match describe::topics(context, remote, &[&topic]).await?.remove(&*topic) {
+        None | Some(Err(RemoteError::Code(UnknownTopicOrPartition))) => {}
+        Some(described) => {
+            let settings = described?.settings;
+            // A value that an operator has set meanwhile stays.
+            if settings.delete_retention_ms() == Some(HELD_MS) {
+                alter(remote, &topic, &settings, before.as_deref()).await?;
+            }
+        }
+    }
+    let remove = vec![LinkNote::HeldDeletes { topic, before }];
+    let command = Command::AlterLinkNotes { link: link.name.clone(), add: Vec::new(), remove };
+    context.metadata.propose(command, PROPOSE_DEADLINE).await?;
+    Ok(())
+}
+
+/// Sets or removes a topic's `delete.retention.ms` there.
+async fn alter(
+    remote: &Remote,
+    topic: &str,
+    settings: &SettingsThere,
+    value: Option<&str>,
+) -> Result<(), RemoteError> {
+    let config = incremental::AlterableConfig::default()
+        .with_name(text(DELETE_RETENTION_MS))
+        .with_config_operation(if value.is_some() { SET } else { DELETE })
+        .with_value(value.map(text));
+    let resource = incremental::AlterConfigsResource::default().with_resource_type(TOPIC);
+    let resource = resource.with_resource_name(text(topic)).with_configs(vec![config]);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    match remote.call(Target::Any, 0..=1, &request).await {
+        Err(RemoteError::Unsupported(_)) => {}
+        response => return response?.responses.iter().try_for_each(|one| RemoteError::check(one.error_code)),
+    }
+    // Before Kafka 2.3, a request replaces all settings of the topic.
+    let others = settings.own.iter().filter(|key| *key != DELETE_RETENTION_MS);
+    let configs = others.map(|key| (key.as_str(), settings.get(key))).chain([(DELETE_RETENTION_MS, value)]);
+    let configs = configs.filter_map(|(key, value)| {
+        Some(whole::AlterableConfig::default().with_name(text(key)).with_value(Some(text(value?))))
+    });
+    let resource = whole::AlterConfigsResource::default().with_resource_type(TOPIC);
+    let resource = resource.with_resource_name(text(topic)).with_configs(configs.collect());
+    let request = AlterConfigsRequest::default().with_resources(vec![resource]);
+    let response = remote.call(Target::Any, 0..=2, &request).await?;
+    response.responses.iter().try_for_each(|one| RemoteError::check(one.error_code))
+}

@@ -1,0 +1,211 @@
+//! Follows the other cluster's topics, settings, access rules, quotas and users. Raft's leader does that in rounds.
+//! `strandline_core::link::catalog` makes the decisions.
+//!
+//! * `topics`: creates, grows, marks and deletes topics, and follows their settings
+//! * `deletes`: watches the first pass of compacted topics, and holds deletions there meanwhile
+//! * `access`: copies rules, quotas and users
+//! * [`describe`]: the requests that read all this; [`tags`]: their additions between Strandline clusters
+//!
+//! A round reads the image before it asks the other cluster, and its commands name that image. So a node that has lost
+//! its leadership, or a slow round, cannot undo a newer change of a topic's state.
+
+mod access;
+mod deletes;
+pub mod describe;
+pub mod tags;
+mod topics;
+
+pub use strandline_core::link::catalog::selects;
+pub use topics::replicas_of;
+
+use super::Links;
+use super::remote::{Remote, RemoteError};
+use crate::context::Context;
+use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::error::ServeError;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_metadata::links::{Link, LinkRejection};
+use strandline_metadata::{Command, Image, Rejection};
+use tokio::time::{Instant, sleep, timeout};
+
+/// Interval between looks at the topics there.
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between looks at settings, rules, quotas and users.
+const THOROUGH_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for which a passing failure is not reported.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Most names in a message.
+const NAMES_MAX: usize = 5;
+
+/// The keys of the catalog's problems on the board.
+const PROBLEMS: [&str; 8] =
+    ["catalog", "new topics", "directions", "settings", "deletions", "access rules", "quotas", "users"];
+
+/// The reason why a part of a round was not completed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    There(#[from] RemoteError),
+    #[error(transparent)]
+    Here(#[from] ServeError),
+    /// A condition that lasts until an operator acts.
+    #[error("{0}")]
+    Lasting(String),
+}
+
+impl Failure {
+    fn is_passing(&self) -> bool {
+        match self {
+            Failure::There(error) => error.is_transient(),
+            Failure::Here(ServeError::Rejected(rejection)) => matches!(
+                rejection,
+                Rejection::Outdated { .. }
+                    | Rejection::UnknownTopic
+                    | Rejection::PartitionCountChanged(_)
+                    | Rejection::Link(LinkRejection::NotCopied(_))
+            ),
+            Failure::Here(error) => {
+                matches!(error, ServeError::ClusterNotReady(_) | ServeError::ProposalUnknown(_))
+            }
+            Failure::Lasting(_) => false,
+        }
+    }
+}
+
+/// One look at the other cluster.
+struct Round<'a> {
+    links: &'a Links,
+    context: &'a Context,
+    /// Read before the first request to the other cluster.
+    image: Arc<Image>,
+    link: Arc<Link>,
+    remote: Arc<Remote>,
+}
+
+impl Round<'_> {
+    async fn propose(&self, command: Command) -> Result<(), ServeError> {
+        self.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(drop)
+    }
+
+    /// Shows or clears the problem of one part. After a passing failure it stays as it was.
+    fn report(&self, part: &str, outcome: Result<(), Failure>) {
+        let name = &self.link.name;
+        let problem = match outcome {
+            Ok(()) => None,
+            Err(failure) if failure.is_passing() => {
+                return tracing::debug!(link = %name, part, %failure, "the catalog will try again");
+            }
+            Err(Failure::Lasting(text)) => Some(text),
+            Err(failure) => Some(format!("{part} cannot be followed: {failure}")),
+        };
+        self.links.board.set_problem(name, part, problem);
+    }
+}
+
+/// The state that a node keeps between rounds while it leads.
+#[derive(Default)]
+struct Memory {
+    /// Time of the last thorough round, and the Raft index of the last change of the link or its topics before it.
+    thorough: Option<(Instant, u64)>,
+    failing_since: Option<Instant>,
+    /// Topics were last found open on both of two Strandline clusters.
+    is_split: bool,
+    missing: topics::Missing,
+    passes: deletes::Passes,
+}
+
+/// Follows the other cluster of one link whenever this node leads the metadata.
+pub async fn run(links: Arc<Links>, name: Arc<str>) {
+    let mut memory = None::<Memory>;
+    loop {
+        let (context, mut changes) = (&links.context, links.changes());
+        let led = context.image().links.get(&name).cloned().filter(|_| context.raft.is_leader());
+        match led {
+            Some(link) if !link.paused => {
+                Box::pin(round(&links, &name, memory.get_or_insert_default())).await
+            }
+            resting => {
+                if memory.take().is_some() {
+                    PROBLEMS.iter().for_each(|key| links.board.set_problem(&name, key, None));
+                }
+                // `finish` waits for this, also in a paused link.
+                if let Some(link) = resting.filter(|link| !link.hold_deletes) {
+                    Box::pin(deletes::release_all(&links, &link)).await;
+                }
+            }
+        }
+        if memory.as_ref().is_some_and(|memory| memory.is_split) {
+            // A rejoin changes the topics on both sides, and the problem should end with it.
+            let _ = timeout(ROUND_INTERVAL, changes.changed()).await;
+        } else {
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+}
+
+async fn round(links: &Links, name: &Arc<str>, memory: &mut Memory) {
+    let context = &*links.context;
+    if context.metadata.linearize().await.is_err() {
+        return;
+    }
+    let image = context.image();
+    let Some(link) = image.links.get(name).cloned() else { return };
+    let round = Round { links, context, image, remote: links.remotes.get(&link), link };
+    let there = match round.remote.metadata(None).await {
+        Ok(there) => there,
+        Err(error) => {
+            let since = *memory.failing_since.get_or_insert_with(Instant::now);
+            if !error.is_transient() || since.elapsed() >= PATIENCE {
+                links.board.set_problem(name, "catalog", Some(error.to_string()));
+            }
+            return memory.missing.clear();
+        }
+    };
+    memory.failing_since = None;
+    round.report("catalog", topics::follow(&round, &there, &mut memory.missing).await);
+    let joined = topics::join(&round, &there).await;
+    let is_listed =
+        !joined.as_ref().is_err_and(|failure| failure.is_passing() || matches!(failure, Failure::There(_)));
+    round.report("new topics", joined);
+    if is_listed && !round.link.is_listed {
+        let link = Box::new(Link { is_listed, ..Link::clone(&round.link) });
+        if let Err(error) = round.propose(Command::PutLink { link, seen: round.image.index }).await {
+            tracing::debug!(link = %name, %error, "cannot note yet that the topics are listed");
+        }
+    }
+
+    // After new topics or a change of direction, the next round is a thorough one.
+    let changed = round.topics().map(|(_, linked)| linked.changed).fold(round.link.changed, u64::max);
+    let is_thorough =
+        memory.thorough.is_none_or(|(at, seen)| at.elapsed() >= THOROUGH_INTERVAL || seen != changed);
+    match topics::followed_settings(&round, &there, is_thorough).await {
+        Ok(settings) => {
+            let followed = topics::follow_settings(&round, &settings).await;
+            if is_thorough {
+                round.report("settings", followed);
+                round.report("deletions", deletes::watch(&round, &settings, &mut memory.passes).await);
+            }
+        }
+        Err(error) => round.report("settings", Err(error.into())),
+    }
+    if is_thorough {
+        access::follow(&round).await;
+        memory.thorough = Some((Instant::now(), changed));
+    }
+    if is_thorough || memory.is_split {
+        let checked = topics::check_one_origin(&round, &there).await;
+        memory.is_split =
+            checked.as_ref().is_err_and(|failure| memory.is_split || matches!(failure, Failure::Lasting(_)));
+        round.report("directions", checked);
+    }
+}
+
+/// Lists the first few names, and counts the others.
+pub fn some_of<T: std::fmt::Display>(names: &[T]) -> String {
+    let shown: Vec<String> = names.iter().take(NAMES_MAX).map(T::to_string).collect();
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}

@@ -1,0 +1,324 @@
+//! Creates, grows, marks and deletes topics, and follows their settings.
+
+use super::describe::{self, DescribedTopics};
+use super::{Failure, Round, some_of};
+use crate::error::ServeError;
+use crate::link::remote::{self, Metadata, RemoteError};
+use futures::future::join_all;
+use kafka_protocol::error::ResponseError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_core::controller::placement;
+use strandline_core::link::catalog::settings::SettingsThere;
+use strandline_core::link::catalog::{self as decide, Following, Joining, PlaceThere, TopicThere};
+use strandline_core::link::push::created_here;
+use strandline_metadata::links::{LinkKind, LinkState, LinkTopicChange, LinkedTopic};
+use strandline_metadata::machine::MAX_REPLICAS;
+use strandline_metadata::{Command, Topic};
+use strandline_record::{BrokerId, TopicId};
+use tokio::time::Instant;
+
+/// Most partitions that one command creates. Later rounds add the others.
+const PARTITIONS_PER_COMMAND: usize = 10_000;
+/// Most brokers that are asked to confirm that a topic is gone.
+const WITNESSES_MAX: usize = 5;
+/// Time for which a topic must be missing there before it is deleted here.
+const DELETE_AFTER: Duration = Duration::from_secs(10);
+
+/// The copies that are about to be deleted, each with the time since which every round has confirmed that.
+pub type Missing = BTreeMap<TopicId, Instant>;
+
+fn view(topic: &remote::Topic) -> TopicThere {
+    TopicThere { id: topic.id, partitions: topic.partitions.len() }
+}
+
+/// The number of replicas of a topic there. A partition that is being moved has more for the time being.
+pub fn replicas_of(topic: &remote::Topic) -> usize {
+    let fewest = topic.partitions.iter().map(|partition| partition.replicas.len()).min();
+    fewest.unwrap_or(1).clamp(1, MAX_REPLICAS as usize)
+}
+
+impl Round<'_> {
+    /// The topics of the link.
+    pub(super) fn topics(&self) -> impl Iterator<Item = (&Arc<Topic>, &Arc<LinkedTopic>)> {
+        let linked = self.image.links.topics_of(&self.link.name);
+        linked.filter_map(|(id, linked)| Some((self.image.topics.get(&id)?, linked)))
+    }
+
+    pub(super) async fn set_topic(&self, topic: TopicId, next: LinkedTopic) -> Result<(), ServeError> {
+        let (link, changes) = (self.link.name.clone(), vec![LinkTopicChange::new(topic, Some(next))]);
+        self.propose(Command::SetLinkTopics { link, changes, seen: self.image.index }).await
+    }
+
+    fn place(
+        &self,
+        id: Option<TopicId>,
+        count: usize,
+        there: &remote::Topic,
+    ) -> Result<Vec<Vec<BrokerId>>, Failure> {
+        // The newest image has the topics that this round has created, so that they spread over the nodes.
+        let (image, count) = (self.context.image(), count.min(PARTITIONS_PER_COMMAND));
+        let placed = placement::place(&image, id, count, replicas_of(there), self.context.random_u64());
+        placed.map_err(|error| ServeError::ClusterNotReady(error.to_string()).into())
+    }
+}
+
+/// Lets the linked topics follow those there. One that fails does not hold up the others.
+pub(super) async fn follow(
+    round: &Round<'_>,
+    there: &Metadata,
+    missing: &mut Missing,
+) -> Result<(), Failure> {
+    let link = &*round.link;
+    let watched = round.topics().filter(|(topic, linked)| decide::is_watched(&round.image, topic, linked));
+    let watched: Vec<_> = watched.filter(|(topic, _)| !there.failed.contains_key(&*topic.name)).collect();
+    let seen = |topic: &Topic| there.topics.get(&*topic.name).map(view);
+    let doubtful =
+        watched.iter().filter(|(topic, linked)| decide::needs_confirmation(link, topic, linked, seen(topic)));
+    let doubtful: Vec<&str> = doubtful.map(|(topic, _)| &*topic.name).collect();
+    let witnesses = ask_witnesses(round, there, &doubtful).await;
+
+    let (before, mut outcome) = (std::mem::take(missing), Ok(()));
+    for (topic, linked) in watched {
+        let seen = seen(topic);
+        let Some(step) = decide::follow(link, topic, linked, seen) else { continue };
+        let agrees = |witness: &Metadata| match witness.topics.get(&*topic.name) {
+            Some(other) => Some(view(other)) == seen,
+            None => {
+                seen.is_none()
+                    && witness.failed.get(&*topic.name) == Some(&ResponseError::UnknownTopicOrPartition)
+            }
+        };
+        let is_confirmed = !witnesses.is_empty() && witnesses.iter().all(agrees);
+        if decide::needs_confirmation(link, topic, linked, seen) && !is_confirmed {
+            continue;
+        }
+        if step == Following::Delete {
+            let since = before.get(&topic.id).copied().unwrap_or_else(Instant::now);
+            missing.insert(topic.id, since);
+            if since.elapsed() < DELETE_AFTER {
+                continue;
+            }
+        }
+        outcome = outcome.and(take_step(round, topic, linked, step, there).await);
+    }
+    outcome
+}
+
+/// Asks several brokers for topics by name. Unlike a list of all topics, that tells a missing topic from one that the
+/// link's user may not see. Returns nothing unless most of them answer: one that is cut off may never have heard of a
+/// topic.
+async fn ask_witnesses(round: &Round<'_>, there: &Metadata, names: &[&str]) -> Vec<Metadata> {
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let mut calls = Vec::new();
+    for broker in there.brokers.keys().take(WITNESSES_MAX) {
+        calls.push(round.remote.metadata_from(*broker, Some(names)));
+    }
+    let asked = calls.len();
+    let answers: Vec<Metadata> =
+        join_all(calls).await.into_iter().flatten().filter(|answer| !answer.brokers.is_empty()).collect();
+    if answers.len() * 2 > asked { answers } else { Vec::new() }
+}
+
+async fn take_step(
+    round: &Round<'_>,
+    topic: &Topic,
+    linked: &LinkedTopic,
+    step: Following,
+    there: &Metadata,
+) -> Result<(), Failure> {
+    let (link, name) = (&round.link.name, &topic.name);
+    match step {
+        Following::Grow(total) => {
+            let Some(there) = there.topics.get(&**name) else { return Ok(()) };
+            let assignments = round.place(Some(topic.id), total - topic.partitions as usize, there)?;
+            let expected = topic.partitions;
+            round.propose(Command::AddLinkedPartitions { topic: topic.id, expected, assignments }).await?;
+        }
+        Following::Mark(mark) => {
+            round.set_topic(topic.id, LinkedTopic { mark: mark.clone(), ..linked.clone() }).await?;
+            match mark {
+                Some(mark) => tracing::warn!(%link, topic = %name, "copying has stopped: {mark}"),
+                None => tracing::info!(%link, topic = %name, "the topic is back on the other cluster"),
+            }
+        }
+        Following::LearnId(id) => {
+            round.set_topic(topic.id, LinkedTopic { remote_id: Some(id), ..linked.clone() }).await?;
+        }
+        Following::Delete => {
+            let topics = BTreeSet::from([topic.id]);
+            round.propose(Command::DeleteLinkedTopics { topics, seen: round.image.index }).await?;
+            tracing::warn!(%link, topic = %name, "deleted the topic, because it was deleted on the other cluster");
+        }
+    }
+    Ok(())
+}
+
+/// Brings the selected topics there into the link.
+pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Failure> {
+    let (image, link) = (&*round.image, &*round.link);
+    let is_linked = |name: &str| {
+        let linked = image.topic_by_name(name).and_then(|topic| image.links.topic(topic.id));
+        linked.is_some_and(|linked| linked.link == link.name)
+    };
+    let new = there.topics.iter().filter(|(name, topic)| !topic.is_internal && decide::selects(link, name));
+    let new: Vec<&str> = new.map(|(name, _)| name.as_str()).filter(|name| !is_linked(name)).collect();
+    let (mut conflicts, mut denied, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
+    for (name, described) in describe::topics(round.context, &round.remote, &new).await? {
+        let Some(topic) = there.topics.get(&name) else { continue };
+        let described = match described {
+            Ok(described) => described,
+            Err(error) if error.is_denied() => {
+                denied.push(name);
+                continue;
+            }
+            // The link must not count as listed without this topic.
+            Err(error) => {
+                outcome = outcome.and(Err(error.into()));
+                continue;
+            }
+        };
+        let place = match (link.kind, described.place) {
+            (LinkKind::Kafka, _) => None,
+            (LinkKind::Strandline, Some(place)) => Some(place),
+            (LinkKind::Strandline, None) => {
+                return Err(Failure::Lasting(
+                    "the other cluster is not a Strandline cluster that has links".to_owned(),
+                ));
+            }
+        };
+        let joined = match decide::join(&name, image.topic_by_name(&name).is_some(), place) {
+            Joining::Create => create(round, &name, topic, &described.settings).await,
+            // The way back has created it there.
+            Joining::Conflict if created_here(image, link).any(|topic| *topic.name == *name) => continue,
+            Joining::Conflict => {
+                conflicts.push(name);
+                continue;
+            }
+            Joining::Ignore => continue,
+        };
+        match joined {
+            // Each further proposal would wait for its deadline.
+            Err(failure @ Failure::Here(ServeError::ClusterNotReady(_) | ServeError::ProposalUnknown(_))) => {
+                return Err(failure);
+            }
+            joined => outcome = outcome.and(joined),
+        }
+    }
+    let lasting = |names: &[String], why: &str| match names {
+        [] => Ok(()),
+        _ => Err(Failure::Lasting(format!("topics are not copied ({}): {why}", some_of(names)))),
+    };
+    outcome
+        .and(lasting(&denied, "the link's user lacks DescribeConfigs on them; grant it there"))
+        .and(lasting(&conflicts, "topics of these names exist here; delete those, or exclude the names"))
+}
+
+async fn create(
+    round: &Round<'_>,
+    name: &str,
+    there: &remote::Topic,
+    settings: &SettingsThere,
+) -> Result<(), Failure> {
+    let context = round.context;
+    let assignments = round.place(None, there.partitions.len(), there)?;
+    let wanted = settings.wanted(context.topic_defaults()).configs;
+    let mut configs = context.config.agreed_topic_defaults(assignments.first().map_or(1, Vec::len) as u32);
+    configs.retain(|key, _| !wanted.contains_key(key));
+    let inherited: BTreeSet<_> = configs.keys().cloned().collect();
+    configs.extend(wanted);
+    let (id, now_ms) = (TopicId(context.fresh_uuid()), context.env.wall_clock_ms());
+    let linked = Box::new(LinkedTopic::new(&round.link, there.id, LinkState::Copying, now_ms));
+    let seen = round.image.index;
+    round
+        .propose(Command::CreateLinkedTopic {
+            id,
+            name: name.into(),
+            assignments,
+            configs,
+            now_ms,
+            linked,
+            seen,
+        })
+        .await?;
+    if !inherited.is_empty() {
+        round.propose(Command::InheritConfigs { topic: id, keys: inherited }).await?;
+    }
+    tracing::info!(link = %round.link.name, topic = name, partitions = there.partitions.len(), "created a copy");
+    Ok(())
+}
+
+/// Reports topics that are open in both of two Strandline clusters, so that neither copies them.
+pub(super) async fn check_one_origin(round: &Round<'_>, there: &Metadata) -> Result<(), Failure> {
+    if round.link.kind != LinkKind::Strandline {
+        return Ok(());
+    }
+    let open = round.topics().filter(|(_, linked)| linked.state == LinkState::Open);
+    let open: Vec<&str> =
+        open.map(|(topic, _)| &*topic.name).filter(|name| there.topics.contains_key(*name)).collect();
+    let described = describe::topics(round.context, &round.remote, &open).await?;
+    // A switch may have closed a topic here since the round began.
+    let image = round.context.image();
+    let is_open =
+        |name: &str| image.topic_by_name(name).and_then(|t| image.links.state(t.id)) == Some(LinkState::Open);
+    let twice =
+        described.iter().filter(|(_, one)| one.as_ref().is_ok_and(|one| one.place == Some(PlaceThere::Open)));
+    let twice: Vec<&String> = twice.map(|(name, _)| name).filter(|name| is_open(name)).collect();
+    if twice.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Lasting(format!(
+        "topics are open on both clusters and are not copied ({}); after a promotion run `strandline mirror rejoin`, \
+         otherwise delete them on one side",
+        some_of(&twice)
+    )))
+}
+
+/// Returns the settings there of the topics that pull: all of them, or only the closing ones, which may open any moment.
+pub(super) async fn followed_settings(
+    round: &Round<'_>,
+    there: &Metadata,
+    all: bool,
+) -> Result<DescribedTopics, RemoteError> {
+    let is_followed = |topic: &Topic, linked: &LinkedTopic| {
+        let is_same = there.topics.get(&*topic.name).is_some_and(|there| there.id == linked.remote_id);
+        is_same && !linked.is_stopped() && (linked.state == LinkState::Closing || all && linked.state.pulls())
+    };
+    let followed = round.topics().filter(|(topic, linked)| is_followed(topic, linked));
+    let names: Vec<&str> = followed.map(|(topic, _)| &*topic.name).collect();
+    describe::topics(round.context, &round.remote, &names).await
+}
+
+/// Changes the settings of copies that differ from those there.
+pub(super) async fn follow_settings(round: &Round<'_>, described: &DescribedTopics) -> Result<(), Failure> {
+    let (held, mut outcome) = (super::deletes::held(&round.image, &round.link), Ok(()));
+    for (name, described) in described {
+        let image = round.context.image();
+        let Some(topic) = image.topic_by_name(name).filter(|topic| image.links.pulls(topic.id)) else {
+            continue;
+        };
+        let mut settings = match described {
+            Ok(described) => described.settings.clone(),
+            Err(error) => {
+                outcome = outcome.and(Err(error.clone().into()));
+                continue;
+            }
+        };
+        if let Some(before) = held.get(name.as_str()) {
+            settings.without_hold(before.as_deref());
+        }
+        let inherited = image.inherited_configs.get(&topic.id);
+        let (set, unset) = settings.changes(round.context.topic_defaults(), &topic.configs, inherited);
+        if !(set.is_empty() && unset.is_empty()) {
+            let alter = Command::AlterLinkedConfigs { topic: topic.id, set, unset, seen: round.image.index };
+            match round.propose(alter).await {
+                Err(error @ ServeError::Rejected(_)) => outcome = outcome.and(Err(error.into())),
+                altered => altered?,
+            }
+        }
+    }
+    outcome
+}

@@ -1,0 +1,171 @@
+//! Groups, access rules, quotas and users of the other cluster, and the ways in which its clients log in.
+
+use super::{BROKERS_AT_ONCE, Survey};
+use crate::link::catalog::{describe, some_of};
+use crate::link::remote::{RemoteError, Target};
+use futures::StreamExt;
+use kafka_protocol::messages::ListGroupsRequest;
+use std::collections::BTreeSet;
+use strandline_core::link::catalog::access::is_copied;
+use strandline_metadata::links::LinkKind;
+
+/// Types of groups whose protocols Strandline lacks (KIP-932, KIP-1071).
+const OTHER_GROUP_TYPES: [&str; 2] = ["share", "streams"];
+const MAPPING_RULES: &str = "ssl.principal.mapping.rules";
+
+impl Survey<'_> {
+    pub(super) async fn access(&mut self) {
+        let parts = [
+            ("the groups", "Describe", true, self.groups().await),
+            ("the access rules", "Describe", true, self.rules().await),
+            ("the quotas", "DescribeConfigs", false, self.quotas().await),
+            ("the brokers' settings", "DescribeConfigs", false, self.logins().await),
+            match self.link.kind {
+                LinkKind::Kafka => ("the users", "Describe", false, self.users().await),
+                LinkKind::Strandline => ("the users", "Alter", true, self.users().await),
+            },
+        ];
+        for (what, right, is_needed, outcome) in parts {
+            let message = format!("the link's user may not read {what}");
+            let remedy = format!("grant it {right} on the other cluster");
+            match outcome {
+                Ok(()) | Err(RemoteError::Unsupported(_)) => {}
+                Err(error) if error.is_denied() && is_needed => {
+                    self.obstacle("missing-right", message, remedy)
+                }
+                Err(error) if error.is_denied() => self.remark("missing-right", message, remedy),
+                Err(error) if is_needed => self.incomplete(what, error),
+                Err(error) => self.remark("incomplete", format!("{what} could not be checked: {error}"), ""),
+            }
+        }
+    }
+
+    async fn groups(&mut self) -> Result<(), RemoteError> {
+        let (remote, request) = (self.remote, &ListGroupsRequest::default());
+        let brokers: Vec<i32> = self.there.brokers.keys().copied().collect();
+        let answers =
+            futures::stream::iter(brokers).map(|id| remote.call(Target::Broker(id), 0..=5, request));
+        let (mut copied, mut others) = (BTreeSet::new(), BTreeSet::new());
+        for answer in answers.buffered(BROKERS_AT_ONCE).collect::<Vec<_>>().await {
+            let answer = answer?;
+            RemoteError::check(answer.error_code)?;
+            for group in answer.groups.iter().filter(|group| self.link.groups.matches(&group.group_id)) {
+                let is_other =
+                    OTHER_GROUP_TYPES.iter().any(|kind| group.group_type.eq_ignore_ascii_case(kind));
+                let set = if is_other { &mut others } else { &mut copied };
+                set.insert(group.group_id.escape_debug().to_string());
+            }
+        }
+        self.result.groups = copied.len() as u32;
+        if !others.is_empty() {
+            let others = some_of(&Vec::from_iter(others));
+            let message = format!(
+                "Strandline has neither share groups nor the streams protocol, which these use: {others}"
+            );
+            self.obstacle(
+                "group-type",
+                message,
+                "change them to consumer groups, or exclude them and their topics",
+            );
+        }
+        Ok(())
+    }
+
+    async fn rules(&mut self) -> Result<(), RemoteError> {
+        let Some(rules) = describe::rules(self.remote).await? else { return Ok(()) };
+        let copied = rules.usable.iter().filter(|rule| is_copied(&self.image, self.link, rule)).count();
+        self.result.access_rules = copied as u32;
+        if copied > 0 && !self.context.access.rules_apply() {
+            let message = "access rules would be copied, but this cluster does not enforce rules";
+            self.obstacle("no-authorizer", message, "set authorizer.enable on every node");
+        }
+        if !rules.unusable.is_empty() {
+            let shown: Vec<_> = rules.unusable.iter().map(|(shown, _)| shown).collect();
+            let message = format!("these access rules are not copied: {}", some_of(&shown));
+            let remedy = "rules here name User: principals and single IP addresses, and no delegation tokens; add \
+                          replacements here";
+            match rules.unusable.iter().any(|(_, denies)| *denies) {
+                true => self.obstacle("access-rules", message, remedy),
+                false => self.remark("access-rules", message, remedy),
+            }
+        }
+        Ok(())
+    }
+
+    async fn quotas(&mut self) -> Result<(), RemoteError> {
+        let Some(quotas) = describe::quotas(self.remote).await? else {
+            let remedy = "set them here with kafka-configs";
+            self.remark(
+                "quotas",
+                "brokers before Kafka 2.6 do not tell their quotas, so none are copied",
+                remedy,
+            );
+            return Ok(());
+        };
+        self.result.quotas = quotas.byte_rates.len() as u32;
+        if !quotas.other_keys.is_empty() {
+            let message =
+                format!("these quotas are not copied: {}", some_of(&Vec::from_iter(quotas.other_keys)));
+            self.obstacle(
+                "quotas",
+                message,
+                "Strandline limits only the byte rates of producers and consumers",
+            );
+        }
+        Ok(())
+    }
+
+    async fn users(&mut self) -> Result<(), RemoteError> {
+        let is_mirror = self.link.kind == LinkKind::Strandline;
+        let users = describe::users(self.remote, is_mirror).await?;
+        let names = users.iter().filter(|(name, keys)| match self.image.users.get(*name) {
+            Some(own) => is_mirror && **own != **keys,
+            None => !is_mirror,
+        });
+        let names: Vec<_> = names.map(|(name, _)| name.escape_debug().to_string()).collect();
+        if !names.is_empty() && is_mirror {
+            let message = format!("these users exist here and keep their own passwords: {}", some_of(&names));
+            self.remark("users", message, "delete a user here to have it copied");
+        } else if !names.is_empty() {
+            let message = format!("Kafka does not give out the keys of its SCRAM users: {}", some_of(&names));
+            self.remark("users", message, "add them with `strandline migrate users FILE`");
+        }
+        Ok(())
+    }
+
+    async fn logins(&mut self) -> Result<(), RemoteError> {
+        let Some(id) = self.there.brokers.keys().next().copied() else { return Ok(()) };
+        let broker = describe::broker(self.remote, id).await?;
+        // GSSAPI is the default of the mechanisms, also in a broker without any SASL listener.
+        let listeners = broker.get("listeners").unwrap_or_default().split(',');
+        let protocols = broker.get("listener.security.protocol.map").unwrap_or_default();
+        let mut kerberos =
+            listeners.filter_map(|listener| listener.trim().split_once("://")).filter(|(name, _)| {
+                let mapped =
+                    protocols.split(',').find_map(|pair| pair.trim().strip_prefix(*name)?.strip_prefix(':'));
+                let own =
+                    broker.get(&format!("listener.name.{}.sasl.enabled.mechanisms", name.to_lowercase()));
+                let mechanisms = own.or(broker.get("sasl.enabled.mechanisms")).unwrap_or_default();
+                mapped.unwrap_or(name).starts_with("SASL") && mechanisms.contains("GSSAPI")
+            });
+        if kerberos.next().is_some() {
+            let remedy = "let those clients log in with SCRAM, OAUTHBEARER or certificates";
+            self.obstacle(
+                "kerberos",
+                "clients may log in there with Kerberos, which Strandline lacks",
+                remedy,
+            );
+        }
+        if let Some(rules) =
+            broker.get(MAPPING_RULES).filter(|rules| !["", "DEFAULT"].contains(&rules.trim()))
+        {
+            let remedy = format!("give every node the same line: {MAPPING_RULES} = {rules:?}");
+            self.remark(
+                "principal-mapping",
+                "the other cluster derives user names from certificates",
+                remedy,
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,244 @@
+//! The topics that a link would copy: their sizes and settings, the rights on them, and names that exist here.
+
+use super::{BROKERS_AT_ONCE, Survey};
+use crate::link::catalog::describe::{self, DescribedTopics};
+use crate::link::catalog::{replicas_of, some_of};
+use crate::link::remote::{EARLIEST, Isolation, LATEST, Remote, RemoteError, Target};
+use futures::StreamExt;
+use kafka_protocol::error::ResponseError::TopicAuthorizationFailed;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{DescribeLogDirsRequest, FetchRequest, MetadataRequest};
+use std::collections::{BTreeMap, BTreeSet};
+use strandline_core::link::catalog::{is_on_every_cluster, selects};
+use strandline_kafka::acl::WRITE;
+use strandline_kafka::requests::{fetch, topic_name};
+use strandline_metadata::configs::checks_schema_ids;
+use strandline_metadata::links::LinkKind;
+use strandline_record::RecordPart;
+use strandline_wire::v1::LinkCheckTopic;
+
+/// Bytes by topic and partition.
+type Sizes = BTreeMap<String, BTreeMap<i32, u64>>;
+
+impl Survey<'_> {
+    pub(super) async fn topics(&mut self) {
+        let names = self.select();
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        if names.is_empty() {
+            let remedy =
+                "check --topic and --exclude-topic, and that the link's user may describe the topics";
+            return self.remark("no-topics", "the other cluster shows no topic to copy", remedy);
+        }
+        if strandline_kafka::remote::is_redpanda(&self.there.cluster_id) {
+            let message =
+                "the way back to Redpanda ends at a partition's first transaction or dropped duplicate here";
+            self.remark("redpanda", message, "move the groups of such topics before their producers");
+        }
+        self.measure(&names).await;
+        match describe::topics(self.context, self.remote, &names).await {
+            Ok(described) => self.judge_settings(&described),
+            Err(error) => self.incomplete("the settings of topics", error),
+        }
+        if let Err(error) = self.judge_rights(&names).await {
+            self.incomplete("the rights on topics", error);
+        }
+    }
+
+    /// Returns the topics that the link would copy, or does so already.
+    fn select(&mut self) -> Vec<String> {
+        let (mut names, mut taken, mut own) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, topic) in &self.there.topics {
+            let here = self.image.topic_by_name(name);
+            let link = here.and_then(|here| self.image.links.of_topic(here.id));
+            let is_ours = link.is_some_and(|(link, _)| *link.cluster_id == *self.there.cluster_id);
+            let (is_selected, is_taken) = (selects(self.link, name), here.is_some() && !is_ours);
+            let is_left_out = self.link.topics.matches(name) && (is_taken || !is_selected);
+            match here {
+                _ if is_left_out && is_on_every_cluster(name) => own.push(name.clone()),
+                _ if topic.is_internal || !is_selected => {}
+                Some(_) if is_taken => taken.push(name.clone()),
+                _ => names.push(name.clone()),
+            }
+        }
+        if !taken.is_empty() {
+            let message = format!("topics of these names exist here: {}", some_of(&taken));
+            self.obstacle("name-exists", message, "delete them here, or exclude them from the link");
+        }
+        if !own.is_empty() {
+            let message =
+                format!("each cluster has its own ingest topics, which are not copied: {}", some_of(&own));
+            let remedy =
+                "to copy them, set ingest.store=none here, delete them here, and add --topic 'ingest.*'";
+            self.remark("ingest-topics", message, remedy);
+        }
+        names
+    }
+
+    /// Counts records and bytes. With `since`, a partition's bytes shrink in proportion to its offsets.
+    async fn measure(&mut self, names: &[&str]) {
+        let (remote, there) = (self.remote, &self.there);
+        let topics: Vec<_> =
+            names.iter().filter_map(|name| Some((*name, there.topics.get(*name)?))).collect();
+        let partitions =
+            topics.iter().flat_map(|(name, topic)| (0..topic.partitions.len()).map(|i| (*name, i as i32)));
+        let partitions: Vec<_> = partitions.collect();
+        let starts = remote.list_offsets(&partitions, EARLIEST, Isolation::Uncommitted).await;
+        let ends = remote.list_offsets(&partitions, LATEST, Isolation::Uncommitted).await;
+        let firsts = match self.link.since_ms {
+            Some(since) => remote.list_offsets(&partitions, since.max(0), Isolation::Uncommitted).await,
+            None => starts.clone(),
+        };
+        let sizes = sizes(remote, there.brokers.keys().copied().collect()).await;
+
+        let (mut offsets, mut offline) = (starts.iter().zip(&ends).zip(&firsts), Vec::new());
+        for (name, topic) in topics {
+            let (partitions, replicas) = (topic.partitions.len() as u32, replicas_of(topic) as u32);
+            let mut sum =
+                LinkCheckTopic { name: name.to_owned(), partitions, replicas, bytes: 0, records: 0 };
+            for (index, listed) in (0..partitions as i32).zip(offsets.by_ref()) {
+                let ((Ok(start), Ok(end)), Ok(first)) = listed else {
+                    offline.push(format!("{name}/{index}"));
+                    continue;
+                };
+                let count = |from: i64| if from < 0 { 0 } else { (end.offset - from).max(0) as u64 };
+                let bytes = sizes.get(name).and_then(|of| of.get(&index)).copied().unwrap_or(0);
+                let share = u128::from(bytes) * u128::from(count(first.offset))
+                    / u128::from(count(start.offset).max(1));
+                sum.records = sum.records.saturating_add(count(first.offset));
+                sum.bytes = sum.bytes.saturating_add(share.min(bytes.into()) as u64);
+            }
+            self.result.bytes = self.result.bytes.saturating_add(sum.bytes);
+            self.result.topics.push(sum);
+        }
+        if !offline.is_empty() {
+            let message = format!("the leaders of these partitions do not answer: {}", some_of(&offline));
+            self.obstacle("offline-partition", message, "start their brokers; the copy waits for them");
+        }
+        if sizes.is_empty() {
+            let message = "the brokers do not tell the sizes of their logs, so time and space are unknown";
+            self.remark("unknown-size", message, "grant the link's user Describe on the cluster");
+        }
+    }
+
+    fn judge_settings(&mut self, described: &DescribedTopics) {
+        let [mut denied, mut tiered, mut stale, mut validated] = [const { Vec::<&String>::new() }; 4];
+        let (mut dropped, mut is_strandline) = (BTreeSet::new(), true);
+        let pass_ms = self.result.bytes.saturating_mul(1000) / super::speed(self.link);
+        for (name, described) in described {
+            let described = match described {
+                Ok(described) => described,
+                Err(error) => {
+                    denied.extend(error.is_denied().then_some(name));
+                    continue;
+                }
+            };
+            let settings = &described.settings;
+            let wanted = settings.wanted(self.context.topic_defaults());
+            is_strandline &= described.place.is_some();
+            tiered.extend(settings.is_tiered().then_some(name));
+            // Twice the estimate, which knows nothing of the real network.
+            let is_short = settings.delete_retention_ms().is_some_and(|ms| ms < pass_ms.saturating_mul(2));
+            stale.extend((settings.is_compacted() && is_short && !self.link.hold_deletes).then_some(name));
+            let checks = |part| checks_schema_ids(&wanted.configs, part);
+            validated.extend((checks(RecordPart::Key) || checks(RecordPart::Value)).then_some(name));
+            dropped.extend(wanted.dropped.iter().map(|key| key.escape_debug().to_string()));
+        }
+        if self.link.kind == LinkKind::Strandline && !is_strandline {
+            let message = "the other cluster is not a Strandline cluster that knows links";
+            self.obstacle("not-strandline", message, "upgrade it, or use `strandline migrate`");
+        }
+        self.lacks_right("DescribeConfigs", &denied);
+        if !tiered.is_empty() {
+            let message =
+                format!("these topics use tiered storage, which Strandline lacks: {}", some_of(&tiered));
+            let remedy = "exclude them, or allow for their remote segments, which the sizes leave out";
+            self.obstacle("tiered-storage", message, remedy);
+        }
+        if !stale.is_empty() {
+            let message = format!(
+                "the first pass may take longer than delete.retention.ms, so deleted keys could return in {}",
+                some_of(&stale)
+            );
+            self.obstacle("deleted-keys", message, "start with --hold-deletes");
+        }
+        if !validated.is_empty() {
+            let message = format!("these topics accept only registered schemas: {}", some_of(&validated));
+            self.remark(
+                "schemas",
+                message,
+                "import the schemas here before the cutover; a link does not copy them",
+            );
+        }
+        if !dropped.is_empty() {
+            let message =
+                format!("these topic settings are not copied: {}", some_of(&Vec::from_iter(dropped)));
+            self.remark("settings", message, "Strandline has no such key, or no such value");
+        }
+    }
+
+    async fn judge_rights(&mut self, names: &[&str]) -> Result<(), RemoteError> {
+        // A broker checks the right before it looks for the partition, so any broker will do and no record is read.
+        let topics = names.iter().flat_map(|name| fetch(name, i32::MAX, 0).topics).collect();
+        let request = FetchRequest::default().with_max_bytes(1).with_session_epoch(-1).with_topics(topics);
+        let fetched = self.remote.call(Target::Any, 4..=12, &request).await?;
+        let denied = fetched.responses.iter().filter(|topic| {
+            topic.partitions.iter().any(|partition| partition.error_code == TopicAuthorizationFailed.code())
+        });
+        self.lacks_right(
+            "Read",
+            &denied.map(|topic| topic.topic.escape_debug().to_string()).collect::<Vec<_>>(),
+        );
+        if self.link.kind != LinkKind::Kafka {
+            return Ok(());
+        }
+        let topics =
+            names.iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
+        let request = MetadataRequest::default()
+            .with_topics(Some(topics.collect()))
+            .with_allow_auto_topic_creation(false)
+            .with_include_topic_authorized_operations(true);
+        let response = match self.remote.call(Target::Any, 8..=12, &request).await {
+            // Brokers before Kafka 2.3 do not tell.
+            Err(RemoteError::Unsupported(_)) => return Ok(()),
+            response => response?,
+        };
+        let lacks_write = |operations: i32| operations >= 0 && operations & (1 << WRITE) == 0;
+        let denied = response.topics.iter().filter(|topic| lacks_write(topic.topic_authorized_operations));
+        let denied: Vec<_> =
+            denied.filter_map(|topic| Some(topic.name.as_ref()?.escape_debug().to_string())).collect();
+        if !denied.is_empty() {
+            let message = format!("the link's user lacks Write on {}", some_of(&denied));
+            self.remark(
+                "no-way-back",
+                message,
+                "grant it before the cutover, or cut over with --no-way-back",
+            );
+        }
+        Ok(())
+    }
+
+    fn lacks_right(&mut self, right: &str, topics: &[impl std::fmt::Display]) {
+        if !topics.is_empty() {
+            let message = format!("the link's user lacks {right} on {}", some_of(topics));
+            self.obstacle("missing-right", message, "grant it on the other cluster, or exclude the topics");
+        }
+    }
+}
+
+/// Returns the size of the largest replica of each partition.
+async fn sizes(remote: &Remote, brokers: Vec<i32>) -> Sizes {
+    let request = &DescribeLogDirsRequest::default().with_topics(None);
+    let answers = futures::stream::iter(brokers).map(|id| remote.call(Target::Broker(id), 1..=4, request));
+    let (mut answers, mut sizes) = (answers.buffered(BROKERS_AT_ONCE), Sizes::new());
+    while let Some(answer) = answers.next().await {
+        for topic in answer.iter().flat_map(|answer| &answer.results).flat_map(|directory| &directory.topics)
+        {
+            let of_topic = sizes.entry(topic.name.to_string()).or_default();
+            for partition in &topic.partitions {
+                let size = of_topic.entry(partition.partition_index).or_default();
+                *size = (*size).max(u64::try_from(partition.partition_size).unwrap_or(0));
+            }
+        }
+    }
+    sizes
+}

@@ -1,0 +1,220 @@
+//! The work that the metadata's leader does for the way back of a whole link: it gets the producer id, maintains the
+//! fence, and creates there the topics and partitions that were created here after the cutover.
+
+use super::fence;
+use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::error::ServeError;
+use crate::link::Links;
+use crate::link::catalog::some_of;
+use crate::link::remote::{Isolation, LATEST, Metadata, Remote, RemoteError, Target};
+use kafka_protocol::error::ResponseError::{InvalidPartitions, TopicAlreadyExists};
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::{CreatePartitionsRequest, InitProducerIdRequest};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_core::link::push::{created_here, settings_there};
+use strandline_kafka::requests::{create_topic, topic_name};
+use strandline_metadata::links::{Link, LinkKind, LinkState, LinkTopicChange, LinkedTopic};
+use strandline_metadata::transactions::ProducerIdentity;
+use strandline_metadata::{Command, Image, Rejection, Topic};
+use strandline_record::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicId, TopicPartition};
+use tokio::time::{sleep, timeout};
+
+/// Most rules or topics that one round changes there.
+pub(super) const CHANGES_MAX: usize = 200;
+/// Shortest and longest pause between rounds. A change of the metadata ends the longer one.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Time for which the other cluster may work on a new topic or partition.
+const CREATE_TIMEOUT_MS: i32 = 5_000;
+
+/// The parts of a round: the key of each problem on the board, and the beginning of its text.
+const PARTS: [(&str, &str); 4] = [
+    ("producer id", "records cannot be copied back without a producer id"),
+    ("fence", "the rule that denies writes there cannot be changed"),
+    ("topics from here", "topics that were created here have no way back"),
+    ("partitions from here", "partitions that were added here have no way back"),
+];
+
+/// One look at a link.
+pub(super) struct Round<'a> {
+    links: &'a Links,
+    pub image: Arc<Image>,
+    pub link: Arc<Link>,
+    pub remote: Arc<Remote>,
+}
+
+/// The reason why a part of a round was not completed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RoundError {
+    #[error(transparent)]
+    There(#[from] RemoteError),
+    #[error(transparent)]
+    Here(#[from] ServeError),
+    #[error("{0}")]
+    Lasting(String),
+}
+
+/// The state that a node keeps between rounds while it leads.
+#[derive(Default)]
+struct Memory {
+    fence: fence::Checked,
+    /// The number of partitions that each grown topic is known to have there.
+    grown: BTreeMap<TopicId, i32>,
+}
+
+pub(super) async fn run(links: &Links, name: &Arc<str>) {
+    let (mut changes, mut memory) = (links.changes(), Memory::default());
+    loop {
+        let image = links.context.image();
+        let is_led = |link: &Arc<Link>| link.kind == LinkKind::Kafka && links.context.raft.is_leader();
+        if let Some(link) = image.links.get(name).cloned().filter(is_led) {
+            let round = Round { links, remote: links.remotes.get(&link), link, image };
+            Box::pin(round.run(&mut memory)).await;
+        } else {
+            drop(image);
+            memory = Memory::default();
+            PARTS.iter().for_each(|(key, _)| links.board.set_problem(name, key, None));
+        }
+        sleep(PAUSE_MIN).await;
+        let _ = timeout(PAUSE_MAX, changes.changed()).await;
+    }
+}
+
+impl Round<'_> {
+    async fn run(&self, memory: &mut Memory) {
+        let [producer, fence, topics, partitions] = PARTS;
+        self.report(fence, fence::maintain(self, &mut memory.fence).await);
+        if self.link.way_back && !self.link.paused {
+            self.report(producer, self.get_producer().await);
+            self.report(topics, self.create_topics().await);
+            self.report(partitions, self.create_partitions(&mut memory.grown).await);
+        } else {
+            [producer, topics, partitions].into_iter().for_each(|part| self.report(part, Ok(())));
+        }
+    }
+
+    pub async fn propose(&self, command: Command) -> Result<(), ServeError> {
+        self.links.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(drop)
+    }
+
+    fn report(&self, (key, text): (&str, &str), outcome: Result<(), RoundError>) {
+        let problem = match outcome {
+            Ok(()) => None,
+            Err(RoundError::Here(ServeError::Rejected(Rejection::Outdated { .. }))) => return,
+            Err(error) => Some(format!("{text}: {error}")),
+        };
+        self.links.board.set_problem(&self.link.name, key, problem);
+    }
+
+    /// Gets the producer id as soon as a topic closes, so that it is there when the topic opens.
+    async fn get_producer(&self) -> Result<(), RoundError> {
+        let is_needed = |topic: &LinkedTopic| topic.way_back && topic.state != LinkState::Copying;
+        if self.link.producer.is_some()
+            || !self.image.links.topics_of(&self.link.name).any(|(_, it)| is_needed(it))
+        {
+            return Ok(());
+        }
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(None)
+            .with_transaction_timeout_ms(i32::MAX);
+        let response = self.remote.call(Target::Any, 0..=4, &request).await?;
+        match RemoteError::check(response.error_code) {
+            Err(error) if error.is_denied() => {
+                let remedy = "the link's user needs Write on the topics, before Kafka 2.8 also IdempotentWrite on the cluster";
+                return Err(RoundError::Lasting(format!("{error}; {remedy}")));
+            }
+            checked => checked?,
+        }
+        let (id, epoch) = (ProducerId(response.producer_id.0), ProducerEpoch(response.producer_epoch));
+        if id.0 < 0 || epoch.0 < 0 {
+            return Err(RoundError::Lasting(format!(
+                "the other cluster has allotted id {} with epoch {}",
+                id.0, epoch.0
+            )));
+        }
+        let link =
+            Box::new(Link { producer: Some(ProducerIdentity { id, epoch }), ..Link::clone(&self.link) });
+        Ok(self.propose(Command::PutLink { link, seen: self.image.index }).await?)
+    }
+
+    async fn create_topics(&self) -> Result<(), RoundError> {
+        let topics: Vec<_> = created_here(&self.image, &self.link).take(CHANGES_MAX).collect();
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
+        let (there, mut failures) = (self.remote.metadata(Some(&names)).await?, Vec::new());
+        for topic in topics {
+            match self.create_topic(topic, &there).await {
+                Err(RoundError::There(error)) if error.is_transient() => {
+                    self.remote.forget(Target::Controller)
+                }
+                Err(error @ RoundError::Here(_)) => return Err(error),
+                Err(error) => failures.push(format!("'{}' ({error})", topic.name)),
+                Ok(()) => {}
+            }
+        }
+        if failures.is_empty() { Ok(()) } else { Err(RoundError::Lasting(some_of(&failures))) }
+    }
+
+    /// Creates the topic there. A later round finds it, empty, and adds it to the link.
+    async fn create_topic(&self, topic: &Topic, there: &Metadata) -> Result<(), RoundError> {
+        let Some(existing) = there.topics.get(&*topic.name) else {
+            let replicas =
+                self.image.intended_replicas(TopicPartition { topic: topic.id, partition: PartitionId(0) });
+            let replicas = replicas.min(there.brokers.len()) as i16;
+            let request = create_topic(&topic.name, topic.partitions, replicas, &settings_there(topic));
+            let request = request.with_timeout_ms(CREATE_TIMEOUT_MS);
+            let response = self.remote.call(Target::Controller, 2..=7, &request).await?;
+            let mut codes = response.topics.iter().map(|topic| topic.error_code);
+            return Ok(RemoteError::check(
+                codes.find(|code| *code != TopicAlreadyExists.code()).unwrap_or(0),
+            )?);
+        };
+        let partitions: Vec<_> =
+            (0..existing.partitions.len()).map(|number| (&*topic.name, number as i32)).collect();
+        let ends = self.remote.list_offsets(&partitions, LATEST, Isolation::Uncommitted).await;
+        if ends.into_iter().collect::<Result<Vec<_>, _>>()?.iter().any(|end| end.offset > 0) {
+            return Err(RoundError::Lasting(
+                "a topic with this name and other records exists there".to_owned(),
+            ));
+        }
+        let now_ms = self.links.context.clock.wall_ms();
+        let opened_at = vec![Offset::ZERO; partitions.len().min(topic.partitions as usize)];
+        let linked =
+            LinkedTopic { opened_at, ..LinkedTopic::new(&self.link, existing.id, LinkState::Open, now_ms) };
+        let (link, changes) = (self.link.name.clone(), vec![LinkTopicChange::new(topic.id, Some(linked))]);
+        Ok(self.propose(Command::SetLinkTopics { link, changes, seen: self.image.index }).await?)
+    }
+
+    async fn create_partitions(&self, grown: &mut BTreeMap<TopicId, i32>) -> Result<(), RoundError> {
+        let links = &self.image.links;
+        grown.retain(|id, _| links.pushes(*id));
+        let pushed =
+            links.topics_of(&self.link.name).filter(|(id, linked)| links.pushes(*id) && !linked.is_stopped());
+        let known =
+            |id, linked: &LinkedTopic| grown.get(&id).copied().unwrap_or(linked.opened_at.len() as i32);
+        let larger = pushed.filter_map(|(id, linked)| {
+            self.image.topics.get(&id).filter(|topic| topic.partitions > known(id, linked))
+        });
+        let (larger, mut failures) = (larger.take(CHANGES_MAX).collect::<Vec<_>>(), Vec::new());
+        for topic in larger {
+            let wanted = CreatePartitionsTopic::default().with_name(topic_name(&topic.name));
+            let wanted = vec![wanted.with_count(topic.partitions).with_assignments(None)];
+            let request =
+                CreatePartitionsRequest::default().with_topics(wanted).with_timeout_ms(CREATE_TIMEOUT_MS);
+            let response = self.remote.call(Target::Controller, 0..=3, &request).await?;
+            match response.results.iter().try_for_each(|result| RemoteError::check(result.error_code)) {
+                // The second means that the topic has as many already.
+                Ok(()) | Err(RemoteError::Code(InvalidPartitions)) => {
+                    grown.insert(topic.id, topic.partitions);
+                }
+                Err(error) if error.is_transient() => self.remote.forget(Target::Controller),
+                Err(error) => failures.push(format!("'{}' ({error})", topic.name)),
+            }
+        }
+        if failures.is_empty() { Ok(()) } else { Err(RoundError::Lasting(some_of(&failures))) }
+    }
+}

@@ -1,0 +1,162 @@
+//! Strays: committed records that others wrote there after the cutover. The partition's leader reads them, and appends
+//! them here on an operator's order.
+
+use super::{fetch, log_start, opened_at};
+use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::error::ServeError;
+use crate::link::Links;
+use crate::link::remote::RemoteError;
+use crate::partition::{Acks, Partition, ProduceCall, ProduceScope};
+use bytes::Bytes;
+use kafka_protocol::error::ResponseError;
+use std::time::Duration;
+use strandline_core::link::push::{Outgoing, Shape, strays_in};
+use strandline_metadata::links::{LinkKind, LinkTopicChange, LinkedTopic};
+use strandline_metadata::{Command, Image};
+use strandline_record::{
+    BatchHeader, Offset, ProducerEpoch, ProducerId, ProducerStamp, TopicPartition, committed_in_log,
+};
+use strandline_wire::v1;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// Time after which a call returns that has only passed over the link's own records.
+const SEARCH_TIME: Duration = Duration::from_secs(2);
+/// Most batches of one call.
+const BATCHES_MAX: usize = 200;
+/// Time for which an added batch may wait for the replicas.
+const APPEND_TIMEOUT_MS: u64 = 10_000;
+/// Strays are appended by a producer whose id is this plus the offset of a call's first stray. No id this high is
+/// allotted.
+const STRAY_PRODUCER: i64 = 1 << 62;
+
+/// The strays of one call.
+struct Found {
+    batches: Vec<(BatchHeader, Bytes)>,
+    /// The offset there at which to continue; `None` at the end.
+    next: Option<Offset>,
+}
+
+/// Returns the next strays from `from` on. Without `from`, begins with the first that has not been added.
+pub async fn read(
+    links: &Links,
+    image: &Image,
+    tp: TopicPartition,
+    from: Option<Offset>,
+) -> Result<v1::LinkRecordsResponse, ServeError> {
+    let found = find(links, image, tp, from).await?;
+    let batches: Vec<Bytes> = found.batches.into_iter().map(|(_, batch)| batch).collect();
+    Ok(v1::LinkRecordsResponse {
+        error: None,
+        batches: batches.concat().into(),
+        next_offset: found.next.map(Offset::get),
+    })
+}
+
+/// Appends the next strays here, and records that. A call that is repeated after a failure sends the same batches with
+/// the same sequence numbers, so none is stored twice.
+pub async fn add(
+    links: &Links,
+    image: &Image,
+    tp: TopicPartition,
+) -> Result<v1::AddStraysResponse, ServeError> {
+    let found = find(links, image, tp, None).await?;
+    let (Some(next), Some(linked)) = (found.next, image.links.topic(tp.topic)) else {
+        return Ok(v1::AddStraysResponse::default());
+    };
+    let partition = links.broker.partition_or_error(tp)?;
+    let first = found.batches.first().map_or(0, |(header, _)| header.base_offset().get());
+    let (id, epoch) = (ProducerId(STRAY_PRODUCER | first), ProducerEpoch(0));
+    let mut records = 0;
+    for (header, batch) in &found.batches {
+        let mut from = header.base_offset();
+        loop {
+            let stamp = ProducerStamp { id, epoch, base_sequence: records };
+            let count = match Shape::default().next(&committed_in_log(batch, from, &[]).batches, stamp, false)
+            {
+                None => break,
+                Some(Outgoing::Gap(count)) => count,
+                Some(Outgoing::Records { batch, count }) => {
+                    append(links, &partition, batch).await?;
+                    records = records.saturating_add(count);
+                    count.into()
+                }
+            };
+            from = from.plus(count);
+        }
+    }
+    // The entry may have changed meanwhile, by a call for another partition.
+    let image = links.context.image();
+    let mut linked = LinkedTopic::clone(image.links.topic(tp.topic).unwrap_or(linked));
+    linked.strays_added.entry(tp.partition).and_modify(|added| *added = next.max(*added)).or_insert(next);
+    let (link, changes) = (linked.link.clone(), vec![LinkTopicChange::new(tp.topic, Some(linked))]);
+    links
+        .context
+        .metadata
+        .propose(Command::SetLinkTopics { link, changes, seen: image.index }, PROPOSE_DEADLINE)
+        .await?;
+    Ok(v1::AddStraysResponse { error: None, records: records as u64, more: true })
+}
+
+async fn append(links: &Links, partition: &Partition, batch: Bytes) -> Result<(), ServeError> {
+    let (answer, answered) = oneshot::channel();
+    let call = ProduceCall::new(1, Box::new(move |mut results| drop(answer.send(results.pop()))));
+    let deadline_ms = links.context.now_ms() + APPEND_TIMEOUT_MS;
+    partition.prepare_append().await;
+    partition
+        .produce(batch, Acks::All, None, deadline_ms, &mut ProduceScope::default(), call.completion(0))
+        .await;
+    match answered.await.ok().flatten().unwrap_or(Err(ServeError::Deposed)) {
+        // An earlier call has got further than the log remembers its batches.
+        Ok(_) | Err(ServeError::OutOfOrderSequence(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+async fn find(
+    links: &Links,
+    image: &Image,
+    tp: TopicPartition,
+    from: Option<Offset>,
+) -> Result<Found, ServeError> {
+    let (Some((link, linked)), Some(topic), Some(agreed)) =
+        (image.links.of_topic(tp.topic), image.topics.get(&tp.topic), image.partition(tp))
+    else {
+        return Err(ServeError::UnknownPartition);
+    };
+    if link.kind != LinkKind::Kafka || linked.state.pulls() {
+        return Ok(Found { batches: Vec::new(), next: None });
+    }
+    let equal_to = links.board.progress(tp, agreed.leader_epoch, linked.state).end_there;
+    let known = [from, equal_to, linked.strays_added.get(&tp.partition).copied()];
+    let first = known.into_iter().flatten().fold(opened_at(linked, tp), Offset::max);
+    let (remote, there) = (links.remotes.get(link), (&*topic.name, tp.partition.0));
+    let writer = link.producer.map_or(ProducerId(-1), |producer| producer.id);
+    let search = async {
+        let (mut from, deadline) = (first, Instant::now() + SEARCH_TIME);
+        while Instant::now() < deadline {
+            let (fetched, committed) = match fetch(links, &remote, there, from).await {
+                Err(RemoteError::Code(ResponseError::OffsetOutOfRange)) => {
+                    match log_start(&remote, there).await? {
+                        start if start > from => {
+                            from = start;
+                            continue;
+                        }
+                        _ => return Ok(Found { batches: Vec::new(), next: None }),
+                    }
+                }
+                fetched => fetched?,
+            };
+            if committed.is_empty() {
+                return Ok(Found { batches: Vec::new(), next: None });
+            }
+            let batches: Vec<_> = strays_in(&fetched, &committed, writer).take(BATCHES_MAX).collect();
+            if let Some(next) = batches.last().map(|(header, _)| header.next_offset()) {
+                return Ok(Found { batches, next: Some(next) });
+            }
+            from = committed.end();
+        }
+        Ok::<_, RemoteError>(Found { batches: Vec::new(), next: Some(from) })
+    };
+    search.await.map_err(|error| ServeError::OtherCluster(error.to_string()))
+}

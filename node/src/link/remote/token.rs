@@ -1,0 +1,92 @@
+//! Tokens for OAUTHBEARER from the client credentials grant (RFC 6749, section 4.4).
+
+use super::dial::check_host;
+use crate::context::Context;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::Uri;
+use std::time::Duration;
+use strandline_metadata::links::Secret;
+use tokio::time::Instant;
+
+/// Time limit for the identity provider's answer.
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// Largest answer.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Longest time for which a token is used for new connections.
+const REUSE_MAX: Duration = Duration::from_secs(300);
+/// Lifetime of a token whose answer names none.
+const LIFETIME_DEFAULT_S: u64 = 60;
+
+/// The last token of a link, and the time until which it is used.
+#[derive(Default)]
+pub struct Tokens(tokio::sync::Mutex<Option<(Secret, Instant)>>);
+
+impl Tokens {
+    /// Returns a token that has at least half of its lifetime left.
+    pub async fn get(
+        &self,
+        context: &Context,
+        url: &str,
+        client_id: &str,
+        client_secret: &Secret,
+        scope: Option<&str>,
+    ) -> Result<Secret, String> {
+        let mut last = self.0.lock().await;
+        if let Some((token, _)) = last.as_ref().filter(|(_, until)| Instant::now() < *until) {
+            return Ok(token.clone());
+        }
+        let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme_str() == Some("https"));
+        let uri = uri.ok_or("the token endpoint must be an https URL")?;
+        let address = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));
+        check_host(&context.config.link_hosts, &address)?;
+        // Kafka's clients do not URL-encode these two by default, so providers that work with them do not need it.
+        let login = format!("Basic {}", STANDARD.encode(format!("{client_id}:{}", client_secret.expose())));
+        let scope = scope.map(|scope| format!("&scope={}", form_encoded(scope))).unwrap_or_default();
+        let form = format!("grant_type=client_credentials{scope}");
+        let asked = Instant::now();
+        let answer = context.access.post_form(url, &login, form, ANSWER_BYTES_MAX);
+        let answer = tokio::time::timeout(TIMEOUT, answer).await;
+        let answer = answer.map_err(|_| format!("{address} did not answer within {TIMEOUT:?}"))??;
+        let (token, reuse) =
+            parse(&answer).ok_or_else(|| format!("the answer of {address} has no access_token"))?;
+        *last = Some((token.clone(), asked + reuse));
+        Ok(token)
+    }
+}
+
+/// Returns the token of an answer, and the time for which it may be used.
+fn parse(answer: &[u8]) -> Option<(Secret, Duration)> {
+    let answer: serde_json::Value = serde_json::from_slice(answer).ok()?;
+    let token = answer.get("access_token")?.as_str()?;
+    let lifetime =
+        answer.get("expires_in").and_then(|seconds| seconds.as_u64()).unwrap_or(LIFETIME_DEFAULT_S);
+    let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+    is_valid.then(|| (Secret::new(token), Duration::from_secs(lifetime / 2).min(REUSE_MAX)))
+}
+
+fn form_encoded(text: &str) -> String {
+    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encoded).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_used_for_half_of_its_lifetime_at_most() {
+        let reuse = |answer: &str| parse(answer.as_bytes()).map(|(_, reuse)| reuse.as_secs());
+        assert_eq!(reuse(r#"{"access_token":"a.b","expires_in":100}"#), Some(50));
+        assert_eq!(reuse(r#"{"access_token":"a.b","expires_in":18446744073709551615}"#), Some(300));
+        assert_eq!(reuse(r#"{"access_token":"a\u0001b"}"#).or(reuse("[]")), None);
+    }
+
+    #[test]
+    fn a_scope_is_form_encoded() {
+        assert_eq!(form_encoded("api://k/.default a&b"), "api%3A%2F%2Fk%2F.default%20a%26b");
+    }
+}

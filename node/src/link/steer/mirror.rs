@@ -1,0 +1,204 @@
+//! The open side of a link between two Strandline clusters. It sends nothing: it adds its topics to the link, and
+//! watches the copy, so that its status says what a loss of this cluster would cost.
+
+use super::{orders, partitions_of};
+use crate::env::clock::every;
+use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::link::Links;
+use crate::link::catalog::{selects, some_of};
+use crate::link::pull::records::compare_answer;
+use crate::link::remote::{Isolation, LATEST, Remote, RemoteError};
+use crate::partition::{CopyEnds, Partition, ReadUpTo};
+use futures::future::join_all;
+use kafka_protocol::error::ResponseError;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_core::link::catalog::follows_access;
+use strandline_core::link::watch::CopyWatch;
+use strandline_metadata::links::{Link, LinkState, LinkTopicChange, LinkedTopic};
+use strandline_metadata::{Command, Image};
+use strandline_record::{LeaderEpoch, Offset, TopicPartition};
+
+/// Interval between two questions for the ends of the copy, and between two looks for new topics.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Partitions whose last records are compared at once.
+const COMPARED_AT_ONCE: usize = 16;
+/// Source of the problem with topics that cannot join the link, on the board.
+const PROBLEM: &str = "topics of other links";
+
+/// Adds the new topics of a primary to its link; the mirror copies only such topics. Only the metadata leader does.
+pub async fn adopt_topics(links: &Links, name: &Arc<str>) {
+    let mut interval = every(INTERVAL);
+    loop {
+        interval.tick().await;
+        let image = links.context.image();
+        let link = image
+            .links
+            .get(name)
+            .filter(|link| links.context.raft.is_leader() && !follows_access(&image, link));
+        links.board.set_problem(name, PROBLEM, link.and_then(|link| left_out(&image, link)));
+        let Some(link) = link else { continue };
+        // A new mirror has no copies yet, and must not offer the topics that it had before.
+        let is_primary = image.links.topics_of(name).any(|(_, topic)| !topic.state.pulls());
+        let created_from_ms = if is_primary { i64::MIN } else { link.created_at_ms };
+        for command in adoptions(&image, link, created_from_ms, links.context.clock.wall_ms()) {
+            if let Err(error) = links.context.metadata.propose_as_leader(command, PROPOSE_DEADLINE).await {
+                tracing::debug!(link = %name, %error, "cannot add new topics to the link yet");
+            }
+        }
+    }
+}
+
+/// Names the selected topics that get no copy, because a topic belongs to one link only.
+fn left_out(image: &Image, link: &Link) -> Option<String> {
+    let others = image.links.iter().filter(|other| other.name != link.name);
+    let taken = others.flat_map(|other| image.links.topics_of(&other.name));
+    let taken = taken.filter_map(|(id, _)| image.topics.get(&id)).map(|topic| &*topic.name);
+    let names: Vec<&str> = taken.filter(|name| selects(link, name)).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "topics of another link are not mirrored ({}); finish that link and repeat `strandline mirror start`, or \
+             exclude them",
+            some_of(&names)
+        )
+    })
+}
+
+/// Returns the commands that add the selected topics without a link to this one, as open topics.
+pub fn adoptions(image: &Image, link: &Link, created_from_ms: i64, now_ms: i64) -> Vec<Command> {
+    let open = LinkedTopic::new(link, None, LinkState::Open, now_ms);
+    let new = image.topics.values().filter(|topic| image.links.topic(topic.id).is_none());
+    let new = new.filter(|topic| selects(link, &topic.name) && topic.created_at_ms >= created_from_ms);
+    orders::set_topics(
+        image,
+        link,
+        new.map(|topic| LinkTopicChange::new(topic.id, Some(open.clone()))).collect(),
+    )
+}
+
+/// A partition that this node leads, and whose topic does not pull.
+struct Watched {
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+    state: LinkState,
+    copy: CopyWatch,
+}
+
+/// Follows the ends of the copy there.
+pub async fn watch_copy(links: &Links, name: &str) {
+    let (mut interval, mut watched) = (every(INTERVAL), Vec::new());
+    loop {
+        interval.tick().await;
+        let image = links.context.image();
+        watched = renew(links, &image, name, watched);
+        let Some(link) = image.links.get(name).filter(|_| !watched.is_empty()) else { continue };
+        let remote = links.remotes.get(link);
+        drop(image);
+        let keys: Vec<_> = watched.iter().map(Watched::key).collect();
+        let listed = remote.list_offsets(&keys, LATEST, Isolation::Uncommitted).await;
+        let now_ms = links.context.now_ms();
+        for (one, end) in watched.iter_mut().zip(listed) {
+            match (end, one.ends()) {
+                (Ok(end), Some(ends)) => one.copy.listed(Offset(end.offset), ends.log_end, now_ms),
+                (Ok(_), None) => {}
+                (Err(RemoteError::Code(ResponseError::UnknownTopicOrPartition)), _) => {
+                    one.copy.failed("the other cluster has no copy yet".to_owned());
+                }
+                (Err(error), _) => one.copy.failed(error.to_string()),
+            }
+        }
+        compare_tails(links, &remote, &mut watched).await;
+        watched.iter().for_each(|one| one.report(links));
+    }
+}
+
+/// Returns the partitions to watch now, with what is known of them, and notes their high watermarks.
+fn renew(links: &Links, image: &Image, link: &str, before: Vec<Watched>) -> Vec<Watched> {
+    let mut known: BTreeMap<(TopicPartition, LeaderEpoch), CopyWatch> =
+        before.into_iter().map(|one| ((one.partition.tp(), one.epoch), one.copy)).collect();
+    let open = image.links.topics_of(link).filter(|(_, linked)| !linked.state.pulls());
+    let watch = |tp| {
+        let (now_ms, partition) = (links.context.now_ms(), links.broker.partition(tp)?);
+        let ends = partition.copy_ends().ok()?;
+        let (epoch, state) = (ends.leader_epoch, ends.link_state.filter(|state| !state.pulls())?);
+        let mut copy = known.remove(&(tp, epoch)).unwrap_or_default();
+        if ends.is_settled {
+            copy.acknowledged_here(ends.high_watermark, now_ms);
+        }
+        Some(Watched { partition, epoch, state, copy })
+    };
+    open.flat_map(|(id, _)| partitions_of(image, id)).filter_map(watch).collect()
+}
+
+/// Compares the last records of the copies that are due, those that have waited longest first, for about one interval.
+async fn compare_tails(links: &Links, remote: &Remote, watched: &mut [Watched]) {
+    let began_ms = links.context.now_ms();
+    let mut due: Vec<_> = watched.iter_mut().filter(|one| one.copy.to_compare(began_ms).is_some()).collect();
+    due.sort_by_key(|one| one.copy.compared_at_ms());
+    for some in due.chunks_mut(COMPARED_AT_ONCE) {
+        let mut comparisons = Vec::new();
+        for one in some {
+            comparisons.push(one.compare_tail(links, remote));
+        }
+        join_all(comparisons).await;
+        if links.context.now_ms() - began_ms >= INTERVAL.as_millis() as u64 {
+            return;
+        }
+    }
+}
+
+impl Watched {
+    fn key(&self) -> (&str, i32) {
+        (self.partition.topic(), self.partition.tp().partition.0)
+    }
+
+    fn ends(&self) -> Option<CopyEnds> {
+        self.partition.copy_ends().ok().filter(|ends| ends.leader_epoch == self.epoch)
+    }
+
+    async fn compare_tail(&mut self, links: &Links, remote: &Remote) {
+        let now_ms = links.context.now_ms();
+        let Some((end, ends)) = self.copy.to_compare(now_ms).zip(self.ends()) else { return };
+        let result = match end > ends.log_start {
+            true => self.differs_at(links, remote, Offset(end.0 - 1)).await,
+            false => Ok(false),
+        };
+        match result {
+            Ok(differs) => self.copy.compared(differs, now_ms),
+            Err(why) => self.copy.failed(why),
+        }
+    }
+
+    async fn differs_at(&self, links: &Links, remote: &Remote, offset: Offset) -> Result<bool, String> {
+        let (topic, number) = self.key();
+        let data = match remote.fetch(topic, number, offset.0, 1, Isolation::Committed).await {
+            // The log there is empty.
+            Err(RemoteError::Code(ResponseError::OffsetOutOfRange)) => return Ok(false),
+            fetched => fetched.map_err(|error| error.to_string())?,
+        };
+        let compared = async {
+            let own = self.partition.read_for_copy(self.epoch, offset, 1, ReadUpTo::LogEnd).await?;
+            compare_answer(&links.context, self.partition.tp().topic, own, data, Vec::new(), None).await
+        };
+        Ok(compared.await.map_err(|error| error.to_string())?.comparison.difference.is_some())
+    }
+
+    fn report(&self, links: &Links) {
+        let (copy, now_ms) = (&self.copy, links.context.now_ms());
+        links.board.update(self.partition.tp(), self.epoch, self.state, |progress| {
+            progress.joined = copy.is_joined();
+            if copy.safe_end().zip(progress.end_there).is_some_and(|(end, before)| end < before) {
+                progress.complete_at_ms = None;
+            }
+            progress.end_there = copy.safe_end().or(progress.end_there);
+            progress.complete_at_ms = progress.complete_at_ms.max(copy.complete_at_ms().map(|ms| ms as i64));
+            progress.waiting = copy.hindrance().map(str::to_owned);
+            progress.stopped = copy.has_diverged(now_ms).then(|| {
+                "the other cluster has records that this one has not; if both are open, run `strandline mirror rejoin` \
+                 on the one that was replaced"
+                    .to_owned()
+            });
+        });
+    }
+}

@@ -1,0 +1,314 @@
+//! `strandline migrate`.
+
+use super::records::{LostArgs, StraysArgs};
+use super::settings::{CopyArgs, KafkaLoginArgs, parse_address};
+use super::status::StatusArgs;
+use super::verify::VerifyArgs;
+use super::{FinishArgs, LinkName, ResumeArgs, Session, SkipArgs, check, interruptible, users, wait};
+use crate::cli::{Global, parse_time};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::Duration;
+use strandline_client::links::{Cutover, LinkKind, LinkSettings, LinkState, LinkStatus};
+
+/// Name of a link that `--link` does not name.
+const DEFAULT_NAME: &str = "kafka";
+
+/// Move here from a Kafka cluster, with equal offsets and a way back
+#[derive(Debug, clap::Subcommand)]
+pub enum MigrateCommand {
+    /// Say how large a move is, how long it takes, and what is in its way
+    ///
+    /// Every node tries every broker of the old cluster. Nothing is changed on either side.
+    #[command(after_help = "\
+Examples:
+    strandline migrate check --from kafka-1:9092
+    strandline migrate check --from kafka-1:9093 --from-config client.properties --topic 'orders*'
+
+Exits with 8 if something is lacking, and with 4 if the old cluster cannot be asked.")]
+    Check(SourceArgs),
+    /// Start to copy topics, group offsets, access rules and quotas
+    ///
+    /// The nodes do the copying. The command shows it until the copy has caught up, and Ctrl-C ends only the display.
+    /// Clients can read the copied topics here, and write to them after the cutover. For a link that exists, the
+    /// command replaces all settings.
+    #[command(after_help = "\
+Examples:
+    strandline migrate start --from kafka-1:9092
+    strandline migrate start --from kafka-1:9093 --from-config client.properties --since 7d --rate 100MB
+    strandline migrate start --again orders                  deletes the copy of a topic and copies it anew
+
+Exits with 6 if the link is refused, and with 8 if a partition has stopped.")]
+    Start(StartArgs),
+    /// Show the state of each topic, how far its copy is behind, and where each group runs
+    #[command(after_help = "\
+Examples:
+    strandline migrate status
+    strandline migrate status --watch
+    strandline migrate status --wait --json | jq .records_behind
+
+Exits with 8 if a partition has stopped, and with 3 if there is no link.")]
+    Status(StatusArgs),
+    /// Read the records of both clusters again and compare them
+    #[command(after_help = "\
+Examples:
+    strandline migrate verify
+    strandline migrate verify --all orders
+
+Exits with 1 at the first difference.")]
+    Verify(VerifyArgs),
+    /// Let producers write here, and copy their records back to the old cluster
+    ///
+    /// Stop the producers there, or point them here, where they wait. A topic opens when nothing has been written there
+    /// for the time of --quiet and the copy is complete. The command waits for that, and Ctrl-C ends only the display.
+    #[command(after_help = "\
+Examples:
+    strandline migrate cutover
+    strandline migrate cutover orders payments --fence --quiet 2s
+
+Exits with 6 if the cutover is refused, and with 8 if a partition has stopped.")]
+    Cutover(CutoverArgs),
+    /// Undo a cutover: let producers write to the old cluster again, and copy from there
+    ///
+    /// Start the producers there only when the command has ended: the old cluster then has every record. Ctrl-C ends
+    /// only the display.
+    #[command(after_help = "\
+Examples:
+    strandline migrate back
+    strandline migrate back orders
+
+Exits with 6 if there is no way back, and with 8 if a partition has stopped.")]
+    Back(BackArgs),
+    /// Show where a consumer group runs, or return it to the old cluster
+    ///
+    /// A group moves here by itself, with its first join or commit.
+    #[command(after_help = "\
+Examples:
+    strandline migrate group billing
+    strandline migrate group billing --back
+
+With --back, exits with 6 if the group has members here.")]
+    Group(GroupArgs),
+    /// Add the SCRAM users of the old cluster, with the passwords that they have
+    ///
+    /// Kafka does not give out their keys, so this reads them from a dump of its metadata. Users that exist here stay as
+    /// they are.
+    #[command(after_help = "\
+Examples:
+    strandline migrate users metadata.txt                    output of kafka-dump-log --cluster-metadata-decoder
+    strandline migrate users users.txt --dry-run
+
+Exits with 8 if the cluster refuses a user.")]
+    Users {
+        /// Dump of Kafka's metadata log, output of kafka-configs --zookeeper, or the users' JSON from ZooKeeper
+        file: PathBuf,
+        /// Only show which users would be added
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Stop copying in both directions, until `resume`
+    #[command(after_help = "Example:\n    strandline migrate pause")]
+    Pause(LinkName),
+    /// Continue after `pause`, or change the rate
+    #[command(after_help = "\
+Examples:
+    strandline migrate resume
+    strandline migrate resume --rate 50MB")]
+    Resume(ResumeArgs),
+    /// Leave out a damaged or oversized batch at which a partition has stopped
+    #[command(after_help = "Example:\n    strandline migrate skip orders:3 81250")]
+    Skip(SkipArgs),
+    /// List or print the records that were cut here because the old cluster has lost them
+    #[command(after_help = "\
+Examples:
+    strandline migrate lost
+    strandline migrate lost orders --records --json > lost.jsonl
+
+Exits with 8 if a node that may keep more does not answer.")]
+    Lost(LostArgs),
+    /// Print the records that were written to the old cluster after the cutover, or add them here
+    #[command(after_help = "\
+Examples:
+    strandline migrate strays
+    strandline migrate strays orders --add")]
+    Strays(StraysArgs),
+    /// End the link, and with it the way back; its topics become ordinary ones
+    #[command(after_help = "\
+Examples:
+    strandline migrate finish
+    strandline migrate finish --force                        gives up a move, and keeps what was copied
+
+Exits with 6 if a topic is not open.")]
+    Finish(FinishArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct SourceArgs {
+    /// Kafka addresses of the old cluster as the nodes reach them, separated by commas
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_address, required = true)]
+    from: Vec<String>,
+    /// Name of the link, needed if the cluster has several; a new link is called `kafka` without it
+    #[arg(long, value_name = "NAME")]
+    link: Option<String>,
+    #[command(flatten)]
+    kafka_login: KafkaLoginArgs,
+    #[command(flatten)]
+    copy: CopyArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("from", |from| from.required(false).required_unless_present("again")))]
+pub struct StartArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Delete the copy of this topic and copy it anew, with the link's settings; may be repeated
+    #[arg(long, value_name = "TOPIC", conflicts_with_all = ["from", "KafkaLoginArgs", "CopyArgs"])]
+    again: Vec<String>,
+    /// Return at once, without waiting until the copy has caught up
+    #[arg(long)]
+    no_wait: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct CutoverArgs {
+    /// Topics to move; all of the link if none is named
+    #[arg(value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Time without writes to the old cluster after which a topic opens here; 8s at first, then the last value
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    quiet: Option<Duration>,
+    /// Deny all writes to these topics in the old cluster until `back`; the link's user must be a super user there
+    #[arg(long)]
+    fence: bool,
+    /// Copy nothing back, so that `back` is not possible
+    #[arg(long)]
+    no_way_back: bool,
+    /// Return at once, without waiting until the topics are open
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    name: LinkName,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct BackArgs {
+    /// Topics to return; all of the link if none is named
+    #[arg(value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Return at once, without waiting until the old cluster has all records
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    name: LinkName,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct GroupArgs {
+    /// Name of the group
+    group: String,
+    /// Let it run in the old cluster again, with the offsets that it has here; stop its members first
+    #[arg(long)]
+    back: bool,
+    #[command(flatten)]
+    name: LinkName,
+}
+
+pub async fn run(command: MigrateCommand, global: &Global, out: Output) -> Result<(), Failure> {
+    use MigrateCommand::*;
+    let interrupted = match &command {
+        Status(args) if args.watch => None,
+        Start(_) | Cutover(_) | Back(_) => Some(super::NODES_GO_ON),
+        _ => Some(super::MAY_HAVE_HAPPENED),
+    };
+    interruptible(interrupted, async {
+        if let Users { file, dry_run } = &command {
+            return users::run(file, *dry_run, global, out).await;
+        }
+        let session = &Session::connect(global, LinkKind::Kafka, out).await?;
+        match command {
+            Check(source) => check::run(session, &source.settings()?).await,
+            Start(args) => start(session, args).await,
+            Status(args) => args.run(session).await,
+            Verify(args) => args.run(session).await,
+            Cutover(args) => cutover(session, args).await,
+            Back(args) => back(session, args).await,
+            Group(args) => group(session, args).await,
+            Users { .. } => Ok(()),
+            Pause(name) => session.pause(&name).await,
+            Resume(args) => args.run(session).await,
+            Skip(args) => args.run(session).await,
+            Lost(args) => args.run(session).await,
+            Strays(args) => args.run(session).await,
+            Finish(args) => args.run(session).await,
+        }
+    })
+    .await
+}
+
+impl SourceArgs {
+    fn settings(&self) -> Result<LinkSettings, Failure> {
+        let mut settings = self.copy.settings(self.link.as_deref().unwrap_or(DEFAULT_NAME), &self.from);
+        settings.login = self.kafka_login.read()?;
+        Ok(settings)
+    }
+}
+
+async fn start(session: &Session, StartArgs { source, again, no_wait }: StartArgs) -> Result<(), Failure> {
+    if !again.is_empty() {
+        return session.copy_again(&LinkName { link: source.link }, &again, no_wait).await;
+    }
+    let settings = source.settings()?;
+    session.links.start(&settings).await?;
+    session.show_first_pass(&settings.name, no_wait).await
+}
+
+async fn cutover(session: &Session, args: CutoverArgs) -> Result<(), Failure> {
+    let mut before = session.find(&args.name).await?;
+    if before.listing {
+        before = wait::until_listed(session, &before.settings.name).await?;
+    }
+    if before.listing && args.topics.is_empty() {
+        let message =
+            format!("link {} has not listed the topics of the old cluster yet", before.settings.name);
+        return Err(Failure::new(Exit::Refused, message).hint("`strandline migrate status` says why"));
+    }
+    let topics = moving(&before, &args.topics)?;
+    let mut options = Cutover::default();
+    (options.topics, options.quiet) = (args.topics, args.quiet);
+    (options.fence, options.no_way_back) = (args.fence, args.no_way_back);
+    session.links.cutover(&before.settings.name, &options).await?;
+    let change = wait::Change { via: LinkState::Closing, to: LinkState::Open };
+    wait::show_change(session, &before.settings.name, &topics, change, args.no_wait).await
+}
+
+async fn back(session: &Session, args: BackArgs) -> Result<(), Failure> {
+    let before = session.find(&args.name).await?;
+    let topics = moving(&before, &args.topics)?;
+    session.links.back(&before.settings.name, &args.topics).await?;
+    let change = wait::Change { via: LinkState::Returning, to: LinkState::Copying };
+    wait::show_change(session, &before.settings.name, &topics, change, args.no_wait).await
+}
+
+/// The topics that a cutover or its reversal is about. Unless they are named, it leaves out those that have stopped as a
+/// whole, for example because they were deleted there.
+fn moving(status: &LinkStatus, named: &[String]) -> Result<Vec<String>, Failure> {
+    let topics = super::select(status, named)?.into_iter();
+    Ok(topics
+        .filter(|topic| !named.is_empty() || topic.stopped.is_none())
+        .map(|topic| topic.name.clone())
+        .collect())
+}
+
+async fn group(session: &Session, GroupArgs { group, back, name }: GroupArgs) -> Result<(), Failure> {
+    let status = session.find(&name).await?;
+    if !back {
+        return super::status::show_group(session, &status, &group);
+    }
+    session.links.return_group(&status.settings.name, &group).await?;
+    let document = json!({ "link": status.settings.name, "group": group, "runs": "there" });
+    session
+        .out
+        .show(&document, || format!("group {group} runs in the old cluster again; start its members there"))
+}

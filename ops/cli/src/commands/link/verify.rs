@@ -1,0 +1,74 @@
+//! The subcommand `verify`.
+
+use super::{LinkName, Session, partitions_of, plural, select};
+use crate::exit::{Exit, Failure};
+use crate::output::human_bytes;
+use futures::{StreamExt, TryStreamExt};
+use serde_json::json;
+use std::cell::Cell;
+
+/// Number of partitions that are compared at the same time.
+const CONCURRENCY: usize = 4;
+
+#[derive(Debug, clap::Args)]
+pub struct VerifyArgs {
+    /// Topics to compare; all of the link if none is named
+    #[arg(value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Compare every record, not only the newest 64 MiB and a random 1 % of each partition
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    name: LinkName,
+}
+
+impl VerifyArgs {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let status = session.find(&self.name).await?;
+        let link = &status.settings.name;
+        let partitions: Vec<_> = select(&status, &self.topics)?.into_iter().flat_map(partitions_of).collect();
+        let bar = session.out.progress(Some(partitions.len() as u64));
+        let bar = &bar.with_finish(indicatif::ProgressFinish::AndClear);
+        let bytes = &Cell::new(0_u64);
+        let compare = futures::stream::iter(&partitions).map(|partition| async move {
+            let mut counted = 0;
+            let verified = session.links.verify(link, partition, self.all, |so_far| {
+                bytes.set(bytes.get().saturating_add(so_far.bytes - counted));
+                counted = so_far.bytes;
+                bar.set_message(format!("partitions, {}", human_bytes(bytes.get() as f64)));
+            });
+            verified.await.map(|verified| (partition, verified))
+        });
+        let mut results = compare.buffer_unordered(CONCURRENCY);
+        let (mut done, mut records, mut first) = (0_u64, 0_u64, None);
+        while first.is_none()
+            && let Some((partition, verified)) = results.try_next().await?
+        {
+            (done, records) = (done + 1, records.saturating_add(verified.records));
+            bar.set_position(done);
+            first = verified.difference.map(|difference| (partition, difference));
+        }
+        bar.finish_and_clear();
+        let difference = first.as_ref().map(|(tp, difference)| {
+            json!({
+                "topic": &*tp.topic, "partition": tp.partition, "offset": difference.offset,
+                "message": difference.message,
+            })
+        });
+        let document = json!({
+            "link": link, "all": self.all, "partitions": done, "records": records, "bytes": bytes.get(),
+            "difference": difference,
+        });
+        session.out.show(&document, || {
+            let (records, size) = (plural(records, "record"), human_bytes(bytes.get() as f64));
+            let result = if first.is_none() { "no difference" } else { "they differ" };
+            format!("compared {records} ({size}) in {}: {result}", plural(done, "partition"))
+        })?;
+        first.map_or(Ok(()), |(tp, difference)| {
+            let message = format!("{tp} differs at offset {}: {}", difference.offset, difference.message);
+            let again = format!("`{} start --again {}`", session.command(), tp.topic);
+            Err(Failure::new(Exit::Failure, message)
+                .hint(format_args!("while it is copying, {again} copies it anew")))
+        })
+    }
+}

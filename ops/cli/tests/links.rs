@@ -1,0 +1,290 @@
+//! `strandline migrate` and `strandline mirror` between two real clusters. A second Strandline cluster stands in for
+//! Kafka; `ops/compat/migrate` moves from real brokers, and `ops/docs/check` runs the pages of the manual.
+
+use crate::common::{BIN, Cli, Dev, assert_says, http, run_with_input, signal, wait_for};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
+use std::ops::Range;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The Kafka listener of a cluster with one node.
+fn kafka(dev: &Dev) -> String {
+    format!("127.0.0.1:{}", dev.grpc_port + 2)
+}
+
+fn lines(numbers: Range<u32>) -> String {
+    numbers.map(|number| format!("{number}\n")).collect()
+}
+
+/// A cluster whose topic `orders` has the records 0 to 99.
+fn with_orders() -> Dev {
+    let dev = Dev::start(1);
+    dev.ok(&["topic", "create", "orders", "--partitions", "1"]);
+    dev.cli().produce_ok(&["orders"], &lines(0..100));
+    dev
+}
+
+/// The exit code and the JSON document of a command that may fail after it has printed one.
+fn outcome(cli: &Cli, args: &[&str]) -> (Option<i32>, Value) {
+    let output = cli.run(&[&["--json"], args].concat());
+    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_default())
+}
+
+#[test]
+fn a_move_keeps_offsets_and_can_go_back() {
+    let (old, new) = (with_orders(), Dev::start(3));
+    let (there, here, from) = (old.cli(), new.cli(), kafka(&old));
+    there.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
+    here.refuses(&["migrate", "status"], "", 3, &["no link", "migrate start"]);
+    let check = here.json(&["migrate", "check", "--from", &from]);
+    assert_eq!((&check["passes"], &check["topics"][0]["records"]), (&json!(true), &json!(100)), "{check}");
+    assert_eq!(check["nodes"].as_array().map(Vec::len), Some(3));
+
+    let started = here.json(&["migrate", "start", "--from", &from]);
+    assert_eq!(started["topics"][0]["partitions"][0]["safe_offset"], 100, "{started}");
+    here.refuses(&["produce", "orders"], "refused\n", 6, &["read-only copy"]);
+    here.refuses(&["migrate", "finish"], "", 6, &["is copying"]);
+    here.refuses(&["migrate", "cutover", "other"], "", 3, &["has no topic other"]);
+    let verified = here.json(&["migrate", "verify", "--all"]);
+    assert_eq!((&verified["records"], &verified["difference"]), (&json!(100), &Value::Null));
+    assert_eq!(here.ok(&["consume", "orders", "--group", "billing", "--max-messages", "1"]), "60\n");
+    assert_eq!(here.json(&["migrate", "group", "billing"])["runs"], "here");
+
+    let link = &http::get(&new.http(2), "/v1/links?topic=orders").expect(200)["links"][0];
+    assert_eq!(
+        (&link["name"], &link["topics"][0]["verifiedShare"]),
+        (&json!("kafka"), &json!(1.0)),
+        "{link}"
+    );
+    assert_eq!(link["topics"][0]["partitions"][0]["safeOffset"], 100);
+    let metrics: String = (1..=3).map(|node| http::get(&new.http(node), "/metrics").body).collect();
+    assert_says(&metrics, &["strandline_link_partitions{link=\"kafka\",state=\"copying\"} 1\n"]);
+
+    assert_eq!(here.json(&["migrate", "cutover", "--quiet", "200ms"])["state"], "open");
+    here.produce_ok(&["orders"], &lines(100..150));
+    assert_eq!(here.json(&["migrate", "back"])["topics"], json!(["orders"]));
+    there.produce_ok(&["orders"], &lines(150..160));
+    assert_eq!(here.json(&["migrate", "status", "--wait"])["records_behind"], 0);
+    assert_eq!((here.read("orders"), there.read("orders")), (lines(0..160), lines(0..160)));
+
+    here.ok(&["migrate", "cutover"]);
+    here.ok(&["migrate", "finish"]);
+    assert_eq!(http::get(&new.http(1), "/v1/links").expect(200), json!({ "links": [] }));
+    here.produce_ok(&["orders"], "ordinary\n");
+}
+
+#[test]
+fn check_names_obstacles_and_a_cluster_that_does_not_answer() {
+    let (old, new) = (with_orders(), with_orders());
+    let (here, from) = (new.cli(), kafka(&old));
+    let (code, check) = outcome(&here, &["migrate", "check", "--from", &from]);
+    assert_eq!((code, &check["findings"][0]["kind"]), (Some(8), &json!("name-exists")), "{check}");
+    here.ok(&["migrate", "check", "--from", &from, "--exclude-topic", "ord*"]);
+    drop(old);
+    here.refuses(&["migrate", "check", "--from", &from], "", 4, &["cannot ask the old cluster"]);
+    here.refuses(&["migrate", "start", "--from", &from], "", 6, &[]);
+    here.refuses(&["migrate", "check", "--from", &from, "--from-config", "missing"], "", 2, &["cannot read"]);
+}
+
+#[test]
+fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
+    let (old, new) = (with_orders(), Dev::start(1));
+    let (there, here) = (old.cli(), new.cli());
+    here.ok(&["migrate", "start", "--from", &kafka(&old), "--link", "old"]);
+    here.refuses(&["mirror", "finish", "--force"], "", 6, &["a move from Kafka"]);
+    here.ok(&["migrate", "pause"]);
+    here.refuses(&["migrate", "status", "--wait=2s"], "", 4, &["paused"]);
+    there.ok(&["topic", "delete", "orders"]);
+    there.produce_ok(&["orders", "--partition", "0"], "anew\n");
+    assert_eq!(here.json(&["migrate", "resume", "--rate", "1MB"])["bytes_per_second"], 1_000_000);
+    wait_for("the topic to stop", PATIENCE, || outcome(&here, &["migrate", "status"]).0 == Some(8));
+    assert_eq!(here.read("orders"), lines(0..100));
+    here.ok(&["migrate", "start", "--again", "orders"]);
+    assert_eq!(here.read("orders"), "anew\n");
+
+    let mut watch = here.command(&["migrate", "status", "--watch", "--json"]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut printed = BufReader::new(watch.stdout.take().expect("piped")).lines();
+    for line in printed.by_ref().take(2) {
+        assert_eq!(serde_json::from_str::<Value>(&line.expect("text")).expect("JSON")["link"], "old");
+    }
+    signal(watch.id() as i32, libc::SIGINT);
+    assert_eq!(watch.wait().expect("it ends").code(), Some(0));
+}
+
+#[test]
+fn a_group_that_moves_while_the_link_is_paused_keeps_its_offsets() {
+    let (old, new) = (with_orders(), Dev::start(1));
+    let (there, here) = (old.cli(), new.cli());
+    here.ok(&["migrate", "start", "--from", &kafka(&old)]);
+    here.ok(&["migrate", "pause"]);
+    there.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
+    let consume = ["consume", "orders", "--group", "billing", "--from", "earliest", "--max-messages", "1"];
+    assert_eq!(here.ok(&consume), "60\n");
+}
+
+#[test]
+fn a_move_obeys_its_start_time_filter_rate_and_pause_and_verify_finds_a_difference() {
+    let (old, new) = (with_orders(), Dev::start(1));
+    let (there, here, from) = (old.cli(), new.cli(), kafka(&old));
+    // Timestamps have whole milliseconds.
+    std::thread::sleep(Duration::from_millis(5));
+    let since = jiff::Timestamp::now().to_string();
+    there.produce_ok(&["orders"], &lines(100..110));
+    let start = ["migrate", "start", "--from", &from, "--since", &since, "--rate", "1MB", "--no-wait"];
+    let started = here.json(&[&start[..], &["--topic", "orders"]].concat());
+    assert!(started["topics"] != json!([]) || started["behind_ms"].is_null(), "{started}");
+    let status = here.json(&["migrate", "status", "--wait"]);
+    assert_eq!(status["topics"][0]["partitions"][0]["safe_offset"], 110, "{status}");
+    assert_eq!(here.read("orders"), lines(100..110));
+
+    // A skip spares a batch that can be read.
+    here.refuses(&["migrate", "skip", "orders:1", "0"], "", 3, &["has no partition 1"]);
+    assert_eq!(here.json(&["migrate", "skip", "orders:0", "110"])["skipped_offset"], 110);
+    there.produce_ok(&["orders"], &lines(110..120));
+    here.ok(&["migrate", "status", "--wait"]);
+    assert_eq!(here.read("orders"), lines(100..120));
+
+    // A paused link lists no topics, so it cannot know what a new filter selects.
+    here.ok(&["migrate", "pause"]);
+    there.ok(&["topic", "create", "bulk", "--partitions", "1"]);
+    let bulk: String = (0..3000).map(|number| format!("{number:02000}\n")).collect();
+    there.produce_ok(&["bulk"], &bulk);
+    let widened = here.json(&[&start[..7], &["100kB", "--no-wait"]].concat());
+    assert_eq!((&widened["listing"], &widened["behind_ms"]), (&json!(true), &Value::Null), "{widened}");
+    here.refuses(&["migrate", "cutover"], "", 6, &["has not listed"]);
+    here.ok(&["migrate", "resume"]);
+    here.refuses(&["migrate", "status", "--wait=3s"], "", 4, &["has not caught up"]);
+    assert_eq!(here.json(&["migrate", "resume", "--rate", "0"])["bytes_per_second"], Value::Null);
+    here.ok(&["migrate", "status", "--wait"]);
+    assert!(here.read("bulk") == bulk);
+
+    here.ok(&["migrate", "pause"]);
+    there.ok(&["topic", "delete", "orders"]);
+    there.ok(&["topic", "create", "orders", "--partitions", "1"]);
+    there.produce_ok(&["orders"], &lines(1000..1120));
+    here.refuses(&["migrate", "verify", "orders"], "", 1, &["orders-0 differs at offset 100"]);
+}
+
+#[test]
+fn strays_stop_the_way_back_and_can_be_added() {
+    let (old, new) = (with_orders(), Dev::start(1));
+    let (there, here) = (old.cli(), new.cli());
+    here.ok(&["migrate", "start", "--from", &kafka(&old)]);
+    here.ok(&["migrate", "cutover", "--quiet", "200ms"]);
+    assert_eq!(here.ok(&["migrate", "strays"]), "");
+    there.produce_ok(&["orders"], "forgotten\n");
+    here.produce_ok(&["orders"], "100\n");
+    wait_for("the partition to stop", PATIENCE, || outcome(&here, &["migrate", "status"]).0 == Some(8));
+    assert_eq!(here.ok(&["migrate", "strays", "--format", "%v"]), "forgotten\n");
+    assert_eq!(here.json(&["migrate", "strays", "--add"])["added"], 1);
+    assert_eq!(here.json(&["migrate", "strays", "--add"])["added"], 0);
+    assert_eq!(here.read("orders"), lines(0..101) + "forgotten\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_of_a_dump_keep_their_credentials() {
+    let dev = Dev::start(1);
+    let admin = strandline_client::Client::builder().bootstrap(dev.bootstrap().as_str()).connect().await;
+    let admin = admin.expect("it answers").admin();
+    admin.add_user("ann", "secret").await.expect("she is new");
+    let credentials = admin.export_users().await.expect("it is allowed").remove(0).credentials;
+    let configs = credentials.iter().map(|stored| {
+        let [salt, key, server] =
+            [&stored.salt, &stored.stored_key, &stored.server_key].map(|x| STANDARD.encode(x));
+        format!(
+            "{}=salt={salt},stored_key={key},server_key={server},iterations={}",
+            stored.mechanism, stored.iterations
+        )
+    });
+    let configs = configs.collect::<Vec<_>>().join(",");
+    let dump = ["ann", "bob"].map(|user| format!("Configs for user-principal '{user}' are {configs}\n"));
+    let file = dev.dir.path().join("users.txt");
+    std::fs::write(&file, dump.concat()).expect("it can be written");
+    let results = |flags: &[&str]| {
+        let users = dev.cli().json(&[&["migrate", "users", file.to_str().expect("text")], flags].concat());
+        [users[0]["result"].clone(), users[1]["result"].clone()]
+    };
+    assert_eq!(results(&["--dry-run"]), ["exists", "new"]);
+    assert_eq!(results(&[]), ["exists", "added"]);
+    assert_eq!(admin.export_users().await.expect("it is allowed")[1].credentials, credentials);
+}
+
+#[test]
+fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
+    let (east_dev, west_dev) = (with_orders(), Dev::start(1));
+    let (east, west) = (east_dev.cli(), west_dev.cli());
+    west.refuses(&["mirror", "start", "--from", &west.bootstrap], "", 6, &["its own mirror"]);
+    west.ok(&["mirror", "start", "--from", &east.bootstrap]);
+    west.ok(&["mirror", "pause"]);
+    // A fetch that was under way at the pause may still bring records.
+    east.produce_ok(&["orders"], &lines(100..110));
+    std::thread::sleep(Duration::from_secs(1));
+    east.produce_ok(&["orders"], &lines(110..120));
+    let (code, shown) = outcome(&west, &["mirror", "promote"]);
+    assert_eq!((code, &shown["promoted"]), (Some(2), &json!(false)), "{shown}");
+    let promoted = west.json(&["mirror", "promote", "--yes"]);
+    let safe = promoted["topics"][0]["partitions"][0]["safe_offset"].as_u64().expect("it is known") as u32;
+    assert!(safe <= 110 && promoted["behind_ms"].as_u64() >= Some(500), "{promoted}");
+    west.ok(&["mirror", "resume"]);
+    west.produce_ok(&["orders"], "west\n");
+
+    west.refuses(&["mirror", "rejoin", "--from", &east.bootstrap], "", 6, &["was promoted on this cluster"]);
+    let warns = |cli: &Cli| outcome(cli, &["mirror", "status"]).1["problems"].to_string().contains("on both");
+    wait_for("the warning", PATIENCE, || warns(&west));
+    east.ok(&["mirror", "rejoin", "--from", &west.bootstrap]);
+    // Less than the interval of the catalog's thorough rounds.
+    wait_for("the warning to end", Duration::from_secs(6), || !warns(&west) && !warns(&east));
+    assert_eq!(east.json(&["mirror", "lost"])["ranges"][0]["first_offset"], safe);
+    assert_eq!(east.ok(&["mirror", "lost", "--records", "--format", "%v"]), lines(safe..120));
+    assert_eq!(east.json(&["mirror", "switch", "--from", &west.bootstrap])["topics"], json!(["orders"]));
+    east.produce_ok(&["orders"], "east\n");
+    assert_says(&east.ok(&["mirror", "status", "--wait"]), &["primary, 1 topic open", "would cost at most"]);
+    assert_eq!(west.read("orders"), lines(0..safe) + "west\neast\n");
+}
+
+#[test]
+fn a_secured_mirror_gets_users_and_rules_and_shows_no_password() {
+    let [east, west] = [(); 2].map(|()| Dev::start_with(1, &["--secure"]));
+    let file =
+        |dev: &Dev, name: &str| dev.data_dir().join("client").join(name).to_string_lossy().into_owned();
+    let run = |dev: &Dev, args: &[&str], input: &str| {
+        let mut command = Command::new(BIN);
+        command.args(["--client-config", &file(dev, "env")]).args(args);
+        let output = run_with_input(command, input);
+        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).expect("text")
+    };
+    run(&east, &["produce", "orders"], "first\n");
+    run(&east, &["user", "add", "ann"], "her password\n");
+    run(&east, &["acl", "add", "--user", "ann", "--topic", "orders", "--allow", "read"], "");
+    let (from, settings) = (east.bootstrap(), file(&east, "env"));
+    let (forth, back) = (file(&east, "java.properties"), file(&west, "librdkafka.properties"));
+    let command = ["--from", &from, "--from-client-config", &settings];
+    let nodes = ["--from-config", &forth, "--back-login-file", &back];
+    let mut shown = run(&west, &[&["mirror", "start"], &command[..], &nodes].concat(), "");
+    wait_for("the user and her rule", PATIENCE, || {
+        [["user", "list"], ["acl", "list"]].iter().all(|list| run(&west, list, "").contains("ann"))
+    });
+    run(&west, &[&["mirror", "switch"], &command[..]].concat(), "");
+    run(&west, &["produce", "orders"], "second\n");
+    shown += &run(&east, &["mirror", "status", "--wait", "--json"], "");
+    assert_eq!(
+        run(&east, &["consume", "orders", "--from", "earliest", "--exit-at-end"], "").lines().count(),
+        2
+    );
+
+    let backup = west.dir.path().join("backup");
+    run(&west, &["cluster", "backup", backup.to_str().expect("text")], "");
+    let files = std::fs::read_dir(&backup).expect("it exists").flatten().map(|entry| entry.path());
+    for path in files.chain([west.data_dir().join("node-1/log.txt")]) {
+        shown += &String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default());
+    }
+    let login = strandline_client::Settings::from_file(&settings).expect("dev has written it");
+    assert!(!shown.contains(login.get("STRANDLINE_PASSWORD").expect("it has one")));
+}

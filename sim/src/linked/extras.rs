@@ -1,0 +1,120 @@
+//! The acts that only half of the explorations have: a pause, a low rate, a deleted topic, and a promotion after a rewind.
+
+use super::operator::LINK;
+use super::{Kind, Pair, topic};
+use crate::invariants::i40_caught_up::{self as i40, WITHIN, all_in_state};
+use crate::invariants::link_ledger::Side;
+use crate::observe::Direction;
+use crate::seeds::Seed;
+use crate::world::Failure;
+use rand::RngExt;
+use std::ops::Range;
+use std::time::Duration;
+use strandline_client::ErrorCode;
+
+/// The times after the deletion of a topic at which the link may delete its copy.
+const FOLLOWS_MS: Range<u64> = 12_000..17_000;
+/// Widens the gap between the decision to delete a copy and its effect.
+const SLOW_DISK: Duration = Duration::from_millis(80);
+
+/// Whether the exploration with this seed has the extras. The others draw nothing for them.
+pub(super) fn are_drawn(seed: Seed) -> bool {
+    !seed.fork("extras").value().is_multiple_of(2)
+}
+
+impl Pair<'_, '_> {
+    /// Plays one of these acts. Ends with a rest.
+    pub(super) fn play_extra(&mut self) -> Result<(), Failure> {
+        match self.rng.random_range(0..6) {
+            0 | 1 if self.is_pulled() => self.delete_topic(),
+            2 | 3 if self.kind == Kind::Mirror => self.lose_cluster_after_rewind(),
+            drawn => self.hold_up(drawn % 2 == 0),
+        }
+    }
+
+    /// Pauses the link, or limits it to a rate near that of the producers or below, while faults go on.
+    fn hold_up(&mut self, pauses: bool) -> Result<(), Failure> {
+        let (side, rate) = (self.copying_side(), self.rng.random_range(500..16_000));
+        // With faults, an interrupted order could arrive after the one that ends it.
+        self.calmly(|pair| {
+            pair.rest()?;
+            pair.insist(side, if pauses { "pause" } else { "limit the rate" }, async move |here, _| {
+                let links = here.admin().links();
+                if pauses { links.pause(LINK).await } else { links.set_rate(LINK, rate).await }
+            })
+        })?;
+        self.disturb();
+        self.pass(500..4_000)?;
+        self.kill_a_leader()?;
+        self.pass(0..2_000)?;
+        self.insist(side, if pauses { "resume" } else { "lift the rate" }, async move |here, _| {
+            let links = here.admin().links();
+            if pauses { links.resume(LINK).await } else { links.set_rate(LINK, 0).await }
+        })?;
+        self.kill_a_leader()?;
+        self.rest().map(drop)
+    }
+
+    /// Creates a topic in the open cluster, and deletes it once it has a copy. The link must delete that too, unless it is
+    /// promoted first.
+    fn delete_topic(&mut self) -> Result<(), Failure> {
+        self.calmly(|pair| {
+            pair.rest()?;
+            let (name, copy) = (format!("scrap-{}", pair.now_us()), pair.open.other());
+            pair.create_topic(topic(&name, 1, 3))?;
+            pair.within(WITHIN, i40::NAME, "a new topic was not copied", |pair| {
+                all_in_state(&pair.image(copy), [&*name], Some(Direction::Copying))
+            })?;
+            pair.delete(pair.open, &name)?;
+            if pair.kind == Kind::Mirror && pair.rng.random_bool(0.7) {
+                pair.promote_deleted(&name)?;
+            }
+            pair.within(WITHIN, i40::NAME, "a deletion was not followed", |pair| {
+                match Side::BOTH.into_iter().find(|side| pair.image(*side).topics.contains_key(&*name)) {
+                    Some(side) => Err(format!("{side} has {name}")),
+                    None => Ok(()),
+                }
+            })?;
+            pair.rest().map(drop)
+        })
+    }
+
+    /// Promotes the copy of a deleted topic at about the time at which the link deletes it. If it has opened, the operator
+    /// deletes it later.
+    fn promote_deleted(&mut self, name: &str) -> Result<(), Failure> {
+        let (copy, topics) = (self.open.other(), [name.to_owned()]);
+        let slow: Vec<_> = copy.nodes().map(|id| self.harness.slow_disk(id, SLOW_DISK)).collect();
+        self.pass(FOLLOWS_MS)?;
+        // It is refused if it comes too late.
+        let _ = self.attempt(copy, &format!("promote {name}"), async move |here, _| {
+            here.admin().links().promote(LINK, &topics).await.map(drop)
+        })?;
+        slow.into_iter().for_each(|fault| self.harness.repair(fault));
+        self.pass(FOLLOWS_MS)?;
+        match self.image(copy).links.topics.get(name).copied() {
+            Some(Direction::Open) => self.delete(copy, name),
+            _ => Ok(()),
+        }
+    }
+
+    fn delete(&mut self, side: Side, name: &str) -> Result<(), Failure> {
+        self.ledger.borrow_mut().allow_topic_deletion(side, name);
+        let (what, name) = (format!("topic delete {name}"), name.to_owned());
+        self.insist(side, &what, async move |here, _| match here.admin().delete_topic(&name).await {
+            Err(error) if error.code() != Some(ErrorCode::UnknownTopicOrPartition) => Err(error),
+            _ => Ok(()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_of_the_seeds_have_extras_but_no_regression_seed_from_before_them() {
+        let has_extras = |seed: &u64| are_drawn(Seed::new(*seed));
+        assert!((400..600).contains(&(0..1_000).filter(has_extras).count()));
+        assert!(![5223, 5326].iter().any(has_extras));
+    }
+}

@@ -1,0 +1,303 @@
+//! Records that a rewind has cut from a log. They stay in `orphaned/` until an operator deletes them.
+//!
+//! ```text
+//!   orphaned/<log>.cut-<leader epoch>/<first offset>-<end offset>-<records>.log
+//!   orphaned/<log>.cut-<leader epoch>.spare-<from>-<until>/<first offset>-<end offset>-<records>.log
+//! ```
+//!
+//! The second kind holds *spare* records: those below the rewind's offset that had to go too. The other cluster has
+//! them, so they are deleted once they have been copied again.
+//!
+//! Each file holds about [`FILE_BYTES`] of batches, as a segment does, without markers and aborted records. The directory
+//! gets its name when all files are durable, so it is complete or missing.
+
+use crate::checkpoint::orphaned_root;
+use crate::disk::{Disk, OpenMode, TEMPORARY_SUFFIX};
+use crate::error::ReadError;
+use crate::log::PartitionLog;
+use crate::segment::{LOGS, ORPHANED, log_dir_name, parse_log_dir};
+use crate::store::Store;
+use bytes::Bytes;
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use strandline_record::{BatchHeader, BatchIter, LeaderEpoch, Offset, TopicPartition, committed_in_log};
+
+/// Size of one file, unless a single batch is larger.
+const FILE_BYTES: usize = 2 << 20;
+/// Largest file that is read: the largest batch that the format allows.
+const FILE_BYTES_MAX: u64 = i32::MAX as u64;
+const INFIX: &str = ".cut-";
+const SPARE_INFIX: &str = ".spare-";
+
+/// The records that one rewind has cut from one log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostRange {
+    /// Name of the directory in `orphaned/`, for [`Store::read_lost`].
+    pub id: String,
+    /// The partition; its topic may have been deleted since.
+    pub tp: TopicPartition,
+    /// The leader epoch that began with the rewind. Several nodes may keep records of the same rewind.
+    pub leader_epoch: LeaderEpoch,
+    /// The records lay below the rewind's offset, so the other cluster had them.
+    pub is_spare: bool,
+    /// No record is below this offset.
+    pub start: Offset,
+    /// All records are below this offset.
+    pub end: Offset,
+    /// Number of records, with those of the first file that lie below `start`.
+    pub records: u64,
+    /// Size of the files.
+    pub bytes: u64,
+}
+
+/// One part of a [`LostRange`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LostBatches {
+    /// Whole batches without markers and aborted records. The first ones may begin before the requested offset.
+    pub batches: Bytes,
+    /// The offset at which to continue; `None` after the last part.
+    pub next_offset: Option<Offset>,
+}
+
+/// A file, as its name describes it.
+struct LostFile {
+    path: PathBuf,
+    start: Offset,
+    end: Offset,
+    records: u64,
+    bytes: u64,
+}
+
+impl PartitionLog {
+    /// Copies the records from `from` on to `orphaned/`, before the rewind that began `epoch` cuts them. They are durable
+    /// when it returns. A second call for the same epoch keeps the first copy. Waits for the disk; the log must not change
+    /// meanwhile.
+    pub fn keep_lost(self: &Arc<Self>, from: Offset, epoch: LeaderEpoch) -> Result<(), ReadError> {
+        self.keep(self.cut_name(epoch), from..self.log_end())
+    }
+
+    /// Like [`keep_lost`](Self::keep_lost), for the records below `until` that a truncation to `to` removes. That takes
+    /// whole batches, and the last one that is kept may have records from `until` on.
+    pub fn keep_spare(
+        self: &Arc<Self>,
+        to: Offset,
+        until: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<(), ReadError> {
+        let (to, end) = (to.max(self.log_start()), self.log_end());
+        let until = until.min(end);
+        if to >= end || until <= self.log_start() {
+            return Ok(());
+        }
+        let from = self.batch_at(to)?.base_offset().max(self.log_start());
+        if from >= until {
+            return Ok(());
+        }
+        let name = format!("{}{SPARE_INFIX}{}-{}", self.cut_name(epoch), from.get(), until.get());
+        self.keep(name, from..self.batch_at(until.plus(-1))?.next_offset())
+    }
+
+    /// Deletes the spare records of the rewind that began `epoch` below `copied`, because the log has them again. `None`:
+    /// all of them. Waits for the disk. A power loss may bring them back.
+    pub fn drop_spare(&self, epoch: LeaderEpoch, copied: Option<Offset>) -> Result<(), ReadError> {
+        let (disk, copied) = (&*self.shared.disk, copied.unwrap_or(Offset(i64::MAX)));
+        let (meant, mut dirs) = (Some((self.topic_partition(), epoch, true)), Vec::new());
+        for place in orphaned_places(disk, &self.shared.root).map_err(failed)? {
+            dirs.extend(disk.read_dir(&place).map_err(failed)?);
+        }
+        for dir in dirs {
+            if !dir.is_dir || parse_id(&dir.name) != meant {
+                continue;
+            }
+            let files = lost_files(disk, &dir.path).map_err(failed)?;
+            if files.iter().all(|file| file.end <= copied) {
+                disk.remove_dir_all(&dir.path).map_err(failed)?;
+                continue;
+            }
+            for file in files.iter().filter(|file| file.start < copied) {
+                let dropped = match file.end <= copied {
+                    true => disk.remove_file(&file.path),
+                    // Readers begin at the offset in the name.
+                    false => {
+                        disk.rename(&file.path, &dir.path.join(file_name(copied, file.end, file.records)))
+                    }
+                };
+                dropped.map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn cut_name(&self, epoch: LeaderEpoch) -> String {
+        format!("{}{INFIX}{epoch}", log_dir_name(self.topic_partition()))
+    }
+
+    fn batch_at(self: &Arc<Self>, offset: Offset) -> Result<BatchHeader, ReadError> {
+        BatchHeader::parse(&self.read(offset, 1, true, self.log_end())?.bytes).map_err(failed)
+    }
+
+    /// Writes the directory `name`, unless it exists. `offsets` ends where a batch ends.
+    fn keep(self: &Arc<Self>, name: String, offsets: Range<Offset>) -> Result<(), ReadError> {
+        let disk = &*self.shared.disk;
+        let orphaned = orphaned_root(&self.shared).map_err(failed)?;
+        let (kept, temporary) = (orphaned.join(&name), orphaned.join(name + TEMPORARY_SUFFIX));
+        if !disk.exists(&kept).map_err(failed)? {
+            if disk.exists(&temporary).map_err(failed)? {
+                disk.remove_dir_all(&temporary).map_err(failed)?;
+            }
+            self.check_room_for_lost(&offsets)?;
+            disk.create_dir_all(&temporary).map_err(failed)?;
+            let written = self.write_lost(offsets, &temporary);
+            if !matches!(written, Ok(true)) {
+                // The next attempt removes it if this fails.
+                let _ = disk.remove_dir_all(&temporary);
+                return written.map(drop);
+            }
+            disk.sync_dir(&temporary).and_then(|()| disk.rename(&temporary, &kept)).map_err(failed)?;
+        }
+        disk.sync_dir(&orphaned).map_err(failed)
+    }
+
+    /// Refuses a copy for whose whole segments the disk has no room. Each attempt would otherwise fill the disk, and stop
+    /// the appends of all other logs.
+    fn check_room_for_lost(&self, offsets: &Range<Offset>) -> Result<(), ReadError> {
+        let needed: u64 = self
+            .lock()
+            .segments
+            .iter()
+            .filter(|segment| offsets.contains(&segment.base))
+            .map(|it| it.bytes)
+            .sum();
+        self.shared.measure_space();
+        let space = self.shared.space();
+        let room = space.free_bytes.saturating_sub(space.reserved_bytes);
+        // A total of 0 means that no measurement has succeeded.
+        if space.total_bytes > 0 && needed > room {
+            return Err(failed(format_args!(
+                "they need {needed} bytes of free disk space above the reserve"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether there was a record.
+    fn write_lost(self: &Arc<Self>, offsets: Range<Offset>, dir: &Path) -> Result<bool, ReadError> {
+        let (mut next, end, mut any) = (offsets.start.max(self.log_start()), offsets.end, false);
+        while next < end {
+            let (read, aborted) = self.read_with_aborted(|| self.read(next, FILE_BYTES, true, end))?;
+            let committed = committed_in_log(&read.bytes, next, &aborted).batches;
+            let (bytes, after, records) = match BatchIter::new(&read.bytes).next() {
+                _ if !committed.is_empty() => (committed.bytes().clone(), committed.end(), committed.count()),
+                // A batch with malformed records, which old releases accepted, is kept as it is.
+                Some(Ok((header, batch))) => {
+                    (read.bytes.slice_ref(batch), header.next_offset(), header.count().unsigned_abs().into())
+                }
+                _ => return Err(ReadError::Failed(format!("the log has no batch at offset {next}"))),
+            };
+            if records > 0 {
+                self.shared.admit(bytes.len()).map_err(failed)?;
+                let path = dir.join(file_name(next, after, records));
+                let file = self.shared.disk.open(&path, OpenMode::CreateNew).map_err(failed)?;
+                file.write_all_at(&[IoSlice::new(&bytes)], 0)
+                    .and_then(|()| file.sync_data())
+                    .map_err(failed)?;
+                any = true;
+            }
+            next = after;
+        }
+        Ok(any)
+    }
+}
+
+impl Store {
+    /// Lists the records that rewinds have cut on this node, by partition and epoch. Waits for the disk.
+    pub fn lost_ranges(&self) -> io::Result<Vec<LostRange>> {
+        let mut ranges = Vec::new();
+        for place in orphaned_places(&*self.shared().disk, &self.shared().root)? {
+            for entry in self.shared().disk.read_dir(&place)? {
+                let Some((tp, leader_epoch, is_spare)) = parse_id(&entry.name).filter(|_| entry.is_dir)
+                else {
+                    continue;
+                };
+                let files = lost_files(&*self.shared().disk, &entry.path)?;
+                let (Some(first), Some(last)) = (files.first(), files.last()) else { continue };
+                ranges.push(LostRange {
+                    id: entry.name,
+                    tp,
+                    leader_epoch,
+                    is_spare,
+                    start: first.start,
+                    end: last.end,
+                    records: files.iter().fold(0, |sum, file| file.records.saturating_add(sum)),
+                    bytes: files.iter().map(|file| file.bytes).sum(),
+                });
+            }
+        }
+        ranges.sort_by_key(|range| (range.tp, range.leader_epoch));
+        Ok(ranges)
+    }
+
+    /// Reads about 2 MiB of a [`LostRange`], from the part that holds `from` or follows it. The reader checks the
+    /// batches when it decodes them. Waits for the disk.
+    ///
+    /// # Errors
+    /// `NotFound` if this node has no range with that id.
+    pub fn read_lost(&self, id: &str, from: Offset) -> io::Result<LostBatches> {
+        let disk = &*self.shared().disk;
+        // The id comes from a client, so it becomes a path only in the form that `keep_lost` gives it.
+        for place in orphaned_places(disk, &self.shared().root)?.iter().filter(|_| parse_id(id).is_some()) {
+            let dir = place.join(id);
+            if disk.exists(&dir)? {
+                let mut files = lost_files(disk, &dir)?.into_iter().filter(|file| file.end > from);
+                let Some(file) = files.next() else { return Ok(LostBatches::default()) };
+                let batches = disk.read_file(&file.path, FILE_BYTES_MAX)?.into();
+                return Ok(LostBatches { batches, next_offset: files.next().map(|_| file.end) });
+            }
+        }
+        Err(io::Error::new(io::ErrorKind::NotFound, "this node keeps no cut records under that name"))
+    }
+}
+
+/// The `orphaned` directories that exist. The second is used if the logs have their own file system.
+fn orphaned_places(disk: &dyn Disk, root: &Path) -> io::Result<Vec<PathBuf>> {
+    let places = [root.join(ORPHANED), root.join(LOGS).join(ORPHANED)].into_iter();
+    places.filter_map(|place| disk.exists(&place).map(|is| is.then_some(place)).transpose()).collect()
+}
+
+/// Returns the partition and the rewind's epoch of a directory, and whether its records are spare.
+fn parse_id(id: &str) -> Option<(TopicPartition, LeaderEpoch, bool)> {
+    let (log, rest) = id.split_once(INFIX)?;
+    let (epoch, is_spare) = match rest.split_once(SPARE_INFIX) {
+        Some((epoch, offsets)) if offsets.split('-').all(|offset| offset.parse::<u64>().is_ok()) => {
+            (epoch, true)
+        }
+        _ => (rest, false),
+    };
+    Some((parse_log_dir(log)?, epoch.parse().ok()?, is_spare))
+}
+
+fn file_name(start: Offset, end: Offset, records: u64) -> String {
+    format!("{:020}-{end}-{records}.log", start.get())
+}
+
+/// Lists the files of one range, in the order of their offsets.
+fn lost_files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<LostFile>> {
+    let files = disk.read_dir(dir)?.into_iter().filter_map(|entry| {
+        let mut parts = entry.name.strip_suffix(".log")?.split('-');
+        let (start, end) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        Some(LostFile {
+            start,
+            end,
+            records: parts.next()?.parse().ok()?,
+            bytes: entry.len,
+            path: entry.path,
+        })
+    });
+    Ok(files.collect())
+}
+
+fn failed(error: impl std::fmt::Display) -> ReadError {
+    ReadError::Failed(error.to_string())
+}
