@@ -2,11 +2,12 @@
 //
 // With `--secure` the certificates are of an authority that neither Node nor the browser knows.
 
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { basename, extname, join } from "node:path";
+import { promisify } from "node:util";
 
 async function freePort(from) {
   for (let port = from; ; port += 20) {
@@ -39,6 +40,9 @@ export async function start(binary, flags = []) {
   });
   return {
     http: (node) => `${flags.includes("--secure") ? "https" : "http"}://127.0.0.1:${port + 8 + node}`,
+    kafka: `127.0.0.1:${port + 6}`,
+    /// Runs a command of the program against this cluster, and fails if that does.
+    run: (...words) => promisify(execFile)(binary, [...words, "--bootstrap", `127.0.0.1:${port}`], { timeout: 60_000 }),
     /// User and password in the settings that `dev --secure` wrote for `curl`.
     login(of = ".") {
       const settings = readFileSync(join(directory, "data", "client", of, "curl.conf"), "utf8");

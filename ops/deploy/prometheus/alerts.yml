@@ -272,6 +272,53 @@ groups:
           summary: "webhook {{ $labels.webhook }} has given up on {{ $value }} messages"
           description: "`strandline ingest webhooks messages NAME` shows them; `strandline ingest webhooks retry NAME --all` sends them again."
 
+      - alert: StrandlineLinkStopped
+        expr: sum by (link) (strandline_link_partitions{state="stopped"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "link {{ $labels.link }} has stopped copying {{ $value }} partitions"
+          description: "`strandline migrate status` or `strandline mirror status` names the partitions and the reason."
+
+      - alert: StrandlineLinkBehind
+        expr: >-
+          max by (link) (strandline_link_lag_seconds) > 300
+          or sum by (link) (strandline_link_unmeasured_partitions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the copy of link {{ $labels.link }} is more than 5 minutes behind, or its lag is unknown"
+          description: "This is normal during the first pass. Otherwise the other cluster is unreachable, the link is paused, or its rate is too low: `status` says which."
+
+      - alert: StrandlineLinkProblem
+        expr: max by (link) (strandline_link_problems) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "link {{ $labels.link }} has a problem"
+          description: "Topics, settings, rules or offsets may not be copied. `strandline migrate status` or `strandline mirror status` shows it."
+
+      - alert: StrandlineLinkCutRecords
+        expr: sum by (link) (increase(strandline_link_cut_records_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "link {{ $labels.link }} has cut records that the other cluster does not have"
+          description: "The other cluster has lost them, or this one has rejoined. `strandline migrate lost --records` prints them."
+
+      - alert: StrandlineLinkMissedRecords
+        expr: sum by (link) (increase(strandline_link_missed_records_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "records were deleted in the other cluster before link {{ $labels.link }} had copied them"
+          description: "Neither cluster has them now. Raise the retention there, or the rate of the link."
+
+      - alert: StrandlineLinkStrayWrites
+        expr: sum by (link) (increase(strandline_link_stray_writes_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "a producer writes to the old cluster of link {{ $labels.link }} after the cutover"
+          description: "Consumers here do not get these records. Point the producer here, then run `strandline migrate strays --add`."
+
       - alert: StrandlineKeysForgotten
         expr: increase(strandline_dedup_keys_forgotten_total[1h]) > 0
         labels: {severity: warning}

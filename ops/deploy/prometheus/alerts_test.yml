@@ -25,6 +25,14 @@ tests:
       - {series: 'strandline_group_lag_records{group="g",topic="t",instance="a"}', values: "900000-100x240"}
       - {series: 'strandline_transactions_overdue_seconds{instance="a"}', values: "0.5x240"}
       - {series: 'strandline_transactions_swept_total{instance="a"}', values: "1x240"}
+      - {series: 'strandline_link_partitions{instance="a",link="l",state="copying"}', values: "6x240"}
+      - {series: 'strandline_link_partitions{instance="a",link="l",state="stopped"}', values: "0x240"}
+      - {series: 'strandline_link_lag_seconds{instance="a",link="l"}', values: "0.5x240"}
+      - {series: 'strandline_link_unmeasured_partitions{instance="a",link="l"}', values: "0x240"}
+      - {series: 'strandline_link_problems{instance="a",link="l"}', values: "0x240"}
+      - {series: 'strandline_link_cut_records_total{instance="a",link="l"}', values: "3x240"}
+      - {series: 'strandline_link_missed_records_total{instance="a",link="l"}', values: "3x240"}
+      - {series: 'strandline_link_stray_writes_total{instance="a",link="l"}', values: "3x240"}
       - {series: 'strandline_http_refused_total{instance="a",reason="rate-limited"}', values: "0+1x240"}
       - {series: 'strandline_http_requests_total{instance="a",method="POST",route="/produce",status="2xx"}', values: "0+100x240"}
       - {series: 'strandline_http_requests_total{instance="a",method="POST",route="/produce",status="5xx"}', values: "0x240"}
@@ -382,3 +390,66 @@ tests:
       - expr: ALERTS{alertname="StrandlineVersionsDiffer",alertstate="firing"}
         eval_time: 64m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineVersionsDiffer",alertstate="firing",severity="info"}', value: 1}]
+
+  - name: StrandlineLinkStopped
+    interval: 15s
+    input_series:
+      - {series: 'strandline_link_partitions{instance="a",link="l",state="stopped"}', values: "1x20"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineLinkStopped",alertstate="firing"}
+        eval_time: 2m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkStopped",alertstate="firing",link="l",severity="critical"}', value: 1}]
+
+  - name: StrandlineLinkBehind
+    interval: 15s
+    input_series:
+      - {series: 'strandline_link_lag_seconds{instance="a",link="l"}', values: "0+15x60"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineLinkBehind",alertstate="firing"}
+        eval_time: 12m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkBehind",alertstate="firing",link="l",severity="warning"}', value: 1}]
+
+  - name: StrandlineLinkBehind with an unknown lag
+    interval: 15s
+    input_series:
+      - {series: 'strandline_link_unmeasured_partitions{instance="a",link="l"}', values: "2x60"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineLinkBehind",alertstate="firing"}
+        eval_time: 7m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkBehind",alertstate="firing",link="l",severity="warning"}', value: 1}]
+
+  - name: StrandlineLinkProblem
+    interval: 15s
+    input_series:
+      - {series: 'strandline_link_problems{instance="a",link="l"}', values: "1x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineLinkProblem",alertstate="firing"}
+        eval_time: 17m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkProblem",alertstate="firing",link="l",severity="warning"}', value: 1}]
+
+  - name: StrandlineLinkCutRecords
+    interval: 15s
+    input_series:
+      - {series: 'strandline_link_cut_records_total{instance="a",link="l"}', values: "0x10 7x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineLinkCutRecords",alertstate="firing"}
+        eval_time: 4m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkCutRecords",alertstate="firing",link="l",severity="warning"}', value: 1}]
+
+  - name: StrandlineLinkMissedRecords
+    interval: 15s
+    input_series:
+      - {series: 'strandline_link_missed_records_total{instance="a",link="l"}', values: "0x10 7x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineLinkMissedRecords",alertstate="firing"}
+        eval_time: 4m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkMissedRecords",alertstate="firing",link="l",severity="warning"}', value: 1}]
+
+  - name: StrandlineLinkStrayWrites
+    interval: 15s
+    input_series:
+      - {series: 'strandline_link_stray_writes_total{instance="a",link="l"}', values: "0x10 7x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineLinkStrayWrites",alertstate="firing"}
+        eval_time: 4m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkStrayWrites",alertstate="firing",link="l",severity="critical"}', value: 1}]

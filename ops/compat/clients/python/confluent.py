@@ -37,7 +37,9 @@ class Member(driver.Member):
         self.consumer = Consumer(settings)
         def revoked(_, partitions):
             return self.give_up([p.partition for p in partitions])
-        self.consumer.subscribe(self.topics, on_revoke=revoked)
+        def lost(_, partitions):
+            self.take([p.partition for p in partitions])
+        self.consumer.subscribe(self.topics, on_revoke=revoked, on_lost=lost)
 
     def poll(self):
         rows = []
