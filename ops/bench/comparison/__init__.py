@@ -1,1 +1,1 @@
-"""Runs Strandline, Apache Kafka and NATS JetStream in turns under the same load: see `ops/bench/compare`."""
+"""Runs Strandline, Apache Kafka, Krabka and NATS JetStream in turns under the same load: see `ops/bench/compare`."""

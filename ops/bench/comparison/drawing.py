@@ -82,9 +82,13 @@ def picture(found: Results) -> str:
         own.row(each, share, 0, f"{share.median * 100:.0f} % ({share.low * 100:.0f} to {share.high * 100:.0f})")
     parts = others.finished({mark: f"{mark:g} ×" for mark in marks if low <= mark <= high})
     parts += own.finished({share / 4: f"{share * 25} %" for share in range(5)})
-    height = own.bottom + 14
+    rivals = "Apache Kafka, Krabka" if any(each.theirs == "krabka" for each, _ in ratios) else "Apache Kafka"
+    return document(f"Strandline compared with {rivals}, NATS JetStream and the machine", own.bottom + 14, parts)
+
+
+def document(title: str, height: float, parts: list[str], style: str = STYLE) -> str:
     return "\n".join([
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height:.0f}" width="{WIDTH}" height="{height:.0f}" role="img">',
-        "<title>Strandline compared with Apache Kafka, NATS JetStream and the machine</title>",
-        f"<style>{STYLE}</style>", f'<rect class="page" width="{WIDTH}" height="{height:.0f}" rx="6"/>', *parts, "</svg>", "",
+        f"<title>{escape(title)}</title>",
+        f"<style>{style}</style>", f'<rect class="page" width="{WIDTH}" height="{height:.0f}" rx="6"/>', *parts, "</svg>", "",
     ])

@@ -15,6 +15,7 @@ SOURCES = Path(__file__).resolve().parent / "clients"
 STEPS = {
     "librdkafka": ["./build"],
     "kafka": ["mvn", "--batch-mode", "--quiet", "package"],
+    "loopback": ["cc", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "loopback.so", "loopback.c"],
     "nats": ["go", "build", "-o", "bin/", ".", "github.com/nats-io/nats-server/v2"],
 }
 

@@ -1,14 +1,18 @@
 """Puts load on a running system, and measures what it achieved and what it cost."""
 import json
 import resource
+import statistics
 import subprocess
-from collections.abc import Iterator, Sequence
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from comparison.install import home
-from comparison.process import Usage
+from comparison.process import Usage, forget_unchanged
 from comparison.systems import System
 from harness.cluster import wait
 
@@ -50,8 +54,8 @@ def await_ready(system: System) -> None:
 
 @contextmanager
 def topic(system: System, name: str, partitions: int = PARTITIONS, config: str | None = None) -> Iterator[str]:
-    """A topic with all replicas in sync, deleted at the end."""
-    keys = ("-c", config) if config else ()
+    """A topic with all replicas in sync, deleted at the end. `config` is KEY=VALUE, or several with commas between them."""
+    keys = [word for setting in config.split(",") for word in ("-c", setting)] if config else []
     run(librdkafka("create", system, name, "-p", partitions, "-R", REPLICAS, *keys))
     yield name
     run(librdkafka("delete", system, name))
@@ -89,7 +93,36 @@ def consume(system: System, name: str, records: int) -> Figures:
     return {"mb_per_s": found["bytes"] / found["seconds"] / 1e6, "from_disk": read / found["bytes"]}
 
 
-def latency(system: System, name: str, seconds: float) -> Figures:
-    """Single records of 100 bytes, 500 a second. The first second does not count."""
-    found = run(librdkafka("latency", system, name, "-s", 100, "-r", 500, "-w", 1, "-t", seconds + 1), seconds)
+def latency(system: System, name: str, seconds: float, warm: float = 1) -> Figures:
+    """Single records of 100 bytes, 500 a second. The first `warm` seconds do not count."""
+    found = run(librdkafka("latency", system, name, "-s", 100, "-r", 500, "-w", warm, "-t", seconds + warm), seconds)
     return {"p50_ms": found["p50_ms"], "p99_ms": found["p99_ms"]}
+
+
+def latency_after_bulk(system: System, name: str, bulk_seconds: float, seconds: float) -> Figures:
+    """Single records from the moment in which a producer at full speed has ended."""
+    produce(system, name, 1024, bulk_seconds)
+    return latency(system, name, seconds, warm=0)
+
+
+def beside_reader(system: System, old: str, records: int, producer: Callable[[], Figures]) -> Figures:
+    """Runs a `producer` while a consumer reads the topic `old` again and again, each time from the disk. That topic must have been
+    written back. The figures are the producer's, with the consumer's beside them."""
+    began, ended = time.time(), threading.Event()
+
+    def read() -> list[Figures]:
+        passes: list[Figures] = []
+        while not (passes and ended.is_set()):
+            forget_unchanged(system.directory, began)
+            passes.append(consume(system, old, records))
+        return passes
+
+    with ThreadPoolExecutor(1) as pool:
+        reader = pool.submit(read)
+        try:
+            found = producer()
+        finally:
+            ended.set()
+    # Processor time would include the consumer's.
+    found.pop("cpu_s_per_gb", None)
+    return found | {f"reader_{name}": statistics.mean(each[name] for each in reader.result()) for name in ("mb_per_s", "from_disk")}

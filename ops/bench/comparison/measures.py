@@ -4,12 +4,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
-from comparison import load
+from comparison import load, steady
 from comparison.install import home
 from comparison.load import PARTITIONS, REPLICAS, Figures
 from comparison.process import await_quiet_disk, await_steady_syncs, write_back
-from comparison.systems import Kafka, Nats, Strandline, System
+from comparison.steady import SteadyPlan
+from comparison.systems import Kafka, Krabka, Nats, Strandline, System
 
 # By measure, then by system and its durability.
 Round = dict[str, dict[str, Figures]]
@@ -22,11 +24,15 @@ MEASURES = {
     "produce": "records of 1 KiB and 100 B through librdkafka: throughput, processor time, bytes written",
     "consume": "through librdkafka, from memory and from disk",
     "latency": "of single records at 500/s",
+    "after-bulk": "latency of single records right after a producer at full speed",
+    "old-reader": "throughput and latency of producers while a consumer reads old data from disk",
     "sync": "the same with the other durability: Strandline without, Kafka and NATS with a sync of each write",
     "partitions": "Strandline with up to 10 000 partitions",
     "in-flight": "Strandline and NATS, each with its own client and as many records in flight",
     "roofline": "the same bytes without a broker",
+    "steady": "latency at 5 and 20 MB/s for minutes, while segments are deleted; once, after the rounds",
 }
+THROUGH_LIBRDKAFKA = {"produce", "consume", "latency", "after-bulk", "old-reader", "sync"}
 
 
 @dataclass
@@ -46,8 +52,10 @@ QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, records_read=100_000, pa
 class Turns:
     """Gives each system its turns. A measurement that fails is reported and left out."""
 
-    def __init__(self, plan: Plan, measures: set[str], directory: Path, binary: Path, port: int, say: Callable[[str], None]) -> None:
+    def __init__(self, plan: Plan, measures: set[str], directory: Path, binary: Path, port: int, say: Callable[[str], None],
+                 krabka_programs: Path | None) -> None:
         self.plan, self.measures, self.directory, self.binary, self.port, self.say = plan, measures, directory, binary, port, say
+        self.krabka_programs = krabka_programs
         self.found: Round = {}
         self.failures: list[str] = []
         self.compiled: Kafka | None = None
@@ -57,7 +65,7 @@ class Turns:
         for system in systems:
             self.say(f"turn of {system}")
             with self.surviving(system):
-                {"strandline": self.strandline, "kafka": self.kafka, "nats": self.nats}[system]()
+                {"strandline": self.strandline, "kafka": self.kafka, "krabka": self.krabka, "nats": self.nats}[system]()
         return self.found
 
     def close(self) -> None:
@@ -82,7 +90,7 @@ class Turns:
 
     def strandline(self) -> None:
         with Strandline(self.directory / "strandline", self.port, self.binary) as system:
-            self.through_librdkafka(system, "strandline", "strandline-os", "flush=os")
+            self.through_librdkafka(system, "strandline", ("strandline-os", "flush=os"))
             if "in-flight" in self.measures:
                 buffer = ("--buffer-bytes", IN_FLIGHT * SDK_RECORD)
                 self.take("in-flight", "strandline", partial(self.sdk, system, PARTITIONS, buffer))
@@ -97,14 +105,14 @@ class Turns:
 
     def kafka(self) -> None:
         """Its nodes stay between their turns: a JVM takes a minute of load to compile its code. Idle they need little."""
-        if not {"produce", "consume", "latency", "sync"} & self.measures:
+        if not THROUGH_LIBRDKAFKA & self.measures:
             return
         try:
             if not self.compiled:
                 self.compiled = Kafka(self.directory / "kafka", self.port + 400)
                 self.compiled.__enter__()
                 self.compile(self.compiled)
-            self.through_librdkafka(self.compiled, "kafka", "kafka-sync", "flush.messages=1")
+            self.through_librdkafka(self.compiled, "kafka", ("kafka-sync", "flush.messages=1"))
         except Exception:
             self.close()  # The next turn begins with new nodes.
             raise
@@ -119,6 +127,11 @@ class Turns:
                 load.consume(system, topic, self.plan.records_read)
                 load.latency(system, topic, self.plan.compile)
 
+    def krabka(self) -> None:
+        if self.krabka_programs and THROUGH_LIBRDKAFKA & self.measures:
+            with Krabka(self.directory / "krabka", self.port + 450, self.krabka_programs) as system:
+                self.through_librdkafka(system, "krabka")
+
     def nats(self) -> None:
         if "in-flight" in self.measures:
             with Nats(self.directory / "nats", self.port + 500) as system:
@@ -127,22 +140,24 @@ class Turns:
                 with Nats(self.directory / "nats-sync", self.port + 500, sync=True) as system:
                     self.take("in-flight", "nats-sync", partial(self.jetstream, system))
 
-    def through_librdkafka(self, system: System, name: str, other: str, durability: str) -> None:
-        """The load that Strandline and Kafka have in common. The topics of `other` have another `durability`."""
+    def through_librdkafka(self, system: System, name: str, other: tuple[str, str] | None = None) -> None:
+        """The load of all systems that speak Kafka's protocol. `other` is the name and the topic key of another durability."""
         load.await_ready(system)
         # New nodes of Strandline write their journal files in advance.
         with load.topic(system, "warm-up") as topic:
             load.produce(system, topic, 1024, self.plan.warm)
-        if {"produce", "consume", "sync"} & self.measures:
+        if {"produce", "consume", "old-reader", "sync"} & self.measures:
             with load.topic(system, "large") as topic:
                 self.take("produce-1k", name, partial(load.produce, system, topic, 1024, self.plan.produce))
                 if "consume" in self.measures:
                     self.take("consume-memory", name, partial(load.consume, system, topic, self.plan.records_read))
                     write_back(system.directory, forget=True)
                     self.take("consume-disk", name, partial(load.consume, system, topic, self.plan.records_read))
-        if "sync" in self.measures:
-            with load.topic(system, "other", config=durability) as topic:
-                self.take("produce-1k", other, partial(load.produce, system, topic, 1024, self.plan.produce))
+                if "old-reader" in self.measures:
+                    self.beside_reader(system, name, topic)
+        if other and "sync" in self.measures:
+            with load.topic(system, "other", config=other[1]) as topic:
+                self.take("produce-1k", other[0], partial(load.produce, system, topic, 1024, self.plan.produce))
         if "produce" in self.measures:
             with load.topic(system, "small") as topic:
                 self.take("produce-100", name, partial(load.produce, system, topic, 100, self.plan.produce))
@@ -150,6 +165,30 @@ class Turns:
             write_back(system.directory)
             with load.topic(system, "single") as topic:
                 self.take("latency", name, partial(load.latency, system, topic, self.plan.latency))
+        if "after-bulk" in self.measures:
+            with load.topic(system, "bulk") as topic:
+                self.take("after-bulk", name, partial(load.latency_after_bulk, system, topic, self.plan.produce, self.plan.latency))
+
+    def beside_reader(self, system: System, name: str, old: str) -> None:
+        write_back(system.directory)
+        reading = partial(load.beside_reader, system, old, self.plan.records_read)
+        with load.topic(system, "new") as topic:
+            self.take("old-reader-latency", name, partial(reading, partial(load.latency, system, topic, self.plan.latency)))
+            self.take("old-reader-produce", name, partial(reading, partial(load.produce, system, topic, 1024, self.plan.produce)))
+
+    def steady(self, name: str, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
+        """With new nodes for each rate, so that a run of one rate alone gives the same figures."""
+        directory = self.directory / f"{name}-steady"
+        system: System
+        if name == "strandline":
+            system = Strandline(directory, self.port, self.binary, steady.RETENTION_CHECK_MS)
+        elif name == "kafka":
+            system = Kafka(directory, self.port + 400, steady.RETENTION_CHECK_MS)
+        else:
+            assert self.krabka_programs
+            system = Krabka(directory, self.port + 450, self.krabka_programs)
+        with system:
+            return steady.measure(system, self.binary, mb_per_s, plan)
 
     def sdk(self, system: Strandline, partitions: int, flags: tuple[object, ...] = ()) -> Figures:
         with load.topic(system, f"sdk-{partitions}", partitions) as topic:

@@ -4,10 +4,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from comparison.drawing import picture
+from comparison.plot import plot
 from comparison.results import FILE, OTHERS, SHARES, UNITS, Comparison, Results, Spread
+from comparison.steady import NAMES, SteadyRun
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
-PAGE, PICTURE = DOCS / "performance.md", DOCS / "images/comparison.svg"
+PAGE, PICTURE, PLOT = DOCS / "performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
 README = DOCS.parent.parent / "README.md"
 BEGIN, END = "<!-- Written by ops/bench/compare. -->\n", "<!-- End of what ops/bench/compare writes. -->\n"
 
@@ -43,6 +45,44 @@ def rows(found: Results, comparisons: list[Comparison], shown: Callable[[Spread]
             yield f"| {each.title} | {number(ours.median)}{unit} | {each.other}: {number(theirs.median)}{unit} | {shown(ratio)} |"
 
 
+def duration(run: SteadyRun) -> str:
+    return f"{run.seconds / 60:.0f} min" if run.seconds >= 600 else f"{run.seconds:.0f} s"
+
+
+def steady_table(runs: list[SteadyRun]) -> str:
+    """Empty without runs."""
+    lines = ["| Load | System | p50 | p99 | p99.9 | Rate kept | Measured for |", "|---|---|---|---|---|---|---|"]
+    for run in runs:
+        failed = f", {run.failed_requests} requests failed" if run.failed_requests else ""
+        cells = [f"{run.asked_mb_per_s} MB/s", f"{NAMES[run.system]} {run.version}",
+                 *(f"{number(value)} ms" for value in (run.p50_ms, run.p99_ms, run.p999_ms)),
+                 "yes" if run.kept_rate else f"no: {number(run.mb_per_s)} MB/s{failed}",
+                 duration(run) + (f", stopped at {run.disk_bytes_max / 1e9:.1f} GB on disk" if run.filled_disk else "")]
+        lines.append(f"| {' | '.join(cells)} |")
+    return "\n".join(lines) + "\n\n" if runs else ""
+
+
+def steady_section(runs: list[SteadyRun]) -> str:
+    """Empty without runs."""
+    if not runs:
+        return ""
+    setting = (f"{'; '.join(sorted({run.machine for run in runs}))}. Each row is one run, with the time from when a request was due "
+               "to its acknowledgement. In the plot, a gap is a second without an acknowledgement.")
+    return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](images/{PLOT.name})\n\n"
+
+
+def steady_headline(runs: list[SteadyRun]) -> Iterator[str]:
+    """A sentence for each rate at which Strandline was measured."""
+    def p99(run: SteadyRun, ours: SteadyRun) -> str:
+        remarks = [] if duration(run) == duration(ours) else [f"for {duration(run)}"]
+        remarks += [] if run.kept_rate else ["without keeping the rate"]
+        return f"{number(run.p99_ms)} ms" + (f" ({', '.join(remarks)})" if remarks else "")
+
+    for ours in (run for run in runs if run.system == "strandline"):
+        others = [f"; {NAMES[run.system]}: {p99(run, ours)}" for run in runs if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours]
+        yield f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}, p99 is {p99(ours, ours)}{''.join(others)}."
+
+
 def headline(found: Results) -> str:
     """The README's figures."""
     def figures(measure: str, figure: str, theirs: str = "kafka") -> tuple[str, str, str]:
@@ -61,6 +101,13 @@ def headline(found: Results) -> str:
               f"syncs every write as well, and {to_kafka} times if it does not ({with_small_records} times with records of 100 bytes).",
               f"Acknowledged after {p50} ms (p50) and {p99} ms (p99) at 500 records/s; "
               f"Kafka without syncs: {their_p50} and {their_p99} ms."]
+    if all(found.ratio(each) for each in OTHERS if each.theirs == "krabka" and each.measure in ("produce-1k", "produce-100", "latency")):
+        *_, large = figures("produce-1k", "mb_per_s", "krabka")
+        *_, small = figures("produce-100", "mb_per_s", "krabka")
+        (_, their_p50, _), (_, their_p99, _) = figures("latency", "p50_ms", "krabka"), figures("latency", "p99_ms", "krabka")
+        points[0] += f" Compared with Krabka, which does not sync: {large} and {small} times."
+        points[1] += f" Krabka: {their_p50} and {their_p99} ms."
+    points += steady_headline(found.steady)
     return "".join(textwrap.fill(point, 116, initial_indent="- ", subsequent_indent="  ") + "\n" for point in points) + "\n"
 
 
@@ -74,12 +121,15 @@ def replace(page: Path, text: str) -> None:
 
 
 def write(found: Results) -> None:
-    """Writes the picture, the tables of the manual and the README's figures."""
+    """Writes the pictures, the tables of the manual and the README's figures."""
     PICTURE.write_text(picture(found))
+    if found.steady:
+        PLOT.write_text(plot(found.steady))
     versions = found.versions
-    setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, "
+    krabka = f"Krabka {versions['krabka']}, " if "krabka" in versions else ""
+    setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, {krabka}"
                f"NATS {versions['nats']}, librdkafka {versions['librdkafka']}. Each figure is the median of {len(found.rounds)} rounds, "
                "with the lowest and the highest in parentheses. A ratio above 1 means that Strandline is better. "
                f"`{FILE.relative_to(DOCS.parent.parent)}` has the figures of all rounds.")
-    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](images/{PICTURE.name})\n\n{tables(found)}")
+    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](images/{PICTURE.name})\n\n{tables(found)}{steady_section(found.steady)}")
     replace(README, headline(found))

@@ -1,39 +1,15 @@
-"""Processes of a measurement: servers that end with their context, and what `/proc` says about them."""
+"""The use of processor and disk by the processes of a measurement, and waits for a quiet disk."""
 import os
-import subprocess
+import stat
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
 TICKS = os.sysconf("SC_CLK_TCK")
-
-
-class Server:
-    """A server in the background. It also ends if this program is killed."""
-
-    def __init__(self, command: Sequence[str | Path], log: Path) -> None:
-        self.log = log
-        with open(log, "w") as out:
-            self.process = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *map(str, command)], cwd=log.parent,
-                                            stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT)
-
-    @property
-    def pid(self) -> int:
-        return self.process.pid
-
-    def check(self) -> None:
-        """Raises an error with the end of the log if the server has ended."""
-        if self.process.poll() is not None:
-            raise RuntimeError(f"{self.log.name}: ended with {self.process.returncode}: {self.log.read_text()[-1000:]}")
-
-    def stop(self) -> None:
-        """Kills it: its data is deleted anyway, and nodes that lose their majority would wait for it first."""
-        if self.process.poll() is None:
-            self.process.kill()
-            self.process.wait()
 
 
 @dataclass
@@ -104,3 +80,29 @@ def write_back(directory: Path, forget: bool = False) -> None:
                     os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
             finally:
                 os.close(file)
+
+
+def forget_unchanged(directory: Path, since: float) -> None:
+    """Removes the files below `directory` from the page cache that were last written before the time `since`. Syncs nothing, so
+    that it does not disturb a running producer."""
+    for path, state in files(directory):
+        if state.st_mtime < since:
+            with suppress(FileNotFoundError), open(path, "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def disk_use(directory: Path) -> int:
+    """Bytes that the files below `directory` take on the disk."""
+    return sum(state.st_blocks * 512 for _, state in files(directory))
+
+
+def files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:
+    """The regular files below `directory`, without those that are deleted meanwhile."""
+    for folder, _, names in os.walk(directory):
+        for path in (os.path.join(folder, name) for name in names):
+            try:
+                state = os.lstat(path)
+            except FileNotFoundError:
+                continue
+            if stat.S_ISREG(state.st_mode):
+                yield path, state

@@ -4,7 +4,6 @@ import os
 import platform
 import re
 import statistics
-import subprocess
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
@@ -14,6 +13,8 @@ from typing import Any, NamedTuple, Self
 from comparison.install import version
 from comparison.load import PARTITIONS
 from comparison.measures import Round
+from comparison.steady import NAMES, SteadyRun
+from comparison.systems import Krabka, program_version
 
 FILE = Path(__file__).resolve().parent.parent / "comparison.json"
 
@@ -43,22 +44,33 @@ class Comparison(NamedTuple):
 
 UNITS = {"mb_per_s": " MB/s", "p50_ms": " ms", "p99_ms": " ms", "cpu_s_per_gb": " s/GB", "written_per_byte": ""}
 KAFKA_SYNC, NATS_SYNC = "Kafka, `flush.messages=1`", "NATS, `sync_interval: always`"
+
+
+def with_both(title: str, measure: str, figure: str, less_is_better: bool = False) -> list[Comparison]:
+    """With Kafka and with Krabka."""
+    return [Comparison(title, measure, figure, NAMES[system], system, less_is_better=less_is_better) for system in ("kafka", "krabka")]
+
+
 OTHERS = [
-    Comparison("Produce, 1 KiB records", "produce-1k", "mb_per_s", "Kafka", "kafka"),
+    *with_both("Produce, 1 KiB records", "produce-1k", "mb_per_s"),
     Comparison("Produce, 1 KiB records", "produce-1k", "mb_per_s", KAFKA_SYNC, "kafka-sync"),
-    Comparison("Produce, 100 B records", "produce-100", "mb_per_s", "Kafka", "kafka"),
-    Comparison("Consume, just written", "consume-memory", "mb_per_s", "Kafka", "kafka"),
-    Comparison("Consume, from disk", "consume-disk", "mb_per_s", "Kafka", "kafka"),
-    Comparison("Latency at 500 records/s, p50", "latency", "p50_ms", "Kafka", "kafka", less_is_better=True),
-    Comparison("Latency at 500 records/s, p99", "latency", "p99_ms", "Kafka", "kafka", less_is_better=True),
-    Comparison("CPU time, client and nodes", "produce-1k", "cpu_s_per_gb", "Kafka", "kafka", less_is_better=True),
-    Comparison("Bytes written per replicated byte", "produce-1k", "written_per_byte", "Kafka", "kafka", less_is_better=True),
+    *with_both("Produce, 100 B records", "produce-100", "mb_per_s"),
+    *with_both("Consume, just written", "consume-memory", "mb_per_s"),
+    *with_both("Consume, from disk", "consume-disk", "mb_per_s"),
+    *with_both("Latency at 500 records/s, p50", "latency", "p50_ms", less_is_better=True),
+    *with_both("Latency at 500 records/s, p99", "latency", "p99_ms", less_is_better=True),
+    *with_both("Single records right after bulk, p99", "after-bulk", "p99_ms", less_is_better=True),
+    *with_both("Produce while old data is read", "old-reader-produce", "mb_per_s"),
+    *with_both("Latency while old data is read, p99", "old-reader-latency", "p99_ms", less_is_better=True),
+    *with_both("CPU time, client and nodes", "produce-1k", "cpu_s_per_gb", less_is_better=True),
+    *with_both("Bytes written per replicated byte", "produce-1k", "written_per_byte", less_is_better=True),
     Comparison("Produce, 4 000 records in flight", "in-flight", "mb_per_s", "NATS", "nats"),
     Comparison("Produce, 4 000 records in flight", "in-flight", "mb_per_s", NATS_SYNC, "nats-sync"),
 ]
 FEW = f"partitions-{PARTITIONS}"
 SHARES = [
     Comparison("`flush=ack`", "produce-1k", "mb_per_s", "`flush=os`", "strandline-os"),
+    Comparison("While old data is read", "old-reader-produce", "mb_per_s", "without a consumer", "strandline", "produce-1k"),
     Comparison("1 000 partitions", "partitions-1000", "mb_per_s", f"{PARTITIONS} partitions", "strandline", FEW),
     Comparison("10 000 partitions", "partitions-10000", "mb_per_s", f"{PARTITIONS} partitions", "strandline", FEW),
     Comparison(f"{PARTITIONS} partitions", FEW, "mb_per_s", "the bytes without a broker", "roofline-kept", "roofline"),
@@ -73,23 +85,33 @@ class Results:
     versions: dict[str, str]
     rounds: list[Round] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
+    steady: list[SteadyRun] = field(default_factory=list)
 
     @classmethod
-    def new(cls, binary: Path) -> Self:
-        told = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True, timeout=10).stdout.split()
-        return cls(time.strftime("%Y-%m-%d", time.gmtime()), machine(),
-                   {"strandline": " ".join(told[1:]), **{part: version(part) for part in ("kafka", "nats", "librdkafka")}})
+    def new(cls, binary: Path, krabka_programs: Path | None) -> Self:
+        versions = {"strandline": program_version(binary), **{part: version(part) for part in ("kafka", "nats", "librdkafka")}}
+        if krabka_programs:
+            versions["krabka"] = program_version(krabka_programs / Krabka.PROGRAMS[0])
+        return cls(time.strftime("%Y-%m-%d", time.gmtime()), machine(), versions)
 
     @classmethod
     def load(cls, file: Path) -> Self:
         stored: dict[str, Any] = json.loads(file.read_text())
+        stored["steady"] = [SteadyRun(**run) for run in stored.get("steady", [])]
         return cls(**{name: stored[name] for name in cls.__dataclass_fields__})
+
+    def merge(self, run: SteadyRun) -> None:
+        """Adds a run of the steady load, in place of an earlier one of the same system and rate."""
+        runs = {(each.asked_mb_per_s, list(NAMES).index(each.system)): each for each in [*self.steady, run]}
+        self.steady = [runs[key] for key in sorted(runs)]
 
     def save(self, file: Path) -> None:
         """In addition to the figures of every round, the file has the ratios, which `load` does not need."""
         ratios = [{"measure": each.title.replace("`", ""), "with": each.other.replace("`", ""), **ratio._asdict()}
                   for each in OTHERS + SHARES if (ratio := self.ratio(each))]
-        file.write_text(json.dumps({**asdict(self), "ratios": ratios}, indent=1, ensure_ascii=False) + "\n")
+        text = json.dumps({**asdict(self), "ratios": ratios}, indent=1, ensure_ascii=False)
+        # A series takes one line instead of one for each second.
+        file.write_text(re.sub(r'(?<=_by_second": )\[[^]]*]', lambda series: "".join(series[0].split()), text) + "\n")
 
     def values(self, measure: str, system: str, figure: str) -> list[float | None]:
         """One for each round; None where it failed."""

@@ -1,11 +1,12 @@
-"""The three systems, each as a cluster of three nodes on the loopback interface, with its defaults."""
+"""The systems, each as a cluster of three nodes on the loopback interface, with its defaults."""
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Self
 
 from comparison.install import home
-from comparison.process import Server
 from harness.cluster import Cluster
+from harness.server import Server
 
 NODES = (1, 2, 3)
 
@@ -47,9 +48,10 @@ class System:
 class Strandline(System):
     """`strandline dev`. Every acknowledged record is on the disks of all replicas, unless a topic has another `flush`."""
 
-    def __init__(self, directory: Path, port: int, binary: Path) -> None:
+    def __init__(self, directory: Path, port: int, binary: Path, retention_check_ms: int | None = None) -> None:
         super().__init__(directory, port)
-        self.cluster = Cluster(binary, directory / "strandline", port + 1)
+        flags = ("--log-retention-check-interval-ms", str(retention_check_ms)) if retention_check_ms else ()
+        self.cluster = Cluster(binary, directory / "strandline", port + 1, flags)
 
     @property
     def grpc(self) -> str:
@@ -72,6 +74,10 @@ class Kafka(System):
     JAVA = ("java", "-server", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
             "-XX:+ExplicitGCInvokesConcurrent", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
 
+    def __init__(self, directory: Path, port: int, retention_check_ms: int | None = None) -> None:
+        super().__init__(directory, port)
+        self.settings = f"log.retention.check.interval.ms={retention_check_ms}\n" if retention_check_ms else ""
+
     def start(self) -> None:
         java = [*self.JAVA, "-cp", f"{home('kafka')}/target/jars/*"]
         voters = ",".join(f"{node}@127.0.0.1:{self.port + 10 + node}" for node in NODES)
@@ -87,13 +93,55 @@ listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
 log.dirs={self.directory}/node-{node}
 log.segment.delete.delay.ms=1000
 auto.create.topics.enable=false
-""")
+{self.settings}""")
         formats = [Server([*java, "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAAAQ", "-c", file],
                           self.directory / f"format-{node}.txt") for node, file in settings.items()]
         for each in formats:
             if each.process.wait(300):
                 each.check()
         self.servers = [Server([*java, "kafka.Kafka", file], self.directory / f"node-{node}.txt") for node, file in settings.items()]
+
+
+class Krabka(System):
+    """Krabka, from the directory of its `programs`. Its controller always binds 0.0.0.0:9093, so each node has a loopback address
+    of its own, to which a preloaded library confines it."""
+    PROGRAMS = ("crabka-broker", "crabka-format")
+    CLUSTER_ID = "5f0c1a52-7d3e-4b6a-9c41-2e8d6b7a3f10"
+    CONTROLLER_PORT = 9093
+
+    def __init__(self, directory: Path, port: int, programs: Path) -> None:
+        super().__init__(directory, port)
+        self.broker, self.formatter = (programs / name for name in self.PROGRAMS)
+        self.hosts = {node: f"127.0.1.{node}" for node in NODES}
+
+    @property
+    def addresses(self) -> str:
+        return ",".join(f"{host}:{self.port}" for host in self.hosts.values())
+
+    def start(self) -> None:
+        library = home("loopback") / "loopback.so"
+        # The loader would only warn, and the node would listen on all interfaces.
+        if not library.exists() or {" ", ":"} & set(str(library)):
+            raise RuntimeError(f"{library} cannot be preloaded: it must exist, and have no space or colon in its path")
+        voters = ", ".join(f'"{node}@{host}:{self.CONTROLLER_PORT}"' for node, host in self.hosts.items())
+        for node, host in self.hosts.items():
+            file = self.directory / f"node-{node}.toml"
+            file.write_text(f"""broker_id = {node}
+controller_quorum_voters = [{voters}]
+
+[[listeners]]
+name = "PLAINTEXT"
+protocol = "Plaintext"
+bind_addr = "{host}:{self.port}"
+advertised = "{host}:{self.port}"
+""")
+            identity = ["--log-dir", str(self.directory / f"node-{node}"), "--cluster-id", self.CLUSTER_ID]
+            formatting = Server([self.formatter, *identity, "--node-id", str(node)], self.directory / f"format-{node}.txt")
+            if formatting.process.wait(60):
+                formatting.check()
+            environment = ["env", f"LD_PRELOAD={library}", f"LOOPBACK_ADDRESS={host}", "RUST_LOG=warn"]
+            self.servers.append(Server([*environment, self.broker, "--config-file", file, *identity, "--broker-id", str(node),
+                                        "--metrics-listen-addr", "none"], self.directory / f"node-{node}.txt"))
 
 
 class Nats(System):
@@ -114,3 +162,8 @@ cluster {{ name: compare, listen: "127.0.0.1:{self.port + 10 + node}", routes: [
 """)
             self.servers.append(Server([home("nats") / "bin/nats-server", "-c", file], self.directory / f"node-{node}.txt"))
 
+
+def program_version(program: Path) -> str:
+    """The answer to `--version`, without the program's name."""
+    told = subprocess.run([program, "--version"], capture_output=True, text=True, check=True, timeout=10).stdout.split()
+    return " ".join(told[1:])

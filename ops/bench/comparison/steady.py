@@ -1,0 +1,125 @@
+"""The measure `steady`: the latency of acknowledgements under a constant load, for minutes, while retention deletes segments.
+
+The client of all systems is `strandline bench load --via kafka`. It sends each request when it is due, reports every second, and
+gives the figures so far when it is interrupted. librdkafka would batch by its own rules, so the requests would differ by system.
+"""
+import json
+import shutil
+import signal
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from comparison import load
+from comparison.process import await_quiet_disk, await_steady_syncs, disk_use
+from comparison.systems import Kafka, System
+
+# The systems that speak Kafka's protocol, with their names on the pages.
+NAMES = {"strandline": "Strandline", "kafka": "Kafka", "krabka": "Krabka"}
+# In MB/s.
+RATES = [5, 20]
+RECORD_BYTES, RECORDS_PER_REQUEST, REQUESTS_IN_FLIGHT = 1000, 10, 256
+# With the default of five minutes, 18 GB would pile up between two checks.
+RETENTION_CHECK_MS = 5000
+DISK_CHECK_SECONDS = 5
+EXIT_INTERRUPTED = 130
+# The share of the requested rate that counts as keeping it, as for `bench load --find-limit`.
+KEPT_SHARE = 0.99
+
+
+@dataclass
+class SteadyPlan:
+    """Durations in seconds, and sizes. A partition retains two segments and the open one."""
+    seconds: float
+    disk_bytes_max: float
+    compile: float = 60
+    warm: float = 10
+    segment_bytes: int = 32 << 20
+
+    @property
+    def seconds_max(self) -> float:
+        """For one system and rate, with the start of its nodes."""
+        return self.compile + self.warm + self.seconds + 600
+
+
+@dataclass
+class SteadyRun:
+    """One system at one rate. It names its own version and machine, since it may be measured apart from all other figures."""
+    system: str
+    asked_mb_per_s: int
+    version: str
+    taken_at: str
+    machine: str
+    seconds: float
+    # The nodes' files reached the limit, which ended the run early.
+    filled_disk: bool
+    disk_bytes_max: int
+    mb_per_s: float
+    failed_requests: int
+    p50_ms: float
+    p99_ms: float
+    p999_ms: float
+    # None for a second without an acknowledgement.
+    p99_ms_by_second: list[float | None]
+
+    @property
+    def kept_rate(self) -> bool:
+        return not self.failed_requests and self.mb_per_s >= KEPT_SHARE * self.asked_mb_per_s
+
+
+def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
+    """Loads running nodes, and returns the measured fields of a `SteadyRun`."""
+    def client(topic: str, *words: object) -> list[object]:
+        return [binary, "--json", "bench", "load", "--via", "kafka", "--brokers", system.addresses, "--topic", topic,
+                "--replication", load.REPLICAS, *words]
+
+    load.await_ready(system)
+    if plan.compile and isinstance(system, Kafka):
+        # Many small requests let the JVM compile the path of a request, and leave little on the disk.
+        with load.topic(system, "compile") as topic:
+            load.run(client(topic, "--rate", "max", "--concurrency", 32, "--size", 100, "--duration", f"{plan.compile:.0f}s"), plan.compile)
+    with load.topic(system, "steady", config=f"segment.bytes={plan.segment_bytes},retention.bytes={2 * plan.segment_bytes}") as topic:
+        await_quiet_disk(system.directory)
+        await_steady_syncs(system.directory)
+        command = client(topic, "--rate", mb_per_s * 10**6 // (RECORD_BYTES * RECORDS_PER_REQUEST), "--size", RECORD_BYTES,
+                         "--batch", RECORDS_PER_REQUEST, "--concurrency", REQUESTS_IN_FLIGHT,
+                         "--warmup", f"{plan.warm:.0f}s", "--duration", f"{plan.seconds:.0f}s")
+        report, disk_bytes, filled_disk = run_within_disk(system, command, mb_per_s, plan)
+    if not report["requests"]["acknowledged"]:
+        raise RuntimeError(f"no request was acknowledged after the warm-up, with {disk_bytes / 1e9:.1f} GB on disk")
+    latency = report["latency_ms"]
+    return {
+        "seconds": round(report["seconds"], 1), "filled_disk": filled_disk, "disk_bytes_max": disk_bytes,
+        "mb_per_s": report["bytes_per_second"] / 1e6, "failed_requests": report["requests"]["failed"] + report["requests"]["refused"],
+        "p50_ms": latency["p50"], "p99_ms": latency["p99"], "p999_ms": latency["p999"],
+        "p99_ms_by_second": [point["p99_ms"] and round(point["p99_ms"], 2) for point in report["series"]],
+    }
+
+
+def run_within_disk(system: System, command: list[object], mb_per_s: int, plan: SteadyPlan) -> tuple[dict[str, Any], int, bool]:
+    """Runs the client, and interrupts it before the nodes' files exceed the limit or the disk is full. Returns its report, the
+    highest disk use, and whether it was interrupted for that reason."""
+    margin = 2 * DISK_CHECK_SECONDS * mb_per_s * 10**6 * load.REPLICAS
+    highest, is_full = 0, False
+    with subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *map(str, command)], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                          stderr=subprocess.PIPE, text=True) as client:
+        try:
+            for _ in range(int((plan.warm + plan.seconds + 120) / DISK_CHECK_SECONDS)):
+                try:
+                    report, errors = client.communicate(timeout=DISK_CHECK_SECONDS)
+                    break
+                except subprocess.TimeoutExpired:
+                    system.pids()
+                    highest = max(highest, disk_use(system.directory))
+                    room = min(plan.disk_bytes_max - highest, shutil.disk_usage(system.directory).free - 10**9)
+                    if room < margin and not is_full:
+                        is_full = True
+                        client.send_signal(signal.SIGINT)
+            else:
+                raise RuntimeError("bench load did not end within two minutes after its duration")
+        finally:
+            client.kill()
+    if client.returncode and not (is_full and client.returncode == EXIT_INTERRUPTED and report):
+        raise RuntimeError(f"bench load: {errors.strip()[-500:]}")
+    return json.loads(report), max(highest, disk_use(system.directory)), is_full
