@@ -3,7 +3,7 @@
 
 use crate::common::transactional::{TIMESTAMP_MS, Transactional};
 use crate::common::wire::{Wire, batch};
-use crate::common::{self, cluster, on_one_node, runtime};
+use crate::common::{self, on_one_node, runtime, steady_cluster};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::*;
@@ -117,7 +117,7 @@ fn a_committed_reader_waits_at_an_open_transaction_and_is_told_of_aborted_ones()
 #[test]
 fn a_follower_hides_open_transactions_and_lists_aborted_ones_also_after_a_restart() {
     const RACKS: [&str; 3] = ["a", "b", "c"];
-    let mut nodes = cluster(3, 5);
+    let mut nodes = steady_cluster(3, 5);
     for (node, rack) in nodes.iter_mut().zip(RACKS) {
         node.config.broker_rack = Some(rack.to_owned());
         node.start();

@@ -3,7 +3,7 @@
 
 use crate::common::transactional::{FLOWS, Transactional, committed_values, init_request};
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster, on_one_node, runtime};
+use crate::common::{Node, client, cluster, on_one_node, runtime, steady_cluster};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
@@ -155,7 +155,7 @@ fn a_producer_that_begins_with_id_0_and_epoch_0_is_a_new_one() {
 fn a_producer_goes_on_after_its_transaction_has_timed_out() {
     for flow in FLOWS {
         with_topic(async |node, wire| {
-            let init = init_request("p").with_transaction_timeout_ms(1_500);
+            let init = init_request("p").with_transaction_timeout_ms(5_000);
             let mut producer = Transactional::on(Wire::introduced(node).await, &init, flow).await;
             producer.write(0, "slow").await;
             assert!(committed_values(wire, 0, 2).await.is_empty());
@@ -198,7 +198,7 @@ fn a_late_request_on_an_abandoned_connection_does_not_touch_the_next_transaction
 
 #[test]
 fn a_node_that_was_cut_off_does_not_repeat_a_request_that_another_has_overtaken() {
-    let mut nodes = cluster(3, 39);
+    let mut nodes = steady_cluster(3, 39);
     nodes.iter_mut().for_each(|node| node.start());
     runtime().block_on(async {
         client(&nodes[0], 3).await;
@@ -375,7 +375,7 @@ fn transactions_are_refused_until_the_cluster_is_upgraded() {
 
 #[test]
 fn transactions_follow_each_other_at_any_node_and_outlive_it() {
-    let mut nodes = cluster(3, 38);
+    let mut nodes = steady_cluster(3, 38);
     nodes.iter_mut().for_each(|node| node.start());
     let runtime = runtime();
     let (leader, mut wire, mut producers) = runtime.block_on(async {

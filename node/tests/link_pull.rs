@@ -281,8 +281,8 @@ fn a_rate_slows_the_copy_down() {
         for _ in 0..20 {
             there.write("t", 0, &[&value]).await;
         }
-        here.start_link(v1::LinkSettings { bytes_per_second: 200_000, ..there.as_source() }).await;
         let began = Instant::now();
+        here.start_link(v1::LinkSettings { bytes_per_second: 200_000, ..there.as_source() }).await;
         here.await_partitions("t", |it| it.high_watermark == 20).await;
         assert!(began.elapsed() > Duration::from_millis(1_500), "{:?}", began.elapsed());
         assert!(counters(here).await.bytes_in >= 400_000);

@@ -142,9 +142,10 @@ fn a_copy_refuses_every_change_by_clients() {
 #[test]
 fn batches_that_waited_for_the_cutover_keep_their_order() {
     on_both_sides(async |sides, _| {
-        sides.cut_over(3000).await;
+        sides.cut_over(60_000).await;
         until("the topic is closing", async || write(&mut sides.new, 0).await.0 == NotEnoughReplicas.code())
             .await;
+        sides.cut_over(0).await;
         let is_open = async || write(&mut sides.new, 1).await.0 == OutOfOrderSequenceNumber.code();
         until("the second batch is refused by the open topic", is_open).await;
         assert_eq!((write(&mut sides.new, 0).await, write(&mut sides.new, 1).await), ((0, 5), (0, 6)));
@@ -177,7 +178,11 @@ fn a_group_moves_here_with_its_newest_offset_and_returns_with_its_last() {
         commit(&mut sides.new, 5).await;
         assert_eq!(sides.return_group().await, None);
         assert_eq!(committed(&mut sides.old).await, Some(5));
-        commit(&mut sides.old, 1).await;
-        until("offsets are copied again", async || committed(&mut sides.new).await == Some(1)).await;
+        // A round that began before the return may still send its offset there.
+        until("offsets are copied again", async || {
+            commit(&mut sides.old, 1).await;
+            committed(&mut sides.new).await == Some(1)
+        })
+        .await;
     });
 }

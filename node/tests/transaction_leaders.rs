@@ -3,7 +3,7 @@
 
 use crate::common::transactional::{Transactional, init_request};
 use crate::common::wire::{Wire, built};
-use crate::common::{Node, client, cluster, on_one_node, runtime};
+use crate::common::{Node, client, cluster, on_one_node, runtime, steady_cluster};
 use kafka_protocol::error::ResponseError::{self, *};
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::*;
@@ -79,7 +79,7 @@ async fn await_confirmations(node: &Node) {
 }
 
 fn three_nodes(seed: u64) -> Vec<Node> {
-    let mut nodes = cluster(3, seed);
+    let mut nodes = steady_cluster(3, seed);
     nodes.iter_mut().for_each(Node::start);
     nodes
 }

@@ -2,7 +2,7 @@
 //! for Kafka.
 
 use super::wire::{Wire, batch};
-use super::{Node, client, cluster, runtime};
+use super::{Node, client, runtime, steady_cluster};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -25,12 +25,17 @@ pub struct Side {
 
 /// Starts clusters of these sizes, and runs a test with the one here and the one there. They are not linked yet.
 pub fn on_two_clusters(here: u64, there: u64, test: impl AsyncFnOnce(&mut Side, &mut Side)) {
-    let mut sides = [(here, 11), (there, 12)].map(|(count, seed)| Side { nodes: cluster(count, seed) });
+    let mut sides =
+        [(here, 11), (there, 12)].map(|(count, seed)| Side { nodes: steady_cluster(count, seed) });
     sides.iter_mut().flat_map(|side| &mut side.nodes).for_each(Node::start);
     let [here, there] = &mut sides;
     runtime().block_on(async {
         for side in [&*here, &*there] {
             client(&side.nodes[0], side.nodes.len()).await;
+            // The Kafka listeners open last.
+            for node in &side.nodes {
+                Wire::connect(node).await;
+            }
         }
         test(here, there).await;
     });

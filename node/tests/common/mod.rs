@@ -183,6 +183,16 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
         .collect()
 }
 
+/// Like [`cluster`], but a short stall starts no election, in which a request would get no certain answer.
+pub fn steady_cluster(count: u64, seed: u64) -> Vec<Node> {
+    let mut nodes = cluster(count, seed);
+    for node in &mut nodes {
+        node.config.raft_election_min = Duration::from_millis(1_500);
+        node.config.raft_election_max = Duration::from_secs(2);
+    }
+    nodes
+}
+
 /// Returns a runtime for a test's clients.
 pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()

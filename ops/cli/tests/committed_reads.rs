@@ -122,6 +122,7 @@ async fn a_consumer_starts_only_when_the_pending_offsets_of_its_partition_are_de
     // The SDK sends offsets only together with the end of their transaction.
     let kafka = format!("127.0.0.1:{}", crate::common::free_ports(1));
     let single = Single::start(&["--listen-kafka", &kafka]);
+    wait_for("the Kafka listener", LIMIT, || std::net::TcpStream::connect(&kafka).is_ok());
     let client = client(&single.cli.bootstrap);
     client.admin().create_topic(NewTopic::new("t").partitions(2)).await.unwrap();
     let producer = client.producer().build().unwrap();
@@ -175,7 +176,10 @@ async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
         assert_eq!(diagnosis.skipped, [] as [String; 0]);
         diagnosis.findings.iter().any(|finding| finding.kind.name == "group-without-members")
     };
-    assert_eq!((abandoned(6).await, abandoned(7).await), (true, false));
+    assert!(abandoned(6).await);
+    // The doctor also reports the group if its read takes more than a second.
+    let passed = async { while abandoned(7).await {} };
+    tokio::time::timeout(LIMIT, passed).await.expect("the group is not behind");
 
     let held = hold(&client).await;
     assert!(abandoned(10).await);

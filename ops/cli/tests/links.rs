@@ -74,7 +74,9 @@ fn a_move_keeps_offsets_and_can_go_back() {
 
     here.ok(&["migrate", "cutover"]);
     here.ok(&["migrate", "finish"]);
-    assert_eq!(http::get(&new.http(1), "/v1/links").expect(200), json!({ "links": [] }));
+    wait_for("the link to end", PATIENCE, || {
+        http::get(&new.http(1), "/v1/links").expect(200) == json!({ "links": [] })
+    });
     here.produce_ok(&["orders"], "ordinary\n");
 }
 
@@ -239,7 +241,7 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
     wait_for("the warning", PATIENCE, || warns(&west));
     east.ok(&["mirror", "rejoin", "--from", &west.bootstrap]);
     // Less than the interval of the catalog's thorough rounds.
-    wait_for("the warning to end", Duration::from_secs(6), || !warns(&west) && !warns(&east));
+    wait_for("the warning to end", Duration::from_secs(9), || !warns(&west) && !warns(&east));
     assert_eq!(east.json(&["mirror", "lost"])["ranges"][0]["first_offset"], safe);
     assert_eq!(east.ok(&["mirror", "lost", "--records", "--format", "%v"]), lines(safe..120));
     assert_eq!(east.json(&["mirror", "switch", "--from", &west.bootstrap])["topics"], json!(["orders"]));

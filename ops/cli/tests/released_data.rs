@@ -43,6 +43,7 @@ fn upgrade(dev: &Dev) {
     dev.ok(&["topic", "create", "atomic"]);
     let transact =
         || request(&dev.http(2), "POST", "/produce?topic=atomic&atomic=true&body=value", &json, "[1,2]");
+    wait_for("node 2 to know the topic", Duration::from_secs(60), || transact().status != 404);
     let refusal = transact().expect(409);
     assert!(refusal["detail"].as_str().is_some_and(|text| text.contains("metadata version 6")), "{refusal}");
     // The upgrade is refused while a node does not answer in time.

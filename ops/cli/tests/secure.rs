@@ -297,6 +297,7 @@ fn the_load_generator_uses_a_kafka_listener_with_or_without_tls_and_logs_in_only
         wait_for("the node", Duration::from_secs(30), || {
             command(&["topic", "list"]).output().expect("it runs").status.success()
         });
+        wait_for("the Kafka listener", Duration::from_secs(30), || TcpStream::connect(&kafka).is_ok());
         let is_plain = listeners == "grpc";
         let mut load = command(&["bench", "load", "--via", "kafka", "--brokers", &kafka]);
         load.args(["--rate", "50", "--duration", "500ms"]);

@@ -126,7 +126,7 @@ async fn a_transaction_that_timed_out_is_aborted_and_never_continued_under_a_new
     assert_eq!(broker.state.lock().transactions.batches, [(1, 0, 1), (2, 0, 1), (3, 0, 1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_answer_is_settled_by_asking_again() {
     let (broker, _server, client) = start();
     let builder = client.producer().transactional_id("p").delivery_timeout(Duration::from_secs(1));
@@ -142,7 +142,7 @@ async fn a_lost_answer_is_settled_by_asking_again() {
     assert_eq!(calls(&broker), ["begin", "end committed", "end committed"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_whose_future_is_dropped_is_finished_in_the_background() {
     let (broker, _server, client) = start();
     let producer = producer(&client);

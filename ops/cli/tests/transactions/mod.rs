@@ -33,7 +33,7 @@ async fn only_committed_transactions_are_read_whatever_ended_the_others() {
     let (cli, client) = (&node.cli, client(&node.cli));
     cli.ok(&["topic", "create", "t", "--partitions", "1", "--config", "max.message.bytes=2000"]);
     let builder = client.producer().transactional_id("p");
-    let producer = builder.clone().transaction_timeout(Duration::from_secs(3)).build().unwrap();
+    let producer = builder.clone().build().unwrap();
     with_record(&producer, "t", "first").await.commit().await.unwrap();
     with_record(&producer, "t", "aborted").await.abort().await.unwrap();
     drop(with_record(&producer, "t", "dropped").await);
@@ -47,6 +47,8 @@ async fn only_committed_transactions_are_read_whatever_ended_the_others() {
         "{error}"
     );
 
+    // No transaction of this producer has to commit.
+    let producer = builder.clone().transaction_timeout(Duration::from_secs(3)).build().unwrap();
     let slow = with_record(&producer, "t", "timed out").await;
     wait_for("the time-out", SOON, || cli.json(&["txn", "describe", "p"])["last_end_reason"] == "timeout");
     let error = slow.commit().await.unwrap_err();
@@ -84,7 +86,7 @@ async fn an_operator_finds_and_aborts_the_transaction_that_holds_consumers_back(
     assert!(ids(&["--older-than", "1h"]).is_empty());
     let held =
         json!([{ "topic": "t", "partition": 0, "stable_end": 0, "high_watermark": 2, "held_back": 2 }]);
-    assert_eq!(cli.json(&["txn", "describe", "stuck"])["partitions"], held);
+    wait_for("the ends of t-0", SOON, || cli.json(&["txn", "describe", "stuck"])["partitions"] == held);
     assert_says(&cli.ok(&["txn", "describe", "stuck"]), &["Ongoing", "STABLE END"]);
     for command in ["describe", "abort"] {
         cli.refuses(&["txn", command, "nobody"], "", 3, &["no transactional id", "strandline txn list"]);
