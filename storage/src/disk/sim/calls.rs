@@ -432,7 +432,7 @@ impl DiskFile for SimFile {
         Ok(self.state(SimOp::Read)?.file(self.inode).is_allocated(range))
     }
 
-    /// Does nothing, since the simulated page cache holds everything.
+    /// Only counts the call, since the simulated page cache holds everything.
     fn advise_dont_need(&self, _offset: u64, _len: u64) {
         self.disk.state.lock().counters.releases += 1;
     }
