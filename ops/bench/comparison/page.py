@@ -19,6 +19,10 @@ def number(value: float) -> str:
     return f"{value:.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 
 
+def latency(ms: float) -> str:
+    return f"{number(ms)} ms" if ms < 1000 else f"{number(ms / 1000)} s"
+
+
 def times(ratio: Spread) -> str:
     return f"**{number(ratio.median)} ×** ({number(ratio.low)} to {number(ratio.high)})"
 
@@ -55,7 +59,7 @@ def steady_table(runs: list[SteadyRun]) -> str:
     for run in runs:
         failed = f", {run.failed_requests} requests failed" if run.failed_requests else ""
         cells = [f"{run.asked_mb_per_s} MB/s", f"{NAMES[run.system]} {run.version}",
-                 *(f"{number(value)} ms" for value in (run.p50_ms, run.p99_ms, run.p999_ms)),
+                 *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
                  "yes" if run.kept_rate else f"no: {number(run.mb_per_s)} MB/s{failed}",
                  duration(run) + (f", stopped at {run.disk_bytes_max / 1e9:.1f} GB on disk" if run.filled_disk else "")]
         lines.append(f"| {' | '.join(cells)} |")
@@ -76,7 +80,7 @@ def steady_headline(runs: list[SteadyRun]) -> Iterator[str]:
     def p99(run: SteadyRun, ours: SteadyRun) -> str:
         remarks = [] if duration(run) == duration(ours) else [f"for {duration(run)}"]
         remarks += [] if run.kept_rate else ["without keeping the rate"]
-        return f"{number(run.p99_ms)} ms" + (f" ({', '.join(remarks)})" if remarks else "")
+        return latency(run.p99_ms) + (f" ({', '.join(remarks)})" if remarks else "")
 
     for ours in (run for run in runs if run.system == "strandline"):
         others = [f"; {NAMES[run.system]}: {p99(run, ours)}" for run in runs if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours]
