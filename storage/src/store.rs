@@ -141,11 +141,19 @@ impl Store {
         self.shared.get(tp)
     }
 
+    /// Takes a checkpoint on the caller's thread, as [`checkpoint::run`] does. A failure ends the process: no worker would
+    /// learn of it otherwise, and the store accepts nothing afterwards.
+    fn checkpoint_for(&self, tp: TopicPartition) -> io::Result<bool> {
+        checkpoint::run(&self.shared, Kind::Running).inspect_err(|error| {
+            self.shared.write_failed(tp, io::Error::new(error.kind(), error.to_string()))
+        })
+    }
+
     /// Returns the log with this configuration, and creates it if there is none. Creating it writes no file;
     /// the first batch does. A directory of that name that no checkpoint knows is moved to `orphaned/` first.
     pub fn open_log(&self, tp: TopicPartition, config: &LogConfig) -> io::Result<Arc<PartitionLog>> {
         // The old directory must be gone before a new one is created.
-        if self.shared.is_quarantining(tp) && !checkpoint::run(&self.shared, Kind::Running)? {
+        if self.shared.is_quarantining(tp) && !self.checkpoint_for(tp)? {
             let reason = "no space for the checkpoint that sets the previous log of this partition aside";
             return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }

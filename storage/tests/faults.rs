@@ -106,6 +106,19 @@ fn a_failed_write_ends_the_process_as_a_failed_sync_does() {
 }
 
 #[test]
+fn a_checkpoint_that_fails_while_a_log_is_opened_ends_the_process() {
+    let disk = SimDisk::new(1);
+    let node = Node::open(&disk);
+    append(&node, 0, 1, 10).unwrap();
+    node.run();
+    assert!(node.store.quarantine_log(tp(0)));
+    disk.inject(SimFault::eio(SimOp::Write).on("checkpoint"));
+    assert!(node.store.open_log(tp(0), &log_config()).is_err());
+    let error = node.host.run_named("journal").unwrap_err();
+    assert!(error.to_string().contains("checkpoint"), "{error}");
+}
+
+#[test]
 fn a_full_disk_refuses_appends_and_takes_them_again_when_there_is_space() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
