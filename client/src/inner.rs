@@ -78,6 +78,8 @@ struct Refreshes {
     begun: u64,
     /// Number and result of the last refresh that ended.
     last: Option<(u64, Result<Arc<v1::MetadataResponse>>)>,
+    /// Address of the broker that the next refresh asks last.
+    doubted: Option<String>,
 }
 
 impl Inner {
@@ -205,10 +207,20 @@ impl Inner {
         known
     }
 
+    /// Makes the next refresh ask the partition's leader last. A leader that is cut off from the other nodes still names
+    /// itself, and each such answer would cost another request's time-out.
+    pub(crate) fn doubt_leader(&self, topic: &str, partition: i32) {
+        let address = self.route(topic, partition).and_then(|route| self.broker_address(route.broker));
+        self.refreshes.lock().doubted = address.map(|address| address.to_string());
+    }
+
     /// Asks one broker after another until one returns metadata that is at least as new as the known one.
     pub(crate) async fn fetch_metadata(&self, request: &v1::MetadataRequest) -> Result<v1::MetadataResponse> {
         let mut last = Error::connection("no broker is known");
-        for (asked_before, address) in self.candidates().into_iter().enumerate() {
+        let doubted = self.refreshes.lock().doubted.take();
+        let mut candidates = self.candidates();
+        candidates.sort_by_key(|address| doubted.as_deref() == Some(&**address));
+        for (asked_before, address) in candidates.into_iter().enumerate() {
             let call = async {
                 let mut wire = self.wire(&address)?;
                 let timeout = METADATA_TIMEOUT.min(self.options.request_timeout);

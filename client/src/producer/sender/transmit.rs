@@ -244,6 +244,9 @@ impl Sender {
                     error.code(),
                     Some(ErrorCode::NotEnoughReplicas | ErrorCode::StorageFull | ErrorCode::Throttled)
                 );
+                if outcome == Outcome::Unknown {
+                    self.client.inner.doubt_leader(&queue.topic, queue.partition);
+                }
                 if another_leader_may_help {
                     self.refresh.want();
                 }
