@@ -18,6 +18,8 @@ use strandline_storage::disk::sim::UnsyncedData;
 
 /// Time limit for each moment that an act waits for.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// Time in which the new leader of a copy must find the age of its newest record.
+const DATED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The circumstances in which a copy learns of a loss.
 #[derive(Clone, Copy, Debug)]
@@ -229,7 +231,7 @@ impl Pair<'_, '_> {
             pair.is_still(heir)
         })?;
         let ends = self.bounds(heir);
-        let statuses = [of_gone, (heir, self.now_us(), self.status(heir)?)];
+        let statuses = [of_gone, self.dated_status(heir)?];
         let mut doomed = Doomed::new();
         for (tp, bounds) in ends {
             let loss = Loss { side: gone, tp, from_offset: bounds.end, sent_until_us: self.now_us() };
@@ -246,6 +248,22 @@ impl Pair<'_, '_> {
         }
         self.pass(0..4_000)?;
         Ok(doomed)
+    }
+
+    /// Returns the status of a copy, with the time of the question. A new leader needs a moment until it knows how far
+    /// it is behind.
+    fn dated_status(&mut self, side: Side) -> Result<(Side, u64, LinkStatus), Failure> {
+        let until_us = self.now_us() + DATED_WITHIN.as_micros() as u64;
+        loop {
+            let (asked_us, status) = (self.now_us(), self.status(side)?);
+            let is_dated =
+                |partition: &LinkPartition| partition.leader.is_none() || partition.behind.is_some();
+            if asked_us >= until_us || status.topics.iter().flat_map(|topic| &topic.partitions).all(is_dated)
+            {
+                return Ok((side, asked_us, status));
+            }
+            self.harness.run_for(Duration::from_millis(500))?;
+        }
     }
 
     /// Compares the loss of a partition with a status that this cluster was asked for at `asked_us`.
