@@ -8,12 +8,12 @@ use crate::proposal_queue::{self, Outcome, ProposalState, QueuedProposal};
 use crate::recover::Position;
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::StateMachine;
+use crate::tasks::Tasks;
 use crate::types::TypeConfig;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogReader;
 use openraft::{Raft, ServerState};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +21,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_metadata::{Command, Image, MetadataVersion, ProposalOrder, Response};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Configuration of Raft on one node.
@@ -135,8 +134,7 @@ pub struct Inner {
     /// Number of proposals that got a sequence number.
     pub ordered: AtomicU64,
     pub join_barrier: JoinBarrier,
-    pub runtime: tokio::runtime::Handle,
-    pub tasks: Mutex<Vec<JoinHandle<()>>>,
+    pub tasks: Tasks,
 }
 
 impl RaftHandle {
@@ -275,14 +273,18 @@ impl RaftHandle {
         self.inner.peers.learnt_addresses()
     }
 
-    /// Waits until Raft has stopped on its own, and returns the reason. The node must stop then.
+    /// Waits until Raft has stopped on its own or a task has panicked, and returns the reason. The node must stop then.
     ///
     /// This watches the server metrics only. The full metrics change with each heartbeat and would wake the
     /// caller seventy times a second, a quarter of an idle node's work. Both end with Raft's task, and the
     /// reason is available only then.
     pub async fn failed(&self) -> String {
         let mut server = self.inner.raft.server_metrics();
-        while server.changed().await.is_ok() {}
+        tokio::select! {
+            biased;
+            name = self.inner.tasks.panicked() => return format!("the task '{name}' panicked"),
+            () = async { while server.changed().await.is_ok() {} } => {}
+        }
         let metrics = self.inner.raft.metrics();
         match &metrics.borrow_watched().running_state {
             Err(fatal) => fatal.to_string(),
@@ -295,20 +297,11 @@ impl RaftHandle {
         // Raft may be waiting for space on a full disk.
         self.inner.log.fail_without_space();
         let _ = self.inner.raft.shutdown().await;
-        for task in self.inner.tasks.lock().drain(..) {
-            task.abort();
-        }
+        self.inner.tasks.abort_all();
     }
 }
 
 impl Inner {
-    /// Runs `task` on the runtime on which Raft was started, until Raft is shut down.
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks.lock();
-        tasks.retain(|task| !task.is_finished());
-        tasks.push(self.runtime.spawn(task));
-    }
-
     /// Returns the seed for a new task.
     pub fn next_seed(&self) -> u64 {
         self.seeds.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed)

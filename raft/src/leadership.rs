@@ -45,7 +45,7 @@ impl RaftHandle {
                 inner.replace_leader(id).await;
             }
         });
-        self.inner().spawn(lost);
+        self.inner().tasks.spawn("lost leader", lost);
     }
 }
 

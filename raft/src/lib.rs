@@ -3,7 +3,7 @@
 //!
 //! * `handle`, `leadership`, `membership`: the interface for the node, to propose commands, follow the image,
 //!   and know the leader and the members;
-//! * `start`: opens log and state, and starts the tasks;
+//! * `start`, `tasks`: open log and state, and start and watch the tasks;
 //! * `proposals`, `proposal_queue`: combine many commands into few log entries;
 //! * `reads`: linearizable reads;
 //! * `progress`: how far the members have copied the log;
@@ -33,6 +33,7 @@ mod snapshots;
 mod start;
 mod state_machine;
 mod state_store;
+mod tasks;
 pub mod types;
 mod version;
 

@@ -11,12 +11,12 @@ use crate::service::{self, RaftService};
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::StateMachine;
 use crate::state_store::StateStore;
+use crate::tasks::Tasks;
 use crate::types::scope;
 use crate::{proposal_queue, proposals, recover, version};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, Raft, SnapshotPolicy};
-use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -84,19 +84,14 @@ impl RaftHandle {
             seeds,
             ordered: AtomicU64::new(0),
             join_barrier,
-            runtime: tokio::runtime::Handle::current(),
-            tasks: Mutex::default(),
+            tasks: Tasks::new(),
         };
         let inner = Arc::new(inner);
-        let tasks = [
-            tokio::spawn(proposals::run(inner.clone(), incoming)),
-            tokio::spawn(watch_leadership(inner.clone(), publish)),
-            tokio::spawn(limit_log_bytes(inner.clone())),
-        ];
-        inner.tasks.lock().extend(tasks);
+        inner.tasks.spawn("proposals", proposals::run(inner.clone(), incoming));
+        inner.tasks.spawn("leadership", watch_leadership(inner.clone(), publish));
+        inner.tasks.spawn("log size", limit_log_bytes(inner.clone()));
         if inner.config.upgrade_automatic {
-            let agreeing = tokio::spawn(version::upgrade_automatically(inner.clone()));
-            inner.tasks.lock().push(agreeing);
+            inner.tasks.spawn("upgrade", version::upgrade_automatically(inner.clone()));
         }
         Ok(RaftHandle { inner })
     }
