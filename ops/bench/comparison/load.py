@@ -12,13 +12,15 @@ from pathlib import Path
 from typing import Any
 
 from comparison.install import home
-from comparison.process import Usage, forget_unchanged
+from comparison.process import Usage, forget_unchanged, use_memory
 from comparison.systems import System
 from harness.cluster import wait
 
 PARTITIONS, REPLICAS = 12, 3
 # Memory of a producer for records that are not acknowledged yet. librdkafka would otherwise take 1 GB or 100 000 records.
 BUFFER = ("-X", "queue.buffering.max.kbytes=65536", "-X", "queue.buffering.max.messages=1000000")
+# The share of bytes from disk that still counts as reading from memory.
+FROM_DISK_MAX = 0.05
 Figures = dict[str, float]
 
 
@@ -91,6 +93,18 @@ def consume(system: System, name: str, records: int) -> Figures:
         raise RuntimeError("no records arrived")
     read = Usage.of(system.pids()).since(before).read
     return {"mb_per_s": found["bytes"] / found["seconds"] / 1e6, "from_disk": read / found["bytes"]}
+
+
+def consume_from_memory(system: System, name: str, records: int) -> Figures:
+    """Some kernels take pages that nobody has read out of the page cache. A pass that needed the disk is therefore repeated."""
+    found = consume(system, name, records)
+    return consume(system, name, records) if found["from_disk"] > FROM_DISK_MAX else found
+
+
+def consume_from_disk(system: System, name: str, records: int) -> Figures:
+    """The files must have left the page cache. Records have 1 KiB; readahead and the client need as much memory again."""
+    use_memory(records * 2048)
+    return consume(system, name, records)
 
 
 def latency(system: System, name: str, seconds: float, warm: float = 1) -> Figures:

@@ -150,9 +150,9 @@ class Turns:
             with load.topic(system, "large") as topic:
                 self.take("produce-1k", name, partial(load.produce, system, topic, 1024, self.plan.produce))
                 if "consume" in self.measures:
-                    self.take("consume-memory", name, partial(load.consume, system, topic, self.plan.records_read))
+                    self.take("consume-memory", name, partial(load.consume_from_memory, system, topic, self.plan.records_read))
                     write_back(system.directory, forget=True)
-                    self.take("consume-disk", name, partial(load.consume, system, topic, self.plan.records_read))
+                    self.take("consume-disk", name, partial(load.consume_from_disk, system, topic, self.plan.records_read))
                 if "old-reader" in self.measures:
                     self.beside_reader(system, name, topic)
         if other and "sync" in self.measures:

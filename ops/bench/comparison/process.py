@@ -1,4 +1,5 @@
 """The use of processor and disk by the processes of a measurement, and waits for a quiet disk."""
+import mmap
 import os
 import stat
 import tempfile
@@ -80,6 +81,12 @@ def write_back(directory: Path, forget: bool = False) -> None:
                     os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
             finally:
                 os.close(file)
+
+
+def use_memory(size: int) -> None:
+    """Uses so many bytes of memory once, and frees them. A virtual machine may give free memory back to its host after seconds, and
+    the first use of each such page is slow. The next reader from disk then gets pages that are ready, whenever the last ones were freed."""
+    mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE).close()
 
 
 def forget_unchanged(directory: Path, since: float) -> None:

@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, IoSlice, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::num::NonZeroU32;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -38,6 +39,10 @@ struct Args {
     /// Batches in flight at each leader.
     #[arg(long, default_value_t = 20)]
     outstanding: usize,
+    /// Batches a second, sent to the leaders in turn. Latency then counts from when a batch was due. Without it, a batch
+    /// is sent as soon as there is room for it.
+    #[arg(long)]
+    rate: Option<NonZeroU32>,
     /// Duration of the run in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
@@ -305,12 +310,11 @@ fn drive(args: &Args) -> std::io::Result<()> {
     std::fs::create_dir_all(&args.dir)?;
     let (mut nodes, preparing) = start_nodes(args)?;
     let payload: Arc<Vec<u8>> = Arc::new((0..args.batch).map(|i| (i * 31 + i / 251) as u8).collect());
-    let end = Instant::now() + Duration::from_secs(args.seconds);
     let begun = Instant::now();
     let clients: Vec<_> = (0..NODES)
         .map(|node| {
             let (args, payload) = (args.clone(), payload.clone());
-            thread::spawn(move || drive_leader(&args, node, &payload, end))
+            thread::spawn(move || drive_leader(&args, node, &payload, begun))
         })
         .collect();
     let mut latencies = Vec::new();
@@ -366,7 +370,7 @@ fn drive_leader(
     args: &Args,
     node: usize,
     payload: &[u8],
-    end: Instant,
+    begun: Instant,
 ) -> std::io::Result<(Vec<u32>, TcpStream)> {
     let mut stream = connect(args.port + node as u16);
     stream.write_all(&[0])?;
@@ -391,7 +395,12 @@ fn drive_leader(
         });
     });
     let mut id = 0u64;
-    while Instant::now() < end {
+    while begun.elapsed() < Duration::from_secs(args.seconds) {
+        let due =
+            args.rate.map(|rate| begun + Duration::from_secs(id * NODES as u64 + node as u64) / rate.get());
+        if let Some(due) = due {
+            thread::sleep(due.saturating_duration_since(Instant::now()));
+        }
         let mut free = window.free.lock().unwrap();
         while *free == 0 {
             free = window.wake.wait(free).unwrap();
@@ -399,7 +408,7 @@ fn drive_leader(
         *free -= 1;
         drop(free);
         id += 1;
-        window.sent.lock().unwrap().insert(id, Instant::now());
+        window.sent.lock().unwrap().insert(id, due.unwrap_or_else(Instant::now));
         let mut header = [0; FRAME_HEADER];
         header[0..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
         // Producers checksum what they send.
@@ -425,14 +434,16 @@ fn report(args: &Args, mut latencies: Vec<u32>, seconds: f64, cpu: f64) {
     if args.json {
         let json = serde_json::json!({
             "megabytes_per_second": rate, "cpu_seconds_per_gb": per_gb, "p50_us": quantile(0.5),
-            "p99_us": quantile(0.99), "batch_bytes": args.batch, "outstanding": args.outstanding * NODES,
+            "p99_us": quantile(0.99), "p999_us": quantile(0.999), "batch_bytes": args.batch,
+            "outstanding": args.outstanding * NODES,
         });
         println!("{json}");
     } else {
         println!(
-            "roofline: {rate:.0} MB/s  {per_gb:.2} CPU s/GB  p50 {} us  p99 {} us  (batches of {} bytes, {} outstanding, acks from 3 nodes)",
+            "roofline: {rate:.0} MB/s  {per_gb:.2} CPU s/GB  p50 {} us  p99 {} us  p99.9 {} us  (batches of {} bytes, {} outstanding, acks from 3 nodes)",
             quantile(0.5),
             quantile(0.99),
+            quantile(0.999),
             args.batch,
             args.outstanding * NODES
         );
