@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::controller::restoration::{self, Fitness};
 use strandline_core::controller::space::Space;
+use strandline_core::disk::CALM_MS;
 use strandline_metadata::{Command, Image};
 use strandline_record::{BrokerId, TopicPartition};
 use strandline_wire::v1::{DiskHealth, DiskReport};
@@ -90,15 +91,25 @@ impl Controller {
         for (tp, id) in copies {
             *needed.entry(id).or_default() += fitness.space.size(tp);
         }
-        let too_much =
-            needed.into_iter().find(|(id, bytes)| fitness.space.room(*id).is_some_and(|room| *bytes > room));
-        let Some((id, bytes)) = too_much else { return Ok(()) };
-        Err(ServeError::InvalidRequest(format!(
-            "the disk of node {id} has no room: {} must be copied there, and it can take {}; free space, or choose another \
-             node",
-            size(bytes),
-            size(fitness.space.room(id).unwrap_or(0))
-        )))
+        for (id, bytes) in needed {
+            if let Some(room) = fitness.space.room(id).filter(|room| bytes > *room) {
+                return Err(ServeError::InvalidRequest(format!(
+                    "the disk of node {id} has no room: {} must be copied there, and it can take {}; free space, or choose \
+                     another node",
+                    size(bytes),
+                    size(room)
+                )));
+            }
+            // The controller would cancel the order, however small the copy is.
+            if fitness.full.contains(&id) {
+                return Err(ServeError::InvalidRequest(format!(
+                    "node {id} takes no copies: its disk is nearly full or does not answer, or was so within the last {} s; \
+                     wait until `strandline cluster status` shows it as healthy, or choose another node",
+                    CALM_MS / 1000
+                )));
+            }
+        }
+        Ok(())
     }
 }
 
