@@ -158,11 +158,14 @@ pub fn write(
     };
     let body = body.map_err(io::Error::other)?;
     let file = disk.open(path, OpenMode::ReadWriteCreate)?;
-    file.set_len(0)?;
-    file.write_all_at(
-        &[IoSlice::new(magic), IoSlice::new(&crc32c(&body).to_le_bytes()), IoSlice::new(&body)],
-        0,
-    )
+    let crc = crc32c(&body).to_le_bytes();
+    let parts = [IoSlice::new(magic), IoSlice::new(&crc), IoSlice::new(&body)];
+    let len: u64 = parts.iter().map(|part| part.len() as u64).sum();
+    // Appends wait for this. Emptying the file first would free its blocks, which may wait for the device.
+    if file.len()? > len {
+        file.set_len(len)?;
+    }
+    file.write_all_at(&parts, 0)
 }
 
 /// Reads the index of `segment`, if there is one that is intact and covers a prefix of the segment's bytes.

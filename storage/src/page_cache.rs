@@ -38,14 +38,18 @@ pub struct ColdRange {
 impl ColdRange {
     /// Takes what became cold in a segment with unsynced bytes since the last call; `None` if nothing did.
     pub fn take(inner: &mut Inner, tp: TopicPartition, segment: Segment) -> Option<ColdRange> {
+        let (number, dropped) = inner.dropped;
+        let from = if number == segment.number { dropped } else { 0 };
         let range = if segment.closed {
-            0..segment.bytes
+            // A truncation may have made it shorter.
+            from.min(segment.bytes)..segment.bytes
         } else {
             let until = segment.bytes.saturating_sub(TAIL_BYTES);
-            if until < inner.dropped + STEP_BYTES {
+            if until < from + STEP_BYTES {
                 return None;
             }
-            std::mem::replace(&mut inner.dropped, until)..until
+            inner.dropped = (segment.number, until);
+            from..until
         };
         Some(ColdRange { tp, segment, range, led: inner.led })
     }
@@ -74,10 +78,6 @@ impl ColdRange {
         self.range.end - self.range.start
     }
 
-    fn is_of(&self, other: &ColdRange) -> bool {
-        (self.tp, self.segment.number) == (other.tp, other.segment.number)
-    }
-
     /// Size that counts towards the limit, in bytes.
     fn cost(&self) -> u64 {
         self.len().max(STEP_BYTES)
@@ -101,10 +101,6 @@ impl KeptPages {
     /// Releases the pages of followers, and of leaders what exceeds the limit.
     pub fn release(&mut self, shared: &Shared, cold: Vec<ColdRange>) {
         for range in cold {
-            if range.segment.closed {
-                // It covers the earlier ranges of its segment.
-                self.ranges.retain(|kept| !kept.is_of(&range));
-            }
             if range.led {
                 self.ranges.push_back(range);
             } else {
@@ -135,8 +131,7 @@ mod tests {
     }
 
     fn cold(partition: i32, number: u64, range: Range<u64>, led: bool) -> ColdRange {
-        let mut segment = Segment::new(strandline_record::Offset(0), number, 0);
-        segment.closed = range.start == 0;
+        let segment = Segment::new(strandline_record::Offset(0), number, 0);
         ColdRange { tp: tp(partition), segment, range, led }
     }
 
@@ -150,10 +145,6 @@ mod tests {
         kept.release(store.shared(), (1..=5).map(|n| cold(n, 0, 0..part, true)).collect());
         let partitions = |kept: &KeptPages| kept.ranges.iter().map(|range| range.tp).collect::<Vec<_>>();
         assert_eq!(partitions(&kept), [tp(2), tp(3), tp(4), tp(5)]);
-        // Closing a segment hands over all of it, once.
-        kept.release(store.shared(), vec![cold(6, 0, 1..2, true)]);
-        kept.release(store.shared(), vec![cold(6, 0, 0..3, true)]);
-        assert_eq!(partitions(&kept), [tp(3), tp(4), tp(5), tp(6)]);
     }
 
     #[test]
@@ -171,6 +162,11 @@ mod tests {
         assert_eq!(take(TAIL_BYTES + STEP_BYTES), Some((0..STEP_BYTES, true)));
         assert_eq!(take(TAIL_BYTES + 2 * STEP_BYTES - 1), None);
         assert_eq!(take(TAIL_BYTES + 3 * STEP_BYTES), Some((STEP_BYTES..3 * STEP_BYTES, true)));
+
+        // All of a closed segment at once would push the newer ranges of other logs out.
+        segment.closed = true;
+        let rest = ColdRange::take(&mut inner, tp(0), segment).map(|cold| cold.range);
+        assert_eq!(rest, Some(3 * STEP_BYTES..segment.bytes));
     }
 
     #[test]

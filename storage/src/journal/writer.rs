@@ -27,7 +27,7 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 const BULK_BYTES_MAX: usize = 8 << 20;
 /// Group size above which the buffer is released after the write; only a single large append exceeds it.
 const BUFFER_KEPT: u64 = 8 << 20;
-/// Bytes written to an unprepared file after which preparing the next one is worthwhile.
+/// Bytes written to a file after which preparing the next one is worthwhile.
 const PREPARE_AFTER: u64 = 1 << 20;
 /// Delay before a write is tried again after the disk was full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
@@ -207,9 +207,8 @@ impl JournalWriter {
     /// Asks for one more piece of the next file after a small group. Bulk gains little from a prepared file, and needs
     /// the disk for itself.
     fn prepare_after(&self, load: Load) {
-        let is_worthwhile = |current: &Current| !current.prepared && current.position >= PREPARE_AFTER;
         if load.bytes as u64 <= PIECE_BYTES
-            && self.current.as_ref().is_some_and(is_worthwhile)
+            && self.current.as_ref().is_some_and(|current| current.position >= PREPARE_AFTER)
             && !self.shared.journal_files.has_ready()
         {
             self.shared.request_prepare();
@@ -332,8 +331,34 @@ impl std::error::Error for Fatal {
 #[cfg(test)]
 mod tests {
     use crate::disk::SimDisk;
+    use crate::journal::files;
     use crate::log::testing::{batch_of, open_store, partition};
-    use strandline_record::{LeaderEpoch, LogConfig, Offset};
+    use crate::worker::ManualHost;
+    use crate::{Store, StoreConfig};
+    use std::path::Path;
+    use std::sync::Arc;
+    use strandline_record::{BrokerId, LeaderEpoch, LogConfig, Offset};
+    use uuid::Uuid;
+
+    /// Regression test: one of two files stayed unprepared, and each use of it cost a checkpoint.
+    #[test]
+    fn a_steady_load_soon_uses_only_prepared_files() {
+        const FILE_BYTES: u64 = 4 << 20;
+        let (disk, host) = (SimDisk::new(1), ManualHost::new());
+        let config = StoreConfig {
+            journal_file_bytes: FILE_BYTES,
+            ..StoreConfig::new(BrokerId(1), Uuid::from_u128(2))
+        };
+        let (store, _) = Store::open(Arc::new(disk.clone()), Path::new("/data"), config, &host, 0).unwrap();
+        let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
+        for sequence in 0..300 {
+            let batch = batch_of(1, 0, sequence, 1, &[7; 50_000]);
+            log.check_and_append(&batch.into(), LeaderEpoch(1), 0).unwrap();
+            host.run_all().unwrap();
+        }
+        let found = files::list(&disk, Path::new("/data")).unwrap();
+        assert_eq!(found.iter().map(|file| file.len).collect::<Vec<_>>(), [FILE_BYTES; 2]);
+    }
 
     /// Regression test: they waited for another append.
     #[test]

@@ -189,8 +189,8 @@ pub(crate) struct Inner {
     pub new_names: bool,
     /// Length of the active segment when its index was last written.
     pub indexed: u64,
-    /// Length of the active segment's prefix that was handed to [`crate::page_cache`].
-    pub dropped: u64,
+    /// Number of the last segment of which a prefix was handed to [`crate::page_cache`], and the length of that prefix.
+    pub dropped: (u64, u64),
     /// The newest batches were appended as the partition's leader.
     pub led: bool,
 }
@@ -255,7 +255,7 @@ impl PartitionLog {
             dirty: BTreeSet::new(),
             new_names: false,
             indexed: active,
-            dropped: 0,
+            dropped: (0, 0),
             led: false,
         };
         let transactional = AtomicBool::new(record.transactions_from.is_some());

@@ -362,7 +362,7 @@ impl Inner {
         };
         self.next_number = numbers::after(self.next_number);
         self.new_names = true;
-        (self.indexed, self.dropped) = (0, 0);
+        self.indexed = 0;
         self.segments.push_back(segment);
         // The file is left over from before a crash, and its batches are being replayed now.
         if left == LeftOver::Drop && !file.is_empty()? {
