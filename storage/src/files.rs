@@ -3,7 +3,7 @@
 
 use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -26,9 +26,17 @@ struct OpenFiles {
     files: BTreeMap<FileKey, OpenFile>,
     by_use: BTreeMap<u64, FileKey>,
     clock: u64,
-    /// Files that were closed with such bytes. The kernel may forget an error of writing them before the file is opened
-    /// again.
-    closed: BTreeSet<FileKey>,
+    /// Files that were closed with such bytes, and the position of the first.
+    closed: BTreeMap<FileKey, u64>,
+}
+
+/// The writes to a file since they were last taken.
+pub struct Written {
+    /// Position of the first write.
+    pub from: u64,
+    /// The file, if it was open all the time since then. A sync of it reports every error of writing it. The kernel may
+    /// forget such an error while the file is closed.
+    pub file: Option<Arc<dyn DiskFile>>,
 }
 
 #[derive(Debug)]
@@ -61,8 +69,8 @@ impl OpenFiles {
     fn close_oldest(&mut self) -> Option<OpenFile> {
         let (_, oldest) = self.by_use.pop_first()?;
         let open = self.files.remove(&oldest)?;
-        if open.written_from.is_some() {
-            self.closed.insert(oldest);
+        if let Some(from) = open.written_from {
+            self.closed.entry(oldest).or_insert(from);
         }
         Some(open)
     }
@@ -95,14 +103,14 @@ impl FileCache {
         self.find(disk, key, path, mode, Some(position))
     }
 
-    /// Returns the file, if it was open all the time since the first write after the last call. A sync of it then
-    /// reports every error of writing it. Also returns where that write began.
-    pub fn take_written(&self, key: &FileKey) -> Option<(Arc<dyn DiskFile>, u64)> {
+    /// Returns the writes that [`get_to_write`](Self::get_to_write) has announced since the last call.
+    pub fn take_written(&self, key: &FileKey) -> Option<Written> {
         let mut open = self.open.lock();
-        let closed = open.closed.remove(key);
-        let file = open.files.get_mut(key)?;
-        let from = file.written_from.take().filter(|_| !closed)?;
-        Some((file.file.clone(), from))
+        let closed = open.closed.remove(key).map(|from| Written { from, file: None });
+        let still_open = open.files.get_mut(key).and_then(|open| {
+            Some(Written { from: open.written_from.take()?, file: Some(open.file.clone()) })
+        });
+        closed.or(still_open)
     }
 
     /// Returns the file if it is open.
@@ -172,7 +180,8 @@ impl FileCache {
     }
 }
 
-/// Checks after a sync that the file system has kept these bytes of a file.
+/// Checks after a sync that the file system has kept these bytes of a file. This process must have written them: a copy of
+/// a data directory may have holes in the place of zeros.
 pub fn check_kept(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     match file.is_allocated(range.clone())? {
         true => Ok(()),

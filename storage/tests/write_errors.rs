@@ -80,6 +80,37 @@ fn bytes_that_the_file_system_drops_without_an_error_are_noticed_before_the_jour
 }
 
 #[test]
+fn dropped_bytes_are_noticed_in_a_file_that_was_replayed_or_closed() {
+    COMMIT_MODE.set(CommitMode::Journal);
+    for is_replayed in [true, false] {
+        let mut node = Node::open(&SimDisk::new(1));
+        for log in 0..20 {
+            append(&node, log, 1).unwrap();
+        }
+        node.checkpoint();
+        append(&node, 0, 2).unwrap();
+        node.host.run_named("journal").unwrap();
+        let acknowledged = node.log(0).flushed_end();
+        let disk = node.disk.clone();
+        if is_replayed {
+            drop(node);
+            disk.power_loss_with(UnsyncedData::Lost);
+            node = Node::open(&disk);
+        } else {
+            // Appends to the other logs close its file.
+            (1..20).for_each(|log| append(&node, log, 2).map(drop).unwrap());
+        }
+        let (path, _) = files(&disk, "-0/").into_iter().find(|(path, _)| is_segment(path)).unwrap();
+        disk.drop_unsynced(&path).unwrap();
+        node.store.request_checkpoint();
+        assert!(node.host.run_all().is_err(), "replayed: {is_replayed}");
+        drop(node);
+        disk.power_loss_with(UnsyncedData::Lost);
+        assert!(check_consistent(&Node::open(&disk).log(0)).end >= acknowledged.get());
+    }
+}
+
+#[test]
 fn a_journal_file_that_found_no_space_survives_a_power_loss_when_it_is_used() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);

@@ -22,10 +22,10 @@ mod manifest;
 pub use manifest::{FILES, Manifest, VERSION, read};
 
 use crate::ballast;
-use crate::disk::DiskFile;
-use crate::files::check_kept;
+use crate::disk::{DiskFile, OpenMode};
+use crate::files::{Written, check_kept};
 use crate::journal::JournalPosition;
-use crate::log::{Health, Inner, LogRecord, PartitionLog, open_segment};
+use crate::log::{Health, Inner, LogRecord, PartitionLog, open_segment, segment_path};
 use crate::page_cache::{ColdRange, KeptPages};
 use crate::segment::{LOGS, ORPHANED, Segment, index_name, keys_name, log_dir, log_dir_name, segment_name};
 use crate::shared::{Garbage, Shared};
@@ -64,8 +64,8 @@ struct NotedLog {
 struct UnsyncedFiles {
     /// Each with the range that was written.
     files: Vec<(Arc<dyn DiskFile>, Range<u64>)>,
-    /// Files that were closed since they were written to.
-    closed: Vec<(TopicPartition, Segment)>,
+    /// Files that were closed since they were written to, likewise.
+    closed: Vec<(TopicPartition, Segment, Range<u64>)>,
     /// Parts of these files that are not needed in memory once they are synced.
     cold: Vec<ColdRange>,
     /// Logs with new file names in their directories.
@@ -82,8 +82,9 @@ impl UnsyncedFiles {
         let unsynced: Vec<Segment> = unsynced.copied().collect();
         for segment in unsynced {
             match shared.files.take_written(&(tp, segment.number)) {
-                Some((file, from)) => self.files.push((file, from..segment.bytes)),
-                None => self.closed.push((tp, segment)),
+                Some(Written { from, file: Some(file) }) => self.files.push((file, from..segment.bytes)),
+                Some(Written { from, file: None }) => self.closed.push((tp, segment, from..segment.bytes)),
+                None => self.closed.push((tp, segment, 0..0)),
             }
             self.cold.extend(ColdRange::take(inner, tp, segment));
         }
@@ -241,7 +242,7 @@ fn sync(shared: &Shared, unsynced: UnsyncedFiles, kept_pages: &mut KeptPages) ->
         for (file, _) in &files {
             file.sync_data()?;
         }
-        for (tp, segment) in &closed {
+        for (tp, segment, _) in &closed {
             open_segment(shared, *tp, segment)?.sync_data()?;
         }
         for tp in &dirs {
@@ -252,6 +253,12 @@ fn sync(shared: &Shared, unsynced: UnsyncedFiles, kept_pages: &mut KeptPages) ->
         }
     }
     files.iter().try_for_each(|(file, written)| check_kept(&**file, written.clone()))?;
+    for (tp, segment, written) in closed.into_iter().filter(|(.., written)| !written.is_empty()) {
+        // Past the cache, which would close other files for it. A file that is missing is damage, which its reader reports.
+        if let Ok(file) = shared.disk.open(&segment_path(shared, tp, &segment), OpenMode::Read) {
+            check_kept(&*file, written)?;
+        }
+    }
     kept_pages.release(shared, cold);
     Ok(())
 }

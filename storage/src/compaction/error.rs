@@ -12,7 +12,7 @@ pub enum PassError {
     Damaged(u64, Offset),
     NoSpace,
     Failed(io::Error),
-    /// A sync failed, which is fatal for the process.
+    /// A sync or a write-back failed, which is fatal for the process.
     Fatal(io::Error),
 }
 

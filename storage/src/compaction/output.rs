@@ -3,6 +3,7 @@
 use super::error::PassError;
 use super::filter::Gap;
 use crate::disk::{DiskFile, OpenMode};
+use crate::files::check_kept;
 use crate::index::{self, SparseIndex};
 use crate::log::{PartitionLog, index_path, segment_path, store_index};
 use crate::segment::Segment;
@@ -72,7 +73,10 @@ impl Output {
 
     fn write(&mut self) -> Result<u64, PassError> {
         let bytes = self.buffer.len() as u64;
-        self.file.write_all_at(&[IoSlice::new(&self.buffer)], self.segment.bytes - bytes)?;
+        let position = self.segment.bytes - bytes;
+        self.file.write_all_at(&[IoSlice::new(&self.buffer)], position)?;
+        // Otherwise the final sync would write the whole file at once, and the journal would wait for it.
+        self.file.start_write_back(position, bytes).map_err(PassError::Fatal)?;
         self.buffer.clear();
         Ok(bytes)
     }
@@ -97,6 +101,7 @@ impl Output {
         );
         self.segment.first_append_ms = first.first_append_ms;
         self.file.sync_data().map_err(PassError::Fatal)?;
+        check_kept(&*self.file, 0..self.segment.bytes).map_err(PassError::Fatal)?;
         // State of the producers at the end of the replaced segments, if it was stored.
         let old = index::read(&*shared.disk, &index_path(shared, tp, last), last);
         let mut producers = old.filter(|file| file.end == last.end).and_then(|file| file.producers);
@@ -122,5 +127,32 @@ impl Output {
             // Files that cannot be removed now are removed at the next start.
             let _ = shared.disk.remove_file(&path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::log::testing::{batch_of, open_store, partition};
+    use strandline_record::{LeaderEpoch, LogConfig, Offset};
+
+    #[test]
+    fn output_is_written_back_early_and_replaces_nothing_if_the_file_system_drops_it() {
+        let disk = SimDisk::new(1);
+        let (store, ..) = open_store(&disk);
+        let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
+        let batch = batch_of(1, 0, 0, 1, &vec![7; BUFFER_BYTES]);
+        log.check_and_append(&batch.into(), LeaderEpoch(1), 0).unwrap();
+        log.lock().close_active(&log.shared, partition(0));
+        let replaced = [log.lock().segments[0]];
+
+        let mut output = Output::create(&log, &replaced).unwrap();
+        output.put(&log.read(Offset(0), 1, true, Offset(1)).unwrap().bytes).unwrap();
+        assert_eq!(disk.counters().write_backs, 1);
+
+        disk.drop_unsynced(&segment_path(&log.shared, partition(0), &output.segment)).unwrap();
+        assert!(matches!(output.install(&log, &replaced, 0), Err(PassError::Fatal(_))));
+        assert_eq!(log.lock().segments, replaced);
     }
 }

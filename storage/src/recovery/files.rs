@@ -2,10 +2,10 @@
 //! and writing replayed ones.
 
 use super::replay::{LogFiles, RecoveringLog, Replay, Unread, lower, patiently};
-use crate::disk::{DiskFile, is_device_error};
+use crate::disk::{DiskFile, OpenMode, is_device_error};
 use crate::journal::Op;
 use crate::journal::format::Reference;
-use crate::log::{Inner, LeftOver, StorageFault, open_segment, unreadable_page};
+use crate::log::{Inner, LeftOver, StorageFault, open_segment, segment_path, unreadable_page};
 use crate::numbers;
 use crate::segment::{Scanner, Segment, log_dir};
 use bytes::Bytes;
@@ -243,10 +243,14 @@ impl Replay<'_> {
             return Ok(());
         }
         let active = *inner.active().expect("what is buffered belongs to it");
-        let file = open_segment(self.shared, tp, &active)?;
+        let (key, path) = ((tp, active.number), segment_path(self.shared, tp, &active));
         let position = active.bytes - log.buffer.len() as u64;
+        let file =
+            self.shared.files.get_to_write(&*self.shared.disk, key, &path, OpenMode::ReadWrite, position)?;
         let write = || file.write_all_at(&[IoSlice::new(&log.buffer)], position);
         if self.change(&*file, position, write)?.is_none() {
+            // The next checkpoint must not expect these bytes in the file.
+            self.shared.files.forget(&key);
             lower(&mut inner.damaged, self.readable_end(tp, &active)?);
             log.broken = true;
         }

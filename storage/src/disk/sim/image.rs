@@ -308,7 +308,10 @@ impl FileState {
     }
 
     pub fn is_allocated(&self, range: Range<u64>) -> bool {
-        self.dropped.range(range.start / PAGE..range.end.div_ceil(PAGE)).next().is_none()
+        // As with `SEEK_HOLE`, the end of the file counts as a hole.
+        range.is_empty()
+            || range.end <= self.current.len
+                && self.dropped.range(range.start / PAGE..range.end.div_ceil(PAGE)).next().is_none()
     }
 
     pub fn heal(&mut self) {
