@@ -165,7 +165,8 @@ pub fn write(
     if file.len()? > len {
         file.set_len(len)?;
     }
-    file.write_all_at(&parts, 0)
+    // Overwriting a part of a page reads it first, which fails on a bad sector.
+    file.write_all_at(&parts, 0).or_else(|_| file.set_len(0).and_then(|()| file.write_all_at(&parts, 0)))
 }
 
 /// Reads the index of `segment`, if there is one that is intact and covers a prefix of the segment's bytes.

@@ -104,7 +104,7 @@ impl Controller {
             if fitness.full.contains(&id) {
                 return Err(ServeError::InvalidRequest(format!(
                     "node {id} takes no copies: its disk is nearly full or does not answer, or was so within the last {} s; \
-                     wait until `strandline cluster status` shows it as healthy, or choose another node",
+                     wait until `strandline cluster status` shows no problem with its disk, or choose another node",
                     CALM_MS / 1000
                 )));
             }

@@ -227,13 +227,12 @@ fn checkpoint_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let (before, life) = (hit_of(harness, leader), harness.world.node(leader).lives());
     let full = SimFault::enospc(SimOp::Create).on("/checkpoint").always();
     harness.fail_disk(leader, FaultKind::DiskFull, full);
-    let (mut file, mut files) = (None, 0);
+    // The last of them may only be prepared.
+    let mut files = std::collections::BTreeSet::new();
     let has_gone_on = |harness: &Harness<'_>| {
         let now = harness.world.node(leader).machine().disk.last_write("/journal/").map(|(path, _)| path);
-        if hit_of(harness, leader) > before && now != file {
-            (file, files) = (now, files + 1);
-        }
-        files > 3
+        files.extend(now.filter(|_| hit_of(harness, leader) > before));
+        files.len() > 3
     };
     harness.require(seconds(60), "the journal continued without a checkpoint", has_gone_on)?;
     still_there(harness, leader, life)?;

@@ -254,9 +254,13 @@ fn sync(shared: &Shared, unsynced: UnsyncedFiles, kept_pages: &mut KeptPages) ->
     }
     files.iter().try_for_each(|(file, written)| check_kept(&**file, written.clone()))?;
     for (tp, segment, written) in closed.into_iter().filter(|(.., written)| !written.is_empty()) {
-        // Past the cache, which would close other files for it. A file that is missing is damage, which its reader reports.
-        if let Ok(file) = shared.disk.open(&segment_path(shared, tp, &segment), OpenMode::Read) {
-            check_kept(&*file, written)?;
+        // Past the cache, which would close other files for it, unless that is necessary.
+        let opened = shared.disk.open(&segment_path(shared, tp, &segment), OpenMode::Read);
+        match opened.or_else(|_| open_segment(shared, tp, &segment)) {
+            Ok(file) => check_kept(&*file, written)?,
+            // The log has dropped the file meanwhile, or its reader reports the damage.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!(log = %tp, %error, "cannot check that a synced segment is complete"),
         }
     }
     kept_pages.release(shared, cold);

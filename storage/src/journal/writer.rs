@@ -27,7 +27,8 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 const BULK_BYTES_MAX: usize = 8 << 20;
 /// Group size above which the buffer is released after the write; only a single large append exceeds it.
 const BUFFER_KEPT: u64 = 8 << 20;
-/// Bytes written to a file after which preparing the next one is worthwhile.
+/// Bytes written to an unprepared file after which preparing the next one is worthwhile. A prepared file waits until it is
+/// half full.
 const PREPARE_AFTER: u64 = 1 << 20;
 /// Delay before a write is tried again after the disk was full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
@@ -207,9 +208,15 @@ impl JournalWriter {
     /// Asks for one more piece of the next file after a small group. Bulk gains little from a prepared file, and needs
     /// the disk for itself.
     fn prepare_after(&self, load: Load) {
+        let files = &self.shared.journal_files;
+        let is_due = |current: &Current| {
+            current.position
+                >= if current.prepared { PREPARE_AFTER.max(files.file_bytes() / 2) } else { PREPARE_AFTER }
+        };
         if load.bytes as u64 <= PIECE_BYTES
-            && self.current.as_ref().is_some_and(|current| current.position >= PREPARE_AFTER)
-            && !self.shared.journal_files.has_ready()
+            && self.current.as_ref().is_some_and(is_due)
+            && !files.has_ready()
+            && !self.shared.is_full()
         {
             self.shared.request_prepare();
         }
