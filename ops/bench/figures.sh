@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Measures the figures of ops/docs/performance.md and RESULTS.md that are not comparisons: start, size, idle CPU,
-# many partitions, a node that was down, a large text under SIGKILL, HTTP, schemas. Needs release builds in
-# target/release (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK). Run it on a
-# quiet machine:
+# many partitions, a node that was down, a large text under SIGKILL, a steady load, HTTP, schemas. Needs release
+# builds in target/release (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK).
+# Run it on a quiet machine:
 #
-#     cargo build --release --workspace --bins && ops/bench/figures.sh [start many big away text http schemas]
+#     cargo build --release --workspace --bins && ops/bench/figures.sh [start many big away text steady http schemas]
 #
-# Without arguments it measures everything, in about ten minutes.
+# Without arguments it measures everything, in about twelve minutes.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 bin=${BIN:-$PWD/target/release}
@@ -33,6 +33,7 @@ say() { printf '%-58s %s\n' "$1" "$2"; }
 start_dev() { # directory, flags…
     local dir=$1
     shift
+    : > "$work/dev.txt"
     "$bin/strandline" dev --data-dir "$dir" --grpc-port "$grpc" --peer-port "$peer" \
         --kafka-port "$kafka" --http-port "$http" "$@" > "$work/dev.txt" 2>&1 &
     dev=$!
@@ -149,6 +150,37 @@ figures_text() {
     say "$(wc -l < "$work/read.txt") lines, $(cat "$work/kills.txt") kills: none lost, none twice" "order kept in 5 000 keys"
 }
 
+# 5 MB/s as in the steady load of ops/bench/compare, beside other work. Segments are small, so that deletion begins soon.
+steady() { # what happens meanwhile
+    say "5 MB/s, $1" "$(strandline bench load --via kafka --topic steady --rate 500 --batch 10 --size 1000 \
+        --concurrency 256 --warmup 1s --duration 30s 2> /dev/null | grep '^latency' | tr -s ' ')"
+}
+figures_steady() {
+    local absent
+    start_dev "$work/steady" -- --log-retention-check-interval-ms 1000 --log-cleaner-backoff-ms 1000
+    strandline topic create steady --partitions 12 --config segment.bytes=2097152 --config retention.bytes=4194304 > /dev/null
+    steady "segments are deleted"
+
+    # One record in 50 is replaced, so compaction writes nearly the whole segment again.
+    strandline topic create old --partitions 1 --config segment.bytes=268435456 > /dev/null
+    awk 'BEGIN { for (n = 0; n < 280000; n++) printf "%d:%01000d\n", n - (n % 50 == 0), n }' |
+        strandline produce old --key-separator ':' > /dev/null 2>&1
+    sync
+    strandline topic alter old --config cleanup.policy=compact > /dev/null
+    steady "and 256 MiB are compacted"
+
+    strandline topic create missed --partitions 12 > /dev/null
+    absent=$(cat "$work/steady/node-3/pid")
+    kill -STOP "$absent"
+    strandline bench produce --topic missed --records 1000000 --duration 2m > /dev/null 2>&1 || { kill -CONT "$absent"; exit 1; }
+    sync
+    kill -CONT "$absent"
+    steady "and a node catches up with 1 GB"
+    is_whole || { echo "the node has not caught up" >&2; exit 1; }
+    stop_dev "$work/steady"
+    say "5 MB/s, no broker" "$("$bin/strandline-roofline" --keep --batch 10000 --rate 500 --seconds 30 --dir "$work/roofline" | grep -o 'p50.*us')"
+}
+
 # Requests over HTTP, with the generator on the same machine. The limit for the last two measurements is low,
 # so that four times as much can be sent.
 load() { # what is measured, directory, flags…
@@ -211,6 +243,6 @@ figures_schemas() {
     stop_dev "$work/schemas"
 }
 
-for part in "${@:-start many big away text http schemas}"; do
+for part in "${@:-start many big away text steady http schemas}"; do
     for name in $part; do "figures_$name"; done
 done
