@@ -172,7 +172,8 @@ figures_steady() {
     strandline topic create missed --partitions 12 > /dev/null
     absent=$(cat "$work/steady/node-3/pid")
     kill -STOP "$absent"
-    strandline bench produce --topic missed --records 1000000 --duration 2m > /dev/null 2>&1 || { kill -CONT "$absent"; exit 1; }
+    strandline bench produce --topic missed --records 1000000 --duration 2m > "$work/missed.txt" 2>&1 ||
+        { kill -CONT "$absent"; cat "$work/missed.txt" >&2; exit 1; }
     sync
     kill -CONT "$absent"
     steady "and a node catches up with 1 GB"
