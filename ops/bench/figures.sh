@@ -156,7 +156,7 @@ steady() { # what happens meanwhile
         --concurrency 256 --warmup 1s --duration 30s 2> /dev/null | grep '^latency' | tr -s ' ')"
 }
 figures_steady() {
-    local absent
+    local absent producer
     start_dev "$work/steady" -- --log-retention-check-interval-ms 1000 --log-cleaner-backoff-ms 1000
     strandline topic create steady --partitions 12 --config segment.bytes=2097152 --config retention.bytes=4194304 > /dev/null
     steady "segments are deleted"
@@ -171,9 +171,12 @@ figures_steady() {
 
     strandline topic create missed --partitions 12 > /dev/null
     absent=$(cat "$work/steady/node-3/pid")
+    strandline bench produce --topic missed --records 1000000 --duration 2m > "$work/missed.txt" 2>&1 &
+    producer=$!
+    # The producer first asks any node to create the topic, and gives up if that one is stopped.
+    sleep 0.3
     kill -STOP "$absent"
-    strandline bench produce --topic missed --records 1000000 --duration 2m > "$work/missed.txt" 2>&1 ||
-        { kill -CONT "$absent"; cat "$work/missed.txt" >&2; exit 1; }
+    wait "$producer" || { kill -CONT "$absent"; cat "$work/missed.txt" >&2; exit 1; }
     sync
     kill -CONT "$absent"
     steady "and a node catches up with 1 GB"
