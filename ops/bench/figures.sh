@@ -152,8 +152,8 @@ figures_text() {
 
 # 5 MB/s as in the steady load of ops/bench/compare, beside other work. Segments are small, so that deletion begins soon.
 steady() { # what happens meanwhile
-    say "5 MB/s, $1" "$(strandline bench load --via kafka --topic steady --rate 500 --batch 10 --size 1000 \
-        --concurrency 256 --warmup 1s --duration 30s 2> /dev/null | grep '^latency' | tr -s ' ')"
+    load "5 MB/s, $1" "$work/steady" --via kafka --topic steady --rate 500 --batch 10 --size 1000 --concurrency 256 \
+        --duration 30s
 }
 figures_steady() {
     local absent producer
