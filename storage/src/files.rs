@@ -2,7 +2,7 @@
 //! A file in use stays open until its last user drops it.
 
 use crate::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors};
-use parking_lot::Mutex;
+use crate::lock::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;

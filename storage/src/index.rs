@@ -105,6 +105,19 @@ impl SparseIndex {
         (position, base, found.map_or(-1, |at| self.entries[at].max_timestamp))
     }
 
+    /// Returns how many of `len` bytes from `position` on are worth reading: without most of a large batch that ends after
+    /// them.
+    pub fn useful_len(&self, position: u64, len: u64) -> u64 {
+        let end = position + len;
+        if end >= self.covered {
+            return len;
+        }
+        let (last, _) = self.at(self.entries.partition_point(|e| u64::from(e.position) <= end));
+        // A batch that begins an interval after an entry has one itself, unless the index was thinned out.
+        let slack = if self.entries.len() < ENTRIES_MAX / 2 { u64::from(self.interval_bytes) } else { len };
+        len.min((last + slack).saturating_sub(position))
+    }
+
     fn at(&self, after: usize) -> (u64, Offset) {
         match self.entries[..after].last() {
             Some(entry) => (u64::from(entry.position), self.base.plus(i64::from(entry.offset))),

@@ -4,8 +4,9 @@
 //! bytes then reuse the warm memory. Consumers read from leaders, soon after the records were written: those pages stay
 //! until newer ones of this store have taken their place.
 
-use crate::disk::DiskFile;
-use crate::log::{Inner, PartitionLog, open_segment};
+use crate::checkpoint::Pauses;
+use crate::disk::{DiskFile, OpenMode};
+use crate::log::{Inner, PartitionLog, segment_path};
 use crate::segment::Segment;
 use crate::shared::Shared;
 use std::collections::VecDeque;
@@ -23,6 +24,14 @@ const KEPT_BYTES: u64 = 1 << 30;
 
 fn whole_folios(bytes: u64) -> u64 {
     bytes / FOLIO_BYTES * FOLIO_BYTES
+}
+
+/// Releases the pages of one range among consecutive ones, with the folio that the range before covered only in part.
+pub fn release_range(file: &dyn DiskFile, range: Range<u64>) {
+    let start = whole_folios(range.start);
+    if start < range.end {
+        file.advise_dont_need(start, range.end - start);
+    }
 }
 
 /// Synced bytes of a segment that are no longer needed in memory.
@@ -64,14 +73,8 @@ impl ColdRange {
     /// Releases the pages unless the file was closed. To open it could keep the space of a removed file.
     pub fn release_if_open(&self, shared: &Shared) {
         if let Some(file) = shared.files.opened(&(self.tp, self.segment.number)) {
-            self.release_in(&*file);
+            release_range(&*file, self.range.clone());
         }
-    }
-
-    /// Includes the folio that the range before this one covered only in part.
-    fn release_in(&self, file: &dyn DiskFile) {
-        let start = whole_folios(self.range.start);
-        file.advise_dont_need(start, self.range.end - start);
     }
 
     fn len(&self) -> u64 {
@@ -83,10 +86,13 @@ impl ColdRange {
         self.len().max(STEP_BYTES)
     }
 
-    fn release(&self, shared: &Shared) {
-        // Retention or compaction may have removed the file.
-        if let Ok(file) = open_segment(shared, self.tp, &self.segment) {
-            self.release_in(&*file);
+    fn release(&self, shared: &Shared, pauses: &mut Pauses<'_>) {
+        // Past the cache, which would keep the file open although the log may have dropped it.
+        let open = || shared.disk.open(&segment_path(shared, self.tp, &self.segment), OpenMode::Read).ok();
+        let Some(file) = shared.files.opened(&(self.tp, self.segment.number)).or_else(open) else { return };
+        for start in (whole_folios(self.range.start)..self.range.end).step_by(FOLIO_BYTES as usize) {
+            release_range(&*file, start..self.range.end.min(start + FOLIO_BYTES));
+            pauses.step();
         }
     }
 }
@@ -99,12 +105,12 @@ pub struct KeptPages {
 
 impl KeptPages {
     /// Releases the pages of followers, and of leaders what exceeds the limit.
-    pub fn release(&mut self, shared: &Shared, cold: Vec<ColdRange>) {
+    pub fn release(&mut self, shared: &Shared, cold: Vec<ColdRange>, pauses: &mut Pauses<'_>) {
         for range in cold {
             if range.led {
                 self.ranges.push_back(range);
             } else {
-                range.release(shared);
+                range.release(shared, pauses);
             }
         }
         let mut bytes: u64 = self.ranges.iter().map(ColdRange::cost).sum();
@@ -112,7 +118,7 @@ impl KeptPages {
             && let Some(oldest) = self.ranges.pop_front()
         {
             bytes -= oldest.cost();
-            oldest.release(shared);
+            oldest.release(shared, pauses);
         }
     }
 }
@@ -139,10 +145,11 @@ mod tests {
     fn only_what_leaders_wrote_last_stays_in_memory() {
         let store = store();
         let mut kept = KeptPages::default();
+        let pauses = &mut Pauses::none(store.shared());
         let part = KEPT_BYTES / 4;
-        kept.release(store.shared(), vec![cold(0, 0, 0..part, false)]);
+        kept.release(store.shared(), vec![cold(0, 0, 0..part, false)], pauses);
         assert!(kept.ranges.is_empty(), "a follower's pages leave at once");
-        kept.release(store.shared(), (1..=5).map(|n| cold(n, 0, 0..part, true)).collect());
+        kept.release(store.shared(), (1..=5).map(|n| cold(n, 0, 0..part, true)).collect(), pauses);
         let partitions = |kept: &KeptPages| kept.ranges.iter().map(|range| range.tp).collect::<Vec<_>>();
         assert_eq!(partitions(&kept), [tp(2), tp(3), tp(4), tp(5)]);
     }

@@ -1,30 +1,14 @@
-//! Periodic maintenance: deleting old segments, rolling by time, forgetting idle producers, and scrubbing,
-//! which slowly reads everything to find damage.
+//! Periodic maintenance: deleting old segments, rolling by time and forgetting idle producers.
 
 use crate::deletion::{Deletion, RetentionRule};
-use crate::epochs::EpochCache;
-use crate::log::{Inner, PartitionLog, StorageFault, closed_index, open_segment, read_fault, segment_path};
-use crate::segment::{Scanner, Segment};
+use crate::log::{Inner, PartitionLog};
+use crate::segment::Segment;
 use crate::shared::Shared;
 use crate::store::Store;
 use crate::time::age_ms;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_record::{Offset, TopicPartition};
-
-/// Damage found by the scrub, which has already marked it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DamageReport {
-    pub tp: TopicPartition,
-    /// Offset of the first batch that is not intact.
-    pub from: Offset,
-}
-
-/// Position of the scrub between two calls of [`Store::scrub`].
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ScrubCursor {
-    at: Option<(TopicPartition, Offset)>,
-}
 
 impl Store {
     /// Applies retention by time and size, rolls segments by time and forgets idle producers. Call it every
@@ -44,51 +28,6 @@ impl Store {
             .filter_map(|log| log.maintain(now_ms, leads(log.topic_partition())))
             .collect()
     }
-
-    /// Continues the scrub: checks at least one batch, and about `budget_bytes`, of the closed segments.
-    /// Starts again at the first log after the last one. Returns the damage it found, which is already
-    /// marked.
-    pub fn scrub(&self, cursor: &mut ScrubCursor, budget_bytes: u64) -> Vec<DamageReport> {
-        let shared = self.shared();
-        let mut found = Vec::new();
-        let mut left = budget_bytes;
-        let logs = shared.all_logs();
-        let (first, mut from) = match cursor.at {
-            Some((tp, offset)) => {
-                (logs.partition_point(|log| log.topic_partition() < tp), Some((tp, offset)))
-            }
-            None => (0, None),
-        };
-        for log in &logs[first.min(logs.len())..] {
-            let tp = log.topic_partition();
-            let mut offset = match from.take() {
-                Some((at, offset)) if at == tp => offset,
-                _ => Offset::ZERO,
-            };
-            loop {
-                if left == 0 {
-                    cursor.at = Some((tp, offset));
-                    return found;
-                }
-                match log.scrub(offset, &mut left) {
-                    ScrubStep::Upto(next) => offset = next,
-                    ScrubStep::Damaged(from) => {
-                        found.push(DamageReport { tp, from });
-                        break;
-                    }
-                    ScrubStep::End => break,
-                }
-            }
-        }
-        cursor.at = None;
-        found
-    }
-}
-
-enum ScrubStep {
-    Upto(Offset),
-    Damaged(Offset),
-    End,
 }
 
 impl PartitionLog {
@@ -119,86 +58,6 @@ impl PartitionLog {
         self.raise_start(&mut inner, start);
         Some(Deletion { tp, records, rule })
     }
-
-    /// Checks batches of one closed segment, from `from` on.
-    fn scrub(self: &Arc<Self>, from: Offset, left: &mut u64) -> ScrubStep {
-        let (segment, begin, truncations, epochs) = {
-            let inner = self.lock();
-            let from = from.max(inner.start);
-            let at = inner.segments.partition_point(|segment| segment.end <= from);
-            match inner.segments.get(at) {
-                Some(segment) if segment.closed && inner.usable().is_ok() => {
-                    (*segment, from, inner.truncations, inner.epochs.clone())
-                }
-                _ => return ScrubStep::End,
-            }
-        };
-        let result = scrub_segment(&self.shared, self.topic_partition(), &segment, begin, &epochs, left);
-        match result {
-            Ok(next) => ScrubStep::Upto(next),
-            Err(fault) => {
-                let mut inner = self.lock();
-                let same = inner.truncations == truncations;
-                if !same || !inner.segments.iter().any(|listed| listed.number == segment.number) {
-                    return ScrubStep::End;
-                }
-                match fault {
-                    StorageFault::Damaged(from) => {
-                        self.note_damage(&mut inner, from);
-                        ScrubStep::Damaged(from)
-                    }
-                    // The rest of the log is read in the next round.
-                    StorageFault::Unreadable(from, error) => {
-                        self.note_unreadable(&mut inner, from, &error);
-                        ScrubStep::End
-                    }
-                    StorageFault::Full | StorageFault::Io(_) => ScrubStep::End,
-                }
-            }
-        }
-    }
-}
-
-/// Returns the end of the checked batches.
-fn scrub_segment(
-    shared: &Shared,
-    tp: TopicPartition,
-    segment: &Segment,
-    from: Offset,
-    epochs: &EpochCache,
-    left: &mut u64,
-) -> Result<Offset, StorageFault> {
-    let index = closed_index(shared, tp, segment, 4096)?;
-    let (position, mut offset) = index.before_offset(from);
-    let path = segment_path(shared, tp, segment);
-    tracing::trace!(path = %path.display(), %offset, "scrubbing");
-    let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, offset))?;
-    let mut scanner = Scanner::new(&*file, position, segment.bytes, offset, true);
-    while *left > 0 {
-        match scanner.next_batch().map_err(|error| read_fault(shared, error, offset))? {
-            // Epochs below the log start are no longer known, so those batches are not checked against them.
-            Some(Ok((_, header)))
-                if header.base_offset() >= from
-                    && epochs.at(header.base_offset()) != Some(header.leader_epoch()) =>
-            {
-                return Err(StorageFault::Damaged(offset));
-            }
-            Some(Ok((_, header))) => {
-                offset = header.next_offset();
-                *left = left.saturating_sub(header.size_in_bytes() as u64);
-            }
-            Some(Err(bad)) => {
-                tracing::error!(log = %tp, position = bad.position, reason = %bad.reason, "the scrub found damage");
-                return Err(StorageFault::Damaged(offset));
-            }
-            None => break,
-        }
-    }
-    file.advise_dont_need(position, scanner.position() - position);
-    if scanner.position() == segment.bytes && offset != segment.end {
-        return Err(StorageFault::Damaged(offset.min(segment.end)));
-    }
-    Ok(offset)
 }
 
 /// Computes the ages of segments.

@@ -10,7 +10,8 @@ use crate::high_watermarks::SavedHighWatermarks;
 use crate::index::{IndexCache, SparseIndex};
 use crate::journal::{Journal, JournalFiles};
 use crate::log::PartitionLog;
-use crate::segment::LOGS;
+use crate::reclaim::{self, Reclaim};
+use crate::segment::{LOGS, log_dir};
 use crate::space::Space;
 use crate::transactions::SegmentTransactions;
 use crate::volumes::{IDENTITY, Volumes};
@@ -47,6 +48,8 @@ pub(crate) enum Garbage {
 #[derive(Debug, Default)]
 struct RequestFlags {
     checkpoint: AtomicBool,
+    /// The requested checkpoint is not a routine one.
+    urgent: AtomicBool,
     prepare: AtomicBool,
     intervals: AtomicBool,
 }
@@ -83,6 +86,7 @@ pub(crate) struct Shared {
     pub journal: Journal,
     pub journal_files: JournalFiles,
     pub files: FileCache,
+    pub reclaim: Reclaim,
     pub indexes: IndexCache<SparseIndex>,
     pub aborted: IndexCache<SegmentTransactions>,
     pub cache: Arc<CacheBudget>,
@@ -95,6 +99,8 @@ pub(crate) struct Shared {
     pub making_room: Mutex<()>,
     /// Held while a checkpoint is taken.
     pub checkpointing: Mutex<Progress>,
+    /// Number of threads that take a checkpoint without pauses, or wait for that lock to do so.
+    pub checkpoint_callers: AtomicU64,
     pub logs: Mutex<Logs>,
     /// Held while the directory of a log is removed or moved, and while a log is created, so that a new log
     /// never gets a directory that is about to disappear. Taken before `logs`, which is never held during
@@ -148,7 +154,8 @@ impl Shared {
             incarnation: parts.incarnation,
             journal: parts.journal,
             journal_files: parts.journal_files,
-            files: FileCache::new(config.open_files_max),
+            files: FileCache::new(config.open_files_max - reclaim::files_max(config.open_files_max)),
+            reclaim: Reclaim::default(),
             indexes: IndexCache::default(),
             aborted: IndexCache::default(),
             cache: Arc::new(CacheBudget::new(config.tail_cache_bytes)),
@@ -157,6 +164,7 @@ impl Shared {
             compaction: Compaction::default(),
             meters: Default::default(),
             checkpointing: Mutex::new(Progress::new(parts.checkpoint_sequence)),
+            checkpoint_callers: AtomicU64::new(0),
             logs: Mutex::default(),
             directories: Mutex::default(),
             timestamps_count_from_ms: AtomicI64::new(0),
@@ -231,7 +239,21 @@ impl Shared {
         }
     }
 
+    /// Asks for a checkpoint as soon as possible.
     pub fn request_checkpoint(&self) {
+        self.requested.urgent.store(true, Ordering::Release);
+        self.request_routine_checkpoint();
+    }
+
+    /// Whether somebody waits for the next checkpoint, or for its worker.
+    pub fn is_checkpoint_urgent(&self) -> bool {
+        self.requested.urgent.load(Ordering::Acquire)
+            || self.requested.intervals.load(Ordering::Acquire)
+            || self.checkpoint_callers.load(Ordering::Relaxed) > 0
+    }
+
+    /// Asks for a checkpoint for which nobody waits, so that it may take its time.
+    pub fn request_routine_checkpoint(&self) {
         self.wake_background(&self.requested.checkpoint);
     }
 
@@ -264,14 +286,16 @@ impl Shared {
     }
 
     /// Resets the requests that the checkpoint now beginning covers; later ones are for the next checkpoint.
-    pub fn checkpoint_begins(&self) {
+    /// Returns whether one of them was urgent.
+    pub fn checkpoint_begins(&self) -> bool {
         self.unjournaled.store(0, Ordering::Relaxed);
         self.requested.checkpoint.store(false, Ordering::Release);
+        self.requested.urgent.swap(false, Ordering::AcqRel)
     }
 
     pub fn discard(&self, garbage: Garbage) {
         self.garbage.lock().push(garbage);
-        self.request_checkpoint();
+        self.request_routine_checkpoint();
     }
 
     pub fn take_garbage(&self) -> Vec<Garbage> {
@@ -337,6 +361,22 @@ impl Shared {
         if exists { Ok(()) } else { then() }
     }
 
+    /// Removes the directory of a deleted log, unless a later log of that name has used it. The durable checkpoint may list
+    /// that one, even if it has been closed since.
+    pub fn remove_log_dir(&self, tp: TopicPartition) -> io::Result<()> {
+        let _directories = self.directories.lock();
+        let is_reused = {
+            let logs = self.logs.lock();
+            let is_deleted_again =
+                |garbage: &Garbage| matches!(garbage, Garbage::Log { tp: later } if *later == tp);
+            logs.closed
+                || logs.open.contains_key(&tp)
+                || logs.quarantining.contains(&tp)
+                || self.garbage.lock().iter().any(is_deleted_again)
+        };
+        if is_reused { Ok(()) } else { self.disk.remove_dir_all(&log_dir(&self.root, tp)) }
+    }
+
     /// Moves a directory that no checkpoint knows to `orphaned/`. `false`: there is none with this name.
     pub fn quarantine_unknown(&self, name: &str) -> io::Result<bool> {
         {
@@ -384,6 +424,7 @@ impl Shared {
         drop(open);
         self.journal.abandon();
         self.files.clear();
+        self.reclaim.finish();
         self.lock.lock().take();
     }
 }

@@ -8,6 +8,7 @@ use crate::error::{BindError, OpenError};
 use crate::journal::{JournalWriter, Op, SegmentSync, WriteBack};
 use crate::log::{Health, LogRecord, PartitionLog};
 use crate::meta::Meta;
+use crate::reclaim::Reclaim;
 use crate::recovery::{self, RecoveryReport};
 use crate::segment::log_dir_name;
 use crate::shared::{Garbage, Logs, Shared};
@@ -73,6 +74,7 @@ impl Store {
         let background = host.spawn(Box::new(CheckpointWorker::new(shared.clone())));
         assert!(shared.background.set(background).is_ok(), "a store is opened once");
         shared.compaction.set_waker(host.spawn(Box::new(CompactionWorker::new(shared.clone()))));
+        Reclaim::start(&shared, host);
         Ok((Arc::new(store), report))
     }
 
@@ -216,8 +218,11 @@ impl Store {
             self.shared.forget_indexes((tp, segment.number));
         }
         logs.next_number = logs.next_number.max(inner.numbers_end());
-        self.shared.journal.push(tp, inner.applied_seq, Op::Delete, None);
         mark(&mut logs);
+        // Replay would remove the files of a log that is set aside. After a crash before the checkpoint, it is open again.
+        if !logs.quarantining.contains(&tp) {
+            self.shared.journal.push(tp, inner.applied_seq, Op::Delete, None);
+        }
         let segments: Vec<_> = inner.segments.drain(..).collect();
         drop(inner);
         if !logs.quarantining.contains(&tp) {
@@ -228,6 +233,7 @@ impl Store {
             self.shared.discard(Garbage::Log { tp });
         } else {
             self.shared.discard(Garbage::Quarantine { tp });
+            self.shared.request_checkpoint();
         }
         drop(logs);
         self.shared.journal.wake();

@@ -16,6 +16,8 @@ mod faults;
 mod keyed;
 mod log_model;
 mod lying_disk;
+mod pauses;
+mod reclaim;
 mod recovery_corpus;
 mod reopening;
 mod restore;

@@ -83,6 +83,23 @@ fn the_scrub_finds_damage_in_closed_segments_within_its_budget() {
 }
 
 #[test]
+fn the_scrub_advances_with_a_budget_below_the_interval_of_the_index() {
+    let node = Node::open(&SimDisk::new(1));
+    let config = strandline_record::LogConfig { index_interval_bytes: 1 << 20, ..log_config() };
+    let log = node.store.open_log(tp(0), &config).unwrap();
+    for id in 0..20 {
+        log.check_and_append(&batch(id, 1, 300), LeaderEpoch(1), NOW).unwrap();
+    }
+    let mut cursor = ScrubCursor::default();
+    let calls = (1..=20).find(|_| {
+        assert_eq!(node.store.scrub(&mut cursor, 1), []);
+        assert!(cursor.last_bytes() <= batch(19, 1, 300).len() as u64, "no batch is read twice");
+        cursor.is_at_start()
+    });
+    assert!(calls.is_some_and(|calls| calls > 10), "a round took {calls:?} calls");
+}
+
+#[test]
 fn a_missing_or_short_segment_is_damage_from_where_it_ends() {
     let it = checkpointed();
     let disk = it.node.kill();

@@ -547,3 +547,29 @@ fn logs_can_be_deleted_during_a_checkpoint() {
     assert!((1..100).all(|n| store.get(tp(n)).is_none()), "what was deleted stays deleted");
     assert_eq!(store.unknown_directories(), Vec::<String>::new());
 }
+
+#[test]
+fn a_read_takes_little_of_a_large_batch_that_does_not_fit() {
+    let node = Node::open(&SimDisk::new(1));
+    let log = node.store.open_log(tp(0), &LogConfig::default()).unwrap();
+    for (id, size) in (0..).zip([300_000, 10, 300_000, 10, 10, 600_000, 10]) {
+        log.check_and_append(&batch(id, 1, size), LeaderEpoch(1), NOW).unwrap();
+    }
+    let before = node.disk.counters().bytes_read;
+    let read = log.read(Offset(0), 1 << 20, false, log.log_end()).unwrap();
+    assert_eq!(read.next_offset, Offset(5));
+    assert!(node.disk.counters().bytes_read - before <= read.bytes.len() as u64 + 4096);
+}
+
+/// Regression test: the journal recorded a deletion, and replay removed the segments.
+#[test]
+fn a_crash_while_a_log_is_set_aside_keeps_its_records() {
+    let node = Node::open(&SimDisk::new(1));
+    append(&node, 0, 1, 3);
+    node.checkpoint();
+    assert!(node.store.quarantine_log(tp(0)));
+    node.host.run_named("journal").unwrap();
+    let node = Node::open(&node.power_loss());
+    node.checkpoint();
+    assert_eq!(check_consistent(&node.log(0)).end, 3);
+}

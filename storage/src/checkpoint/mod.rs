@@ -18,8 +18,10 @@
 //! lists is removed, and no journal file from its position on is reused.
 
 mod manifest;
+mod pauses;
 
 pub use manifest::{FILES, Manifest, VERSION, read};
+pub use pauses::Pauses;
 
 use crate::ballast;
 use crate::disk::{DiskFile, OpenMode};
@@ -27,6 +29,7 @@ use crate::files::{Written, check_kept};
 use crate::journal::JournalPosition;
 use crate::log::{Health, Inner, LogRecord, PartitionLog, open_segment, segment_path};
 use crate::page_cache::{ColdRange, KeptPages};
+use crate::reclaim;
 use crate::segment::{LOGS, ORPHANED, Segment, index_name, keys_name, log_dir, log_dir_name, segment_name};
 use crate::shared::{Garbage, Shared};
 use crate::worker::Worker;
@@ -41,6 +44,8 @@ use strandline_record::{Offset, TopicPartition};
 /// Growth of the active segment after which a checkpoint writes its index again. Limits how much is scanned
 /// when the log is used after an unclean stop.
 const INDEX_EVERY: u64 = 32 << 20;
+/// A checkpoint with pauses syncs this many times more files one by one: it cannot pause inside a sync of the file system.
+const UNHURRIED_FILES_FACTOR: usize = 4;
 /// Delay before a checkpoint is tried again after the disk was too full for it.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
@@ -115,6 +120,14 @@ impl Progress {
 /// Takes a checkpoint. `Ok(false)`: the disk is too full; nothing is lost, and the caller tries again later.
 /// An error is fatal.
 pub fn run(shared: &Arc<Shared>, kind: Kind) -> io::Result<bool> {
+    shared.checkpoint_callers.fetch_add(1, Ordering::Relaxed);
+    let done = run_routine(shared, kind);
+    shared.checkpoint_callers.fetch_sub(1, Ordering::Relaxed);
+    done
+}
+
+/// Like [`run`], but with [`Pauses`] as long as nobody waits.
+fn run_routine(shared: &Arc<Shared>, kind: Kind) -> io::Result<bool> {
     let mut progress = shared.checkpointing.lock();
     if shared.is_failed() {
         return Err(io::Error::other("an earlier sync failed"));
@@ -131,7 +144,8 @@ pub fn run(shared: &Arc<Shared>, kind: Kind) -> io::Result<bool> {
 }
 
 fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::Result<bool> {
-    shared.checkpoint_begins();
+    let is_urgent = shared.checkpoint_begins();
+    let mut pauses = if is_urgent { Pauses::none(shared) } else { Pauses::begin(shared) };
     let position = shared.journal.position();
     let garbage = shared.take_garbage();
     let Some(logs) = shared.logs_to_list() else { return Ok(true) };
@@ -141,15 +155,15 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
     }
     let Notes { logs: noted, records, deleted, mut unsynced } = notes;
     unsynced.all |= progress.first;
-    unsynced.all |= garbage.iter().any(|garbage| matches!(garbage, Garbage::Quarantine { .. }));
-    sync(shared, unsynced, &mut progress.kept_pages)?;
+    unsynced.all |= !shared.logs.lock().quarantining.is_empty();
+    let cold = sync(shared, unsynced, &mut pauses)?;
     progress.first = false;
 
     let removing = garbage.iter().filter_map(|garbage| match garbage {
         Garbage::Log { tp } => Some(*tp),
         _ => None,
     });
-    let removing = removing.chain(deleted.into_iter().filter(|tp| !shared.is_quarantining(*tp)));
+    let removing = removing.chain(deleted).filter(|tp| !shared.is_quarantining(*tp));
     let JournalPosition { generation, first_group, next_seq } = position;
     let manifest = Manifest {
         sequence: progress.sequence + 1,
@@ -186,6 +200,7 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
         }
         // The next checkpoint needs a higher sequence even if only one of the two files was written.
         progress.sequence = manifest.sequence;
+        pauses.step();
     }
 
     shared.journal_files.recycle_before(generation);
@@ -194,7 +209,9 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
     }
     for garbage in garbage {
         remove(shared, garbage);
+        pauses.step();
     }
+    progress.kept_pages.release(shared, cold, &mut pauses);
     if kind == Kind::Running {
         ballast::restore(shared);
     }
@@ -233,24 +250,18 @@ impl Notes {
     }
 }
 
-fn sync(shared: &Shared, unsynced: UnsyncedFiles, kept_pages: &mut KeptPages) -> io::Result<()> {
-    let UnsyncedFiles { files, closed, cold, dirs, all } = unsynced;
-    let many = files.len() + dirs.len() > shared.config.sync_files_max;
-    if all || (many || !closed.is_empty()) && shared.syncs_at_once {
+/// Returns the ranges that may leave the page cache afterwards.
+fn sync(shared: &Shared, unsynced: UnsyncedFiles, pauses: &mut Pauses<'_>) -> io::Result<Vec<ColdRange>> {
+    let is_synced = !unsynced.all && sync_one_by_one(shared, &unsynced, pauses)?;
+    let UnsyncedFiles { files, closed, cold, .. } = unsynced;
+    if !is_synced {
+        for (file, written) in &files {
+            if pauses.has_time() {
+                file.start_write_back(written.start, 0)?;
+                pauses.step();
+            }
+        }
         shared.volumes.sync(&*shared.disk)?;
-    } else {
-        for (file, _) in &files {
-            file.sync_data()?;
-        }
-        for (tp, segment, _) in &closed {
-            open_segment(shared, *tp, segment)?.sync_data()?;
-        }
-        for tp in &dirs {
-            shared.disk.sync_dir(&log_dir(&shared.root, *tp))?;
-        }
-        if !dirs.is_empty() {
-            shared.disk.sync_dir(&shared.root.join(LOGS))?;
-        }
     }
     files.iter().try_for_each(|(file, written)| check_kept(&**file, written.clone()))?;
     for (tp, segment, written) in closed.into_iter().filter(|(.., written)| !written.is_empty()) {
@@ -263,8 +274,41 @@ fn sync(shared: &Shared, unsynced: UnsyncedFiles, kept_pages: &mut KeptPages) ->
             Err(error) => tracing::warn!(log = %tp, %error, "cannot check that a synced segment is complete"),
         }
     }
-    kept_pages.release(shared, cold);
-    Ok(())
+    Ok(cold)
+}
+
+/// `false`: the file system must be synced instead, for a file that was closed, or because too many are left.
+fn sync_one_by_one(shared: &Shared, unsynced: &UnsyncedFiles, pauses: &mut Pauses<'_>) -> io::Result<bool> {
+    let UnsyncedFiles { files, closed, dirs, .. } = unsynced;
+    let too_many = |left: usize, pauses: &Pauses<'_>| {
+        let factor = if pauses.has_time() { UNHURRIED_FILES_FACTOR } else { 1 };
+        shared.syncs_at_once && left > shared.config.sync_files_max.saturating_mul(factor)
+    };
+    if shared.syncs_at_once && !closed.is_empty() {
+        return Ok(false);
+    }
+    // Before any pause, in which a repair could move them.
+    for (tp, segment, _) in closed {
+        open_segment(shared, *tp, segment)?.sync_data()?;
+    }
+    for (done, (file, _)) in files.iter().enumerate() {
+        if too_many(files.len() + dirs.len() - done, pauses) {
+            return Ok(false);
+        }
+        file.sync_data()?;
+        pauses.step();
+    }
+    for (done, tp) in dirs.iter().enumerate() {
+        if too_many(dirs.len() - done, pauses) {
+            return Ok(false);
+        }
+        shared.disk.sync_dir(&log_dir(&shared.root, *tp))?;
+        pauses.step();
+    }
+    if !dirs.is_empty() {
+        shared.disk.sync_dir(&shared.root.join(LOGS))?;
+    }
+    Ok(true)
 }
 
 /// Makes everything that these logs have appended durable (`flush=interval`).
@@ -280,7 +324,9 @@ fn sync_logs(shared: &Shared, logs: &[Arc<PartitionLog>]) -> io::Result<()> {
         }
     }
     // Still under the lock: the next sync of the same files may succeed.
-    sync(shared, unsynced, &mut progress.kept_pages).inspect_err(|_| shared.fail())
+    let cold = sync(shared, unsynced, &mut Pauses::none(shared)).inspect_err(|_| shared.fail())?;
+    progress.kept_pages.release(shared, cold, &mut Pauses::none(shared));
+    Ok(())
 }
 
 /// Removes files that no durable checkpoint lists. Files that cannot be removed are found again at the next
@@ -291,15 +337,14 @@ fn remove(shared: &Shared, garbage: Garbage) {
             let dir = log_dir(&shared.root, tp);
             let index = shared.disk.remove_file(&dir.join(index_name(base, number)));
             let keys = shared.disk.remove_file(&dir.join(keys_name(base, number)));
-            let log = shared.disk.remove_file(&dir.join(segment_name(base, number)));
-            // A checkpoint that began before the log dropped this file may have opened it again. Its space is free only
-            // once it is closed.
+            // A checkpoint or a read that began before the log dropped this file may have opened it again, and a read may
+            // do so until the name is gone. Its space is free only once it is closed.
+            shared.files.forget(&(tp, number));
+            let log = reclaim::remove_file(shared, &dir.join(segment_name(base, number)));
             shared.files.forget(&(tp, number));
             ignore_missing(index).and(ignore_missing(keys)).and(ignore_missing(log))
         }
-        Garbage::Log { tp } => {
-            shared.if_absent(tp, || ignore_missing(shared.disk.remove_dir_all(&log_dir(&shared.root, tp))))
-        }
+        Garbage::Log { tp } => ignore_missing(shared.remove_log_dir(tp)),
         Garbage::Quarantine { tp } => shared.if_absent(tp, || shared.quarantine(&log_dir_name(tp))),
     };
     if let Err(error) = removed {
@@ -393,7 +438,9 @@ impl CheckpointWorker {
     fn work(&mut self) -> io::Result<()> {
         let requests = self.shared.take_requests();
         if requests.checkpoint || self.retry {
-            self.retry = !run(&self.shared, Kind::Running)?;
+            // Logs with `flush=interval` wait for this thread.
+            let take = if self.interval.is_some() || requests.intervals { run } else { run_routine };
+            self.retry = !take(&self.shared, Kind::Running)?;
         }
         if requests.prepare {
             match self.shared.journal_files.prepare_piece(&*self.shared.disk) {
@@ -457,6 +504,20 @@ mod tests {
     }
 
     #[test]
+    fn the_directory_of_a_deleted_log_stays_for_a_later_one_that_was_closed_during_the_checkpoint() {
+        for close in [crate::Store::delete_log, crate::Store::quarantine_log] {
+            let disk = SimDisk::new(1);
+            let (store, ..) = open_store(&disk);
+            let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
+            log.check_and_append(&batch_of(1, 0, 0, 1, b"value").into(), LeaderEpoch(1), 0).unwrap();
+            let before = disk.files();
+            assert!(close(&store, tp(0)));
+            remove(store.shared(), Garbage::Log { tp: tp(0) });
+            assert_eq!(disk.files(), before);
+        }
+    }
+
+    #[test]
     fn a_removed_file_does_not_stay_open() {
         let (store, ..) = open_store(&SimDisk::new(1));
         let log = store.open_log(tp(0), &LogConfig::default()).unwrap();
@@ -467,7 +528,7 @@ mod tests {
         assert!(store.delete_log(tp(0)));
         assert_eq!(shared.files.len(), 0);
         // The rest of a checkpoint that had begun before.
-        sync(shared, notes.unsynced, &mut KeptPages::default()).unwrap();
+        sync(shared, notes.unsynced, &mut Pauses::none(shared)).unwrap();
         assert!(run(shared, Kind::Running).unwrap());
         assert_eq!(shared.files.len(), 0);
     }

@@ -93,8 +93,7 @@ impl Compaction {
 
 impl Store {
     /// Lets the worker read and write about `budget_bytes` for compaction. With `look`, it also searches for
-    /// logs that are due once its current pass is complete. Call it about every second; an unused budget
-    /// expires.
+    /// logs that are due once its current pass is complete. An unused budget expires.
     pub fn compact(&self, now_ms: i64, budget_bytes: u64, look: bool) {
         let compaction = &self.shared().compaction;
         {
@@ -109,6 +108,11 @@ impl Store {
         {
             waker.wake();
         }
+    }
+
+    /// Whether the worker has a pass in progress or logs to look at, and so needs further budgets.
+    pub fn is_compacting(&self) -> bool {
+        self.shared().compaction.busy.load(Ordering::Acquire)
     }
 
     pub fn compaction_stats(&self) -> CompactionStats {

@@ -30,9 +30,13 @@ impl Output {
     pub fn create(log: &PartitionLog, replaced: &[Segment]) -> Result<Output, PassError> {
         let shared = &log.shared;
         let bytes: u64 = replaced.iter().map(|segment| segment.bytes).sum();
-        let free = shared.volumes.space(&*shared.disk).map_err(PassError::Failed)?.free_bytes;
-        if free < shared.config.reserved_bytes.saturating_add(bytes) {
-            return Err(PassError::NoSpace);
+        let needed = shared.config.reserved_bytes.saturating_add(bytes);
+        let space = || shared.volumes.space(&*shared.disk).map_err(PassError::Failed);
+        if space()?.free_bytes < needed {
+            shared.reclaim.finish();
+            if space()?.free_bytes < needed {
+                return Err(PassError::NoSpace);
+            }
         }
         let (number, interval_bytes) = {
             let mut inner = log.lock();

@@ -18,6 +18,7 @@ use super::plan::{Candidate, LogView, candidate, groups};
 use super::transactions::AbortedBatches;
 use crate::epochs::EpochCache;
 use crate::log::{Inner, PartitionLog, StorageFault, open_segment, read_fault};
+use crate::page_cache::release_range;
 use crate::segment::{Scanner, Segment};
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
@@ -156,7 +157,7 @@ impl Source {
                 break;
             }
         }
-        file.advise_dont_need(begin, place.position - begin);
+        release_range(&*file, begin..place.position);
         Ok(ended)
     }
 }

@@ -64,6 +64,8 @@ impl CompactionWorker {
                 Err(reason) => {
                     let log = pass.log().clone();
                     pass.abandon();
+                    // A request to look may have come during the pass. The other logs get their turns first.
+                    self.tried.insert(log.topic_partition());
                     self.abandoned(&log, reason)?;
                 }
             }

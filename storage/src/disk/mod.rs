@@ -178,6 +178,10 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     fn is_allocated(&self, _range: Range<u64>) -> io::Result<bool> {
         Ok(true)
     }
+    /// Whether the file has no name left and is open nowhere else, in any process. `false` if that is not known.
+    fn is_last_reference(&self) -> bool {
+        false
+    }
     /// Advises that these bytes will not be read again soon, so that the page cache may drop their clean
     /// pages. `len` 0: to the end.
     fn advise_dont_need(&self, offset: u64, len: u64);

@@ -463,6 +463,21 @@ impl DiskFile for RealFile {
         Ok(u64::try_from(hole).is_ok_and(|hole| hole >= range.end))
     }
 
+    // The kernel grants a write lease only to the one descriptor of a file.
+    #[cfg(target_os = "linux")]
+    fn is_last_reference(&self) -> bool {
+        use std::os::unix::fs::MetadataExt;
+        const F_SETSIG: libc::c_int = 10;
+        // SAFETY: plain system calls on a descriptor that is open.
+        let set =
+            |command, value: libc::c_int| unsafe { libc::fcntl(self.file.as_raw_fd(), command, value) } == 0;
+        // An open during the lease sends a signal. SIGIO would end the process; SIGURG is ignored.
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+            && set(F_SETSIG, libc::SIGURG)
+            && set(libc::F_SETLEASE, libc::F_WRLCK)
+            && set(libc::F_SETLEASE, libc::F_UNLCK)
+    }
+
     #[cfg(target_os = "linux")]
     fn advise_dont_need(&self, offset: u64, len: u64) {
         if let (Ok(offset), Ok(len)) = (file_offset(offset), file_offset(len)) {

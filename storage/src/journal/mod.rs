@@ -25,11 +25,11 @@ mod segment_sync;
 mod write_back;
 mod writer;
 
+use crate::lock::Mutex;
 use crate::log::{FlushedEnd, PartitionLog};
 use crate::worker::Waker;
 pub use files::{JOURNAL, JournalFiles, list};
 pub use format::{Entry, Op};
-use parking_lot::Mutex;
 pub use segment_sync::SegmentSync;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};

@@ -109,7 +109,7 @@ impl JournalWriter {
             });
             if files.used() > 1 {
                 self.write_back.forget();
-                self.shared.request_checkpoint();
+                self.shared.request_routine_checkpoint();
             }
         }
         Ok(self.current.as_mut().expect("it was just set"))

@@ -19,6 +19,8 @@ use strandline_record::{BatchHeader, BatchLimits, HEADER_BYTES, Offset, validate
 
 /// Smallest read when searching for a batch from an index entry on.
 const READ_BYTES_MIN: usize = 16 << 10;
+/// Largest read, except for a single batch.
+const READ_BYTES_MAX: usize = 64 << 20;
 /// Number of times a read is started when truncation or retention interferes with it.
 pub(super) const ATTEMPTS: usize = 4;
 
@@ -57,20 +59,38 @@ struct ReadRequest {
 }
 
 impl ReadRequest {
+    fn buffer_bytes(&self) -> usize {
+        self.max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX)
+    }
+
+    fn first_read(&self, index: &SparseIndex) -> FirstRead {
+        let (position, offset) = index.before_offset(self.from);
+        let useful = index.useful_len(position, self.buffer_bytes() as u64) as usize;
+        FirstRead { position, offset, len: useful.max(READ_BYTES_MIN) }
+    }
+
     fn takes(&self, taken: usize, size: usize, end: Offset) -> bool {
         end <= self.upto && (taken + size <= self.max_bytes || taken == 0 && self.min_one_batch)
     }
 }
 
 /// The segment to read, chosen under the lock, and the state of the log at that moment.
-pub(super) struct ChosenSegment {
+pub(super) struct ChosenSegment<Begin> {
     segment: Segment,
-    /// Position and offset at which to start, if the index was already in memory.
-    begin: Option<(u64, Offset)>,
+    /// The place at which to start, if the index was already in memory.
+    begin: Option<Begin>,
     truncations: u64,
     log_start: Offset,
     epochs: EpochCache,
     index_interval_bytes: u32,
+}
+
+/// The first read from a file, according to its index.
+#[derive(Clone, Copy)]
+struct FirstRead {
+    position: u64,
+    offset: Offset,
+    len: usize,
 }
 
 /// An open file and the position at which to start reading.
@@ -78,6 +98,7 @@ struct ReadPlan<'a> {
     segment: Segment,
     position: u64,
     offset: Offset,
+    first_len: usize,
     file: Arc<dyn DiskFile>,
     log_start: Offset,
     epochs: &'a EpochCache,
@@ -172,7 +193,7 @@ impl PartitionLog {
     }
 
     fn find(self: &Arc<Self>, request: ReadRequest) -> Result<FoundBatches, ReadError> {
-        let before = |index: &SparseIndex| index.before_offset(request.from);
+        let before = |index: &SparseIndex| request.first_read(index);
         for _ in 0..ATTEMPTS {
             if let Some(batches) = self.find_cached(&request)? {
                 return Ok(FoundBatches::Cached(batches));
@@ -191,11 +212,11 @@ impl PartitionLog {
     }
 
     /// Chooses a segment, and the position in it if its index is in memory. `None`: there is no such segment.
-    pub(super) fn choose(
+    pub(super) fn choose<Begin>(
         self: &Arc<Self>,
         segment: impl Fn(&Inner) -> Option<Segment>,
-        before: impl Fn(&SparseIndex) -> (u64, Offset),
-    ) -> Result<Option<ChosenSegment>, ReadError> {
+        before: impl Fn(&SparseIndex) -> Begin,
+    ) -> Result<Option<ChosenSegment<Begin>>, ReadError> {
         let must_load = {
             let inner = self.lock();
             inner.loaded.is_none() && segment(&inner).is_some_and(|segment| !segment.closed)
@@ -258,32 +279,32 @@ impl PartitionLog {
         Ok(())
     }
 
-    pub(super) fn begin(
+    pub(super) fn begin<Begin: Copy>(
         &self,
-        chosen: &ChosenSegment,
-        before: impl Fn(&SparseIndex) -> (u64, Offset),
-    ) -> Result<(u64, Offset), StorageFault> {
+        chosen: &ChosenSegment<Begin>,
+        before: impl Fn(&SparseIndex) -> Begin,
+    ) -> Result<Begin, StorageFault> {
         let index = || closed_index(&self.shared, self.tp, &chosen.segment, chosen.index_interval_bytes);
         chosen.begin.map_or_else(|| index().map(|index| before(&index)), Ok)
     }
 
     fn plan<'a>(
         &self,
-        chosen: &'a ChosenSegment,
-        before: impl Fn(&SparseIndex) -> (u64, Offset),
+        chosen: &'a ChosenSegment<FirstRead>,
+        before: impl Fn(&SparseIndex) -> FirstRead,
     ) -> Result<ReadPlan<'a>, StorageFault> {
         let (segment, log_start) = (chosen.segment, chosen.log_start);
-        let (position, offset) = self.begin(chosen, before)?;
+        let FirstRead { position, offset, len: first_len } = self.begin(chosen, before)?;
         let file = open_segment(&self.shared, self.tp, &segment)
             .map_err(|error| read_fault(&self.shared, error, segment.base.max(log_start)))?;
-        Ok(ReadPlan { segment, position, offset, file, log_start, epochs: &chosen.epochs })
+        Ok(ReadPlan { segment, position, offset, first_len, file, log_start, epochs: &chosen.epochs })
     }
 
     /// Decides whether a fault found while reading a segment without the lock is damage of the log. A file
     /// that was truncated or removed meanwhile proves nothing: `Ok` means that the read must start again.
-    pub(super) fn judge(
+    pub(super) fn judge<Begin>(
         self: &Arc<Self>,
-        chosen: &ChosenSegment,
+        chosen: &ChosenSegment<Begin>,
         fault: StorageFault,
     ) -> Result<(), ReadError> {
         let mut inner = self.lock();
@@ -355,7 +376,7 @@ fn read_file(plan: &ReadPlan<'_>, request: &ReadRequest) -> Result<ReadBatches, 
     // Last batch that was skipped after reading only its header; if the next one does not fit, that header
     // may be wrong.
     let mut skipped = expected;
-    let mut len = request.max_bytes.clamp(READ_BYTES_MIN, 64 << 20);
+    let mut len = plan.first_len;
     loop {
         let left = plan.segment.bytes - position;
         if left == 0 {

@@ -484,7 +484,9 @@ impl Modelled {
             history.all_durable();
             history.unsynced = history.os;
         }
-        Ok(())
+        self.node.host.run_named("reclaim").map_err(|_| DiskCrashed)?;
+        // That worker goes on after an error.
+        if self.node.disk.is_crashed() { Err(DiskCrashed) } else { Ok(()) }
     }
 
     pub fn close(self) -> Result<(SimDisk, BTreeMap<i32, History>), DiskCrashed> {

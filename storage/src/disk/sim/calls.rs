@@ -432,6 +432,11 @@ impl DiskFile for SimFile {
         Ok(self.state(SimOp::Read)?.file(self.inode).is_allocated(range))
     }
 
+    fn is_last_reference(&self) -> bool {
+        let Ok(state) = self.state(SimOp::Read) else { return false };
+        state.nodes.get(&self.inode).is_some_and(|node| !node.linked && node.handles == 1)
+    }
+
     /// Only counts the call, since the simulated page cache holds everything.
     fn advise_dont_need(&self, _offset: u64, _len: u64) {
         self.disk.state.lock().counters.releases += 1;

@@ -1,0 +1,59 @@
+//! Pauses between the steps of a checkpoint for which nobody waits. Without them it keeps the device and a processor busy
+//! for 10 to 50 ms, and acknowledgements queue up behind it.
+
+use crate::shared::Shared;
+use std::time::Duration;
+
+/// Work after which a pause follows.
+const WORK: Duration = Duration::from_micros(200);
+const PAUSE: Duration = Duration::from_millis(4);
+/// Time after which a checkpoint goes on without pauses.
+const PATIENCE: Duration = Duration::from_millis(800);
+/// Bytes waiting for the journal from which throughput matters more than latency.
+const BACKLOG_BYTES: usize = 1 << 20;
+
+/// Decides about the pauses of one checkpoint. Times are those of the disk's clock.
+pub struct Pauses<'a> {
+    shared: &'a Shared,
+    /// `None`: there are no pauses.
+    until: Option<Duration>,
+    working_since: Duration,
+}
+
+impl<'a> Pauses<'a> {
+    /// For work that somebody waits for.
+    pub fn none(shared: &'a Shared) -> Self {
+        Pauses { shared, until: None, working_since: Duration::ZERO }
+    }
+
+    /// For work in the background that begins now.
+    pub fn begin(shared: &'a Shared) -> Self {
+        // A simulated disk does not know its condition, and its workers share one thread.
+        if shared.disk.condition().is_none() {
+            return Pauses::none(shared);
+        }
+        let now = shared.disk.clock();
+        Pauses { shared, until: Some(now + PATIENCE), working_since: now }
+    }
+
+    /// Whether the checkpoint may still take its time.
+    pub fn has_time(&self) -> bool {
+        let shared = self.shared;
+        self.until.is_some_and(|until| shared.disk.clock() < until)
+            && !shared.is_checkpoint_urgent()
+            && !shared.is_stopped()
+            && !shared.is_full()
+            // The journal has not filled another file, and has one left.
+            && shared.journal_files.used() < shared.journal_files.max().min(3)
+            && shared.journal.pending_bytes() < BACKLOG_BYTES
+    }
+
+    /// Ends a step, with a pause if one is due.
+    pub fn step(&mut self) {
+        let disk = &self.shared.disk;
+        if self.has_time() && disk.clock() >= self.working_since + WORK {
+            disk.pause(PAUSE);
+            self.working_since = disk.clock();
+        }
+    }
+}
