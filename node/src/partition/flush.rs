@@ -14,7 +14,7 @@ impl Partition {
             let effects = match &mut state.role {
                 RoleState::Leader(leading) => leading.core.flushed(leading.core.flush_token(), end),
                 RoleState::Follower(following) => {
-                    following.flushed(self.tp, end);
+                    deferred.acknowledge = following.flushed(end);
                     Effects::default()
                 }
                 RoleState::Idle => Effects::default(),

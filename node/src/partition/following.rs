@@ -52,12 +52,10 @@ impl Following {
         self.fetcher.mark_dirty(tp);
     }
 
-    /// Notes that the log is durable up to `end`, and asks the fetcher to acknowledge it.
-    pub fn flushed(&mut self, tp: TopicPartition, end: Offset) {
-        if let Some(acknowledged) = self.core.flushed(self.core.flush_token(), end) {
-            self.unsent_ack = Some(acknowledged);
-            self.fetcher.mark_dirty(tp);
-        }
+    /// Notes that the log is durable up to `end`, and returns the fetcher if it has to acknowledge that.
+    pub fn flushed(&mut self, end: Offset) -> Option<Arc<Fetcher>> {
+        self.unsent_ack = Some(self.core.flushed(self.core.flush_token(), end)?);
+        Some(self.fetcher.clone())
     }
 }
 

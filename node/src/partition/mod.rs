@@ -48,11 +48,10 @@ pub use wait::FetchWaiter;
 use crate::context::Context;
 use crate::context::meters::TopicMeters;
 use crate::error::ServeError;
-use crate::partition::replica::Fetchers;
+use crate::partition::replica::{Fetcher, Fetchers};
 use copy::AppliedLink;
 use following::Following;
 use leading::Leading;
-use parking_lot::Mutex;
 use rewind::RewindState;
 use schema_ids::{AcceptedIds, CatchUp};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,6 +62,7 @@ use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role,
 use strandline_metadata::configs::TopicSettings;
 use strandline_metadata::{Command, Image, Response, Topic};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
+use strandline_storage::lock::Mutex;
 use strandline_storage::{KnownHighWatermark, PartitionLog, ReadError};
 use transactions::Confirmations;
 use wait::Waiters;
@@ -117,6 +117,8 @@ struct DeferredActions {
     wake: Vec<Weak<FetchWaiter>>,
     propose: Option<Command>,
     confirm: Vec<Confirmation>,
+    /// The fetcher that has a flushed end to send. It needs the lock as soon as it wakes.
+    acknowledge: Option<Arc<Fetcher>>,
 }
 
 impl std::fmt::Debug for Partition {
@@ -335,6 +337,9 @@ impl Partition {
             if let Some(waiter) = waiter.upgrade() {
                 waiter.wake();
             }
+        }
+        if let Some(fetcher) = deferred.acknowledge {
+            fetcher.mark_dirty(self.tp);
         }
         if !deferred.confirm.is_empty() {
             self.confirmations.add(&deferred.confirm);

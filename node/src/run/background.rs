@@ -10,7 +10,6 @@ use crate::partition::orphans::Orphans;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::MetadataVersion;
-use strandline_storage::ScrubCursor;
 
 /// Interval between checks of time-outs: lagging replicas, produce requests past their deadline, group
 /// sessions.
@@ -90,14 +89,11 @@ pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
     }
 }
 
-/// Runs retention, time-based segment rolls, disk space checks, compaction, the background scrub, and reads again what
-/// could not be read.
+/// Runs retention, time-based segment rolls and disk space checks, and repeats reads that failed.
 pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
     let mut interval = every(MAINTENANCE);
     let retention_every = context.config.log_retention_check_interval.as_millis() as u64;
-    let cleaner_every = context.config.log_cleaner_backoff.as_millis() as u64;
-    let (mut retained_at, mut cleaned_at, mut saved_at) = (0, 0, 0);
-    let mut scrub = ScrubCursor::default();
+    let (mut retained_at, mut saved_at) = (0, 0);
     while context.unless_stopping(interval.tick()).await.is_some() {
         let now_ms = context.now_ms();
         context.store.set_uptime(Duration::from_millis(now_ms));
@@ -124,39 +120,16 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
             let broker = broker.clone();
             read_until_stopped(&context, move || broker.save_high_watermarks()).await;
         }
-        let cleaner_bytes = context.config.log_cleaner_io_max_bytes_per_second;
-        if cleaner_bytes > 0 {
-            let look = now_ms.saturating_sub(cleaned_at) >= cleaner_every;
-            if look {
-                cleaned_at = now_ms;
-            }
-            context.store.compact(context.clock.wall_ms(), cleaner_bytes, look);
-        }
         let store = context.store.clone();
         let changed = read_until_stopped(&context, move || store.examine_doubts()).await;
         for partition in changed.into_iter().flatten().filter_map(|tp| broker.partition(tp)) {
             partition.check_for_damage();
         }
-        let per_second = context.config.scrub_bytes_per_second;
-        if per_second > 0 {
-            let (store, mut cursor) = (context.store.clone(), scrub);
-            let scrubbed = read_until_stopped(&context, move || {
-                let damaged = store.scrub(&mut cursor, per_second);
-                (cursor, damaged)
-            });
-            let Some((next, damaged)) = scrubbed.await else { continue };
-            scrub = next;
-            for damage in damaged {
-                if let Some(partition) = broker.partition(damage.tp) {
-                    partition.check_for_damage();
-                }
-            }
-        }
     }
 }
 
 /// Runs work on a reader thread. The node's stop does not wait for it.
-async fn read_until_stopped<T: Send + 'static>(
+pub(super) async fn read_until_stopped<T: Send + 'static>(
     context: &Context,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {

@@ -9,6 +9,7 @@
 
 mod background;
 mod dedup;
+mod paced;
 mod transactions;
 
 use crate::access;
@@ -197,6 +198,8 @@ async fn run_node(
             );
             tasks.spawn("ticker", background::tick(context.clone(), broker.clone(), groups.clone()));
             tasks.spawn("maintenance", background::maintain(context.clone(), broker.clone()));
+            tasks.spawn("scrub", paced::scrub(context.clone(), broker.clone()));
+            tasks.spawn("compaction", paced::compact(context.clone()));
             tasks.spawn("markers", broker.confirmations().run(context.clone()));
             tasks.spawn("transactions", transactions::watch(context.clone()));
             tasks.spawn("links", links.clone().run());

@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const LENGTH_BYTES: usize = 4;
 /// Size of the first read, enough for most requests.
 const PIECE_MIN: usize = 2 << 10;
+/// Size of the second read, enough for a batch of a client with Kafka's default `batch.size`.
+const PIECE_SECOND: usize = 16 << 10;
 /// Maximum size of a read.
 const PIECE_MAX: usize = 1 << 20;
 /// Maximum slices passed to one write.
@@ -85,14 +87,18 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.held.overdue(waited, patience, self.buffer.len())
     }
 
-    /// Number of missing bytes as far as they are known, and of those that the next read may take: at most as many as
-    /// have already arrived.
+    /// Number of missing bytes as far as they are known, and of those that the next read may take: after the first two
+    /// pieces, at most as many as have already arrived.
     fn next_read(&self) -> Result<(usize, usize), FrameError> {
         let missing = match self.declared()? {
             None => PIECE_MIN,
             Some(len) => (LENGTH_BYTES + len).saturating_sub(self.buffer.len()),
         };
-        Ok((missing, missing.min(self.buffer.len().clamp(PIECE_MIN, PIECE_MAX))))
+        let piece = match self.buffer.len() {
+            ..PIECE_MIN => PIECE_MIN,
+            arrived => arrived.clamp(PIECE_SECOND, PIECE_MAX),
+        };
+        Ok((missing, missing.min(piece)))
     }
 
     /// Waits until the budget has room for the frame; the next read needs it. Cancel safe.

@@ -4,11 +4,11 @@
 //! room, the stream takes the ready partitions and asks each one for its data, so one wake-up serves all of
 //! them.
 
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
+use strandline_storage::lock::Mutex;
 use strandline_wire::peer::ReplicaDataPartition;
 use tokio::sync::{Notify, Semaphore};
 

@@ -1,0 +1,139 @@
+//! Background work with a limit in bytes per second: the scrub and compaction.
+//!
+//! Both work in small steps with a pause after each. The work of a whole second at once would keep the disk busy for tens of
+//! milliseconds, and every acknowledgement in that time would wait for it.
+
+use super::background::read_until_stopped;
+use crate::context::Context;
+use crate::partition::broker::Broker;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_storage::ScrubCursor;
+use tokio::time::{Instant, sleep_until};
+
+/// Usual size of a step. A sync of the journal may have to wait for it.
+const STEP_BYTES: u64 = 256 << 10;
+/// Limit on the number of steps, above which they grow: timers tick only every millisecond.
+const STEPS_PER_SECOND_MAX: u64 = 128;
+/// Lateness of a timer that the next pause makes up for.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
+/// Pause while there is nothing to do.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// Spaces steps of work evenly. Time that was not used is not saved up.
+#[derive(Debug)]
+struct Pace {
+    bytes_per_second: u64,
+    /// Time of the next step.
+    due: Instant,
+}
+
+impl Pace {
+    /// `None`: the rate is 0, which disables the work.
+    fn new(bytes_per_second: u64) -> Option<Self> {
+        (bytes_per_second > 0).then(|| Pace { bytes_per_second, due: Instant::now() + IDLE })
+    }
+
+    fn step_bytes(&self) -> u64 {
+        STEP_BYTES.clamp(self.bytes_per_second / STEPS_PER_SECOND_MAX, self.bytes_per_second)
+    }
+
+    /// Records a step. It may exceed its size by one batch, and then the pause is longer.
+    fn spent(&mut self, bytes: u64) {
+        let seconds = bytes.max(self.step_bytes()) as f64 / self.bytes_per_second as f64;
+        self.due += Duration::from_secs_f64(seconds);
+    }
+
+    fn rest(&mut self) {
+        self.due = self.due.max(Instant::now() + IDLE);
+    }
+
+    async fn wait(&mut self) {
+        sleep_until(self.due).await;
+        self.due += self.due.elapsed().saturating_sub(TIMER_SLACK);
+    }
+}
+
+/// Reads the closed segments again and again to find damage, until the node stops.
+pub async fn scrub(context: Arc<Context>, broker: Arc<Broker>) {
+    let Some(mut pace) = Pace::new(context.config.scrub_bytes_per_second) else {
+        return context.stopping.cancelled().await;
+    };
+    let mut cursor = ScrubCursor::default();
+    while context.unless_stopping(pace.wait()).await.is_some() {
+        let (store, step_bytes, mut next) = (context.store.clone(), pace.step_bytes(), cursor);
+        let step = read_until_stopped(&context, move || (store.scrub(&mut next, step_bytes), next));
+        let Some((damaged, next)) = step.await else {
+            pace.rest();
+            continue;
+        };
+        cursor = next;
+        pace.spent(cursor.last_bytes());
+        if cursor.is_at_start() {
+            pace.rest();
+        }
+        for partition in damaged.into_iter().filter_map(|damage| broker.partition(damage.tp)) {
+            partition.check_for_damage();
+        }
+    }
+}
+
+/// Hands the compaction worker its steps, until the node stops.
+pub async fn compact(context: Arc<Context>) {
+    let Some(mut pace) = Pace::new(context.config.log_cleaner_io_max_bytes_per_second) else {
+        return context.stopping.cancelled().await;
+    };
+    let (mut looked_at, mut counted) = (Instant::now(), 0);
+    while context.unless_stopping(pace.wait()).await.is_some() {
+        let look = looked_at.elapsed() >= context.config.log_cleaner_backoff.max(IDLE);
+        if !look && !context.store.is_compacting() {
+            pace.rest();
+            continue;
+        }
+        if look {
+            looked_at = Instant::now();
+        }
+        // The worker has a thread of its own, so these are the bytes of the step before.
+        let stats = context.store.compaction_stats();
+        let total = stats.bytes_read + stats.bytes_written;
+        pace.spent(total - std::mem::replace(&mut counted, total));
+        context.store.compact(context.clock.wall_ms(), pace.step_bytes(), look);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Returns the steps of ten seconds, each of which takes `bytes`.
+    async fn steps(pace: &mut Pace, bytes: u64) -> u64 {
+        pace.wait().await;
+        let (began, mut steps) = (Instant::now(), 0);
+        while began.elapsed() < Duration::from_secs(10) {
+            pace.spent(bytes);
+            pace.wait().await;
+            steps += 1;
+        }
+        steps
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_rate_holds_with_small_steps_and_with_batches_that_exceed_them() {
+        for (rate, batch) in [(1000, 0), (4 * MIB, 0), (4 * MIB, MIB), (32 * MIB, 0), (1024 * MIB, 0)] {
+            let mut pace = Pace::new(rate).unwrap();
+            let bytes = pace.step_bytes().max(batch);
+            let total = steps(&mut pace, bytes).await * bytes;
+            assert!(total.abs_diff(10 * rate) <= bytes, "{total} bytes in ten seconds at {rate}");
+        }
+        assert!(Pace::new(0).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_step_is_not_followed_by_a_burst() {
+        let mut pace = Pace::new(4 * MIB).unwrap();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!((160..=161).contains(&steps(&mut pace, STEP_BYTES).await));
+    }
+}
