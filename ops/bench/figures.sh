@@ -153,7 +153,7 @@ figures_text() {
 # 5 MB/s as in the steady load of ops/bench/compare, beside other work. Segments are small, so that deletion begins soon.
 steady() { # what happens meanwhile
     load "5 MB/s, $1" "$work/steady" --via kafka --topic steady --rate 500 --batch 10 --size 1000 --concurrency 256 \
-        --duration 30s
+        --brokers "127.0.0.1:$kafka" --duration 30s
 }
 figures_steady() {
     local absent producer
@@ -178,7 +178,8 @@ figures_steady() {
     kill -STOP "$absent"
     wait "$producer" || { kill -CONT "$absent"; cat "$work/missed.txt" >&2; exit 1; }
     sync
-    kill -CONT "$absent"
+    # After the warm-up, which would otherwise hide most of the catch-up.
+    (sleep 4; kill -CONT "$absent") &
     steady "and a node catches up with 1 GB"
     is_whole || { echo "the node has not caught up" >&2; exit 1; }
     stop_dev "$work/steady"

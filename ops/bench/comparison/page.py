@@ -55,12 +55,13 @@ def duration(run: SteadyRun) -> str:
 
 def steady_table(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
-    lines = ["| Load | System | p50 | p99 | p99.9 | Rate kept | Measured for |", "|---|---|---|---|---|---|---|"]
+    lines = ["| Load | System | p50 | p99 | p99.9 | Rate kept | Steal | Measured for |", "|---|---|---|---|---|---|---|---|"]
     for run in runs:
         failed = f", {run.failed_requests} requests failed" if run.failed_requests else ""
         cells = [f"{run.asked_mb_per_s} MB/s", f"{NAMES[run.system]} {run.version}",
                  *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
                  "yes" if run.kept_rate else f"no: {number(run.mb_per_s)} MB/s{failed}",
+                 "" if run.withheld is None else f"{100 * run.withheld:.1f} %",
                  duration(run) + (f", stopped at {run.disk_bytes_max / 1e9:.1f} GB on disk" if run.filled_disk else "")]
         lines.append(f"| {' | '.join(cells)} |")
     return "\n".join(lines) + "\n\n" if runs else ""
@@ -71,7 +72,8 @@ def steady_section(runs: list[SteadyRun]) -> str:
     if not runs:
         return ""
     setting = (f"{'; '.join(sorted({run.machine for run in runs}))}. Each row is one run, with the time from when a request was due "
-               "to its acknowledgement. In the plot, a gap is a second without an acknowledgement.")
+               "to its acknowledgement. Steal is the processor time that the host withheld. "
+               "In the plot, a gap is a second without an acknowledgement.")
     return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](images/{PLOT.name})\n\n"
 
 

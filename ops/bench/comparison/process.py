@@ -38,7 +38,12 @@ class Usage:
         return Usage(self.cpu_seconds - before.cpu_seconds, self.read - before.read, self.written - before.written)
 
 
-def await_quiet_disk(directory: Path, seconds: float = 10) -> None:
+def withheld_seconds() -> float:
+    """The time for which the host of a virtual machine has kept each of its processors waiting, on average (`steal`)."""
+    return int(Path("/proc/stat").read_text().split()[8]) / TICKS / (os.cpu_count() or 1)
+
+
+def await_quiet_disk(directory: Path, seconds: float = 20) -> None:
     """Waits until the disk of `directory` has had nothing to do for a moment, at most for so many seconds. Deleted topics keep it
     busy for a while where the file system tells the disk which blocks are free."""
     device = os.stat(directory).st_dev

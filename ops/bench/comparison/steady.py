@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from comparison import load
-from comparison.process import await_quiet_disk, await_steady_syncs, disk_use
+from comparison.process import await_quiet_disk, await_steady_syncs, disk_use, withheld_seconds
 from comparison.systems import Kafka, System
 
 # The systems that speak Kafka's protocol, with their names on the pages.
@@ -62,6 +62,8 @@ class SteadyRun:
     p999_ms: float
     # None for a second without an acknowledgement.
     p99_ms_by_second: list[float | None]
+    # The share of the processors' time that the host of a virtual machine withheld; None if it was not recorded.
+    withheld: float | None = None
 
     @property
     def kept_rate(self) -> bool:
@@ -85,14 +87,16 @@ def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan) -> di
         command = client(topic, "--rate", mb_per_s * 10**6 // (RECORD_BYTES * RECORDS_PER_REQUEST), "--size", RECORD_BYTES,
                          "--batch", RECORDS_PER_REQUEST, "--concurrency", REQUESTS_IN_FLIGHT,
                          "--warmup", f"{plan.warm:.0f}s", "--duration", f"{plan.seconds:.0f}s")
+        before = withheld_seconds()
         report, disk_bytes, filled_disk = run_within_disk(system, command, mb_per_s, plan)
+        withheld = (withheld_seconds() - before) / (plan.warm + report["seconds"])
     if not report["requests"]["acknowledged"]:
         raise RuntimeError(f"no request was acknowledged after the warm-up, with {disk_bytes / 1e9:.1f} GB on disk")
     latency = report["latency_ms"]
     return {
         "seconds": round(report["seconds"], 1), "filled_disk": filled_disk, "disk_bytes_max": disk_bytes,
         "mb_per_s": report["bytes_per_second"] / 1e6, "failed_requests": report["requests"]["failed"] + report["requests"]["refused"],
-        "p50_ms": latency["p50"], "p99_ms": latency["p99"], "p999_ms": latency["p999"],
+        "p50_ms": latency["p50"], "p99_ms": latency["p99"], "p999_ms": latency["p999"], "withheld": round(withheld, 4),
         "p99_ms_by_second": [point["p99_ms"] and round(point["p99_ms"], 2) for point in report["series"]],
     }
 

@@ -21,6 +21,7 @@ mod plot;
 mod report;
 mod search;
 mod stats;
+mod timer;
 
 use super::{CpuArgs, TopicArgs};
 use crate::cli::{Global, parse_pair, parse_size, parse_time};
@@ -283,8 +284,13 @@ impl<S: Slot> Generator<'_, S> {
     async fn step(&mut self, rate: Rate) -> Result<Report, Failure> {
         let warmup = self.args.warmup.unwrap_or_default();
         let schedule = Schedule { rate, end: warmup + self.args.duration };
-        let plan =
-            Plan { schedule, warmup, timeout: self.timeout, heed_retry_after: self.args.heed_retry_after };
+        let plan = Plan {
+            schedule,
+            warmup,
+            timeout: self.timeout,
+            heed_retry_after: self.args.heed_retry_after,
+            exact: schedule.rate.is_low(),
+        };
         let started_at = time_of_ms(jiff::Timestamp::now().as_millisecond());
         let out = self.out;
         out.remark(HEADINGS);

@@ -20,6 +20,16 @@ pub enum Rate {
 /// Maximum rate. A thread cannot send as much, and due times are still exact to a microsecond.
 const RATE_MAX: f64 = 10_000_000.0;
 
+/// Highest rate at which all slots share one timer.
+const LOW_RATE_MAX: f64 = 5000.0;
+
+impl Rate {
+    /// Whether the slots have time to take turns at one timer.
+    pub fn is_low(self) -> bool {
+        matches!(self, Rate::PerSecond(rate) if rate <= LOW_RATE_MAX)
+    }
+}
+
 impl FromStr for Rate {
     type Err = String;
 

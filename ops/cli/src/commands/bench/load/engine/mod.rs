@@ -14,6 +14,7 @@ use super::super::CpuArgs;
 use super::super::cpu::CpuTime;
 use super::pace::Schedule;
 use super::stats::{Answer, Point, Window};
+use super::timer::ExactTimer;
 use crate::exit::{Exit, Failure};
 use crate::signals::Signals;
 use std::future::Future;
@@ -43,6 +44,8 @@ pub struct Plan {
     pub timeout: Duration,
     /// After a refusal, the slot pauses for as long as the answer asks.
     pub heed_retry_after: bool,
+    /// Waits for due times with an [`ExactTimer`].
+    pub exact: bool,
 }
 
 /// The result of a run.
@@ -68,6 +71,8 @@ struct Shared {
     plan: Plan,
     begun: Instant,
     next: AtomicU64,
+    /// Free slots queue for it before they take a number, so its holder has the earliest due time.
+    timer: Option<tokio::sync::Mutex<ExactTimer>>,
     started: AtomicU64,
     in_flight: AtomicU64,
     windows: Mutex<Windows>,
@@ -98,6 +103,7 @@ pub async fn run<S: Slot>(
         plan,
         begun: Instant::now(),
         next: AtomicU64::new(0),
+        timer: plan.exact.then(ExactTimer::new).flatten().map(Into::into),
         started: AtomicU64::new(0),
         in_flight: AtomicU64::new(0),
         windows: Mutex::new(Windows {
@@ -215,10 +221,14 @@ impl Ticks<'_> {
 
 /// Sends requests through one slot until the schedule ends.
 async fn run_slot<S: Slot>(mut slot: S, shared: Arc<Shared>, mut stopped: watch::Receiver<bool>) -> S {
-    let Plan { schedule, warmup, timeout, heed_retry_after } = shared.plan;
+    let Plan { schedule, warmup, timeout, heed_retry_after, .. } = shared.plan;
     while !*stopped.borrow() {
-        let n = shared.next.fetch_add(1, Relaxed);
         let now = shared.begun.elapsed();
+        let mut timer = match &shared.timer {
+            Some(timer) => Some(timer.lock().await),
+            None => None,
+        };
+        let n = shared.next.fetch_add(1, Relaxed);
         let Some(due) = schedule.due(n, now) else { break };
         if due < warmup && now >= warmup {
             // If the cluster was too slow for the warm-up, the requests left over from it are skipped, not measured.
@@ -231,12 +241,19 @@ async fn run_slot<S: Slot>(mut slot: S, shared: Arc<Shared>, mut stopped: watch:
             break;
         }
         if due > now {
+            let sleep = async {
+                match &mut timer {
+                    Some(timer) => timer.sleep_until(shared.begun + due).await,
+                    None => sleep_until(shared.begun + due).await,
+                }
+            };
             tokio::select! {
                 biased;
                 _ = stopped.wait_for(|stopped| *stopped) => break,
-                () = sleep_until(shared.begun + due) => {}
+                () = sleep => {}
             }
         }
+        drop(timer);
         let started = shared.begun.elapsed();
         let measured = due >= warmup;
         shared.in_flight.fetch_add(1, Relaxed);

@@ -38,6 +38,7 @@ fn plan(rate: Rate, warmup: u64, end: u64) -> Plan {
         schedule: Schedule { rate, end: Duration::from_secs(end) },
         warmup: Duration::from_secs(warmup),
         timeout: Duration::from_secs(15),
+        exact: false,
         heed_retry_after: false,
     }
 }
@@ -139,4 +140,15 @@ async fn refused_and_unanswered_requests_are_counted_separately() {
     let (measured, _) = go(plan(Rate::PerSecond(1.0), 0, 3), 8, Fake::new(60_000)).await;
     assert_eq!((measured.total.failed, measured.total.errors["no answer in time"]), (3, 3));
     close(measured.elapsed.as_millis() as f64, 17_000.0);
+}
+
+/// In real time, since the kernel's timer does not follow the paused clock.
+#[tokio::test]
+async fn slots_that_share_the_exact_timer_send_every_request_once_and_in_order() {
+    let fake = Fake::new(1);
+    let exact = Plan { exact: true, ..plan(Rate::PerSecond(1500.0), 0, 2) };
+    let (measured, _) = go(exact, 3000, fake.clone()).await;
+    assert_eq!(*fake.sent.lock().unwrap(), (0..3000).collect::<Vec<_>>());
+    assert_eq!((measured.total.acknowledged, measured.due), (3000, Some(3000)));
+    assert!(fake.begun.elapsed() > Duration::from_millis(1999), "none is sent early");
 }
