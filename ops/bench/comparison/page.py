@@ -6,7 +6,7 @@ from pathlib import Path
 from comparison.drawing import picture
 from comparison.plot import plot
 from comparison.results import FILE, OTHERS, SHARES, UNITS, Comparison, Results, Spread
-from comparison.steady import NAMES, SteadyRun
+from comparison.steady import NAMES, SteadyRun, measured_apart
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
 PAGE, PICTURE, PLOT = DOCS / "performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
@@ -58,7 +58,7 @@ def steady_table(runs: list[SteadyRun]) -> str:
     lines = ["| Load | System | p50 | p99 | p99.9 | Rate kept | Steal | Measured for |", "|---|---|---|---|---|---|---|---|"]
     for run in runs:
         failed = f", {run.failed_requests} requests failed" if run.failed_requests else ""
-        cells = [f"{run.asked_mb_per_s} MB/s", f"{NAMES[run.system]} {run.version}",
+        cells = [f"{run.asked_mb_per_s} MB/s", f"{NAMES[run.system]} {run.version}{' †' if measured_apart(run, runs) else ''}",
                  *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
                  "yes" if run.kept_rate else f"no: {number(run.mb_per_s)} MB/s{failed}",
                  "" if run.withheld is None else f"{100 * run.withheld:.1f} %",
@@ -74,19 +74,23 @@ def steady_section(runs: list[SteadyRun]) -> str:
     setting = (f"{'; '.join(sorted({run.machine for run in runs}))}. Each row is one run, with the time from when a request was due "
                "to its acknowledgement. Steal is the processor time that the host withheld. "
                "In the plot, a gap is a second without an acknowledgement.")
+    if any(measured_apart(run, runs) for run in runs):
+        setting += " **† marks a run from another machine than Strandline's, so its figures give no ratio.**"
     return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](images/{PLOT.name})\n\n"
 
 
 def steady_headline(runs: list[SteadyRun]) -> Iterator[str]:
-    """A sentence for each rate at which Strandline was measured."""
+    """A sentence for each rate at which Strandline was measured, with the other systems that ran on the same machine."""
     def p99(run: SteadyRun, ours: SteadyRun) -> str:
         remarks = [] if duration(run) == duration(ours) else [f"for {duration(run)}"]
         remarks += [] if run.kept_rate else ["without keeping the rate"]
         return latency(run.p99_ms) + (f" ({', '.join(remarks)})" if remarks else "")
 
     for ours in (run for run in runs if run.system == "strandline"):
-        others = [f"; {NAMES[run.system]}: {p99(run, ours)}" for run in runs if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours]
-        yield f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}, p99 is {p99(ours, ours)}{''.join(others)}."
+        others = [f"; {NAMES[run.system]}: {p99(run, ours)}" for run in runs
+                  if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours and ours.shares_machine_with(run)]
+        yield (f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}, p99 is {p99(ours, ours)} "
+               f"(p99.9: {latency(ours.p999_ms)}){''.join(others)}.")
 
 
 def headline(found: Results) -> str:

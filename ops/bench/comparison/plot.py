@@ -2,7 +2,7 @@
 import math
 
 from comparison.drawing import STYLE, WIDTH, document, line, text
-from comparison.steady import NAMES, SteadyRun
+from comparison.steady import NAMES, SteadyRun, measured_apart
 
 # The edges of a panel's plot, and the height of a whole panel.
 LEFT, RIGHT, TOP, BOTTOM, PANEL = 76, WIDTH - 36, 44, 264, 296
@@ -54,7 +54,8 @@ class Panel:
         parts = []
         for place, run in enumerate(runs):
             x, y = RIGHT - (len(runs) - place) * LEGEND_WIDTH, self.top + 20
-            parts += [line(x, y, x + 20, y, f"key {run.system}"), text(x + 26, y + 4, NAMES[run.system])]
+            name = NAMES[run.system] + (" †" if measured_apart(run, runs) else "")
+            parts += [line(x, y, x + 20, y, f"key {run.system}"), text(x + 26, y + 4, name)]
         return parts
 
 

@@ -26,6 +26,7 @@ DISK_CHECK_SECONDS = 5
 EXIT_INTERRUPTED = 130
 # The share of the requested rate that counts as keeping it, as for `bench load --find-limit`.
 KEPT_SHARE = 0.99
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 @dataclass
@@ -64,10 +65,22 @@ class SteadyRun:
     p99_ms_by_second: list[float | None]
     # The share of the processors' time that the host of a virtual machine withheld; None if it was not recorded.
     withheld: float | None = None
+    # Tells machines of one kind apart, and changes when one restarts; None if it was not recorded.
+    boot_id: str | None = None
+
+    def shares_machine_with(self, other: "SteadyRun") -> bool:
+        """Only such runs can be compared: the p99 differs tenfold and more between virtual machines of one kind."""
+        return self.boot_id is not None and self.boot_id == other.boot_id
 
     @property
     def kept_rate(self) -> bool:
         return not self.failed_requests and self.mb_per_s >= KEPT_SHARE * self.asked_mb_per_s
+
+
+def measured_apart(run: SteadyRun, runs: list[SteadyRun]) -> bool:
+    """Whether `runs` has Strandline at the rate of this other system's run, but not from the same machine."""
+    return any(ours.system == "strandline" != run.system and ours.asked_mb_per_s == run.asked_mb_per_s and not ours.shares_machine_with(run)
+               for ours in runs)
 
 
 def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
@@ -98,6 +111,7 @@ def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan) -> di
         "mb_per_s": report["bytes_per_second"] / 1e6, "failed_requests": report["requests"]["failed"] + report["requests"]["refused"],
         "p50_ms": latency["p50"], "p99_ms": latency["p99"], "p999_ms": latency["p999"], "withheld": round(withheld, 4),
         "p99_ms_by_second": [point["p99_ms"] and round(point["p99_ms"], 2) for point in report["series"]],
+        "boot_id": BOOT_ID.read_text().strip(),
     }
 
 
