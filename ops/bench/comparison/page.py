@@ -88,7 +88,7 @@ def steady_headline(runs: list[SteadyRun]) -> Iterator[str]:
 
     for ours in (run for run in runs if run.system == "strandline"):
         others = [f"; {NAMES[run.system]}: {p99(run, ours)}" for run in runs
-                  if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours and ours.shares_machine_with(run)]
+                  if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours and not measured_apart(run, runs)]
         yield (f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}, p99 is {p99(ours, ours)} "
                f"(p99.9: {latency(ours.p999_ms)}){''.join(others)}.")
 

@@ -68,38 +68,40 @@ class SteadyRun:
     # Tells machines of one kind apart, and changes when one restarts; None if it was not recorded.
     boot_id: str | None = None
 
-    def shares_machine_with(self, other: "SteadyRun") -> bool:
-        """Only such runs can be compared: the p99 differs tenfold and more between virtual machines of one kind."""
-        return self.boot_id is not None and self.boot_id == other.boot_id
-
     @property
     def kept_rate(self) -> bool:
         return not self.failed_requests and self.mb_per_s >= KEPT_SHARE * self.asked_mb_per_s
 
 
 def measured_apart(run: SteadyRun, runs: list[SteadyRun]) -> bool:
-    """Whether `runs` has Strandline at the rate of this other system's run, but not from the same machine."""
-    return any(ours.system == "strandline" != run.system and ours.asked_mb_per_s == run.asked_mb_per_s and not ours.shares_machine_with(run)
-               for ours in runs)
+    """Whether this run cannot be compared with Strandline's at its rate, because the two are not known to share a machine."""
+    ours = next((each for each in runs if (each.system, each.asked_mb_per_s) == ("strandline", run.asked_mb_per_s)), run)
+    return ours is not run and (run.boot_id is None or run.boot_id != ours.boot_id)
+
+
+def client(system: System, binary: Path, topic: str) -> list[object]:
+    """The command of the client, without its load."""
+    return [binary, "--json", "bench", "load", "--via", "kafka", "--brokers", system.addresses, "--topic", topic, "--replication", load.REPLICAS]
+
+
+def requests(mb_per_s: int) -> list[object]:
+    """The client's options for a steady rate."""
+    return ["--rate", mb_per_s * 10**6 // (RECORD_BYTES * RECORDS_PER_REQUEST), "--size", RECORD_BYTES, "--batch", RECORDS_PER_REQUEST,
+            "--concurrency", REQUESTS_IN_FLIGHT]
 
 
 def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
     """Loads running nodes, and returns the measured fields of a `SteadyRun`."""
-    def client(topic: str, *words: object) -> list[object]:
-        return [binary, "--json", "bench", "load", "--via", "kafka", "--brokers", system.addresses, "--topic", topic,
-                "--replication", load.REPLICAS, *words]
-
     load.await_ready(system)
     if plan.compile and isinstance(system, Kafka):
         # Many small requests let the JVM compile the path of a request, and leave little on the disk.
         with load.topic(system, "compile") as topic:
-            load.run(client(topic, "--rate", "max", "--concurrency", 32, "--size", 100, "--duration", f"{plan.compile:.0f}s"), plan.compile)
+            small = ["--rate", "max", "--concurrency", 32, "--size", 100, "--duration", f"{plan.compile:.0f}s"]
+            load.run([*client(system, binary, topic), *small], plan.compile)
     with load.topic(system, "steady", config=f"segment.bytes={plan.segment_bytes},retention.bytes={2 * plan.segment_bytes}") as topic:
         await_quiet_disk(system.directory)
         await_steady_syncs(system.directory)
-        command = client(topic, "--rate", mb_per_s * 10**6 // (RECORD_BYTES * RECORDS_PER_REQUEST), "--size", RECORD_BYTES,
-                         "--batch", RECORDS_PER_REQUEST, "--concurrency", REQUESTS_IN_FLIGHT,
-                         "--warmup", f"{plan.warm:.0f}s", "--duration", f"{plan.seconds:.0f}s")
+        command = [*client(system, binary, topic), *requests(mb_per_s), "--warmup", f"{plan.warm:.0f}s", "--duration", f"{plan.seconds:.0f}s"]
         before = withheld_seconds()
         report, disk_bytes, filled_disk = run_within_disk(system, command, mb_per_s, plan)
         withheld = (withheld_seconds() - before) / (plan.warm + report["seconds"])
