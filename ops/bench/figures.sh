@@ -148,6 +148,7 @@ figures_text() {
     cmp -s "$work/want.md5" "$work/got.md5" || { echo "lines differ from what was produced" >&2; exit 1; }
     awk -F: '{ split($2, part, " "); if (part[1] + 0 <= last[$1]) { print "out of order: " $0; exit 1 } last[$1] = part[1] + 0 }' "$work/read.txt"
     say "$(wc -l < "$work/read.txt") lines, $(cat "$work/kills.txt") kills: none lost, none twice" "order kept in 5 000 keys"
+    stop_dev "$work/text"
 }
 
 # 5 MB/s as in the steady load of ops/bench/compare, beside other work. Segments are small, so that deletion begins soon.
