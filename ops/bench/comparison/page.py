@@ -71,7 +71,8 @@ def steady_section(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
     if not runs:
         return ""
-    setting = (f"{'; '.join(sorted({run.machine for run in runs}))}. Each row is one run, with the time from when a request was due "
+    machines = " ".join(f"At {run.asked_mb_per_s} MB/s: {run.machine}." for run in runs if run.system == "strandline")
+    setting = (f"{machines} Each row is one run, with the time from when a request was due "
                "to its acknowledgement. Steal is the processor time that the host withheld. "
                "In the plot, a gap is a second without an acknowledgement.")
     if any(measured_apart(run, runs) for run in runs):
@@ -79,8 +80,9 @@ def steady_section(runs: list[SteadyRun]) -> str:
     return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](images/{PLOT.name})\n\n"
 
 
-def steady_headline(runs: list[SteadyRun]) -> Iterator[str]:
-    """A sentence for each rate at which Strandline was measured, with the other systems that ran on the same machine."""
+def steady_headline(runs: list[SteadyRun], machine: str) -> Iterator[str]:
+    """A sentence for each rate at which Strandline was measured, with the other systems that ran on the same machine.
+    `machine` is that of the figures before it."""
     def p99(run: SteadyRun, ours: SteadyRun) -> str:
         remarks = [] if duration(run) == duration(ours) else [f"for {duration(run)}"]
         remarks += [] if run.kept_rate else ["without keeping the rate"]
@@ -89,7 +91,8 @@ def steady_headline(runs: list[SteadyRun]) -> Iterator[str]:
     for ours in (run for run in runs if run.system == "strandline"):
         others = [f"; {NAMES[run.system]}: {p99(run, ours)}" for run in runs
                   if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours and not measured_apart(run, runs)]
-        yield (f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}, p99 is {p99(ours, ours)} "
+        place = "" if ours.machine == machine else " on another machine"
+        yield (f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}{place}, p99 is {p99(ours, ours)} "
                f"(p99.9: {latency(ours.p999_ms)}){''.join(others)}.")
 
 
@@ -117,7 +120,7 @@ def headline(found: Results) -> str:
         (_, their_p50, _), (_, their_p99, _) = figures("latency", "p50_ms", "krabka"), figures("latency", "p99_ms", "krabka")
         points[0] += f" Compared with Krabka, which does not sync: {large} and {small} times."
         points[1] += f" Krabka: {their_p50} and {their_p99} ms."
-    points += steady_headline(found.steady)
+    points += steady_headline(found.steady, found.machine)
     return "".join(textwrap.fill(point, 116, initial_indent="- ", subsequent_indent="  ") + "\n" for point in points) + "\n"
 
 
