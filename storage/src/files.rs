@@ -129,7 +129,7 @@ impl FileCache {
         if let Some(file) = self.open.lock().touch(&key, writes) {
             return Ok(file);
         }
-        let file = match disk.open(path, mode) {
+        let file = match disk.open_without_spares(path, mode) {
             Err(error) if is_out_of_descriptors(&error) => {
                 // Clients hold the rest of the process's descriptors.
                 self.close_half();

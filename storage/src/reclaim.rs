@@ -108,7 +108,7 @@ fn hold(shared: &Shared, path: &Path) -> Option<RemovedFile> {
     if files >= files_max(shared.config.open_files_max) {
         return None;
     }
-    let file = shared.disk.open(path, OpenMode::ReadWrite).ok()?;
+    let file = shared.disk.open_without_spares(path, OpenMode::ReadWrite).ok()?;
     let len = file.len().ok()?;
     (len > step_bytes_min(shared) && can_spare(shared, bytes + len)).then_some(RemovedFile { file, len })
 }

@@ -58,6 +58,11 @@ pub enum OpenMode {
 /// A file system, real or simulated.
 pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
+    /// Like [`Disk::open`], for a caller that copes with a lack of descriptors ([`is_out_of_descriptors`]). It
+    /// leaves the process's spare descriptors to the files without which a node stops.
+    fn open_without_spares(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path, mode)
+    }
     /// Opens a file for writing whole [`BLOCK`]s past the page cache, where the file system supports it. This
     /// costs less for bytes that are not read again. The bytes are durable after a sync like any others; read
     /// them through another handle.

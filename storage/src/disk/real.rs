@@ -3,7 +3,7 @@
 
 use super::failure::{failed, is_device_error};
 use super::pending::{self, InProgress};
-use super::spare::Spares;
+use super::spare::{Access, Spares};
 use super::syncfs::{Watched, is_ext4, is_syncfs_reliable, sync_tree, syncfs};
 use super::{DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks};
 use parking_lot::Mutex;
@@ -51,8 +51,8 @@ static SPARES: Spares = Spares::new();
 
 // The only place that opens files. The same lint keeps all other code from doing so.
 #[allow(clippy::disallowed_methods)]
-fn open_with(options: &OpenOptions, path: &Path) -> io::Result<File> {
-    SPARES.open(|| options.open(path))
+fn open_with(options: &OpenOptions, path: &Path, access: Access) -> io::Result<File> {
+    SPARES.open(access, || options.open(path))
 }
 
 /// Time since the first call.
@@ -84,29 +84,37 @@ fn options(mode: OpenMode) -> OpenOptions {
     options
 }
 
-fn open_file(path: &Path, options: &OpenOptions) -> io::Result<File> {
+fn open_file(path: &Path, options: &OpenOptions, access: Access) -> io::Result<File> {
     let _in_progress = begin("open", path);
-    let file = open_with(options, path).map_err(|e| failed("open", path, e))?;
+    let file = open_with(options, path, access).map_err(|e| failed("open", path, e))?;
     if file.metadata().map_err(|e| failed("stat", path, e))?.is_dir() {
         return Err(failed("open", path, io::ErrorKind::IsADirectory));
     }
     Ok(file)
 }
 
+fn open_buffered(path: &Path, mode: OpenMode, access: Access) -> io::Result<Arc<dyn DiskFile>> {
+    let file = open_file(path, &options(mode), access)?;
+    Ok(Arc::new(RealFile { file, path: path.into(), direct: AtomicBool::new(false) }))
+}
+
 pub(super) fn open_directory(path: &Path) -> io::Result<File> {
-    open_with(OpenOptions::new().read(true), path)
+    open_with(OpenOptions::new().read(true), path, Access::WithSpares)
 }
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let file = open_file(path, &options(mode))?;
-        Ok(Arc::new(RealFile { file, path: path.into(), direct: AtomicBool::new(false) }))
+        open_buffered(path, mode, Access::WithSpares)
+    }
+
+    fn open_without_spares(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        open_buffered(path, mode, Access::WithoutSpares)
     }
 
     #[cfg(target_os = "linux")]
     fn open_direct(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         use std::os::unix::fs::OpenOptionsExt;
-        match open_file(path, options(mode).custom_flags(libc::O_DIRECT)) {
+        match open_file(path, options(mode).custom_flags(libc::O_DIRECT), Access::WithSpares) {
             Ok(file) => Ok(Arc::new(RealFile { file, path: path.into(), direct: AtomicBool::new(true) })),
             // The file system does not support direct writes.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.open(path, mode),
@@ -237,7 +245,7 @@ impl Disk for RealDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
-        let file = open_with(&options, path).map_err(|e| failed("open", path, e))?;
+        let file = open_with(&options, path, Access::WithSpares).map_err(|e| failed("open", path, e))?;
         // SAFETY: a plain system call on a descriptor that is open.
         check(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) })
             .map_err(|e| failed("lock", path, e))?;
@@ -540,8 +548,10 @@ mod tests {
         file.set_len(1 << 20).expect("it grows");
         file.sync_data().expect("it syncs");
         assert!(file.is_allocated(0..100_000).expect("an answer"));
-        let is_ext4 =
-            is_ext4(&open_file(&dir.path().join("file"), &options(OpenMode::Read)).expect("it opens"));
+        let is_ext4 = is_ext4(
+            &open_file(&dir.path().join("file"), &options(OpenMode::Read), Access::WithSpares)
+                .expect("it opens"),
+        );
         assert_eq!(file.is_allocated(50_000..1 << 20).expect("an answer"), !is_ext4);
     }
 
@@ -555,7 +565,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("file");
         let options = &mut options(OpenMode::CreateNew);
-        let file = open_file(&path, options).expect("it opens");
+        let file = open_file(&path, options, Access::WithSpares).expect("it opens");
         let file = RealFile { file, path: path.into(), direct: AtomicBool::new(true) };
         file.disable_direct_writes().expect("flags are set");
         let mut buffer = BlockBuffer::default();

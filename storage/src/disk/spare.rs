@@ -8,6 +8,13 @@ use std::os::fd::{FromRawFd, OwnedFd};
 /// Number of descriptors in reserve.
 const COUNT: usize = 8;
 
+/// Whether a file may be opened with a descriptor from the reserve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    WithSpares,
+    WithoutSpares,
+}
+
 #[derive(Debug)]
 pub(super) struct Spares(Mutex<Vec<OwnedFd>>);
 
@@ -16,9 +23,14 @@ impl Spares {
         Spares(Mutex::new(Vec::new()))
     }
 
-    /// Opens a file, if necessary with a descriptor from the reserve. Later calls fill the reserve again, once
-    /// descriptors are free.
-    pub fn open<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    /// Opens a file, if necessary and allowed with a descriptor from the reserve. Later calls fill the reserve
+    /// again, once descriptors are free.
+    pub fn open<T>(&self, access: Access, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        if access == Access::WithoutSpares {
+            // A free descriptor may be one that the reserve has lent.
+            self.refill();
+            return open();
+        }
         loop {
             match open() {
                 Err(error) if super::is_out_of_descriptors(&error) => {
@@ -66,12 +78,12 @@ mod tests {
                 Err(io::Error::from_raw_os_error(libc::EMFILE))
             }
         };
-        spares.open(open).unwrap();
+        spares.open(Access::WithSpares, open).unwrap();
         assert_eq!(spares.0.lock().len(), COUNT);
         missing.set(3);
-        spares.open(open).unwrap();
+        spares.open(Access::WithSpares, open).unwrap();
         assert_eq!((missing.get(), spares.0.lock().len()), (0, COUNT));
         missing.set(COUNT + 1);
-        assert!(spares.open(open).is_err(), "the reserve has an end");
+        assert!(spares.open(Access::WithSpares, open).is_err(), "the reserve has an end");
     }
 }
