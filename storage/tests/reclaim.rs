@@ -1,7 +1,9 @@
 //! The space of removed segments is freed in steps, unless it is needed or somebody else uses the file.
 
 use crate::common::{NOW, Node, batch, check_consistent, files, log_config, tp};
+use crate::keyed::{keyed, rounds};
 use strandline_record::{LeaderEpoch, LogConfig, Offset};
+use strandline_storage::disk::sim::{SimFault, SimOp};
 use strandline_storage::disk::{BLOCK, Disk, OpenMode, RealDisk, SimDisk};
 
 const SEGMENT_BYTES: u64 = 200_000;
@@ -96,4 +98,24 @@ fn a_real_file_with_a_hard_link_or_a_reader_belongs_to_others_too() {
     assert!(!file.is_last_reference());
     drop(reader);
     assert!(file.is_last_reference());
+}
+
+#[test]
+fn a_compaction_that_finds_no_space_frees_removed_files_at_once() {
+    let mut it = keyed();
+    rounds(&mut it, 0..5, 20);
+    let config = LogConfig { segment_bytes: SEGMENT_BYTES, ..log_config() };
+    let log = it.node.store.open_log(tp(1), &config).unwrap();
+    for id in 0..2 {
+        log.check_and_append(&batch(id, 1, SEGMENT_BYTES as usize), LeaderEpoch(1), NOW).unwrap();
+    }
+    it.node.checkpoint();
+    log.advance_log_start(Offset(1)).unwrap();
+    it.node.checkpoint();
+
+    let before = it.node.disk.used_bytes();
+    it.node.disk.inject(SimFault::enospc(SimOp::Write).on(".log"));
+    it.compact().unwrap();
+    assert_eq!(it.node.store.compaction_stats().errors, 1);
+    assert!(before - it.node.disk.used_bytes() > SEGMENT_BYTES / 2);
 }

@@ -6,6 +6,7 @@ use crate::disk::{DiskFile, OpenMode};
 use crate::files::check_kept;
 use crate::index::{self, SparseIndex};
 use crate::log::{PartitionLog, index_path, segment_path, store_index};
+use crate::reclaim;
 use crate::segment::Segment;
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -127,10 +128,9 @@ impl Output {
     pub fn abandon(self, log: &PartitionLog) {
         let (shared, tp) = (&log.shared, log.topic_partition());
         drop(self.file);
-        for path in [segment_path(shared, tp, &self.segment), index_path(shared, tp, &self.segment)] {
-            // Files that cannot be removed now are removed at the next start.
-            let _ = shared.disk.remove_file(&path);
-        }
+        // Files that cannot be removed now are removed at the next start.
+        let _ = reclaim::remove_file(shared, &segment_path(shared, tp, &self.segment));
+        let _ = shared.disk.remove_file(&index_path(shared, tp, &self.segment));
     }
 }
 
@@ -158,5 +158,28 @@ mod tests {
         disk.drop_unsynced(&segment_path(&log.shared, partition(0), &output.segment)).unwrap();
         assert!(matches!(output.install(&log, &replaced, 0), Err(PassError::Fatal(_))));
         assert_eq!(log.lock().segments, replaced);
+    }
+
+    #[test]
+    fn abandoned_output_loses_its_name_at_once_and_its_space_in_steps() {
+        let disk = SimDisk::new(1);
+        let (store, host, _) = open_store(&disk);
+        let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
+        let batch = batch_of(1, 0, 0, 1, &vec![7; 3 * BUFFER_BYTES]);
+        log.check_and_append(&batch.into(), LeaderEpoch(1), 0).unwrap();
+        log.lock().close_active(&log.shared, partition(0));
+        let replaced = [log.lock().segments[0]];
+        store.request_checkpoint();
+        host.run_all().unwrap();
+        let without_output = disk.used_bytes();
+
+        let mut output = Output::create(&log, &replaced).unwrap();
+        output.put(&log.read(Offset(0), 1, true, Offset(1)).unwrap().bytes).unwrap();
+        let path = segment_path(&log.shared, partition(0), &output.segment);
+        output.abandon(&log);
+        assert!(disk.files().iter().all(|(name, _)| *name != path));
+        assert!(disk.used_bytes() > without_output + 2 * BUFFER_BYTES as u64);
+        (0..4).for_each(|_| host.pass_period().unwrap());
+        assert!(disk.used_bytes() < without_output + BUFFER_BYTES as u64);
     }
 }

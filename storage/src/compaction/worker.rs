@@ -115,6 +115,8 @@ impl CompactionWorker {
                 false
             }
             PassError::NoSpace => {
+                // The last measurement of the disk may still show room, and under a quota each one does.
+                self.shared.reclaim.finish();
                 tracing::warn!(log = %tp, "not enough disk space to compact the log");
                 true
             }
