@@ -7,11 +7,11 @@ use super::leading::Waiting;
 use super::{CatchUp, DeferredActions, Enlistment, Partition, RoleState};
 use crate::error::ServeError;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_core::partition::ProduceRefusal;
 use strandline_record::{BatchHeader, LeaderEpoch, Offset, SchemaIdJudge};
+use strandline_storage::lock::Mutex;
 use strandline_storage::{AppendError, AppendOutcome, CheckedBatches, DuplicateRecord};
 
 pub use strandline_record::Acks;
