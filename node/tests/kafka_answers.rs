@@ -522,7 +522,7 @@ async fn groups(client: &mut Conversation) {
 }
 
 fn file() -> PathBuf {
-    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka_answers.txt"))
+    PathBuf::from("tests/kafka_answers.txt")
 }
 
 async fn converse(address: &str) -> Vec<(String, String)> {

@@ -8,7 +8,7 @@ use strandline_storage::fuzzing::{batch_path, compaction, recovery};
 #[test]
 #[allow(clippy::disallowed_methods)] // the corpus is part of the repository
 fn recovery_handles_the_fuzzing_corpus() {
-    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/recovery");
+    let corpus = "fuzz/corpus/recovery";
     let mut inputs = 0;
     for entry in std::fs::read_dir(corpus).expect("the corpus is there") {
         recovery(&std::fs::read(entry.expect("an entry").path()).expect("a seed"));
@@ -20,7 +20,7 @@ fn recovery_handles_the_fuzzing_corpus() {
 #[test]
 #[allow(clippy::disallowed_methods)] // the corpus is part of the repository
 fn compaction_handles_the_fuzzing_corpus() {
-    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/compaction");
+    let corpus = "fuzz/corpus/compaction";
     let mut inputs = 0;
     for entry in std::fs::read_dir(corpus).expect("the corpus is there") {
         let seed = std::fs::read(entry.expect("an entry").path()).expect("a seed");
@@ -38,7 +38,7 @@ fn compaction_handles_the_fuzzing_corpus() {
 #[test]
 #[allow(clippy::disallowed_methods)] // the corpus is part of the repository
 fn the_batch_path_handles_the_fuzzing_corpus() {
-    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/batch_path");
+    let corpus = "fuzz/corpus/batch_path";
     let entries = std::fs::read_dir(corpus).expect("the corpus is there");
     let seeds: Vec<_> =
         entries.map(|entry| std::fs::read(entry.expect("an entry").path()).expect("a seed")).collect();

@@ -186,7 +186,7 @@ mod tests {
     use std::path::Path;
 
     fn corpus(target: &str) -> Vec<Vec<u8>> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
+        let folder = Path::new("fuzz/corpus").join(target);
         #[allow(clippy::disallowed_methods, reason = "the seeds of the fuzzer are files")]
         let seeds: Vec<_> = std::fs::read_dir(folder)
             .expect("the corpus")
