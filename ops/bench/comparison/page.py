@@ -53,14 +53,20 @@ def duration(run: SteadyRun) -> str:
     return f"{run.seconds / 60:.0f} min" if run.seconds >= 600 else f"{run.seconds:.0f} s"
 
 
+def shortfall(run: SteadyRun) -> str:
+    """How a run missed its rate."""
+    if run.failed_requests:
+        return f"{number(run.mb_per_s)} MB/s, {run.failed_requests} requests failed"
+    return f"up to {number(run.lag_seconds_max)} s behind" if run.reached_rate else f"{number(run.mb_per_s)} MB/s"
+
+
 def steady_table(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
     lines = ["| Load | System | p50 | p99 | p99.9 | Rate kept | Steal | Measured for |", "|---|---|---|---|---|---|---|---|"]
     for run in runs:
-        failed = f", {run.failed_requests} requests failed" if run.failed_requests else ""
         cells = [f"{run.asked_mb_per_s} MB/s", f"{NAMES[run.system]} {run.version}{' †' if measured_apart(run, runs) else ''}",
                  *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
-                 "yes" if run.kept_rate else f"no: {number(run.mb_per_s)} MB/s{failed}",
+                 "yes" if run.kept_rate else f"no: {shortfall(run)}",
                  "" if run.withheld is None else f"{100 * run.withheld:.1f} %",
                  duration(run) + (f", stopped at {run.disk_bytes_max / 1e9:.1f} GB on disk" if run.filled_disk else "")]
         lines.append(f"| {' | '.join(cells)} |")
@@ -83,17 +89,17 @@ def steady_section(runs: list[SteadyRun]) -> str:
 def steady_headline(runs: list[SteadyRun], machine: str) -> Iterator[str]:
     """A sentence for each rate at which Strandline was measured, with the other systems that ran on the same machine.
     `machine` is that of the figures before it."""
-    def p99(run: SteadyRun, ours: SteadyRun) -> str:
-        remarks = [] if duration(run) == duration(ours) else [f"for {duration(run)}"]
-        remarks += [] if run.kept_rate else ["without keeping the rate"]
-        return latency(run.p99_ms) + (f" ({', '.join(remarks)})" if remarks else "")
+    def rival(run: SteadyRun, ours: SteadyRun) -> str:
+        result = latency(run.p99_ms) if run.kept_rate else f"did not keep the rate ({shortfall(run)})"
+        return f"; {NAMES[run.system]}: {result}" + ("" if duration(run) == duration(ours) else f" in {duration(run)}")
 
     for ours in (run for run in runs if run.system == "strandline"):
-        others = [f"; {NAMES[run.system]}: {p99(run, ours)}" for run in runs
+        others = [rival(run, ours) for run in runs
                   if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours and not measured_apart(run, runs)]
         place = "" if ours.machine == machine else " on another machine"
-        yield (f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}{place}, p99 is {p99(ours, ours)} "
-               f"(p99.9: {latency(ours.p999_ms)}){''.join(others)}.")
+        result = (f"p99 is {latency(ours.p99_ms)} (p99.9: {latency(ours.p999_ms)})" if ours.kept_rate
+                  else f"Strandline did not keep the rate ({shortfall(ours)})")
+        yield f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}{place}, {result}{''.join(others)}."
 
 
 def headline(found: Results) -> str:

@@ -26,6 +26,8 @@ DISK_CHECK_SECONDS = 5
 EXIT_INTERRUPTED = 130
 # The share of the requested rate that counts as keeping it, as for `bench load --find-limit`.
 KEPT_SHARE = 0.99
+# A system that falls further behind has not kept the rate, even if it catches up before the end.
+LAG_SECONDS_MAX = 10
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -69,8 +71,18 @@ class SteadyRun:
     boot_id: str | None = None
 
     @property
+    def reached_rate(self) -> bool:
+        """On average, perhaps by catching up."""
+        return self.mb_per_s >= KEPT_SHARE * self.asked_mb_per_s
+
+    @property
+    def lag_seconds_max(self) -> float:
+        """The highest p99 of a second."""
+        return max(filter(None, self.p99_ms_by_second), default=0) / 1000
+
+    @property
     def kept_rate(self) -> bool:
-        return not self.failed_requests and self.mb_per_s >= KEPT_SHARE * self.asked_mb_per_s
+        return not self.failed_requests and self.reached_rate and self.lag_seconds_max <= LAG_SECONDS_MAX
 
 
 def measured_apart(run: SteadyRun, runs: list[SteadyRun]) -> bool:
