@@ -4,9 +4,9 @@
 # builds in target/release (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK).
 # Run it on a quiet machine:
 #
-#     cargo build --release --workspace --bins && ops/bench/figures.sh [start many big away text steady http schemas]
+#     cargo build --release --workspace --bins && ops/bench/figures.sh [start many big away text steady rates http schemas]
 #
-# Without arguments it measures everything, in about twelve minutes.
+# Without arguments it measures everything, in a quarter of an hour.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 bin=${BIN:-$PWD/target/release}
@@ -184,7 +184,34 @@ figures_steady() {
     steady "and a node catches up with 1 GB"
     is_whole || { echo "the node has not caught up" >&2; exit 1; }
     stop_dev "$work/steady"
-    say "5 MB/s, no broker" "$("$bin/strandline-roofline" --keep --batch 10000 --rate 500 --seconds 30 --dir "$work/roofline" | grep -o 'p50.*us')"
+    without_broker 500
+}
+
+# The steady load at rising rates, with and without a broker. A host that limits a virtual machine's processor time shows as steal.
+with_steal() { # command…
+    local before
+    before=$(head -n 1 /proc/stat)
+    "$@"
+    { echo "$before"; head -n 1 /proc/stat; } | awk '
+        { all = -all; for (n = 2; n <= 9; n++) all += $n; steal = $9 - steal }
+        END { printf "steal       %.1f %%\n", 100 * steal / all }'
+}
+without_broker() { # requests a second
+    say "$(($1 / 100)) MB/s, no broker" \
+        "$("$bin/strandline-roofline" --keep --batch 10000 --rate "$1" --seconds 30 --dir "$work/roofline" | grep -o 'p50.*us')"
+}
+figures_rates() {
+    local rate
+    for rate in 1000 1500 2000; do
+        start_dev "$work/rates"
+        with_steal load "$((rate / 100)) MB/s" "$work/rates" --via kafka --topic rates --rate "$rate" --batch 10 --size 1000 \
+            --concurrency 256 --brokers "127.0.0.1:$kafka" --duration 30s
+        stop_dev "$work/rates"
+        # The deleted files keep the disk busy for some seconds.
+        sync && sleep 10
+        with_steal without_broker "$rate"
+        sync && sleep 10
+    done
 }
 
 # Requests over HTTP, with the generator on the same machine. The limit for the last two measurements is low,
@@ -249,6 +276,6 @@ figures_schemas() {
     stop_dev "$work/schemas"
 }
 
-for part in "${@:-start many big away text steady http schemas}"; do
+for part in "${@:-start many big away text steady rates http schemas}"; do
     for name in $part; do "figures_$name"; done
 done
