@@ -197,8 +197,11 @@ with_steal() { # command…
         END { printf "steal       %.1f %%\n", 100 * steal / all }'
 }
 without_broker() { # requests a second
-    say "$(($1 / 100)) MB/s, no broker" \
-        "$("$bin/strandline-roofline" --keep --batch 10000 --rate "$1" --seconds 30 --dir "$work/roofline" | grep -o 'p50.*us')"
+    local roofline=$bin/strandline-roofline latency
+    # target/dist has only the broker.
+    [ -e "$roofline" ] || roofline=target/release/strandline-roofline
+    latency=$("$roofline" --keep --batch 10000 --rate "$1" --seconds 30 --dir "$work/roofline" | grep -o 'p50.*us')
+    say "$(($1 / 100)) MB/s, no broker" "$latency"
 }
 figures_rates() {
     local rate

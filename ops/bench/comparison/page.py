@@ -77,7 +77,10 @@ def steady_section(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
     if not runs:
         return ""
-    machines = " ".join(f"At {run.asked_mb_per_s} MB/s: {run.machine}." for run in runs if run.system == "strandline")
+    ours = [run for run in runs if run.system == "strandline"]
+    machines = " ".join(f"At {run.asked_mb_per_s} MB/s: {run.machine}." for run in ours)
+    if len({(run.machine, run.boot_id) for run in ours}) == 1:
+        machines = f"{ours[0].machine}."
     setting = (f"{machines} Each row is one run, with the time from when a request was due "
                "to its acknowledgement. Steal is the processor time that the host withheld. "
                "In the plot, a gap is a second without an acknowledgement.")
@@ -89,16 +92,23 @@ def steady_section(runs: list[SteadyRun]) -> str:
 def steady_headline(runs: list[SteadyRun], machine: str) -> Iterator[str]:
     """A sentence for each rate at which Strandline was measured, with the other systems that ran on the same machine.
     `machine` is that of the figures before it."""
+    def missed(run: SteadyRun) -> str:
+        text = f"{NAMES[run.system]} averaged {number(run.mb_per_s)} MB/s"
+        if run.failed_requests:
+            return f"{text} with {run.failed_requests} failed requests"
+        return f"{text} but fell up to {number(run.lag_seconds_max)} s behind" if run.reached_rate else text
+
     def rival(run: SteadyRun, ours: SteadyRun) -> str:
-        result = latency(run.p99_ms) if run.kept_rate else f"did not keep the rate ({shortfall(run)})"
-        return f"; {NAMES[run.system]}: {result}" + ("" if duration(run) == duration(ours) else f" in {duration(run)}")
+        result = f"{NAMES[run.system]}'s p99 is {latency(run.p99_ms)}" if run.kept_rate else missed(run)
+        return f"; {result}" + ("" if duration(run) == duration(ours) else f" (stopped after {duration(run)})")
 
     for ours in (run for run in runs if run.system == "strandline"):
         others = [rival(run, ours) for run in runs
                   if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours and not measured_apart(run, runs)]
         place = "" if ours.machine == machine else " on another machine"
-        result = (f"p99 is {latency(ours.p99_ms)} (p99.9: {latency(ours.p999_ms)})" if ours.kept_rate
-                  else f"Strandline did not keep the rate ({shortfall(ours)})")
+        # The next sentence continues from this one.
+        machine = ours.machine
+        result = f"p99 is {latency(ours.p99_ms)} (p99.9: {latency(ours.p999_ms)})" if ours.kept_rate else missed(ours)
         yield f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}{place}, {result}{''.join(others)}."
 
 
