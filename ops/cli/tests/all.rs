@@ -31,7 +31,7 @@ mod main_job;
 mod membership;
 mod metrics;
 mod operations;
-#[path = "../../../node/gateway/ingest/tests/postgres/mod.rs"]
+#[path = "../../../node/ingest/tests/postgres/mod.rs"]
 mod postgres;
 mod recover;
 mod registry;

@@ -77,7 +77,7 @@ const PRODUCT: &[&str] = &[
     "node/core/src",
     "node/src",
     "node/gateway/src",
-    "node/gateway/ingest/src",
+    "node/ingest/src",
     "client/src",
     "client/kafka/src",
     "ops/metrics/src",
@@ -94,7 +94,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             "storage/src/disk/real.rs",
             "storage/src/disk/syncfs.rs",
             "raft/src/state_store/sled_store.rs",
-            "node/gateway/ingest/src/store/sqlite/mod.rs",
+            "node/ingest/src/store/sqlite/mod.rs",
             // Certificates, tokens and settings of the client.
             "client/src/settings.rs",
         ],
@@ -107,7 +107,7 @@ const SEAMS: &[(&str, &[&str])] = &[
         &[
             "node/src/env/mod.rs",
             "client/src/connection.rs",
-            "node/gateway/ingest/src/webhooks/sender/mod.rs",
+            "node/ingest/src/webhooks/sender/mod.rs",
         ],
     ),
     ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client.rs"]),
@@ -120,8 +120,8 @@ const SEAMS: &[(&str, &[&str])] = &[
             // Pauses before a failed read is repeated.
             "storage/src/disk/real.rs",
             "raft/src/state_store/sled_store.rs",
-            "node/gateway/ingest/src/store/worker.rs",
-            "node/gateway/ingest/src/archive/aside.rs",
+            "node/ingest/src/store/worker.rs",
+            "node/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),
@@ -130,8 +130,8 @@ const SEAMS: &[(&str, &[&str])] = &[
         "thread::Builder",
         &[
             "storage/src/worker.rs",
-            "node/gateway/ingest/src/store/worker.rs",
-            "node/gateway/ingest/src/archive/aside.rs",
+            "node/ingest/src/store/worker.rs",
+            "node/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),
