@@ -80,7 +80,7 @@ const PRODUCT: &[&str] = &[
     "node/ingest/src",
     "client/src",
     "client/kafka/src",
-    "ops/metrics/src",
+    "storage/metrics/src",
     "ops/demo/src",
     "ops/backup/src",
 ];
