@@ -1,7 +1,7 @@
 """Installs the other systems and the clients that put load on all of them.
 
 The ecosystems' own tools fetch them by name and pinned version (the manifests in `clients/`) into the cache directory of
-`ops/compat`. An installation made from the same files is reused.
+`ops/tests`. An installation made from the same files is reused.
 """
 import hashlib
 import re

@@ -1,5 +1,5 @@
 //! `strandline migrate` and `strandline mirror` between two real clusters. A second Strandline cluster stands in for
-//! Kafka; `ops/compat/migrate` moves from real brokers, and `ops/docs/check` runs the pages of the manual.
+//! Kafka; `ops/tests/migrate` moves from real brokers, and `ops/docs/check` runs the pages of the manual.
 
 use crate::common::{BIN, Cli, Dev, assert_says, http, run_with_input, signal, wait_for};
 use base64::Engine;

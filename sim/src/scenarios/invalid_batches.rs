@@ -1,4 +1,4 @@
-//! Clients that send invalid batches. Other malformed input needs no cluster; `ops/fuzz/run` and `node/tests`
+//! Clients that send invalid batches. Other malformed input needs no cluster; `ops/tests/fuzz` and `node/tests`
 //! cover it.
 
 use super::Scenario;

@@ -2,7 +2,7 @@
 //! processor of a gateway would, and runs the queries of aggregates, charts and lists.
 //!
 //! The events cover thirty days and are slightly out of order, like live events; or, with `--scattered`, in
-//! random order, like those of `ops/ingest/million`.
+//! random order, like those of `ops/tests/ingest-faults`.
 #![allow(clippy::disallowed_methods, reason = "a benchmark: clock and files are what it measures")]
 
 use clap::Parser;

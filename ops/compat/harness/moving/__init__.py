@@ -1,1 +1,0 @@
-"""The parts of `ops/compat/migrate`: moves from real Kafka clusters, and mirrors."""

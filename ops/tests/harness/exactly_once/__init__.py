@@ -1,0 +1,1 @@
+"""The parts of `ops/tests/transactions`: whole applications and other projects' tests, against nodes that die."""

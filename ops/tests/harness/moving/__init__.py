@@ -1,0 +1,1 @@
+"""The parts of `ops/tests/migrate`: moves from real Kafka clusters, and mirrors."""
