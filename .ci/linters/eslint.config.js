@@ -11,11 +11,11 @@ const browser = { document: "readonly", window: "readonly", location: "readonly"
 
 export default ts.config(
   // The parts of the timeline page are checked as the one script that they make.
-  { ignores: ["**/node_modules/**", "**/dist/**", "**/target/**", "sim/src/runner/timeline/{view,lanes,hover}.js"] },
+  { ignores: ["**/node_modules/**", "**/dist/**", "**/target/**", "sim/runner/src/timeline/{view,lanes,hover}.js"] },
   js.configs.recommended,
   { files: ["**/*.mjs"], languageOptions: { globals: { ...node, ...browser } } },
   {
-    files: ["sim/src/runner/timeline/page.js"],
+    files: ["sim/runner/src/timeline/page.js"],
     languageOptions: { sourceType: "script", globals: browser },
   },
   {

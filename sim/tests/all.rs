@@ -4,4 +4,3 @@ mod access;
 mod cluster;
 mod in_turmoil;
 mod orders;
-mod runner;

@@ -63,7 +63,7 @@ impl Checkout {
     pub fn build(&self, name: &str) -> io::Result<PathBuf> {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo
-            .args(["build", "--quiet", "--locked", "--package", "strandline-sim", "--bin", "strandline-sim"])
+            .args(["build", "--quiet", "--locked", "--bin", "strandline-sim"])
             .args(["--profile", &self.profile])
             .current_dir(&self.dir)
             .env("CARGO_TARGET_DIR", &self.target)

@@ -35,7 +35,11 @@ use verdict::Verdict;
 /// Abbreviated commit hash of this build, with `-dirty` if the tree had changes.
 pub const COMMIT: &str = env!("STRANDLINE_SIM_COMMIT");
 
-pub fn main() -> ExitCode {
+/// Allocation takes a fifth of a run, so the allocator matters.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(run) => one(&run),
         Command::Sweep(sweep) => sweep::sweep(&sweep),

@@ -260,7 +260,7 @@ mod tests {
             &["sim", "sweep", "--seeds", "1", "--jobs", "0"],
         ] {
             let error = Cli::try_parse_from(words).unwrap_err();
-            assert_eq!(error.exit_code(), i32::from(crate::runner::verdict::USAGE), "{words:?}");
+            assert_eq!(error.exit_code(), i32::from(crate::verdict::USAGE), "{words:?}");
         }
     }
 }

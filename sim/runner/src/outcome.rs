@@ -158,7 +158,7 @@ counters! {
 #[cfg(test)]
 pub mod samples {
     use super::*;
-    use crate::runner::spec::Shape;
+    use crate::spec::Shape;
     use strandline_sim::faults::FaultCounters;
     use strandline_sim::invariants::Violation;
     use strandline_sim::run::Recovery;

@@ -181,7 +181,7 @@ mod tests {
             super::super::COMMIT,
             "violated   I1-durability",
             "faults     crash 2",
-            "-p strandline-sim -- run --seed 7 --seconds 60\n",
+            "--bin strandline-sim -- run --seed 7 --seconds 60\n",
             "    1.000000 node-2 stopped",
         ] {
             assert!(text.contains(expected), "{expected} in\n{text}");

@@ -96,7 +96,7 @@ impl RunSpec {
     /// Command that replays this run in a checkout of the same commit.
     pub fn command(&self, subcommand: &str) -> String {
         let profile = if cfg!(debug_assertions) { "" } else { "--release " };
-        format!("cargo run -q {profile}-p strandline-sim -- {subcommand} {}", self.args().join(" "))
+        format!("cargo run -q {profile}--bin strandline-sim -- {subcommand} {}", self.args().join(" "))
     }
 
     pub fn limits(&self) -> Limits {
@@ -147,7 +147,7 @@ fn at_least_one(text: &str) -> Result<usize, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runner::cli::{Cli, Command};
+    use crate::cli::{Cli, Command};
     use clap::Parser;
 
     #[test]
