@@ -1,5 +1,8 @@
 //! Unary calls to brokers: single attempts, and retries that follow leaders and coordinators until a
 //! deadline.
+//!
+//! The body of an `async fn` is compiled in each crate that awaits it. The SDK's larger private functions return a
+//! `BoxFuture` instead, so that applications do not compile them again.
 
 use crate::backoff::Backoff;
 use crate::connection::{Channel, Connection, Wire};
@@ -7,6 +10,7 @@ use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::inner::{Inner, METADATA_TIMEOUT};
 use crate::types::{TopicId, millis};
 use futures::future::BoxFuture;
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_wire::v1;
@@ -43,7 +47,7 @@ pub(crate) enum Effect {
 pub(crate) type CallFuture<T> = BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>;
 
 /// A response that can carry an error for the whole call.
-pub(crate) trait Answer {
+pub(crate) trait Answer: Any + Send {
     fn error(&self) -> Option<&v1::Error>;
 
     /// Whether the broker leaves the call to another one. The answer of the last broker counts all the same.
@@ -95,45 +99,79 @@ impl Answer for v1::ListOffsetsResponse {
     }
 }
 
+/// A call whose response type is erased, so that all calls share one copy of the retry loop.
+type AnyCall = BoxFuture<'static, Result<AnyAnswer, tonic::Status>>;
+
+struct AnyAnswer(Box<dyn Answer>);
+
+#[inline(never)]
+fn erase<T: Answer>(mut call: CallFuture<T>) -> AnyCall {
+    let erased = |response: tonic::Response<T>| AnyAnswer(Box::new(response.into_inner()));
+    Box::pin(std::future::poll_fn(move |context| call.as_mut().poll(context).map_ok(erased)))
+}
+
+fn restore<T: Answer>(answer: AnyAnswer) -> T {
+    *(answer.0 as Box<dyn Any>).downcast().expect("an answer has the type of its call")
+}
+
+fn attempt(address: &str, timeout: Duration, call: AnyCall) -> BoxFuture<'_, Result<AnyAnswer>> {
+    Box::pin(async move {
+        match tokio::time::timeout(timeout, call).await {
+            Ok(Ok(answer)) => match Error::from_wire(answer.0.error()) {
+                None => Ok(answer),
+                Some(error) => Err(error.with_registry_code(answer.0.registry_code())),
+            },
+            Ok(Err(status)) => Err(Error::from_status(&status, address)),
+            Err(_) => Err(Error::new(
+                ErrorKind::Broker(ErrorCode::RequestTimedOut),
+                format!(
+                    "{address} did not answer within {:?}",
+                    Duration::from_millis(millis(timeout).into())
+                ),
+            )),
+        }
+    })
+}
+
 impl Inner {
-    pub(crate) async fn coordinator(&self, group: &str) -> Result<Arc<str>> {
-        if let Some(address) = self.coordinators.lock().get(group) {
-            return Ok(address.clone());
-        }
-        let mut last = Error::connection("no broker is known");
-        for address in self.candidates() {
-            let request = v1::FindCoordinatorRequest { group: group.to_owned() };
-            let found = self
-                .call_once(&address, METADATA_TIMEOUT, |mut wire| {
-                    Box::pin(async move { wire.find_coordinator(request).await })
-                })
-                .await;
-            match found {
-                Ok(answer) if !answer.endpoint.is_empty() => {
-                    let endpoint: Arc<str> = answer.endpoint.as_str().into();
-                    self.remember_coordinator(group, endpoint.clone());
-                    return Ok(endpoint);
-                }
-                Ok(_) => {
-                    last = Error::new(
-                        ErrorKind::Broker(ErrorCode::CoordinatorLoading),
-                        format!("{address} knows no coordinator for group {group} yet"),
-                    );
-                }
-                Err(error) if last.is_denied() => {
-                    tracing::debug!(%address, %error, "another broker had refused this client");
-                }
-                Err(error) => last = error,
+    pub(crate) fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<Arc<str>>> {
+        Box::pin(async move {
+            if let Some(address) = self.coordinators.lock().get(group) {
+                return Ok(address.clone());
             }
-        }
-        if last.is_denied() {
-            return Err(last);
-        }
-        // The lookup changes nothing, so it may always be repeated.
-        Err(Error::new(
-            ErrorKind::Connection,
-            format!("no broker names the coordinator of group {group}: {last}"),
-        ))
+            let mut last = Error::connection("no broker is known");
+            for address in self.candidates() {
+                let request = v1::FindCoordinatorRequest { group: group.to_owned() };
+                let found = self
+                    .call_once(&address, METADATA_TIMEOUT, |mut wire| wire.find_coordinator(request))
+                    .await;
+                match found {
+                    Ok(answer) if !answer.endpoint.is_empty() => {
+                        let endpoint: Arc<str> = answer.endpoint.as_str().into();
+                        self.remember_coordinator(group, endpoint.clone());
+                        return Ok(endpoint);
+                    }
+                    Ok(_) => {
+                        last = Error::new(
+                            ErrorKind::Broker(ErrorCode::CoordinatorLoading),
+                            format!("{address} knows no coordinator for group {group} yet"),
+                        );
+                    }
+                    Err(error) if last.is_denied() => {
+                        tracing::debug!(%address, %error, "another broker had refused this client");
+                    }
+                    Err(error) => last = error,
+                }
+            }
+            if last.is_denied() {
+                return Err(last);
+            }
+            // The lookup changes nothing, so it may always be repeated.
+            Err(Error::new(
+                ErrorKind::Connection,
+                format!("no broker names the coordinator of group {group}: {last}"),
+            ))
+        })
     }
 
     fn remember_coordinator(&self, group: &str, endpoint: Arc<str>) {
@@ -173,24 +211,7 @@ impl Inner {
         timeout: Duration,
         call: impl FnOnce(Connection) -> CallFuture<T>,
     ) -> Result<T> {
-        let connection = self.connection(address)?;
-        match tokio::time::timeout(timeout, call(connection)).await {
-            Ok(Ok(answer)) => {
-                let answer = answer.into_inner();
-                match Error::from_wire(answer.error()) {
-                    None => Ok(answer),
-                    Some(error) => Err(error.with_registry_code(answer.registry_code())),
-                }
-            }
-            Ok(Err(status)) => Err(Error::from_status(&status, address)),
-            Err(_) => Err(Error::new(
-                ErrorKind::Broker(ErrorCode::RequestTimedOut),
-                format!(
-                    "{address} did not answer within {:?}",
-                    Duration::from_millis(millis(timeout).into())
-                ),
-            )),
-        }
+        attempt(address, timeout, erase(call(self.connection(address)?))).await.map(restore)
     }
 
     /// Makes a call with retries until the operation time-out, following leaders and coordinators. `call`
@@ -200,7 +221,7 @@ impl Inner {
         what: String,
         via: Via<'_>,
         effect: Effect,
-        call: impl Fn(Wire, i32) -> CallFuture<T>,
+        call: impl Fn(Wire, i32) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let deadline = Instant::now() + self.options.operation_timeout;
         self.call_until(deadline, via, effect, call).await.map_err(|error| error.context(what))
@@ -211,7 +232,7 @@ impl Inner {
         &self,
         what: String,
         effect: Effect,
-        call: impl Fn(Channel) -> CallFuture<T>,
+        call: impl Fn(Channel) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         self.call_service_at(None, what, effect, call).await
     }
@@ -222,7 +243,7 @@ impl Inner {
         first: Option<&str>,
         what: String,
         effect: Effect,
-        call: impl Fn(Channel) -> CallFuture<T>,
+        call: impl Fn(Channel) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let done = self.call_service_within(self.options.operation_timeout, first, effect, call).await;
         done.map_err(|error| error.context(what))
@@ -234,7 +255,7 @@ impl Inner {
         timeout: Duration,
         first: Option<&str>,
         effect: Effect,
-        call: impl Fn(Channel) -> CallFuture<T>,
+        call: impl Fn(Channel) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let call = |connection: Connection, _| call(connection.channel);
         let done = self.call_with(Instant::now() + timeout, Via::Service(first), effect, call).await;
@@ -246,7 +267,7 @@ impl Inner {
         deadline: Instant,
         via: Via<'_>,
         effect: Effect,
-        call: impl Fn(Wire, i32) -> CallFuture<T>,
+        call: impl Fn(Wire, i32) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         self.call_with(deadline, via, effect, |connection, epoch| call(connection.wire, epoch)).await
     }
@@ -256,81 +277,97 @@ impl Inner {
         deadline: Instant,
         via: Via<'_>,
         effect: Effect,
-        call: impl Fn(Connection, i32) -> CallFuture<T>,
+        call: impl Fn(Connection, i32) -> CallFuture<T> + Sync,
     ) -> Result<T> {
-        let mut backoff = Backoff::new(self.options.retry);
-        let mut candidates: Vec<Arc<str>> = Vec::new();
-        // Once the outcome of an attempt is unknown, every later failure is in doubt, too.
-        let mut tainted = false;
-        let mut last: Option<Error> = None;
-        let mut asked_topic = None;
-        loop {
-            let located = tokio::time::timeout_at(deadline, self.locate(via, &mut candidates)).await;
-            let attempt = match located.unwrap_or_else(|_| {
-                Err(last
-                    .take()
-                    .unwrap_or_else(|| Error::timed_out("could not find the right broker in time")))
-            }) {
-                Ok((address, epoch, topic)) => {
-                    asked_topic = topic;
-                    let left = deadline.saturating_duration_since(Instant::now());
-                    let timeout = self.options.request_timeout.min(left.max(Duration::from_millis(1)));
-                    self.call_connection(&address, timeout, |connection| call(connection, epoch)).await
-                }
-                Err(error) => Err(error),
-            };
-            let error = match attempt {
-                Ok(answer) if answer.defers() && !candidates.is_empty() => continue,
-                Ok(answer) => return Ok(answer),
-                Err(error) => error,
-            };
-            last = Some(error.clone());
-            let open = error.may_have_happened();
-            tainted |= open;
-            // Only calls that any broker can answer have more candidates.
-            if error.is_of_one_broker() && !candidates.is_empty() {
-                continue;
-            }
-            let give_up = |error: Error| match effect {
-                Effect::ReadOnly => error.without_effect(),
-                // An earlier attempt may have taken effect. The refusal of this one is still worth reporting.
-                Effect::Idempotent if tainted => error.with_possible_effect(),
-                Effect::NotIdempotent if tainted => error.with_unknown_outcome(),
-                _ => error,
-            };
-            // A rebalance ends only after the members have asked for records, so waiting here does not help.
-            let rebalancing = error.code() == Some(ErrorCode::RebalanceInProgress);
-            // Brokers check changes against the newest metadata, so the topic certainly does not exist.
-            let uses_newest = match via {
-                Via::Any => effect != Effect::ReadOnly,
-                Via::Service(_) => true,
-                Via::Leader(..) | Via::Coordinator(_) => false,
-            };
-            let absent = uses_newest && error.code() == Some(ErrorCode::UnknownTopicOrPartition);
-            if !error.is_retriable() || rebalancing || absent || open && effect == Effect::NotIdempotent {
-                return Err(give_up(error));
-            }
-            match via {
-                Via::Any | Via::Service(_) => {
-                    if let Some(endpoint) = error.leader().and_then(|l| l.endpoint.as_deref()) {
-                        candidates.push(endpoint.into());
+        let call = |connection, epoch| erase(call(connection, epoch));
+        self.retry(deadline, via, effect, &call).await.map(restore)
+    }
+
+    fn retry<'a>(
+        &'a self,
+        deadline: Instant,
+        via: Via<'a>,
+        effect: Effect,
+        call: &'a (dyn Fn(Connection, i32) -> AnyCall + Sync),
+    ) -> BoxFuture<'a, Result<AnyAnswer>> {
+        Box::pin(async move {
+            let mut backoff = Backoff::new(self.options.retry);
+            let mut candidates: Vec<Arc<str>> = Vec::new();
+            // Once the outcome of an attempt is unknown, every later failure is in doubt, too.
+            let mut tainted = false;
+            let mut last: Option<Error> = None;
+            let mut asked_topic = None;
+            loop {
+                let located = tokio::time::timeout_at(deadline, self.locate(via, &mut candidates)).await;
+                let attempt = match located.unwrap_or_else(|_| {
+                    Err(last
+                        .take()
+                        .unwrap_or_else(|| Error::timed_out("could not find the right broker in time")))
+                }) {
+                    Ok((address, epoch, topic)) => {
+                        asked_topic = topic;
+                        let left = deadline.saturating_duration_since(Instant::now());
+                        let timeout = self.options.request_timeout.min(left.max(Duration::from_millis(1)));
+                        match self.connection(&address) {
+                            Ok(connection) => attempt(&address, timeout, call(connection, epoch)).await,
+                            Err(error) => Err(error),
+                        }
                     }
+                    Err(error) => Err(error),
+                };
+                let error = match attempt {
+                    Ok(answer) if answer.0.defers() && !candidates.is_empty() => continue,
+                    Ok(answer) => return Ok(answer),
+                    Err(error) => error,
+                };
+                last = Some(error.clone());
+                let open = error.may_have_happened();
+                tainted |= open;
+                // Only calls that any broker can answer have more candidates.
+                if error.is_of_one_broker() && !candidates.is_empty() {
+                    continue;
                 }
-                Via::Leader(_, partition) => {
-                    if asked_topic.is_some_and(|topic| self.hint(topic, partition, &error)) {
-                        // The new leader is known, so there is no need to wait. Each hint raises the epoch,
-                        // so this loop ends.
-                        continue;
+                let give_up = |error: Error| match effect {
+                    Effect::ReadOnly => error.without_effect(),
+                    // An earlier attempt may have taken effect. The refusal of this one is still worth reporting.
+                    Effect::Idempotent if tainted => error.with_possible_effect(),
+                    Effect::NotIdempotent if tainted => error.with_unknown_outcome(),
+                    _ => error,
+                };
+                // A rebalance ends only after the members have asked for records, so waiting here does not help.
+                let rebalancing = error.code() == Some(ErrorCode::RebalanceInProgress);
+                // Brokers check changes against the newest metadata, so the topic certainly does not exist.
+                let uses_newest = match via {
+                    Via::Any => effect != Effect::ReadOnly,
+                    Via::Service(_) => true,
+                    Via::Leader(..) | Via::Coordinator(_) => false,
+                };
+                let absent = uses_newest && error.code() == Some(ErrorCode::UnknownTopicOrPartition);
+                if !error.is_retriable() || rebalancing || absent || open && effect == Effect::NotIdempotent {
+                    return Err(give_up(error));
+                }
+                match via {
+                    Via::Any | Via::Service(_) => {
+                        if let Some(endpoint) = error.leader().and_then(|l| l.endpoint.as_deref()) {
+                            candidates.push(endpoint.into());
+                        }
                     }
+                    Via::Leader(_, partition) => {
+                        if asked_topic.is_some_and(|topic| self.hint(topic, partition, &error)) {
+                            // The new leader is known, so there is no need to wait. Each hint raises the epoch,
+                            // so this loop ends.
+                            continue;
+                        }
+                    }
+                    Via::Coordinator(group) => self.coordinator_failed(group, &error),
                 }
-                Via::Coordinator(group) => self.coordinator_failed(group, &error),
+                self.pause(&mut backoff, deadline, error).await.map_err(give_up)?;
+                if let Via::Leader(topic, _) = via {
+                    // The next attempt shows whether the refresh succeeded.
+                    let _ = tokio::time::timeout_at(deadline, self.refresh(&[topic.to_owned()])).await;
+                }
             }
-            self.pause(&mut backoff, deadline, error).await.map_err(give_up)?;
-            if let Via::Leader(topic, _) = via {
-                // The next attempt shows whether the refresh succeeded.
-                let _ = tokio::time::timeout_at(deadline, self.refresh(&[topic.to_owned()])).await;
-            }
-        }
+        })
     }
 
     /// Returns the address of the broker, and the leader epoch and the id of the topic, if any.

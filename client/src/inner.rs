@@ -6,6 +6,7 @@ use crate::connection::{Connection, Pool, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::metadata::{Metadata, Route, TopicDescription};
 use crate::types::TopicId;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -215,58 +216,65 @@ impl Inner {
     }
 
     /// Asks one broker after another until one returns metadata that is at least as new as the known one.
-    pub(crate) async fn fetch_metadata(&self, request: &v1::MetadataRequest) -> Result<v1::MetadataResponse> {
-        let mut last = Error::connection("no broker is known");
-        let doubted = self.refreshes.lock().doubted.take();
-        let mut candidates = self.candidates();
-        candidates.sort_by_key(|address| doubted.as_deref() == Some(&**address));
-        for (asked_before, address) in candidates.into_iter().enumerate() {
-            let call = async {
-                let mut wire = self.wire(&address)?;
-                let timeout = METADATA_TIMEOUT.min(self.options.request_timeout);
-                match tokio::time::timeout(timeout, wire.metadata(request.clone())).await {
-                    Ok(Ok(answer)) => Ok(answer.into_inner()),
-                    Ok(Err(status)) => Err(Error::from_status(&status, &address)),
-                    Err(_) => Err(Error::timed_out(format!("{address} did not answer within {timeout:?}"))),
-                }
-            };
-            match call.await {
-                Ok(answer) => {
-                    if answer.brokers.is_empty() {
+    pub(crate) fn fetch_metadata<'a>(
+        &'a self,
+        request: &'a v1::MetadataRequest,
+    ) -> BoxFuture<'a, Result<v1::MetadataResponse>> {
+        Box::pin(async move {
+            let mut last = Error::connection("no broker is known");
+            let doubted = self.refreshes.lock().doubted.take();
+            let mut candidates = self.candidates();
+            candidates.sort_by_key(|address| doubted.as_deref() == Some(&**address));
+            for (asked_before, address) in candidates.into_iter().enumerate() {
+                let call = async {
+                    let mut wire = self.wire(&address)?;
+                    let timeout = METADATA_TIMEOUT.min(self.options.request_timeout);
+                    match tokio::time::timeout(timeout, wire.metadata(request.clone())).await {
+                        Ok(Ok(answer)) => Ok(answer.into_inner()),
+                        Ok(Err(status)) => Err(Error::from_status(&status, &address)),
+                        Err(_) => {
+                            Err(Error::timed_out(format!("{address} did not answer within {timeout:?}")))
+                        }
+                    }
+                };
+                match call.await {
+                    Ok(answer) => {
+                        if answer.brokers.is_empty() {
+                            last = Error::new(
+                                ErrorKind::Broker(ErrorCode::ClusterNotReady),
+                                format!("{address} knows no broker of the cluster yet"),
+                            );
+                            continue;
+                        }
+                        let newer = self.metadata.lock().update(&answer)?;
+                        if newer {
+                            self.forget_old_channels();
+                            self.version.send_modify(|version| *version += 1);
+                            return Ok(answer);
+                        }
                         last = Error::new(
                             ErrorKind::Broker(ErrorCode::ClusterNotReady),
-                            format!("{address} knows no broker of the cluster yet"),
+                            format!("the metadata of {address} is older than that of another broker"),
                         );
-                        continue;
                     }
-                    let newer = self.metadata.lock().update(&answer)?;
-                    if newer {
-                        self.forget_old_channels();
-                        self.version.send_modify(|version| *version += 1);
-                        return Ok(answer);
-                    }
-                    last = Error::new(
-                        ErrorKind::Broker(ErrorCode::ClusterNotReady),
-                        format!("the metadata of {address} is older than that of another broker"),
-                    );
-                }
-                Err(error) => {
-                    tracing::debug!(%address, %error, "metadata request failed");
-                    // A refused login says more than a broker that cannot be reached, and a wrong address is no
-                    // reason to give up another one.
-                    let is_final = !error.is_retriable() && !error.is_denied();
-                    if !(last.is_denied() || is_final && asked_before > 0 && last.is_retriable()) {
-                        // The request had no effect, except that the broker may have created the topic that
-                        // the caller wants.
-                        last = error.without_effect();
+                    Err(error) => {
+                        tracing::debug!(%address, %error, "metadata request failed");
+                        // A refused login says more than a broker that cannot be reached, and a wrong address is no
+                        // reason to give up another one.
+                        let is_final = !error.is_retriable() && !error.is_denied();
+                        if !(last.is_denied() || is_final && asked_before > 0 && last.is_retriable()) {
+                            // The request had no effect, except that the broker may have created the topic that
+                            // the caller wants.
+                            last = error.without_effect();
+                        }
                     }
                 }
             }
-        }
-        match last.is_denied() {
-            true => Err(last),
-            false => Err(last.context("no broker returned the cluster's metadata")),
-        }
+            match last.is_denied() {
+                true => Err(last),
+                false => Err(last.context("no broker returned the cluster's metadata")),
+            }
+        })
     }
 
     fn forget_old_channels(&self) {
@@ -283,94 +291,109 @@ impl Inner {
         self.refreshed(more).await.map(drop)
     }
 
-    async fn refreshed(&self, more: &[String]) -> Result<Arc<v1::MetadataResponse>> {
-        // A refresh with a higher number begins later, so it includes these topics and everything that has
-        // happened until now.
-        let before = {
-            let mut refreshes = self.refreshes.lock();
-            refreshes.wanted.extend(more.iter().cloned());
-            refreshes.begun
-        };
-        let _one_at_a_time = self.refreshing.lock().await;
-        let (number, mut topics) = {
-            let mut refreshes = self.refreshes.lock();
-            if let Some((number, result)) = &refreshes.last
-                && *number > before
-                && has_topics(result, more)
-            {
-                return result.clone();
-            }
-            refreshes.begun += 1;
-            (refreshes.begun, std::mem::take(&mut refreshes.wanted))
-        };
-        topics.extend(more.iter().cloned());
-        topics.extend(self.metadata.lock().topic_names());
-        let request = v1::MetadataRequest { topics: topics.into_iter().collect(), ..Default::default() };
-        let result = self.fetch_metadata(&request).await.map(Arc::new);
-        self.refreshes.lock().last = Some((number, result.clone()));
-        result
+    fn refreshed<'a>(&'a self, more: &'a [String]) -> BoxFuture<'a, Result<Arc<v1::MetadataResponse>>> {
+        Box::pin(async move {
+            // A refresh with a higher number begins later, so it includes these topics and everything that has
+            // happened until now.
+            let before = {
+                let mut refreshes = self.refreshes.lock();
+                refreshes.wanted.extend(more.iter().cloned());
+                refreshes.begun
+            };
+            let _one_at_a_time = self.refreshing.lock().await;
+            let (number, mut topics) = {
+                let mut refreshes = self.refreshes.lock();
+                if let Some((number, result)) = &refreshes.last
+                    && *number > before
+                    && has_topics(result, more)
+                {
+                    return result.clone();
+                }
+                refreshes.begun += 1;
+                (refreshes.begun, std::mem::take(&mut refreshes.wanted))
+            };
+            topics.extend(more.iter().cloned());
+            topics.extend(self.metadata.lock().topic_names());
+            let request = v1::MetadataRequest { topics: topics.into_iter().collect(), ..Default::default() };
+            let result = self.fetch_metadata(&request).await.map(Arc::new);
+            self.refreshes.lock().last = Some((number, result.clone()));
+            result
+        })
     }
 
     /// Returns a topic from the cache, or looks it up.
     pub(crate) async fn topic(&self, name: &str, allow_auto_create: bool) -> Result<Arc<TopicDescription>> {
-        let start = Instant::now();
-        let deadline = start + self.options.operation_timeout;
-        let mut backoff = Backoff::new(self.options.retry);
-        let mut last: Option<Error> = None;
-        loop {
-            if let Some(topic) = self.metadata.lock().topic(name) {
-                return Ok(topic);
-            }
-            let ask = async {
-                if !allow_auto_create {
-                    return self.refreshed(&[name.to_owned()]).await.map(Some);
-                }
-                let _one_at_a_time = self.refreshing.lock().await;
-                if self.metadata.lock().topic(name).is_some() {
-                    // Another caller has looked it up in the meantime.
-                    return Ok(None);
-                }
-                let mut topics = self.metadata.lock().topic_names();
-                topics.push(name.to_owned());
-                let request = v1::MetadataRequest { topics, allow_auto_create, ..Default::default() };
-                self.fetch_metadata(&request).await.map(|answer| Some(Arc::new(answer)))
-            };
-            let answer = match tokio::time::timeout_at(deadline, ask).await {
-                Ok(Ok(None)) => continue,
-                Ok(Ok(Some(answer))) => Ok(answer),
-                Ok(Err(error)) => Err(error),
-                Err(_) => {
-                    return Err(match last {
-                        Some(error) => error.give_up("gave up at the time-out"),
-                        None => Error::timed_out(format!("no broker described topic {name} in time")),
-                    });
-                }
-            };
-            let error = match answer {
-                Ok(answer) => match answer.topics.iter().find(|t| t.name == name) {
-                    Some(info) => match TopicDescription::parse(info) {
-                        Ok(_) if self.metadata.lock().topic(name).is_some() => continue,
-                        // The topic existed when the shared answer was given, but a later answer removed it.
-                        Ok(_) => Error::new(
-                            ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
-                            format!("topic {name} was deleted"),
-                        ),
-                        Err(error) => error,
-                    },
-                    None => Error::new(
-                        ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
-                        format!("topic {name} does not exist; create it first"),
-                    ),
-                },
-                Err(error) => error,
-            };
-            let unknown = error.code() == Some(ErrorCode::UnknownTopicOrPartition);
-            if unknown && start.elapsed() >= UNKNOWN_TOPIC_WAIT {
-                return Err(error);
-            }
-            last = Some(error.clone());
-            self.pause(&mut backoff, deadline, error).await?;
+        if let Some(topic) = self.metadata.lock().topic(name) {
+            return Ok(topic);
         }
+        self.look_up_topic(name, allow_auto_create).await
+    }
+
+    fn look_up_topic<'a>(
+        &'a self,
+        name: &'a str,
+        allow_auto_create: bool,
+    ) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
+        Box::pin(async move {
+            let start = Instant::now();
+            let deadline = start + self.options.operation_timeout;
+            let mut backoff = Backoff::new(self.options.retry);
+            let mut last: Option<Error> = None;
+            loop {
+                if let Some(topic) = self.metadata.lock().topic(name) {
+                    return Ok(topic);
+                }
+                let ask = async {
+                    if !allow_auto_create {
+                        return self.refreshed(&[name.to_owned()]).await.map(Some);
+                    }
+                    let _one_at_a_time = self.refreshing.lock().await;
+                    if self.metadata.lock().topic(name).is_some() {
+                        // Another caller has looked it up in the meantime.
+                        return Ok(None);
+                    }
+                    let mut topics = self.metadata.lock().topic_names();
+                    topics.push(name.to_owned());
+                    let request = v1::MetadataRequest { topics, allow_auto_create, ..Default::default() };
+                    self.fetch_metadata(&request).await.map(|answer| Some(Arc::new(answer)))
+                };
+                let answer = match tokio::time::timeout_at(deadline, ask).await {
+                    Ok(Ok(None)) => continue,
+                    Ok(Ok(Some(answer))) => Ok(answer),
+                    Ok(Err(error)) => Err(error),
+                    Err(_) => {
+                        return Err(match last {
+                            Some(error) => error.give_up("gave up at the time-out"),
+                            None => Error::timed_out(format!("no broker described topic {name} in time")),
+                        });
+                    }
+                };
+                let error = match answer {
+                    Ok(answer) => match answer.topics.iter().find(|t| t.name == name) {
+                        Some(info) => match TopicDescription::parse(info) {
+                            Ok(_) if self.metadata.lock().topic(name).is_some() => continue,
+                            // The topic existed when the shared answer was given, but a later answer removed it.
+                            Ok(_) => Error::new(
+                                ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
+                                format!("topic {name} was deleted"),
+                            ),
+                            Err(error) => error,
+                        },
+                        None => Error::new(
+                            ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
+                            format!("topic {name} does not exist; create it first"),
+                        ),
+                    },
+                    Err(error) => error,
+                };
+                let unknown = error.code() == Some(ErrorCode::UnknownTopicOrPartition);
+                if unknown && start.elapsed() >= UNKNOWN_TOPIC_WAIT {
+                    return Err(error);
+                }
+                last = Some(error.clone());
+                self.pause(&mut backoff, deadline, error).await?;
+            }
+        })
     }
 
     /// Returns the number of partitions of a topic as far as it is known, or 0 if it does not exist.

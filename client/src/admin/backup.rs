@@ -96,7 +96,7 @@ impl Admin {
             .client
             .inner
             .call("begin a restore".to_owned(), Via::Any, Effect::Idempotent, |mut wire, _| {
-                Box::pin(async move { wire.init_producer_id(request).await })
+                wire.init_producer_id(request)
             })
             .await?;
         Ok(Restore { admin: self.clone(), producer_id: answer.producer_id })
@@ -108,7 +108,7 @@ impl Admin {
             .client
             .inner
             .call("list quotas".to_owned(), Via::Any, Effect::ReadOnly, |mut wire, _| {
-                Box::pin(async move { wire.describe_quotas(v1::DescribeQuotasRequest {}).await })
+                wire.describe_quotas(v1::DescribeQuotasRequest {})
             })
             .await?;
         let name = |name: Option<String>, default: bool| match default {
@@ -140,8 +140,7 @@ impl Admin {
         self.client
             .inner
             .call("set a quota".to_owned(), Via::Any, Effect::Idempotent, |mut wire, _| {
-                let request = v1::AlterQuotaRequest { quota: Some(quota.clone()) };
-                Box::pin(async move { wire.alter_quota(request).await })
+                wire.alter_quota(v1::AlterQuotaRequest { quota: Some(quota.clone()) })
             })
             .await
             .map(drop)
@@ -166,7 +165,7 @@ impl Restore {
                 Via::Leader(&tp.topic, tp.partition),
                 Effect::Idempotent,
                 |mut wire, leader_epoch| {
-                    let request = v1::RestoreRecordsRequest {
+                    wire.restore_records(v1::RestoreRecordsRequest {
                         topic_id: id_bytes(topic.id),
                         partition: tp.partition,
                         leader_epoch,
@@ -175,8 +174,7 @@ impl Restore {
                         end_offset: to,
                         batches: batches.clone(),
                         timeout_ms: millis(inner.options.request_timeout),
-                    };
-                    Box::pin(async move { wire.restore_records(request).await })
+                    })
                 },
             )
             .await

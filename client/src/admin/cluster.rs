@@ -105,7 +105,7 @@ impl Admin {
             .client
             .inner
             .call("upgrade".to_owned(), Via::Any, effect, |mut wire, _| {
-                Box::pin(async move { wire.upgrade(v1::UpgradeRequest { dry_run }).await })
+                wire.upgrade(v1::UpgradeRequest { dry_run })
             })
             .await?;
         Ok(MetadataVersions { used: answer.used, possible: answer.possible })
@@ -117,7 +117,7 @@ impl Admin {
             .client
             .inner
             .call("cluster status".to_owned(), Via::Any, Effect::ReadOnly, |mut wire, _| {
-                Box::pin(async move { wire.cluster_status(v1::ClusterStatusRequest {}).await })
+                wire.cluster_status(v1::ClusterStatusRequest {})
             })
             .await?;
         Ok(ClusterStatus {
@@ -214,8 +214,7 @@ impl Admin {
         self.client
             .inner
             .call("transfer leadership".to_owned(), Via::Any, Effect::NotIdempotent, |mut wire, _| {
-                let request = v1::TransferLeadershipRequest { to: to.unwrap_or(0) };
-                Box::pin(async move { wire.transfer_leadership(request).await })
+                wire.transfer_leadership(v1::TransferLeadershipRequest { to: to.unwrap_or(0) })
             })
             .await
             .map(drop)

@@ -6,6 +6,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::isolation::Isolation;
 use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition, id_bytes, id_from};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_wire::assign;
 use strandline_wire::v1;
@@ -91,7 +92,7 @@ impl Admin {
             .client
             .inner
             .call("list groups".to_owned(), Via::Any, Effect::ReadOnly, |mut wire, _| {
-                Box::pin(async move { wire.list_groups(v1::ListGroupsRequest {}).await })
+                wire.list_groups(v1::ListGroupsRequest {})
             })
             .await?;
         let mut groups: Vec<_> = answer
@@ -115,10 +116,7 @@ impl Admin {
                 format!("describe group {group}"),
                 Via::Coordinator(group),
                 Effect::ReadOnly,
-                |mut wire, _| {
-                    let request = v1::DescribeGroupRequest { group: group.to_owned() };
-                    Box::pin(async move { wire.describe_group(request).await })
-                },
+                |mut wire, _| wire.describe_group(v1::DescribeGroupRequest { group: group.to_owned() }),
             )
             .await?;
         let consumers = answer.protocol_type == "consumer";
@@ -151,10 +149,7 @@ impl Admin {
                 format!("delete group {group}"),
                 Via::Coordinator(group),
                 Effect::NotIdempotent,
-                |mut wire, _| {
-                    let request = v1::DeleteGroupRequest { group: group.to_owned() };
-                    Box::pin(async move { wire.delete_group(request).await })
-                },
+                |mut wire, _| wire.delete_group(v1::DeleteGroupRequest { group: group.to_owned() }),
             )
             .await
             .map(drop)
@@ -171,7 +166,7 @@ impl Admin {
                 |mut wire, _| {
                     let request =
                         v1::OffsetFetchRequest { group: group.to_owned(), all: true, ..Default::default() };
-                    Box::pin(async move { wire.offset_fetch(request).await })
+                    wire.offset_fetch(request)
                 },
             )
             .await?;
@@ -277,7 +272,7 @@ impl Admin {
                 |mut wire, _| {
                     let request =
                         v1::DeleteOffsetsRequest { group: group.to_owned(), topics: topics.clone() };
-                    Box::pin(async move { wire.delete_offsets(request).await })
+                    wire.delete_offsets(request)
                 },
             )
             .await
@@ -310,20 +305,22 @@ fn partitions_of(assignment: &Bytes) -> Vec<TopicPartition> {
 
 impl crate::inner::Inner {
     /// Groups partitions by topic id, which is the form that requests need.
-    pub(crate) async fn by_topic_id(
-        &self,
-        partitions: &[TopicPartition],
-    ) -> Result<Vec<v1::TopicPartitions>> {
-        let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        for tp in partitions {
-            by_topic.entry(&tp.topic).or_default().push(tp.partition);
-        }
-        let mut topics = Vec::with_capacity(by_topic.len());
-        for (name, partitions) in by_topic {
-            let topic = self.topic(name, false).await?;
-            topics.push(v1::TopicPartitions { topic_id: id_bytes(topic.id), partitions });
-        }
-        Ok(topics)
+    pub(crate) fn by_topic_id<'a>(
+        &'a self,
+        partitions: &'a [TopicPartition],
+    ) -> BoxFuture<'a, Result<Vec<v1::TopicPartitions>>> {
+        Box::pin(async move {
+            let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+            for tp in partitions {
+                by_topic.entry(&tp.topic).or_default().push(tp.partition);
+            }
+            let mut topics = Vec::with_capacity(by_topic.len());
+            for (name, partitions) in by_topic {
+                let topic = self.topic(name, false).await?;
+                topics.push(v1::TopicPartitions { topic_id: id_bytes(topic.id), partitions });
+            }
+            Ok(topics)
+        })
     }
 
     /// Returns the offsets that a group has committed for these partitions. Partitions without one are
@@ -339,43 +336,44 @@ impl crate::inner::Inner {
 
     /// Like [`fetch_offsets`](Self::fetch_offsets), with the time of each commit. With `require_stable`, no offset is
     /// returned that an open transaction may still replace (KIP-447).
-    pub(crate) async fn fetch_commits(
-        &self,
-        group: &str,
-        partitions: &[TopicPartition],
+    pub(crate) fn fetch_commits<'a>(
+        &'a self,
+        group: &'a str,
+        partitions: &'a [TopicPartition],
         require_stable: bool,
-    ) -> Result<FetchedCommits> {
-        let topics = self.by_topic_id(partitions).await?;
-        let answer = self
-            .call(
-                format!("offsets of group {group}"),
-                Via::Coordinator(group),
-                Effect::ReadOnly,
-                |mut wire, _| {
-                    let request = v1::OffsetFetchRequest {
-                        group: group.to_owned(),
-                        topics: topics.clone(),
-                        all: false,
-                        require_stable,
-                    };
-                    Box::pin(async move { wire.offset_fetch(request).await })
-                },
-            )
-            .await?;
-        let named = |topic_id: &Bytes, partition| {
-            let topic = self.metadata.lock().topic_by_id(id_from(topic_id)?)?;
-            Some(TopicPartition { topic: topic.name.clone(), partition })
-        };
-        let mut fetched = FetchedCommits::default();
-        for committed in answer.offsets.into_iter().filter(|o| o.offset >= 0) {
-            if let Some(tp) = named(&committed.topic_id, committed.partition) {
-                fetched.offsets.insert(tp, parse_commit(committed));
+    ) -> BoxFuture<'a, Result<FetchedCommits>> {
+        Box::pin(async move {
+            let topics = self.by_topic_id(partitions).await?;
+            let answer = self
+                .call(
+                    format!("offsets of group {group}"),
+                    Via::Coordinator(group),
+                    Effect::ReadOnly,
+                    |mut wire, _| {
+                        wire.offset_fetch(v1::OffsetFetchRequest {
+                            group: group.to_owned(),
+                            topics: topics.clone(),
+                            all: false,
+                            require_stable,
+                        })
+                    },
+                )
+                .await?;
+            let named = |topic_id: &Bytes, partition| {
+                let topic = self.metadata.lock().topic_by_id(id_from(topic_id)?)?;
+                Some(TopicPartition { topic: topic.name.clone(), partition })
+            };
+            let mut fetched = FetchedCommits::default();
+            for committed in answer.offsets.into_iter().filter(|o| o.offset >= 0) {
+                if let Some(tp) = named(&committed.topic_id, committed.partition) {
+                    fetched.offsets.insert(tp, parse_commit(committed));
+                }
             }
-        }
-        for topic in &answer.unstable {
-            fetched.unstable.extend(topic.partitions.iter().filter_map(|p| named(&topic.topic_id, *p)));
-        }
-        Ok(fetched)
+            for topic in &answer.unstable {
+                fetched.unstable.extend(topic.partitions.iter().filter_map(|p| named(&topic.topic_id, *p)));
+            }
+            Ok(fetched)
+        })
     }
 
     /// Commits offsets, with retries. Committing the same offsets twice is harmless, so this is repeated
@@ -424,10 +422,7 @@ impl crate::inner::Inner {
                 format!("commit for group {group}"),
                 Via::Coordinator(group),
                 Effect::Idempotent,
-                |mut wire, _| {
-                    let request = request.clone();
-                    Box::pin(async move { wire.offset_commit(request).await })
-                },
+                |mut wire, _| wire.offset_commit(request.clone()),
             )
             .await?;
         for partition in &answer.partitions {

@@ -41,7 +41,7 @@ impl Admin {
     pub async fn node_settings(&self) -> Result<Vec<NodeSetting>> {
         let answer = self
             .operate("list settings".to_owned(), Effect::ReadOnly, |mut wire| {
-                Box::pin(async move { wire.list_settings(v1::ListSettingsRequest {}).await })
+                wire.list_settings(v1::ListSettingsRequest {})
             })
             .await?;
         let setting =
@@ -71,8 +71,7 @@ impl Admin {
         };
         let whose = node.map_or_else(|| "all nodes".to_owned(), |node| format!("node {node}"));
         self.operate(format!("change settings of {whose}"), Effect::Idempotent, |mut wire| {
-            let request = request.clone();
-            Box::pin(async move { wire.alter_settings(request).await })
+            wire.alter_settings(request.clone())
         })
         .await
         .map(drop)

@@ -4,6 +4,7 @@ use super::Admin;
 use super::replicas::ReplicaMove;
 use crate::call::Effect;
 use crate::error::Result;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline_wire::v1;
@@ -198,19 +199,24 @@ impl Admin {
     }
 
     /// Like [`describe_nodes`](Self::describe_nodes). The node at `first` is asked before the others.
-    pub(crate) async fn describe_nodes_at(&self, first: Option<&str>) -> Result<Vec<NodeStatus>> {
-        let status = |node: v1::NodeAnswer| NodeStatus {
-            id: node.node_id,
-            cordoned: node.cordoned,
-            standby: node.standby,
-            replacement_suspended: node.replacement_suspended,
-            report: node.report.map(NodeReport::parse),
-            unreachable: node.unreachable,
-        };
-        let mut nodes: Vec<NodeStatus> =
-            self.ask_nodes(first, false).await?.into_iter().map(status).collect();
-        nodes.sort_by_key(|node| node.id);
-        Ok(nodes)
+    pub(crate) fn describe_nodes_at<'a>(
+        &'a self,
+        first: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<NodeStatus>>> {
+        Box::pin(async move {
+            let status = |node: v1::NodeAnswer| NodeStatus {
+                id: node.node_id,
+                cordoned: node.cordoned,
+                standby: node.standby,
+                replacement_suspended: node.replacement_suspended,
+                report: node.report.map(NodeReport::parse),
+                unreachable: node.unreachable,
+            };
+            let mut nodes: Vec<NodeStatus> =
+                self.ask_nodes(first, false).await?.into_iter().map(status).collect();
+            nodes.sort_by_key(|node| node.id);
+            Ok(nodes)
+        })
     }
 
     /// Returns the counters and gauges without labels of every registered node, by node id and metric name.
@@ -229,7 +235,7 @@ impl Admin {
     async fn ask_nodes(&self, first: Option<&str>, figures: bool) -> Result<Vec<v1::NodeAnswer>> {
         let answer = self
             .operate_at(first, "describe nodes".to_owned(), Effect::ReadOnly, |mut wire| {
-                Box::pin(async move { wire.describe_nodes(v1::DescribeNodesRequest { figures }).await })
+                wire.describe_nodes(v1::DescribeNodesRequest { figures })
             })
             .await?;
         Ok(answer.nodes)
@@ -251,7 +257,7 @@ impl Admin {
     async fn set_cordoned(&self, node_id: u64, cordoned: bool) -> Result<()> {
         let what = format!("{} node {node_id}", if cordoned { "cordon" } else { "uncordon" });
         self.operate(what, Effect::Idempotent, |mut wire| {
-            Box::pin(async move { wire.cordon(v1::CordonRequest { node_id, cordoned }).await })
+            wire.cordon(v1::CordonRequest { node_id, cordoned })
         })
         .await
         .map(drop)
@@ -277,7 +283,7 @@ impl Admin {
     async fn ask_drain(&self, request: v1::DrainRequest) -> Result<Vec<ReplicaMove>> {
         let answer = self
             .operate(format!("drain node {}", request.node_id), Effect::Idempotent, |mut wire| {
-                Box::pin(async move { wire.drain(request).await })
+                wire.drain(request)
             })
             .await?;
         Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
@@ -287,8 +293,7 @@ impl Admin {
     pub async fn drain_progress(&self, node: u64) -> Result<DrainProgress> {
         let answer = self
             .operate(format!("progress of node {node}"), Effect::ReadOnly, |mut wire| {
-                let request = v1::DrainProgressRequest { node_id: node };
-                Box::pin(async move { wire.drain_progress(request).await })
+                wire.drain_progress(v1::DrainProgressRequest { node_id: node })
             })
             .await?;
         Ok(DrainProgress {
@@ -316,7 +321,7 @@ impl Admin {
             .operate(format!("replace node {node}"), Effect::Idempotent, |mut wire| {
                 let with = with.unwrap_or(0);
                 let request = v1::ReplaceNodeRequest { node_id: node, with, dry_run };
-                Box::pin(async move { wire.replace_node(request).await })
+                wire.replace_node(request)
             })
             .await?;
         Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())

@@ -27,7 +27,7 @@ impl Admin {
         &self,
         what: String,
         effect: Effect,
-        call: impl Fn(Wire) -> CallFuture<T>,
+        call: impl Fn(Wire) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         self.operate_at(None, what, effect, call).await
     }
@@ -38,7 +38,7 @@ impl Admin {
         first: Option<&str>,
         what: String,
         effect: Effect,
-        call: impl Fn(Wire) -> CallFuture<T>,
+        call: impl Fn(Wire) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let call =
             |channel| call(OperationsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES));

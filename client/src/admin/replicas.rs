@@ -88,12 +88,8 @@ impl Admin {
         let request =
             v1::SetReplicationRequest { topic: topic.to_owned(), partition: None, replicas, dry_run };
         let what = format!("set the replicas of topic {topic}");
-        let answer = self
-            .operate(what, Effect::Idempotent, |mut wire| {
-                let request = request.clone();
-                Box::pin(async move { wire.set_replication(request).await })
-            })
-            .await?;
+        let answer =
+            self.operate(what, Effect::Idempotent, |mut wire| wire.set_replication(request.clone())).await?;
         Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
     }
 
@@ -110,8 +106,7 @@ impl Admin {
         let topics: Vec<String> = topics.iter().map(|name| (*name).to_owned()).collect();
         let answer = self
             .operate("intended replicas".to_owned(), Effect::ReadOnly, |mut wire| {
-                let request = v1::DescribeReplicationRequest { topics: topics.clone() };
-                Box::pin(async move { wire.describe_replication(request).await })
+                wire.describe_replication(v1::DescribeReplicationRequest { topics: topics.clone() })
             })
             .await?;
         let parse = |topic: v1::TopicReplication| {
@@ -126,7 +121,7 @@ impl Admin {
     pub async fn rebalance(&self, dry_run: bool) -> Result<Vec<ReplicaMove>> {
         let answer = self
             .operate("rebalance".to_owned(), Effect::Idempotent, |mut wire| {
-                Box::pin(async move { wire.rebalance(v1::RebalanceRequest { dry_run }).await })
+                wire.rebalance(v1::RebalanceRequest { dry_run })
             })
             .await?;
         Ok(answer.moves.into_iter().map(ReplicaMove::parse).collect())
@@ -136,7 +131,7 @@ impl Admin {
     pub async fn moves(&self) -> Result<Vec<MoveProgress>> {
         let answer = self
             .operate("moves".to_owned(), Effect::ReadOnly, |mut wire| {
-                Box::pin(async move { wire.list_moves(v1::ListMovesRequest {}).await })
+                wire.list_moves(v1::ListMovesRequest {})
             })
             .await?;
         let progress = |progress: v1::MoveProgress| MoveProgress {
@@ -153,8 +148,7 @@ impl Admin {
         let topic = topic.unwrap_or_default();
         let answer = self
             .operate("cancel moves".to_owned(), Effect::Idempotent, |mut wire| {
-                let request = v1::CancelMovesRequest { topic: topic.to_owned() };
-                Box::pin(async move { wire.cancel_moves(request).await })
+                wire.cancel_moves(v1::CancelMovesRequest { topic: topic.to_owned() })
             })
             .await?;
         Ok(answer.cancelled)
@@ -175,9 +169,7 @@ impl Admin {
         let answer = self
             .operate(format!("describe an election of {partition}"), Effect::ReadOnly, |mut wire| {
                 let (topic, partition) = (partition.topic.to_string(), partition.partition);
-                Box::pin(async move {
-                    wire.describe_election(v1::DescribeElectionRequest { topic, partition }).await
-                })
+                wire.describe_election(v1::DescribeElectionRequest { topic, partition })
             })
             .await?;
         let choice = |choice: v1::UncleanChoice| UncleanChoice {
@@ -202,13 +194,12 @@ impl Admin {
         // After an unclean election the partition has a leader, so a second attempt would be refused.
         let effect = if unclean { Effect::NotIdempotent } else { Effect::Idempotent };
         self.operate(format!("elect a leader of {partition}"), effect, |mut wire| {
-            let request = v1::ElectRequest {
+            wire.elect(v1::ElectRequest {
                 topic: partition.topic.to_string(),
                 partition: partition.partition,
                 to: to.unwrap_or(0),
                 unclean,
-            };
-            Box::pin(async move { wire.elect(request).await })
+            })
         })
         .await
         .map(drop)

@@ -5,6 +5,7 @@ use crate::call::{Effect, Via};
 use crate::error::{Error, Result};
 use crate::metadata::TopicDescription;
 use crate::types::{OffsetSpec, TopicId, TopicPartition, id_bytes, id_from, millis};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_wire::v1;
@@ -136,8 +137,7 @@ impl Admin {
         };
         let answer = inner
             .call(format!("create topic {}", topic.name), Via::Any, Effect::NotIdempotent, |mut wire, _| {
-                let request = request.clone();
-                Box::pin(async move { wire.create_topic(request).await })
+                wire.create_topic(request.clone())
             })
             .await?;
         Ok(CreatedTopic {
@@ -178,16 +178,21 @@ impl Admin {
         }
     }
 
-    pub(super) async fn metadata(&self, request: v1::MetadataRequest) -> Result<v1::MetadataResponse> {
-        let inner = &self.client.inner;
-        let deadline = tokio::time::Instant::now() + inner.options.operation_timeout;
-        let mut backoff = crate::backoff::Backoff::new(inner.options.retry);
-        loop {
-            match inner.fetch_metadata(&request).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => inner.pause(&mut backoff, deadline, error).await?,
+    pub(super) fn metadata(
+        &self,
+        request: v1::MetadataRequest,
+    ) -> BoxFuture<'_, Result<v1::MetadataResponse>> {
+        Box::pin(async move {
+            let inner = &self.client.inner;
+            let deadline = tokio::time::Instant::now() + inner.options.operation_timeout;
+            let mut backoff = crate::backoff::Backoff::new(inner.options.retry);
+            loop {
+                match inner.fetch_metadata(&request).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(error) => inner.pause(&mut backoff, deadline, error).await?,
+                }
             }
-        }
+        })
     }
 
     /// Returns all configuration keys of a topic, including those with default values.
@@ -199,8 +204,7 @@ impl Admin {
             .client
             .inner
             .call(format!("describe topic {name}"), Via::Any, Effect::ReadOnly, |mut wire, _| {
-                let request = v1::DescribeTopicConfigsRequest { name: name.to_owned() };
-                Box::pin(async move { wire.describe_topic_configs(request).await })
+                wire.describe_topic_configs(v1::DescribeTopicConfigsRequest { name: name.to_owned() })
             })
             .await?;
         let config = |c: v1::ConfigEntry| TopicConfig {
@@ -232,8 +236,7 @@ impl Admin {
         self.client
             .inner
             .call(format!("alter topic {name}"), Via::Any, Effect::Idempotent, |mut wire, _| {
-                let request = request.clone();
-                Box::pin(async move { wire.alter_topic(request).await })
+                wire.alter_topic(request.clone())
             })
             .await
             .map(drop)
@@ -247,8 +250,7 @@ impl Admin {
         self.client
             .inner
             .call(format!("delete topic {name}"), Via::Any, Effect::NotIdempotent, |mut wire, _| {
-                let request = v1::DeleteTopicRequest { name: name.to_owned() };
-                Box::pin(async move { wire.delete_topic(request).await })
+                wire.delete_topic(v1::DeleteTopicRequest { name: name.to_owned() })
             })
             .await
             .map(drop)
@@ -263,8 +265,7 @@ impl Admin {
         self.client
             .inner
             .call(format!("add partitions to {name}"), Via::Any, Effect::NotIdempotent, |mut wire, _| {
-                let request = v1::AddPartitionsRequest { name: name.to_owned(), total };
-                Box::pin(async move { wire.add_partitions(request).await })
+                wire.add_partitions(v1::AddPartitionsRequest { name: name.to_owned(), total })
             })
             .await
             .map(drop)
@@ -306,12 +307,11 @@ impl Admin {
                 Via::Leader(&tp.topic, tp.partition),
                 if before.is_some() { Effect::Idempotent } else { Effect::NotIdempotent },
                 |mut wire, _| {
-                    let request = v1::DeleteRecordsRequest {
+                    wire.delete_records(v1::DeleteRecordsRequest {
                         topic_id: id_bytes(topic.id),
                         partition: tp.partition,
                         before_offset: before.unwrap_or(-1),
-                    };
-                    Box::pin(async move { wire.delete_records(request).await })
+                    })
                 },
             )
             .await?;
@@ -328,7 +328,7 @@ impl Admin {
             .call(format!("elect a leader of {tp}"), Via::Any, Effect::NotIdempotent, |mut wire, _| {
                 let request =
                     v1::ElectLeaderRequest { topic_id: id_bytes(topic.id), partition: tp.partition, unclean };
-                Box::pin(async move { wire.elect_leader(request).await })
+                wire.elect_leader(request)
             })
             .await
             .map(drop)
@@ -346,34 +346,42 @@ impl Admin {
         self.put_reassignment(partition, Vec::new(), true).await
     }
 
-    async fn put_reassignment(&self, tp: &TopicPartition, replicas: Vec<u64>, cancel: bool) -> Result<()> {
-        let topic = self.known(tp).await?;
-        self.client
-            .inner
-            .call(format!("reassign {tp}"), Via::Any, Effect::NotIdempotent, |mut wire, _| {
-                let request = v1::ReassignRequest {
-                    topic_id: id_bytes(topic.id),
-                    partition: tp.partition,
-                    replicas: replicas.clone(),
-                    cancel,
-                };
-                Box::pin(async move { wire.reassign(request).await })
-            })
-            .await
-            .map(drop)
+    fn put_reassignment<'a>(
+        &'a self,
+        tp: &'a TopicPartition,
+        replicas: Vec<u64>,
+        cancel: bool,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let topic = self.known(tp).await?;
+            self.client
+                .inner
+                .call(format!("reassign {tp}"), Via::Any, Effect::NotIdempotent, |mut wire, _| {
+                    wire.reassign(v1::ReassignRequest {
+                        topic_id: id_bytes(topic.id),
+                        partition: tp.partition,
+                        replicas: replicas.clone(),
+                        cancel,
+                    })
+                })
+                .await
+                .map(drop)
+        })
     }
 
-    async fn known(&self, tp: &TopicPartition) -> Result<Arc<TopicDescription>> {
-        let topic = self.client.inner.topic(&tp.topic, false).await?;
-        if usize::try_from(tp.partition).ok().is_none_or(|p| p >= topic.partitions.len()) {
-            return Err(Error::invalid(format!(
-                "topic {} has {} partitions, and no partition {}",
-                tp.topic,
-                topic.partitions.len(),
-                tp.partition
-            )));
-        }
-        Ok(topic)
+    fn known<'a>(&'a self, tp: &'a TopicPartition) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
+        Box::pin(async move {
+            let topic = self.client.inner.topic(&tp.topic, false).await?;
+            if usize::try_from(tp.partition).ok().is_none_or(|p| p >= topic.partitions.len()) {
+                return Err(Error::invalid(format!(
+                    "topic {} has {} partitions, and no partition {}",
+                    tp.topic,
+                    topic.partitions.len(),
+                    tp.partition
+                )));
+            }
+            Ok(topic)
+        })
     }
 }
 
@@ -387,43 +395,46 @@ impl crate::Client {
     }
 
     /// Looks up one offset at the partition's leader.
-    pub(crate) async fn list_offset(&self, tp: &TopicPartition, spec: OffsetSpec) -> Result<ListedOffset> {
-        if let OffsetSpec::Offset(offset) = spec {
-            return Ok(ListedOffset { offset: Some(offset), timestamp_ms: None, leader_epoch: None });
-        }
-        let isolation = self.isolation.wire();
-        let answer = self
-            .inner
-            .call(
-                format!("look up an offset of {tp}"),
-                Via::Leader(&tp.topic, tp.partition),
-                Effect::ReadOnly,
-                |mut wire, leader_epoch| {
-                    let topic = self.inner.metadata.lock().topic(&tp.topic);
-                    let partition = v1::ListOffsetsPartition {
-                        topic_id: topic.map(|t| id_bytes(t.id)).unwrap_or_default(),
-                        partition: tp.partition,
-                        leader_epoch,
-                        timestamp_ms: spec.wire(),
-                    };
-                    Box::pin(async move {
-                        let request = v1::ListOffsetsRequest {
+    pub(crate) fn list_offset<'a>(
+        &'a self,
+        tp: &'a TopicPartition,
+        spec: OffsetSpec,
+    ) -> BoxFuture<'a, Result<ListedOffset>> {
+        Box::pin(async move {
+            if let OffsetSpec::Offset(offset) = spec {
+                return Ok(ListedOffset { offset: Some(offset), timestamp_ms: None, leader_epoch: None });
+            }
+            let isolation = self.isolation.wire();
+            let answer = self
+                .inner
+                .call(
+                    format!("look up an offset of {tp}"),
+                    Via::Leader(&tp.topic, tp.partition),
+                    Effect::ReadOnly,
+                    |mut wire, leader_epoch| {
+                        let topic = self.inner.metadata.lock().topic(&tp.topic);
+                        let partition = v1::ListOffsetsPartition {
+                            topic_id: topic.map(|t| id_bytes(t.id)).unwrap_or_default(),
+                            partition: tp.partition,
+                            leader_epoch,
+                            timestamp_ms: spec.wire(),
+                        };
+                        wire.list_offsets(v1::ListOffsetsRequest {
                             partitions: vec![partition],
                             with_sizes: false,
                             isolation,
-                        };
-                        wire.list_offsets(request).await
-                    })
-                },
-            )
-            .await?;
-        let found = answer.partitions.first().ok_or_else(|| {
-            Error::protocol(format!("the leader of {tp} left the partition out of its answer"))
-        })?;
-        Ok(ListedOffset {
-            offset: (found.offset >= 0).then_some(found.offset),
-            timestamp_ms: (found.offset >= 0 && found.timestamp_ms >= 0).then_some(found.timestamp_ms),
-            leader_epoch: (found.leader_epoch >= 0).then_some(found.leader_epoch),
+                        })
+                    },
+                )
+                .await?;
+            let found = answer.partitions.first().ok_or_else(|| {
+                Error::protocol(format!("the leader of {tp} left the partition out of its answer"))
+            })?;
+            Ok(ListedOffset {
+                offset: (found.offset >= 0).then_some(found.offset),
+                timestamp_ms: (found.offset >= 0 && found.timestamp_ms >= 0).then_some(found.timestamp_ms),
+                leader_epoch: (found.leader_epoch >= 0).then_some(found.leader_epoch),
+            })
         })
     }
 }

@@ -56,7 +56,7 @@ impl Admin {
     /// `REJECTED` if the nodes are of a release without transactions.
     pub async fn list_transactions(&self) -> Result<Vec<TransactionDescription>> {
         let listed = self.call_transactions("list transactions".to_owned(), Effect::ReadOnly, |channel| {
-            Box::pin(async move { service(channel).list_transactions(v1::ListTransactionsRequest {}).await })
+            service(channel).list_transactions(v1::ListTransactionsRequest {})
         });
         let mut all: Vec<_> = listed.await?.transactions.into_iter().map(parse).collect();
         all.sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));
@@ -70,8 +70,9 @@ impl Admin {
     pub async fn describe_transaction(&self, transactional_id: &str) -> Result<TransactionDescription> {
         let what = format!("describe transactional id {transactional_id}");
         let described = self.call_transactions(what, Effect::ReadOnly, |channel| {
-            let request = v1::DescribeTransactionRequest { transactional_id: transactional_id.to_owned() };
-            Box::pin(async move { service(channel).describe_transaction(request).await })
+            service(channel).describe_transaction(v1::DescribeTransactionRequest {
+                transactional_id: transactional_id.to_owned(),
+            })
         });
         let found = described.await?.transactions.pop().map(parse);
         found.ok_or_else(|| Error::protocol("the broker's answer has no transaction"))
@@ -86,8 +87,9 @@ impl Admin {
         let what = format!("abort the transaction of {transactional_id}");
         // A repetition could abort the producer's next transaction.
         let aborted = self.call_transactions(what, Effect::NotIdempotent, |channel| {
-            let request = v1::AbortTransactionRequest { transactional_id: transactional_id.to_owned() };
-            Box::pin(async move { service(channel).abort_transaction(request).await })
+            service(channel).abort_transaction(v1::AbortTransactionRequest {
+                transactional_id: transactional_id.to_owned(),
+            })
         });
         Ok(aborted.await?.was_open)
     }
@@ -96,7 +98,7 @@ impl Admin {
         &self,
         what: String,
         effect: Effect,
-        call: impl Fn(Channel) -> CallFuture<T>,
+        call: impl Fn(Channel) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         self.client
             .inner

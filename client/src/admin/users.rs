@@ -74,8 +74,7 @@ impl Admin {
             let after = users.last().map(|user| user.name.clone()).unwrap_or_default();
             let page = self
                 .access("export users".to_owned(), Effect::ReadOnly, |mut wire| {
-                    let request = v1::ExportUsersRequest { after: after.clone() };
-                    Box::pin(async move { wire.export_users(request).await })
+                    wire.export_users(v1::ExportUsersRequest { after: after.clone() })
                 })
                 .await?;
             // Also ends if a node would repeat a page forever.
@@ -101,8 +100,7 @@ impl Admin {
             must_be_new: true,
         };
         self.access(format!("import user {}", user.name), Effect::NotIdempotent, |mut wire| {
-            let request = request.clone();
-            Box::pin(async move { wire.put_user(request).await })
+            wire.put_user(request.clone())
         })
         .await
         .map(drop)

@@ -316,7 +316,7 @@ impl Admin {
         &self,
         what: String,
         effect: Effect,
-        call: impl Fn(AccessClient<Channel>) -> CallFuture<T>,
+        call: impl Fn(AccessClient<Channel>) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let call = |channel| call(AccessClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES));
         self.client.inner.call_service(what, effect, call).await
@@ -329,7 +329,7 @@ impl Admin {
     pub async fn who_am_i(&self) -> Result<WhoAmI> {
         let answer = self
             .access("ask for the own identity".to_owned(), Effect::ReadOnly, |mut wire| {
-                Box::pin(async move { wire.who_am_i(v1::WhoAmIRequest {}).await })
+                wire.who_am_i(v1::WhoAmIRequest {})
             })
             .await?;
         Ok(WhoAmI::parse(answer))
@@ -339,7 +339,7 @@ impl Admin {
     pub async fn list_users(&self) -> Result<Vec<User>> {
         let answer = self
             .access("list users".to_owned(), Effect::ReadOnly, |mut wire| {
-                Box::pin(async move { wire.list_users(v1::ListUsersRequest {}).await })
+                wire.list_users(v1::ListUsersRequest {})
             })
             .await?;
         let name = |mechanism: v1::ScramMechanism| match mechanism {
@@ -376,13 +376,12 @@ impl Admin {
         // A repeated addition would report the first attempt's user as an existing one.
         let effect = if is_new { Effect::NotIdempotent } else { Effect::Idempotent };
         self.access(what, effect, |mut wire| {
-            let request = v1::PutUserRequest {
+            wire.put_user(v1::PutUserRequest {
                 name: name.to_owned(),
                 credentials: credentials.clone(),
                 must_exist: !is_new,
                 must_be_new: is_new,
-            };
-            Box::pin(async move { wire.put_user(request).await })
+            })
         })
         .await
         .map(drop)
@@ -398,8 +397,7 @@ impl Admin {
     pub async fn remove_user(&self, name: &str, keep_rules: bool) -> Result<u32> {
         let answer = self
             .access(format!("remove user {name}"), Effect::NotIdempotent, |mut wire| {
-                let request = v1::DeleteUserRequest { name: name.to_owned(), keep_rules };
-                Box::pin(async move { wire.delete_user(request).await })
+                wire.delete_user(v1::DeleteUserRequest { name: name.to_owned(), keep_rules })
             })
             .await?;
         Ok(answer.rules_removed)
@@ -409,8 +407,7 @@ impl Admin {
     pub async fn list_acls(&self, filter: &AclFilter) -> Result<Vec<AclRule>> {
         let answer = self
             .access("list access rules".to_owned(), Effect::ReadOnly, |mut wire| {
-                let request = v1::ListAclsRequest { filter: Some(filter.wire()) };
-                Box::pin(async move { wire.list_acls(request).await })
+                wire.list_acls(v1::ListAclsRequest { filter: Some(filter.wire()) })
             })
             .await?;
         Ok(answer.rules.into_iter().filter_map(AclRule::parse).collect())
@@ -419,8 +416,7 @@ impl Admin {
     /// Adds access rules. Rules that exist already have no effect.
     pub async fn add_acls(&self, rules: &[AclRule]) -> Result<()> {
         self.access("add access rules".to_owned(), Effect::Idempotent, |mut wire| {
-            let request = v1::AddAclsRequest { rules: rules.iter().map(AclRule::wire).collect() };
-            Box::pin(async move { wire.add_acls(request).await })
+            wire.add_acls(v1::AddAclsRequest { rules: rules.iter().map(AclRule::wire).collect() })
         })
         .await
         .map(drop)
@@ -432,7 +428,7 @@ impl Admin {
             .access("remove access rules".to_owned(), Effect::Idempotent, |mut wire| {
                 let filters = filters.iter().map(AclFilter::wire).collect();
                 let request = v1::RemoveAclsRequest { filters, dry_run };
-                Box::pin(async move { wire.remove_acls(request).await })
+                wire.remove_acls(request)
             })
             .await?;
         Ok(answer.removed.into_iter().filter_map(AclRule::parse).collect())

@@ -101,8 +101,7 @@ impl Admin {
     /// them. A cluster of a release without a schema registry has no such rules.
     pub async fn list_subject_acls(&self, filter: &SubjectRuleFilter) -> Result<Vec<SubjectRule>> {
         let answer = self.access("list access rules".to_owned(), Effect::ReadOnly, |mut wire| {
-            let request = v1::ListAclsRequest { filter: Some(filter.wire()) };
-            Box::pin(async move { wire.list_acls(request).await })
+            wire.list_acls(v1::ListAclsRequest { filter: Some(filter.wire()) })
         });
         selected(answer.await.map(|answer| answer.rules))
     }
@@ -113,8 +112,7 @@ impl Admin {
     /// `REJECTED` if the cluster has no schema registry yet.
     pub async fn add_subject_acls(&self, rules: &[SubjectRule]) -> Result<()> {
         let answer = self.access("add access rules".to_owned(), Effect::Idempotent, |mut wire| {
-            let request = v1::AddAclsRequest { rules: rules.iter().map(SubjectRule::wire).collect() };
-            Box::pin(async move { wire.add_acls(request).await })
+            wire.add_acls(v1::AddAclsRequest { rules: rules.iter().map(SubjectRule::wire).collect() })
         });
         answer.await.map(drop).map_err(|error| match knows_no_subjects(&error) {
             true => Error::new(
@@ -136,7 +134,7 @@ impl Admin {
         let answer = self.access("remove access rules".to_owned(), Effect::Idempotent, |mut wire| {
             let filters = filters.iter().map(SubjectRuleFilter::wire).collect();
             let request = v1::RemoveAclsRequest { filters, dry_run };
-            Box::pin(async move { wire.remove_acls(request).await })
+            wire.remove_acls(request)
         });
         selected(answer.await.map(|answer| answer.removed))
     }

@@ -15,6 +15,7 @@ use super::progress::Commits;
 use super::shared::{Shared, State};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::{OffsetAndMetadata, TopicPartition};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,35 +133,37 @@ impl ConsumerHandle {
     /// Commits as `member`, which the caller must read before it reads the offsets. If the group has moved on
     /// since, the old generation is refused. A newer generation would be accepted and could overwrite what
     /// the new owners of the partitions have committed (hazard 28).
-    async fn commit_as(&self, member: &Member, commits: &Commits) -> Result<Refused> {
-        let group = self.group_name()?;
-        let instance = self.shared.options.instance_id.as_deref().unwrap_or("");
-        let inner = &self.shared.client.inner;
-        if member.generation < 0 && self.shared.group.is_subscribed() && !commits.is_empty() {
-            // A commit without a generation is accepted as soon as the group is empty. It could overwrite the
-            // commits of members that were in the group in the meantime.
-            return Err(Error::new(
-                ErrorKind::Rebalanced,
-                format!(
-                    "the offsets were not committed: this consumer is no member of group {group} at the moment, so \
-                     that its partitions may be someone else's; it joins again when it is asked for a record"
-                ),
-            ));
-        }
-        let offsets = commits.iter().map(|(tp, commit)| (tp, commit.topic, &commit.position));
-        match inner.commit_offsets(group, member.generation, &member.id, instance, offsets).await {
-            Ok(refused) => {
-                let is_refused = |tp: &TopicPartition| refused.iter().any(|(refused, _)| refused == tp);
-                commits.iter().filter(|(tp, _)| !is_refused(tp)).for_each(|(_, c)| c.acknowledged());
-                Ok(refused)
+    fn commit_as<'a>(&'a self, member: &'a Member, commits: &'a Commits) -> BoxFuture<'a, Result<Refused>> {
+        Box::pin(async move {
+            let group = self.group_name()?;
+            let instance = self.shared.options.instance_id.as_deref().unwrap_or("");
+            let inner = &self.shared.client.inner;
+            if member.generation < 0 && self.shared.group.is_subscribed() && !commits.is_empty() {
+                // A commit without a generation is accepted as soon as the group is empty. It could overwrite the
+                // commits of members that were in the group in the meantime.
+                return Err(Error::new(
+                    ErrorKind::Rebalanced,
+                    format!(
+                        "the offsets were not committed: this consumer is no member of group {group} at the moment, so \
+                         that its partitions may be someone else's; it joins again when it is asked for a record"
+                    ),
+                ));
             }
-            Err(error) => {
-                if error.may_have_happened() {
-                    commits.values().for_each(|commit| commit.in_doubt());
+            let offsets = commits.iter().map(|(tp, commit)| (tp, commit.topic, &commit.position));
+            match inner.commit_offsets(group, member.generation, &member.id, instance, offsets).await {
+                Ok(refused) => {
+                    let is_refused = |tp: &TopicPartition| refused.iter().any(|(refused, _)| refused == tp);
+                    commits.iter().filter(|(tp, _)| !is_refused(tp)).for_each(|(_, c)| c.acknowledged());
+                    Ok(refused)
                 }
-                Err(self.refused(member, group, error))
+                Err(error) => {
+                    if error.may_have_happened() {
+                        commits.values().for_each(|commit| commit.in_doubt());
+                    }
+                    Err(self.refused(member, group, error))
+                }
             }
-        }
+        })
     }
 
     /// Updates the membership after a refused commit. Returns the error for the application.

@@ -46,13 +46,10 @@ pub(super) async fn leave(shared: &Arc<Shared>, why: &str) {
     let request =
         v1::LeaveGroupRequest { group: group.clone(), member_id: member.id, instance_id: String::new() };
     let left = match inner.coordinator(group).await {
-        Ok(address) => {
-            let call =
-                |mut wire: crate::connection::Wire| -> crate::call::CallFuture<v1::LeaveGroupResponse> {
-                    Box::pin(async move { wire.leave_group(request).await })
-                };
-            inner.call_once(&address, inner.options.request_timeout, call).await.map(drop)
-        }
+        Ok(address) => inner
+            .call_once(&address, inner.options.request_timeout, |mut wire| wire.leave_group(request))
+            .await
+            .map(drop),
         Err(error) => Err(error),
     };
     match left {
@@ -127,8 +124,5 @@ async fn beat(shared: &Arc<Shared>, group: &str, member: &Member) -> Result<()> 
     // If a heartbeat is lost, there must be time for another one within the session.
     let timeout =
         inner.options.request_timeout.min(shared.options.session_timeout / 3).max(Duration::from_millis(1));
-    inner
-        .call_once(&address, timeout, |mut wire| Box::pin(async move { wire.heartbeat(request).await }))
-        .await
-        .map(drop)
+    inner.call_once(&address, timeout, |mut wire| wire.heartbeat(request)).await.map(drop)
 }

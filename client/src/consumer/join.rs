@@ -124,8 +124,7 @@ pub(super) async fn join_and_sync(
         instance_id: instance,
         assignments,
     };
-    let sync = inner
-        .call_once(&address, patience, |mut wire| Box::pin(async move { wire.sync_group(request).await }));
+    let sync = inner.call_once(&address, patience, |mut wire| wire.sync_group(request));
     let synced = if leads || !reads_from_the_end(shared) {
         sync.await
     } else {

@@ -8,6 +8,7 @@ use crate::admin::nodes::NodeStatus;
 use crate::admin::replicas::MoveProgress;
 use crate::error::Result;
 use crate::metadata::{Broker, TopicDescription};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -106,60 +107,65 @@ fn marks_keys(nodes: &[NodeStatus]) -> bool {
     nodes.iter().flat_map(|node| &node.report).any(|report| !report.same_everywhere.is_empty())
 }
 
-pub(super) async fn gather(admin: &Admin) -> Result<Facts> {
-    let mut status = admin.cluster_status().await?;
-    for _ in 1..CONFIRMATIONS {
-        if status.confirmed {
-            break;
+pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
+    Box::pin(async move {
+        let mut status = admin.cluster_status().await?;
+        for _ in 1..CONFIRMATIONS {
+            if status.confirmed {
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+            status = admin.cluster_status().await?;
         }
-        tokio::time::sleep(PAUSE).await;
-        status = admin.cluster_status().await?;
-    }
-    let skipped = parking_lot::Mutex::default();
-    let (mut nodes, topics, replication, moves, versions) = futures::join!(
-        part("nodes", &skipped, admin.describe_nodes()),
-        part("topics", &skipped, admin.list_topics()),
-        part("intended replicas", &skipped, admin.replication(&[])),
-        part("moves", &skipped, admin.moves()),
-        async {
-            // While a node is down, the possible version is unknown. That is not a separate finding.
-            tokio::time::timeout(PART_TIMEOUT, admin.metadata_versions()).await.ok()?.ok()
+        let skipped = parking_lot::Mutex::default();
+        let (mut nodes, topics, replication, moves, versions) = futures::join!(
+            part("nodes", &skipped, admin.describe_nodes()),
+            part("topics", &skipped, admin.list_topics()),
+            part("intended replicas", &skipped, admin.replication(&[])),
+            part("moves", &skipped, admin.moves()),
+            async {
+                // While a node is down, the possible version is unknown. That is not a separate finding.
+                tokio::time::timeout(PART_TIMEOUT, admin.metadata_versions()).await.ok()?.ok()
+            }
+        );
+        if nodes.len() > 1 && !marks_keys(&nodes) {
+            match with_marked_keys(admin, &status.brokers, &nodes).await {
+                Some(marked) => nodes = marked,
+                None => {
+                    skipped.lock().push("configuration: no node of release 0.2 or later answers".to_owned())
+                }
+            }
         }
-    );
-    if nodes.len() > 1 && !marks_keys(&nodes) {
-        match with_marked_keys(admin, &status.brokers, &nodes).await {
-            Some(marked) => nodes = marked,
-            None => skipped.lock().push("configuration: no node of release 0.2 or later answers".to_owned()),
+        let needed =
+            replication.iter().map(|(topic, known)| (topic.clone(), known.minimums.clone())).collect();
+        let intended = replication.into_iter().map(|(topic, known)| (topic, known.intended)).collect();
+        let minimums = minimums(admin, &topics).await;
+        let (groups, transactions) = futures::join!(
+            part("consumer groups", &skipped, groups::gather(admin, &status.brokers, &topics)),
+            part("transactions", &skipped, transactions::gather(admin))
+        );
+        let skipped = skipped.into_inner();
+        let now_ms = admin.client.now_ms();
+        let mut facts = Facts {
+            status,
+            versions,
+            nodes,
+            topics,
+            intended,
+            needed,
+            minimums,
+            moves,
+            groups,
+            transactions,
+            now_ms,
+            skipped,
+        };
+        let hidden = facts.hidden_partitions();
+        // Without an answer about topics, the reason is there already.
+        if hidden > 0 && !facts.skipped.iter().any(|part| part.starts_with("topics: ")) {
+            let of = facts.status.partitions;
+            facts.skipped.push(format!("topics: this user may not describe {hidden} of {of} partitions"));
         }
-    }
-    let needed = replication.iter().map(|(topic, known)| (topic.clone(), known.minimums.clone())).collect();
-    let intended = replication.into_iter().map(|(topic, known)| (topic, known.intended)).collect();
-    let minimums = minimums(admin, &topics).await;
-    let (groups, transactions) = futures::join!(
-        part("consumer groups", &skipped, groups::gather(admin, &status.brokers, &topics)),
-        part("transactions", &skipped, transactions::gather(admin))
-    );
-    let skipped = skipped.into_inner();
-    let now_ms = admin.client.now_ms();
-    let mut facts = Facts {
-        status,
-        versions,
-        nodes,
-        topics,
-        intended,
-        needed,
-        minimums,
-        moves,
-        groups,
-        transactions,
-        now_ms,
-        skipped,
-    };
-    let hidden = facts.hidden_partitions();
-    // Without an answer about topics, the reason is there already.
-    if hidden > 0 && !facts.skipped.iter().any(|part| part.starts_with("topics: ")) {
-        let of = facts.status.partitions;
-        facts.skipped.push(format!("topics: this user may not describe {hidden} of {of} partitions"));
-    }
-    Ok(facts)
+        Ok(facts)
+    })
 }

@@ -6,10 +6,10 @@
 /// Makes a call of the service at any node, with retries.
 macro_rules! call {
     ($links:expr, $what:expr, $effect:expr, $method:ident, $request:expr) => {{
-        let called = $links.client.inner.call_service($what, $effect, |channel| {
-            let request = $request.to_owned();
-            Box::pin(async move { service(channel).$method(request).await })
-        });
+        let called = $links
+            .client
+            .inner
+            .call_service($what, $effect, |channel| service(channel).$method($request.to_owned()));
         called.await.map_err(|error| error.lacking("links"))
     }};
 }
@@ -31,6 +31,7 @@ use crate::client::Client;
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::TopicPartition;
+use futures::future::BoxFuture;
 use std::time::Duration;
 use strandline_wire::v1;
 use strandline_wire::v1::links_client::LinksClient;
@@ -86,7 +87,7 @@ impl Links {
         for address in inner.candidates() {
             let request = request.clone();
             let checked = inner.call_connection(&address, CHECK_TIMEOUT, |connection| {
-                Box::pin(async move { service(connection.channel).check_link(request).await })
+                service(connection.channel).check_link(request)
             });
             match checked.await {
                 Ok(checked) => return Ok(LinkCheck::parse(checked.check.unwrap_or_default())),
@@ -129,9 +130,15 @@ impl Links {
         only(self.describe(link, false).await?.links).map(LinkStatus::parse)
     }
 
-    async fn describe(&self, link: &str, confirmed: bool) -> Result<v1::LinkStatusResponse> {
-        let request = v1::LinkStatusRequest { link: link.to_owned(), confirmed };
-        call!(self, "describe links".to_owned(), Effect::ReadOnly, link_status, request)
+    fn describe<'a>(
+        &'a self,
+        link: &'a str,
+        confirmed: bool,
+    ) -> BoxFuture<'a, Result<v1::LinkStatusResponse>> {
+        Box::pin(async move {
+            let request = v1::LinkStatusRequest { link: link.to_owned(), confirmed };
+            call!(self, "describe links".to_owned(), Effect::ReadOnly, link_status, request)
+        })
     }
 
     /// Stops copying in both directions, until [`resume`](Self::resume).

@@ -3,7 +3,6 @@
 use super::{Broker, error, id_bytes};
 use crate::error::ErrorCode;
 use bytes::Bytes;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_wire::v1::operations_server::Operations;
@@ -15,29 +14,23 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
+type Answer<T> = Result<Response<T>, Status>;
 type Answers<T> = ReceiverStream<Result<T, Status>>;
 
 macro_rules! calls {
     ($($name:ident: $request:ident -> $response:ident $(= |$state:ident, $asked:ident| $answer:expr)?;)*) => {
         $(
             #[allow(unreachable_code, unused_variables, clippy::needless_update)]
-            fn $name<'a, 'b>(&'a self, request: Request<$request>) -> Answer<'b, $response>
-            where
-                'a: 'b,
-                Self: 'b,
-            {
-                Box::pin(async move {
-                    if let Some(error) = self.0.fault(stringify!($name)).await {
-                        return Ok(Response::new($response { error: Some(error), ..Default::default() }));
-                    }
-                    $({
-                        let mut state = self.0.state.lock();
-                        let ($state, $asked) = (&mut *state, request.into_inner());
-                        return Ok(Response::new($answer));
-                    })?
-                    Err(Status::unimplemented(stringify!($name)))
-                })
+            async fn $name(&self, request: Request<$request>) -> Answer<$response> {
+                if let Some(error) = self.0.fault(stringify!($name)).await {
+                    return Ok(Response::new($response { error: Some(error), ..Default::default() }));
+                }
+                $({
+                    let mut state = self.0.state.lock();
+                    let ($state, $asked) = (&mut *state, request.into_inner());
+                    return Ok(Response::new($answer));
+                })?
+                Err(Status::unimplemented(stringify!($name)))
             }
         )*
     };
@@ -51,10 +44,10 @@ impl Service {
         &self,
         request: Request<Q>,
         serve: impl FnOnce(Arc<Broker>, Q, mpsc::Sender<Result<A, Status>>) -> F,
-    ) -> Answer<'static, Answers<A>> {
+    ) -> Answer<Answers<A>> {
         let (sender, answers) = mpsc::channel(64);
         tokio::spawn(serve(self.0.clone(), request.into_inner(), sender));
-        Box::pin(async { Ok(Response::new(ReceiverStream::new(answers))) })
+        Ok(Response::new(ReceiverStream::new(answers)))
     }
 }
 
@@ -141,61 +134,38 @@ impl Strandline for Service {
         delete_offsets: DeleteOffsetsRequest -> AdminResponse;
     }
 
-    fn metadata<'a, 'b>(&'a self, request: Request<MetadataRequest>) -> Answer<'b, MetadataResponse>
-    where
-        'a: 'b,
-        Self: 'b,
-    {
-        Box::pin(async move {
-            self.0.fault("metadata").await;
-            Ok(Response::new(self.0.state.lock().metadata(request.get_ref())))
-        })
+    async fn metadata(&self, request: Request<MetadataRequest>) -> Answer<MetadataResponse> {
+        self.0.fault("metadata").await;
+        Ok(Response::new(self.0.state.lock().metadata(request.get_ref())))
     }
 
-    fn list_offsets<'a, 'b>(&'a self, request: Request<ListOffsetsRequest>) -> Answer<'b, ListOffsetsResponse>
-    where
-        'a: 'b,
-        Self: 'b,
-    {
-        Box::pin(async move {
-            let mut state = self.0.state.lock();
-            let written_ms = state.written_ms;
-            let find = |asked: ListOffsetsPartition| {
-                let end = state.find(&asked.topic_id, asked.partition).copied();
-                ListOffsetsResult {
-                    topic_id: asked.topic_id,
-                    partition: asked.partition,
-                    error: if end.is_none() { error(ErrorCode::UnknownTopicOrPartition) } else { None },
-                    offset: match asked.timestamp_ms {
-                        -2 => 0,
-                        -1 => end.unwrap_or(-1),
-                        since if since <= written_ms => 0,
-                        _ => -1,
-                    },
-                    ..Default::default()
-                }
-            };
-            let partitions = request.into_inner().partitions.into_iter().map(find).collect();
-            Ok(Response::new(ListOffsetsResponse { partitions }))
-        })
+    async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> Answer<ListOffsetsResponse> {
+        let mut state = self.0.state.lock();
+        let written_ms = state.written_ms;
+        let find = |asked: ListOffsetsPartition| {
+            let end = state.find(&asked.topic_id, asked.partition).copied();
+            ListOffsetsResult {
+                topic_id: asked.topic_id,
+                partition: asked.partition,
+                error: if end.is_none() { error(ErrorCode::UnknownTopicOrPartition) } else { None },
+                offset: match asked.timestamp_ms {
+                    -2 => 0,
+                    -1 => end.unwrap_or(-1),
+                    since if since <= written_ms => 0,
+                    _ => -1,
+                },
+                ..Default::default()
+            }
+        };
+        let partitions = request.into_inner().partitions.into_iter().map(find).collect();
+        Ok(Response::new(ListOffsetsResponse { partitions }))
     }
 
-    fn remove_node<'a, 'b>(&'a self, _: Request<RemoveNodeRequest>) -> Answer<'b, Answers<RemoveNodeProgress>>
-    where
-        'a: 'b,
-        Self: 'b,
-    {
-        Box::pin(async { Err(Status::unimplemented("remove_node")) })
+    async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Answer<Answers<RemoveNodeProgress>> {
+        Err(Status::unimplemented("remove_node"))
     }
 
-    fn produce<'a, 'b>(
-        &'a self,
-        request: Request<Streaming<ProduceRequest>>,
-    ) -> Answer<'b, Answers<ProduceResponse>>
-    where
-        'a: 'b,
-        Self: 'b,
-    {
+    async fn produce(&self, request: Request<Streaming<ProduceRequest>>) -> Answer<Answers<ProduceResponse>> {
         self.stream(request, |broker, mut requests, sender| async move {
             loop {
                 let request = requests.next().await?.ok()?;
@@ -209,14 +179,7 @@ impl Strandline for Service {
         })
     }
 
-    fn fetch<'a, 'b>(
-        &'a self,
-        request: Request<Streaming<FetchRequest>>,
-    ) -> Answer<'b, Answers<FetchResponse>>
-    where
-        'a: 'b,
-        Self: 'b,
-    {
+    async fn fetch(&self, request: Request<Streaming<FetchRequest>>) -> Answer<Answers<FetchResponse>> {
         self.stream(request, |broker, mut requests, sender| async move {
             loop {
                 let request = requests.next().await?.ok()?;

@@ -10,6 +10,7 @@ use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::isolation::{Aborted, readable_end};
 use crate::types::{ConsumerRecord, DECODE_LIMITS, OffsetSpec, TopicPartition, bounded, id_bytes, millis};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use std::time::Duration;
 use strandline_record::{BatchError, SharedBatchIter, decode_batch};
 use strandline_wire::v1;
@@ -109,57 +110,59 @@ impl Client {
 
     /// Fetches batches of one partition from its leader. An offset outside of the log is an error in the
     /// result.
-    pub(crate) async fn fetch_batches(
-        &self,
-        tp: &TopicPartition,
+    pub(crate) fn fetch_batches<'a>(
+        &'a self,
+        tp: &'a TopicPartition,
         offset: i64,
         max_bytes: u32,
         wait: Duration,
-    ) -> Result<v1::FetchPartitionResult> {
-        let answer = self
-            .inner
-            .call(
-                format!("read {tp} from offset {offset}"),
-                Via::Leader(&tp.topic, tp.partition),
-                Effect::ReadOnly,
-                |mut wire, leader_epoch| {
-                    let topic = self.inner.metadata.lock().topic(&tp.topic);
-                    let request = v1::FetchRequest {
-                        request_id: 0,
-                        max_wait_ms: millis(wait),
-                        min_bytes: 1,
-                        max_bytes,
-                        partitions: vec![v1::FetchPartition {
-                            topic_id: topic.map(|t| id_bytes(t.id)).unwrap_or_default(),
-                            partition: tp.partition,
-                            leader_epoch,
-                            offset,
-                            last_fetched_epoch: -1,
+    ) -> BoxFuture<'a, Result<v1::FetchPartitionResult>> {
+        Box::pin(async move {
+            let answer = self
+                .inner
+                .call(
+                    format!("read {tp} from offset {offset}"),
+                    Via::Leader(&tp.topic, tp.partition),
+                    Effect::ReadOnly,
+                    |mut wire, leader_epoch| {
+                        let topic = self.inner.metadata.lock().topic(&tp.topic);
+                        let request = v1::FetchRequest {
+                            request_id: 0,
+                            max_wait_ms: millis(wait),
+                            min_bytes: 1,
                             max_bytes,
-                        }],
-                        isolation: self.isolation.wire(),
-                    };
-                    Box::pin(async move {
-                        // The stream of requests must stay open until the answer has arrived, and must end then or
-                        // when the call is dropped: a connection has a limited number of streams.
-                        let (open, closed) = tokio::sync::oneshot::channel::<()>();
-                        let requests = futures::stream::once(std::future::ready(request));
-                        let requests = requests.chain(futures::stream::pending()).take_until(closed);
-                        let mut answers = wire.fetch(requests).await?.into_inner();
-                        let answer = answers.message().await?;
-                        drop(open);
-                        // Lets the broker end its half, so that the stream is not reset.
-                        tokio::spawn(async move {
-                            tokio::time::timeout(CLOSE_TIMEOUT, answers.message()).await.is_ok()
-                        });
-                        let ended = || tonic::Status::unavailable("the stream ended without an answer");
-                        answer.map(tonic::Response::new).ok_or_else(ended)
-                    })
-                },
-            )
-            .await?;
-        answer.partitions.into_iter().next().ok_or_else(|| {
-            Error::protocol(format!("the leader of {tp} left the partition out of its answer"))
+                            partitions: vec![v1::FetchPartition {
+                                topic_id: topic.map(|t| id_bytes(t.id)).unwrap_or_default(),
+                                partition: tp.partition,
+                                leader_epoch,
+                                offset,
+                                last_fetched_epoch: -1,
+                                max_bytes,
+                            }],
+                            isolation: self.isolation.wire(),
+                        };
+                        Box::pin(async move {
+                            // The stream of requests must stay open until the answer has arrived, and must end then or
+                            // when the call is dropped: a connection has a limited number of streams.
+                            let (open, closed) = tokio::sync::oneshot::channel::<()>();
+                            let requests = futures::stream::once(std::future::ready(request));
+                            let requests = requests.chain(futures::stream::pending()).take_until(closed);
+                            let mut answers = wire.fetch(requests).await?.into_inner();
+                            let answer = answers.message().await?;
+                            drop(open);
+                            // Lets the broker end its half, so that the stream is not reset.
+                            tokio::spawn(async move {
+                                tokio::time::timeout(CLOSE_TIMEOUT, answers.message()).await.is_ok()
+                            });
+                            let ended = || tonic::Status::unavailable("the stream ended without an answer");
+                            answer.map(tonic::Response::new).ok_or_else(ended)
+                        })
+                    },
+                )
+                .await?;
+            answer.partitions.into_iter().next().ok_or_else(|| {
+                Error::protocol(format!("the leader of {tp} left the partition out of its answer"))
+            })
         })
     }
 }

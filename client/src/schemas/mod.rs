@@ -23,6 +23,7 @@ use crate::call::{Answer, CallFuture, Effect};
 use crate::client::Client;
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
 use crate::error::{Error, Result};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -136,8 +137,7 @@ impl Schemas {
             format: options.format.clone().unwrap_or_default(),
         };
         let answer = self.call(format!("register a schema for {subject}"), Effect::Idempotent, |mut wire| {
-            let request = request.clone();
-            Box::pin(async move { wire.register_schema(request).await })
+            wire.register_schema(request.clone())
         });
         let answer = answer.await?;
         Ok(Registration { schema: RegisteredSchema::from_wire(answer.schema)?, created: answer.created })
@@ -150,10 +150,7 @@ impl Schemas {
     pub async fn get(&self, query: SchemaQuery) -> Result<FoundSchema> {
         let (mut request, what) = query.wire()?;
         request.caller = self.caller();
-        let answer = self.call(what, Effect::ReadOnly, |mut wire| {
-            let request = request.clone();
-            Box::pin(async move { wire.get_schema(request).await })
-        });
+        let answer = self.call(what, Effect::ReadOnly, |mut wire| wire.get_schema(request.clone()));
         let answer = answer.await?;
         let references = answer.references.into_iter().map(|used| {
             Ok(ReferencedSchema { name: used.name, schema: RegisteredSchema::from_wire(used.schema)? })
@@ -185,8 +182,7 @@ impl Schemas {
             normalize,
         };
         let answer = self.call(format!("check a schema for {subject}"), Effect::ReadOnly, |mut wire| {
-            let request = request.clone();
-            Box::pin(async move { wire.check_schema(request).await })
+            wire.check_schema(request.clone())
         });
         let answer = answer.await?;
         let level = Compatibility::from_wire(&answer.compatibility)?;
@@ -268,50 +264,52 @@ impl Schemas {
         let what = format!("delete schemas of {subject}");
         let request = v1::DeleteSchemasRequest { caller: self.caller(), subject, version, permanent };
         // A repetition would delete another "latest" version, or report that nothing is there.
-        let answer = self.call(what, Effect::NotIdempotent, |mut wire| {
-            let request = request.clone();
-            Box::pin(async move { wire.delete_schemas(request).await })
-        });
+        let answer = self.call(what, Effect::NotIdempotent, |mut wire| wire.delete_schemas(request.clone()));
         Ok(answer.await?.versions.into_iter().map(i32::unsigned_abs).collect())
     }
 
     /// Returns the rows of all pages of a list.
-    async fn rows(&self, filter: SchemaFilter, rows: RegistryRows) -> Result<v1::ListRegistryResponse> {
-        let (max_bytes, mut bytes) = (filter.max_bytes, 0);
-        let (mut request, mut left) = filter.wire(rows)?;
-        request.caller = self.caller();
-        let mut all = v1::ListRegistryResponse::default();
-        loop {
-            // With a limit of 0, the request still finds out whether the selected thing exists.
-            request.limit = left.map_or(0, |left| left.max(1));
-            let page = self.call("list schemas".to_owned(), Effect::ReadOnly, |mut wire| {
-                let request = request.clone();
-                Box::pin(async move { wire.list_registry(request).await })
-            });
-            let page = page.await?;
-            if left == Some(0) {
-                return Ok(all);
+    fn rows(
+        &self,
+        filter: SchemaFilter,
+        rows: RegistryRows,
+    ) -> BoxFuture<'_, Result<v1::ListRegistryResponse>> {
+        Box::pin(async move {
+            let (max_bytes, mut bytes) = (filter.max_bytes, 0);
+            let (mut request, mut left) = filter.wire(rows)?;
+            request.caller = self.caller();
+            let mut all = v1::ListRegistryResponse::default();
+            loop {
+                // With a limit of 0, the request still finds out whether the selected thing exists.
+                request.limit = left.map_or(0, |left| left.max(1));
+                let page = self.call("list schemas".to_owned(), Effect::ReadOnly, |mut wire| {
+                    wire.list_registry(request.clone())
+                });
+                let page = page.await?;
+                if left == Some(0) {
+                    return Ok(all);
+                }
+                bytes += prost::Message::encoded_len(&page);
+                if bytes > max_bytes {
+                    let message =
+                        format!("the list exceeds {max_bytes} bytes; ask for a prefix, or for fewer rows");
+                    return Err(Error::invalid(message));
+                }
+                let count = page.schemas.len() + page.names.len() + page.scopes.len();
+                left = left.map(|left| left.saturating_sub(u32::try_from(count).unwrap_or(u32::MAX)));
+                all.schemas.extend(page.schemas);
+                all.names.extend(page.names);
+                all.max_ids.extend(page.max_ids);
+                all.scopes.extend(page.scopes);
+                if page.next.is_empty() || left == Some(0) {
+                    return Ok(all);
+                }
+                if page.next == request.after {
+                    return Err(Error::protocol("list schemas: the registry returned the same page twice"));
+                }
+                (request.after, request.offset) = (page.next, 0);
             }
-            bytes += prost::Message::encoded_len(&page);
-            if bytes > max_bytes {
-                let message =
-                    format!("the list exceeds {max_bytes} bytes; ask for a prefix, or for fewer rows");
-                return Err(Error::invalid(message));
-            }
-            let count = page.schemas.len() + page.names.len() + page.scopes.len();
-            left = left.map(|left| left.saturating_sub(u32::try_from(count).unwrap_or(u32::MAX)));
-            all.schemas.extend(page.schemas);
-            all.names.extend(page.names);
-            all.max_ids.extend(page.max_ids);
-            all.scopes.extend(page.scopes);
-            if page.next.is_empty() || left == Some(0) {
-                return Ok(all);
-            }
-            if page.next == request.after {
-                return Err(Error::protocol("list schemas: the registry returned the same page twice"));
-            }
-            (request.after, request.offset) = (page.next, 0);
-        }
+        })
     }
 
     fn caller(&self) -> Option<v1::RegistryCaller> {
@@ -322,7 +320,7 @@ impl Schemas {
         &self,
         what: String,
         effect: Effect,
-        call: impl Fn(RegistryClient<Channel>) -> CallFuture<T>,
+        call: impl Fn(RegistryClient<Channel>) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let call = |channel| call(RegistryClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES));
         let answer = self.client.inner.call_service_at(self.first.as_deref(), what, effect, call).await;

@@ -4,6 +4,7 @@ use super::types::spelled;
 use super::{Schemas, code};
 use crate::call::Effect;
 use crate::error::{Error, Result};
+use futures::future::BoxFuture;
 use strandline_wire::v1;
 use strandline_wire::v1::registry_scope_request::Change;
 
@@ -194,23 +195,22 @@ impl Schemas {
         self.call_scope("remove the mode", Effect::NotIdempotent, request).await
     }
 
-    async fn call_scope(
-        &self,
-        what: &str,
+    fn call_scope<'a>(
+        &'a self,
+        what: &'a str,
         effect: Effect,
         mut request: v1::RegistryScopeRequest,
-    ) -> Result<Scope> {
-        let what = match request.name.as_str() {
-            "" => format!("{what} of the default context"),
-            name => format!("{what} of {name}"),
-        };
-        request.caller = self.caller();
-        let answer = self.call(what, effect, |mut wire| {
-            let request = request.clone();
-            Box::pin(async move { wire.scope(request).await })
-        });
-        let scope = answer.await?.scope;
-        Scope::from_wire(scope.ok_or_else(|| Error::protocol("the answer of the registry has no scope"))?)
+    ) -> BoxFuture<'a, Result<Scope>> {
+        Box::pin(async move {
+            let what = match request.name.as_str() {
+                "" => format!("{what} of the default context"),
+                name => format!("{what} of {name}"),
+            };
+            request.caller = self.caller();
+            let answer = self.call(what, effect, |mut wire| wire.scope(request.clone()));
+            let scope = answer.await?.scope;
+            Scope::from_wire(scope.ok_or_else(|| Error::protocol("the answer of the registry has no scope"))?)
+        })
     }
 }
 

@@ -26,7 +26,6 @@ fn refusal(code: v1::ErrorCode, message: &str) -> Option<v1::Error> {
     Some(v1::Error { code: code as i32, message: message.to_owned(), ..Default::default() })
 }
 
-#[tonic::async_trait]
 impl Registry for Node {
     async fn get_schema(&self, request: Request<v1::GetSchemaRequest>) -> Reply<v1::GetSchemaResponse> {
         let asker = request.into_inner().caller.map(|caller| caller.authorization).unwrap_or_default();

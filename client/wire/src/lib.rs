@@ -4,6 +4,7 @@
 pub mod assign;
 pub mod codec;
 pub mod produce;
+pub mod rpc;
 #[doc(hidden)]
 pub mod scram;
 

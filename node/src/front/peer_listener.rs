@@ -45,7 +45,7 @@ async fn accept(broker: Arc<Broker>, listener: Box<dyn Listener>, grpc: mpsc::Se
             let io = acceptor.next().await;
             let (broker, streams, grpc) = (broker.clone(), streams.clone(), grpc.clone());
             let stopping = stopping.clone();
-            tokio::spawn(async move {
+            crate::env::spawn(async move {
                 tokio::select! {
                     biased;
                     () = stopping.cancelled() => {}

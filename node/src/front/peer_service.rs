@@ -194,7 +194,6 @@ impl PeerService {
     }
 }
 
-#[tonic::async_trait]
 impl Peer for PeerService {
     type SessionStream = Out<SessionReply>;
 
@@ -206,7 +205,7 @@ impl Peer for PeerService {
         let (tx, rx) = mpsc::channel(SESSION_QUEUE);
         let controller = self.controller.clone();
         let stopping = self.context().stopping.clone();
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             let (mut session, mut tx) = (None, Some(tx));
             loop {
                 let beat = tokio::select! {

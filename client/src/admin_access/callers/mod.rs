@@ -162,7 +162,7 @@ impl Admin {
     async fn who_am_i_at(&self, address: String) -> Result<WhoAmI> {
         let answer = self.client.inner.call_connection(&address, METADATA_TIMEOUT, |connection| {
             let mut wire = AccessClient::new(connection.channel);
-            Box::pin(async move { wire.who_am_i(v1::WhoAmIRequest {}).await })
+            wire.who_am_i(v1::WhoAmIRequest {})
         });
         answer.await.map(WhoAmI::parse).map_err(Error::reject_unsupported)
     }
@@ -226,12 +226,11 @@ impl Admin {
     async fn count_traffic(&self, principal: &str, traffic: v1::TrafficKind, bytes: u64) -> Result<bool> {
         let answer = self
             .access(format!("count traffic of {principal}"), Effect::NotIdempotent, |mut wire| {
-                let request = v1::CountTrafficRequest {
+                wire.count_traffic(v1::CountTrafficRequest {
                     principal: principal.to_owned(),
                     traffic: traffic as i32,
                     bytes,
-                };
-                Box::pin(async move { wire.count_traffic(request).await })
+                })
             })
             .await?;
         Ok(answer.has_quota)

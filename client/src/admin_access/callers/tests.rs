@@ -19,7 +19,6 @@ fn unused<T>() -> Reply<T> {
     Err(Status::unimplemented("the tests do not call this"))
 }
 
-#[tonic::async_trait]
 impl Access for Node {
     async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
         Ok(Response::new(v1::WhoAmIResponse { rules_apply: self.rules_apply, ..Default::default() }))

@@ -64,7 +64,7 @@ impl Kind for Fetch {
         mut connection: Connection,
         requests: ReceiverStream<v1::FetchRequest>,
     ) -> BoxFuture<'static, Result<Response<Streaming<v1::FetchResponse>>, Status>> {
-        Box::pin(async move { connection.wire.fetch(requests).await })
+        connection.wire.fetch(requests)
     }
 
     fn request_id(request: &v1::FetchRequest) -> u64 {

@@ -8,6 +8,7 @@ mod tests;
 use super::{LinkKind, LinkSettings, LinkState, LinkStatus, Links, only, rejected, service};
 use crate::call::Effect;
 use crate::error::{Error, ErrorCode, Result};
+use futures::future::BoxFuture;
 use plan::{Claims, Pair, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -219,48 +220,55 @@ impl<'a> Clusters<'a> {
     }
 
     /// Returns the reason to wait, or `None` after a step.
-    async fn carry_out(
-        &self,
+    fn carry_out<'a>(
+        &'a self,
         plan: Plan,
-        groups: &[v1::LinkGroupInfo],
-        progress: &mut Progress,
-    ) -> Result<Option<String>> {
-        match plan {
-            Plan::Done(_) => {}
-            Plan::Wait(reason) | Plan::Refuse(reason) => return Ok(Some(reason)),
-            Plan::Open(_) if progress.waits_for(groups) => {
-                return Ok(Some("the last offsets of groups are being copied".to_owned()));
+        groups: &'a [v1::LinkGroupInfo],
+        progress: &'a mut Progress,
+    ) -> BoxFuture<'a, Result<Option<String>>> {
+        Box::pin(async move {
+            match plan {
+                Plan::Done(_) => {}
+                Plan::Wait(reason) | Plan::Refuse(reason) => return Ok(Some(reason)),
+                Plan::Open(_) if progress.waits_for(groups) => {
+                    return Ok(Some("the last offsets of groups are being copied".to_owned()));
+                }
+                Plan::Here(steps) | Plan::Open(steps) => {
+                    progress.has_changed = true;
+                    self.here.0.step(&self.here.1, steps).await?;
+                }
+                Plan::There(steps, claims) => {
+                    progress.has_changed = true;
+                    self.there.0.step(&self.there.1, steps).await.map_err(of_other)?;
+                    progress.claims.extend(claims);
+                }
             }
-            Plan::Here(steps) | Plan::Open(steps) => {
-                progress.has_changed = true;
-                self.here.0.step(&self.here.1, steps).await?;
-            }
-            Plan::There(steps, claims) => {
-                progress.has_changed = true;
-                self.there.0.step(&self.there.1, steps).await.map_err(of_other)?;
-                progress.claims.extend(claims);
-            }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 
     /// Reads the topics of both clusters, and the groups here. Returns `None` if a topic here has changed while the
     /// other cluster was read: the states may never have existed together.
-    async fn look(&self) -> Result<Option<(Vec<Pair>, Vec<v1::LinkGroupInfo>)>> {
-        let by_name = |topics: Vec<v1::LinkTopicInfo>| -> BTreeMap<_, _> {
-            topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect()
-        };
-        let before = by_name(self.here.0.mirror(&self.here.1).await?.1.topics);
-        let mut there = by_name(self.there.0.mirror(&self.there.1).await.map_err(of_other)?.1.topics);
-        let v1::LinkInfo { topics, groups, .. } = self.here.0.mirror(&self.here.1).await?.1;
-        let mut here = by_name(topics);
-        let version = |topic: &v1::LinkTopicInfo| topic.version;
-        if self.topics.iter().any(|name| before.get(name).map(version) != here.get(name).map(version)) {
-            return Ok(None);
-        }
-        let pair =
-            |name: &String| Pair { name: name.clone(), here: here.remove(name), there: there.remove(name) };
-        Ok(Some((self.topics.iter().map(pair).collect(), groups)))
+    fn look(&self) -> BoxFuture<'_, Result<Option<(Vec<Pair>, Vec<v1::LinkGroupInfo>)>>> {
+        Box::pin(async move {
+            let by_name = |topics: Vec<v1::LinkTopicInfo>| -> BTreeMap<_, _> {
+                topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect()
+            };
+            let before = by_name(self.here.0.mirror(&self.here.1).await?.1.topics);
+            let mut there = by_name(self.there.0.mirror(&self.there.1).await.map_err(of_other)?.1.topics);
+            let v1::LinkInfo { topics, groups, .. } = self.here.0.mirror(&self.here.1).await?.1;
+            let mut here = by_name(topics);
+            let version = |topic: &v1::LinkTopicInfo| topic.version;
+            if self.topics.iter().any(|name| before.get(name).map(version) != here.get(name).map(version)) {
+                return Ok(None);
+            }
+            let pair = |name: &String| Pair {
+                name: name.clone(),
+                here: here.remove(name),
+                there: there.remove(name),
+            };
+            Ok(Some((self.topics.iter().map(pair).collect(), groups)))
+        })
     }
 }
 

@@ -71,7 +71,7 @@ impl ProducerIdentity {
             };
             let answer = inner
                 .call_until(Instant::now() + timeout, Via::Any, Effect::Idempotent, |mut wire, _| {
-                    Box::pin(async move { wire.init_producer_id(request).await })
+                    wire.init_producer_id(request)
                 })
                 .await
                 .map_err(|error| error.context("get a producer id"))?;

@@ -23,6 +23,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::producer::shared::Shared;
 use crate::producer::window::Identity;
 use crate::types::millis;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -129,20 +130,25 @@ impl TransactionalId {
         self.shared.signal();
     }
 
-    pub(super) async fn add_offsets(&self, identity: Identity, offsets: &GroupOffsets) -> Result<()> {
-        if offsets.is_empty() {
-            return Ok(());
-        }
-        let request = v1::AddTransactionOffsetsRequest {
-            transactional_id: self.link.transactional_id.clone(),
-            identity: Some(to_wire(identity)),
-            commit: Some(offsets.request().await?),
-        };
-        let added = self.call(self.client.inner.options.operation_timeout, |channel| {
-            let request = request.clone();
-            Box::pin(async move { service(channel).add_transaction_offsets(request).await })
-        });
-        added.await.map(drop).map_err(|error| offsets.refused(error))
+    pub(super) fn add_offsets<'a>(
+        &'a self,
+        identity: Identity,
+        offsets: &'a GroupOffsets,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if offsets.is_empty() {
+                return Ok(());
+            }
+            let request = v1::AddTransactionOffsetsRequest {
+                transactional_id: self.link.transactional_id.clone(),
+                identity: Some(to_wire(identity)),
+                commit: Some(offsets.request().await?),
+            };
+            let added = self.call(self.client.inner.options.operation_timeout, |channel| {
+                service(channel).add_transaction_offsets(request.clone())
+            });
+            added.await.map(drop).map_err(|error| offsets.refused(error))
+        })
     }
 
     fn settle_in_background(self: &Arc<Self>, mut session: OwnedMutexGuard<Session>) {
@@ -156,37 +162,44 @@ impl TransactionalId {
     }
 
     /// Makes the calls that are due, until a transaction can begin.
-    async fn settle(&self, session: &mut Session) -> Result<()> {
-        loop {
-            match session.phase {
-                Phase::Ready | Phase::Open { .. } => return Ok(()),
-                Phase::Fenced => return Err(Error::fenced(&self.link.transactional_id)),
-                Phase::Starting => self.take_over(session).await?,
-                Phase::Committing => self.commit(session).await?,
-                Phase::Aborting => self.abort(session).await?,
+    fn settle<'a>(&'a self, session: &'a mut Session) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            loop {
+                match session.phase {
+                    Phase::Ready | Phase::Open { .. } => return Ok(()),
+                    Phase::Fenced => return Err(Error::fenced(&self.link.transactional_id)),
+                    Phase::Starting => self.take_over(session).await?,
+                    Phase::Committing => self.commit(session).await?,
+                    Phase::Aborting => self.abort(session).await?,
+                }
             }
-        }
+        })
     }
 
-    async fn take_over(&self, session: &mut Session) -> Result<()> {
-        let request = v1::BeginProducerRequest {
-            transactional_id: self.link.transactional_id.clone(),
-            transaction_timeout_ms: millis(self.transaction_timeout),
-            current: session.identity.map(to_wire),
-        };
-        let answer = self.call(self.client.inner.options.operation_timeout, |channel| {
-            let request = request.clone();
-            Box::pin(async move { service(channel).begin_producer(request).await })
-        });
-        match answer.await.and_then(|answer| self.next_identity(answer)) {
-            Ok(identity) => (session.phase, session.identity) = (Phase::Ready, Some(identity)),
-            Err(error) if error.code() == Some(ErrorCode::ProducerFenced) => session.phase = Phase::Fenced,
-            Err(error) => {
-                let id = &self.link.transactional_id;
-                return Err(error.without_effect().context(format_args!("take over transactional id {id}")));
+    fn take_over<'a>(&'a self, session: &'a mut Session) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let request = v1::BeginProducerRequest {
+                transactional_id: self.link.transactional_id.clone(),
+                transaction_timeout_ms: millis(self.transaction_timeout),
+                current: session.identity.map(to_wire),
+            };
+            let answer = self.call(self.client.inner.options.operation_timeout, |channel| {
+                service(channel).begin_producer(request.clone())
+            });
+            match answer.await.and_then(|answer| self.next_identity(answer)) {
+                Ok(identity) => (session.phase, session.identity) = (Phase::Ready, Some(identity)),
+                Err(error) if error.code() == Some(ErrorCode::ProducerFenced) => {
+                    session.phase = Phase::Fenced
+                }
+                Err(error) => {
+                    let id = &self.link.transactional_id;
+                    return Err(error
+                        .without_effect()
+                        .context(format_args!("take over transactional id {id}")));
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     async fn commit(&self, session: &mut Session) -> Result<()> {
@@ -222,26 +235,30 @@ impl TransactionalId {
         Ok(())
     }
 
-    async fn end(&self, session: &mut Session, commit: bool, timeout: Duration) -> Result<()> {
-        let request = v1::EndTransactionRequest {
-            transactional_id: self.link.transactional_id.clone(),
-            identity: session.identity.map(to_wire),
-            commit,
-        };
-        let answer = self.call(timeout, |channel| {
-            let request = request.clone();
-            Box::pin(async move { service(channel).end_transaction(request).await })
-        });
-        let identity = self.next_identity(answer.await?)?;
-        let outcome = if commit { TransactionOutcome::Committed } else { TransactionOutcome::Aborted };
-        *session = Session { phase: Phase::Ready, identity: Some(identity), outcome: Some(outcome) };
-        Ok(())
+    fn end<'a>(
+        &'a self,
+        session: &'a mut Session,
+        commit: bool,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let request = v1::EndTransactionRequest {
+                transactional_id: self.link.transactional_id.clone(),
+                identity: session.identity.map(to_wire),
+                commit,
+            };
+            let answer = self.call(timeout, |channel| service(channel).end_transaction(request.clone()));
+            let identity = self.next_identity(answer.await?)?;
+            let outcome = if commit { TransactionOutcome::Committed } else { TransactionOutcome::Aborted };
+            *session = Session { phase: Phase::Ready, identity: Some(identity), outcome: Some(outcome) };
+            Ok(())
+        })
     }
 
     async fn call<T: crate::call::Answer>(
         &self,
         timeout: Duration,
-        call: impl Fn(Channel) -> CallFuture<T>,
+        call: impl Fn(Channel) -> CallFuture<T> + Sync,
     ) -> Result<T> {
         let first = self.metadata_leader.lock().clone();
         let answer =

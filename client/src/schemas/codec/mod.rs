@@ -14,6 +14,7 @@ use super::{FoundSchema, SchemaContent, SchemaQuery, Schemas, Version, code};
 use crate::error::Error;
 use crate::types::Header;
 use cache::{Cache, Key};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::fmt;
@@ -241,12 +242,14 @@ impl Codec {
         }
     }
 
-    async fn fetch(&self, query: SchemaQuery) -> Result<FoundSchema, CodecError> {
-        self.schemas.get(query.with_references(true)).await.map_err(|error| match error.registry_code() {
-            Some(code::SUBJECT_NOT_FOUND | code::VERSION_NOT_FOUND | code::SCHEMA_NOT_FOUND) => {
-                CodecError::UnknownSchema(error.to_string())
-            }
-            _ => CodecError::Registry(error),
+    fn fetch(&self, query: SchemaQuery) -> BoxFuture<'_, Result<FoundSchema, CodecError>> {
+        Box::pin(async move {
+            self.schemas.get(query.with_references(true)).await.map_err(|error| match error.registry_code() {
+                Some(code::SUBJECT_NOT_FOUND | code::VERSION_NOT_FOUND | code::SCHEMA_NOT_FOUND) => {
+                    CodecError::UnknownSchema(error.to_string())
+                }
+                _ => CodecError::Registry(error),
+            })
         })
     }
 

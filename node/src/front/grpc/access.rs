@@ -228,7 +228,6 @@ fn rejected(why: String) -> ServeError {
     ServeError::Rejected(Rejection::Invalid(why))
 }
 
-#[tonic::async_trait]
 impl Access for AccessFront {
     async fn who_am_i(&self, mut request: Request<WhoAmIRequest>) -> Answer<WhoAmIResponse> {
         let identity =

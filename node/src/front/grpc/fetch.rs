@@ -34,7 +34,7 @@ pub type Responses = mpsc::Receiver<Result<v1::FetchResponse, Status>>;
 pub fn serve(login: Login, mut requests: Streaming<v1::FetchRequest>) -> Responses {
     // Small, so that a response is built only when the client has taken the previous ones.
     let (tx, rx) = mpsc::channel(2);
-    tokio::spawn(async move {
+    crate::env::spawn(async move {
         let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let stopping = login.caller.context().stopping.clone();
         let expired = login.expired();
@@ -67,7 +67,7 @@ pub fn serve(login: Login, mut requests: Streaming<v1::FetchRequest>) -> Respons
                     .first()
                     .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
             });
-            tokio::spawn(async move {
+            crate::env::spawn(async move {
                 let (closed, broker) = (tx.clone(), &*caller.service.broker);
                 tokio::select! {
                     biased;

@@ -26,7 +26,6 @@ impl LinksFront {
     }
 }
 
-#[tonic::async_trait]
 impl Links for LinksFront {
     async fn check_link(&self, request: Request<CheckLinkRequest>) -> Answer<CheckLinkResponse> {
         let (caller, request) = split(request);

@@ -110,7 +110,6 @@ fn wanted(value: i32) -> Option<i32> {
     (value != 0 && value != -1).then_some(value)
 }
 
-#[tonic::async_trait]
 impl Strandline for GrpcFront {
     type ProduceStream = produce::Responses;
     type FetchStream = ReceiverStream<Result<FetchResponse, Status>>;

@@ -117,7 +117,6 @@ async fn report_of(context: &Context, address: &str, figures: bool) -> Result<No
     }
 }
 
-#[tonic::async_trait]
 impl Operations for OperationsFront {
     async fn describe_nodes(&self, request: Request<DescribeNodesRequest>) -> Answer<DescribeNodesResponse> {
         let figures = request.get_ref().figures;
@@ -291,7 +290,7 @@ pub fn remove_node(
     id: BrokerId,
 ) -> Out<RemoveNodeProgress> {
     let (client, progress) = mpsc::channel(4);
-    tokio::spawn(async move {
+    crate::env::spawn(async move {
         let stopping = context.stopping.clone();
         tokio::select! {
             biased;

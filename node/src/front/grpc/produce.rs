@@ -99,7 +99,7 @@ pub fn serve(login: Login, requests: Body) -> Responses {
     // Each request holds a permit until its response has left the channel, so there is always room for it and
     // for a last error.
     let (tx, rx) = mpsc::channel(MAX_IN_FLIGHT + 1);
-    tokio::spawn(async move {
+    crate::env::spawn(async move {
         let stopping = login.caller.context().stopping.clone();
         let serving = async {
             let ended = read(login, requests, &in_flight, &tx).await;

@@ -50,7 +50,6 @@ macro_rules! serve {
     }};
 }
 
-#[tonic::async_trait]
 impl Registry for RegistryFront {
     async fn get_schema(&self, request: Request<GetSchemaRequest>) -> Answer<GetSchemaResponse> {
         serve!(self.get(request), "GetSchema", GetSchemaResponse)

@@ -33,7 +33,6 @@ impl TransactionsFront {
     }
 }
 
-#[tonic::async_trait]
 impl Transactions for TransactionsFront {
     async fn begin_producer(&self, request: Request<BeginProducerRequest>) -> Answer<ProducerResponse> {
         let (caller, request) = split(request);
