@@ -32,7 +32,7 @@ impl ClockWatch {
         }
         let Some(command) = self.due(clock_ms, now_ms, interval).map(advance_by) else { return };
         let context = context.clone();
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             if let Err(error) = context.metadata.propose(command, PROPOSE_DEADLINE).await {
                 tracing::debug!(%error, "cannot check for expiry; trying again later");
             }

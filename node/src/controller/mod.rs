@@ -318,7 +318,7 @@ impl Controller {
     /// Runs an effect in its own task. The image or the Raft membership shows its result.
     fn carry_out(self: &Arc<Self>, effect: Effect) {
         let this = self.clone();
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             let context = &this.context;
             let done = match effect {
                 Effect::Propose(command) => {

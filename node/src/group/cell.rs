@@ -207,7 +207,7 @@ impl Groups {
     /// Proposes a command. Success shows in the image; a failure is reported to the group.
     fn propose(self: &Arc<Self>, cell: &Arc<Cell>, state: &CellState, id: ProposalId, command: Command) {
         let (groups, cell, incarnation) = (self.clone(), cell.clone(), state.incarnation);
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             let failure = match groups.context.metadata.propose(command, PROPOSE_DEADLINE).await {
                 Ok(_) => return,
                 Err(ServeError::Rejected(rejection)) => ProposalFailure::Rejected(rejection),

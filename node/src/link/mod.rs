@@ -16,6 +16,7 @@ mod verify;
 use crate::context::Context;
 use crate::partition::broker::Broker;
 use board::Board;
+use futures::FutureExt;
 use remote::Remotes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,11 +60,11 @@ impl Links {
     /// Starts the tasks that run while the cluster has a link. They are dropped when the last link ends or the node
     /// stops; a panic in one stops the node.
     fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>) {
-        tasks.spawn(self.clone().for_each_link(catalog::run));
-        tasks.spawn(self.clone().for_each_link(groups::run));
-        tasks.spawn(self.clone().for_each_link(pull::run));
-        tasks.spawn(self.clone().for_each_link(push::run));
-        tasks.spawn(self.clone().for_each_link(steer::run));
+        tasks.spawn(self.clone().for_each_link(catalog::run).boxed());
+        tasks.spawn(self.clone().for_each_link(groups::run).boxed());
+        tasks.spawn(self.clone().for_each_link(pull::run).boxed());
+        tasks.spawn(self.clone().for_each_link(push::run).boxed());
+        tasks.spawn(self.clone().for_each_link(steer::run).boxed());
     }
 
     /// Takes note of an image that partitions and groups have applied.
@@ -122,7 +123,7 @@ impl Links {
                 exists
             });
             for link in image.links.iter() {
-                let start = || tasks.spawn(task(self.clone(), link.name.clone()));
+                let start = || tasks.spawn(task(self.clone(), link.name.clone()).boxed());
                 running.entry((link.name.clone(), link.created_at_ms)).or_insert_with(start);
             }
             drop(image);

@@ -352,7 +352,7 @@ impl Partition {
     /// Sends a proposal in its own task. The core's resend pause limits how many there are.
     fn propose(&self, command: Command) {
         let Some(partition) = self.this.upgrade() else { return };
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             let answer = partition.context.metadata.propose(command, ALTER_DEADLINE).await;
             let now_ms = partition.context.now_ms();
             let mut deferred = DeferredActions::default();

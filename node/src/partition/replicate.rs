@@ -230,7 +230,7 @@ impl Partition {
         }
         let for_copy = self.may_delay_copy(&self.context.image(), session);
         let session = session.clone();
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             // Held until the batches have been sent, which limits the memory used for a slow follower.
             let Ok(place) = session.cold_reads(for_copy).clone().acquire_owned().await else { return };
             if partition.with_feed(&session, |feed| feed.outstanding == Some(outstanding)) != Some(true) {

@@ -52,7 +52,7 @@ impl Partition {
         };
         let Some(partition) = self.this.upgrade() else { return };
         state.rewind.is_running = true;
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             let result = partition.cut_log(work).await;
             partition.finish_rewind(work.rewind(), result);
         });
@@ -64,7 +64,7 @@ impl Partition {
         let offset = self.log.log_end();
         let copied = state.replica.high_watermark().min(offset);
         state.rewind.is_running = true;
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             partition.drop_spare(rewind.leader_epoch, Some(copied)).await;
             let command = Command::RewindPartition { tp: partition.tp, leader_epoch, offset };
             let proposed = partition.context.metadata.propose(command, PROPOSE_DEADLINE).await;
@@ -99,7 +99,7 @@ impl Partition {
             && state.rewind.agreed.is_none()
             && let Some(partition) = self.this.upgrade()
         {
-            tokio::spawn(async move { partition.drop_spare(unclean_epoch, None).await });
+            crate::env::spawn(async move { partition.drop_spare(unclean_epoch, None).await });
         }
     }
 

@@ -257,7 +257,11 @@ struct CriticalTasks {
 
 impl CriticalTasks {
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (running, env) = (tokio::spawn(task), self.env.clone());
+        self.watch(name, crate::env::spawn(task));
+    }
+
+    fn watch(&self, name: &'static str, running: tokio::task::JoinHandle<()>) {
+        let env = self.env.clone();
         self.tracker.spawn(async move {
             if running.await.is_err_and(|error| error.is_panic()) {
                 env.die(name, &io::Error::other("the task panicked"));

@@ -29,7 +29,7 @@ pub async fn watch(context: Arc<Context>) {
         context.meters.transactions.oldest_ms.store(check.oldest_ms, Ordering::Relaxed);
         context.meters.transactions.overdue_ms.store(check.overdue_ms, Ordering::Relaxed);
         if !check.aborts.is_empty() {
-            tokio::spawn(abort(context.clone(), check.aborts));
+            crate::env::spawn(abort(context.clone(), check.aborts));
         }
         expire_ids(&context, &image, &mut clock, now_ms);
     }

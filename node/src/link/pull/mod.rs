@@ -21,6 +21,7 @@ use super::board::Counters;
 use super::{Links, pass_on_panic};
 use crate::context::throttle::Throttle;
 use crate::env::clock::every;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use partition::PartitionCopy;
 use std::collections::BTreeMap;
@@ -63,9 +64,9 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
         throttle: Throttle::new(0),
     });
     let mut tasks = JoinSet::new();
-    tasks.spawn(sources::run(puller.clone()));
-    tasks.spawn(rewind::run(puller.clone()));
-    tasks.spawn(explain::run(puller.clone()));
+    tasks.spawn(sources::run(puller.clone()).boxed());
+    tasks.spawn(rewind::run(puller.clone()).boxed());
+    tasks.spawn(explain::run(puller.clone()).boxed());
     let (mut changes, mut ticks) = (puller.links.changes(), every(TICK));
     let mut fetchers: BTreeMap<i32, AbortHandle> = BTreeMap::new();
     let mut is_current = false;
@@ -89,7 +90,9 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
             is_needed
         });
         for broker in brokers {
-            fetchers.entry(broker).or_insert_with(|| tasks.spawn(fetcher::run(puller.clone(), broker)));
+            fetchers
+                .entry(broker)
+                .or_insert_with(|| tasks.spawn(fetcher::run(puller.clone(), broker).boxed()));
         }
     }
 }

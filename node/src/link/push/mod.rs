@@ -25,6 +25,7 @@ use crate::context::throttle::Throttle;
 use crate::error::ServeError;
 use bytes::Bytes;
 use copier::{Assignment, Copier};
+use futures::FutureExt;
 use kafka_protocol::error::ResponseError;
 use outbox::Outbox;
 use std::collections::BTreeMap;
@@ -108,7 +109,8 @@ async fn supervise(way: &Arc<WayBack>) {
             stays
         });
         for (tp, assignment) in assigned {
-            let start = || (assignment.clone(), tasks.spawn(Copier::new(way.clone(), assignment).run()));
+            let start =
+                || (assignment.clone(), tasks.spawn(Copier::new(way.clone(), assignment).run().boxed()));
             running.entry(tp).or_insert_with(start);
         }
         loop {

@@ -142,7 +142,7 @@ impl Dial for Dialer {
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
         let stopping = self.context.stopping.clone();
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             tokio::select! {
                 biased;
                 () = stopping.cancelled() => {}

@@ -337,7 +337,7 @@ impl ServedIo {
         unserved.without_tls(&self.remote, &Cause::new("tls", text));
         let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
         let slot = self.slot.take();
-        tokio::spawn(async move {
+        crate::env::spawn(async move {
             Farewell::NoTls.send(io).await;
             drop(slot);
         });

@@ -53,8 +53,8 @@ impl Fetchers {
         let fetcher = fetchers.entry(leader).or_insert_with(|| {
             let fetcher = Arc::new(Fetcher { leader, state: Mutex::default(), notify: Notify::new() });
             let (running, env) =
-                (tokio::spawn(fetcher.clone().run(self.context.clone())), self.context.env.clone());
-            tokio::spawn(async move {
+                (crate::env::spawn(fetcher.clone().run(self.context.clone())), self.context.env.clone());
+            crate::env::spawn(async move {
                 if running.await.is_err_and(|error| error.is_panic()) {
                     env.die("replication", &std::io::Error::other("the task panicked"));
                 }

@@ -54,7 +54,7 @@ impl Confirmations {
             let markers = self.take();
             if !markers.is_empty() {
                 let context = context.clone();
-                tokio::spawn(async move {
+                crate::env::spawn(async move {
                     context.unless_stopping(confirm(&context, markers)).await;
                     drop(turn);
                 });
