@@ -2,15 +2,16 @@
 #![doc = include_str!("lib.md")]
 
 mod admin;
-mod admin_access;
 #[doc(hidden)]
 pub mod backoff;
 mod call;
 mod client;
+mod commits;
 mod connection;
 mod consumer;
 mod doctor;
 mod error;
+mod files;
 mod inner;
 mod isolation;
 pub mod links;
@@ -18,6 +19,7 @@ mod login;
 mod metadata;
 #[cfg(test)]
 mod mock;
+mod offsets;
 mod producer;
 mod read;
 pub mod schemas;
@@ -31,9 +33,13 @@ mod tls;
 mod types;
 
 pub use admin::Admin;
+pub use admin::access::{
+    AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, CallerCheck, NameMatching,
+    SubjectRule, SubjectRuleFilter, User, WhoAmI,
+};
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
 pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalProgress};
-pub use admin::groups::{CommittedOffset, GroupDescription, GroupListing, GroupMember};
+pub use admin::groups::{GroupDescription, GroupListing, GroupMember};
 pub use admin::node_settings::NodeSetting;
 pub use admin::nodes::{
     CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, NodeReport, NodeStatus,
@@ -41,15 +47,12 @@ pub use admin::nodes::{
 pub use admin::observe::NodeView;
 pub use admin::replicas::{MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};
 pub use admin::stop::StopCheck;
-pub use admin::topics::{CreatedTopic, ListedOffset, NewTopic, TopicConfig};
+pub use admin::topics::{CreatedTopic, NewTopic, TopicConfig};
 pub use admin::transactions::{PendingOffset, TransactionDescription};
 pub use admin::users::{StoredCredential, StoredUser};
-pub use admin_access::{
-    AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, CallerCheck, NameMatching,
-    SubjectRule, SubjectRuleFilter, User, WhoAmI,
-};
 pub use async_trait::async_trait;
 pub use client::{Client, ClientBuilder};
+pub use commits::CommittedOffset;
 pub use connection::{Connector, Io, tcp_connector};
 pub use consumer::{
     Assignor, AutoOffsetReset, Consumer, ConsumerBuilder, ConsumerHandle, Lag, RebalanceListener,
@@ -60,6 +63,7 @@ pub use inner::Clock;
 pub use isolation::Isolation;
 pub use login::{Credentials, Token};
 pub use metadata::{Broker, PartitionDescription, TopicDescription};
+pub use offsets::ListedOffset;
 pub use producer::{
     Acks, Compression, DeliveryHandle, Producer, ProducerBuilder, Transaction, TransactionOutcome,
 };

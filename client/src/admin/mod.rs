@@ -1,6 +1,8 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
-//! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`] and [`backup`].
+//! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`], [`access`] and
+//! [`backup`].
 
+pub mod access;
 pub mod backup;
 pub mod cluster;
 pub mod groups;

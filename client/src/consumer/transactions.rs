@@ -3,7 +3,7 @@
 use super::group_state::Member;
 use super::handle::ConsumerHandle;
 use super::progress::Commits;
-use crate::admin::groups::commit_partition;
+use crate::commits::commit_partition;
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use std::collections::BTreeMap;

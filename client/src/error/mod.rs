@@ -1,6 +1,7 @@
 //! Errors, and the two questions that callers have: may I retry, and may it have happened?
 
 mod code;
+pub(crate) mod login;
 mod transactions;
 
 use crate::types::TopicPartition;
@@ -189,7 +190,7 @@ impl Error {
     /// Converts a gRPC failure. If the connection was never established, nothing was sent. In all other cases
     /// the request may have reached the broker.
     pub(crate) fn from_status(status: &tonic::Status, endpoint: &str) -> Error {
-        if let Some(refusal) = crate::login::refusal(status, endpoint) {
+        if let Some(refusal) = login::refusal(status, endpoint) {
             return refusal;
         }
         let mut source = std::error::Error::source(status);

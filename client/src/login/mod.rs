@@ -1,7 +1,8 @@
 //! Credentials, and the channel that sends them with each call.
 
+use crate::error::login::{NotSent, RENEWED};
 use crate::error::{Error, ErrorKind, Result};
-use crate::settings;
+use crate::files;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
@@ -35,8 +36,6 @@ const TOKEN_WAIT: Duration = Duration::from_millis(1500);
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between attempts to renew a token that is still valid.
 const RENEW_AGAIN: Duration = Duration::from_secs(1);
-/// Response header with which this module tells [`refusal`] that the next attempt will use a new token.
-const RENEWED: &str = "strandline-token-renewed";
 
 /// The name and proof with which a program logs in to a cluster: a user with a password, or a token.
 /// Neither is ever shown by `Debug`, logged, or part of an error.
@@ -183,7 +182,7 @@ impl Credentials {
         match &self.0 {
             Source::Password { password, .. } => Ok(password.clone()),
             Source::Token(token) => Ok(token.trim().to_owned()),
-            Source::TokenFile(path) => match settings::read_text(path) {
+            Source::TokenFile(path) => match files::read_text(path) {
                 Ok(token) => Ok(token.trim().to_owned()),
                 Err(error) => Err(Error::invalid(format!("cannot read {}: {error}", path.display()))),
             },
@@ -211,7 +210,7 @@ impl Credentials {
     /// Fetches a token from the file or the provider.
     async fn fetch(self) -> Result<Current, StdError> {
         let token = match &self.0 {
-            Source::TokenFile(path) => Token::new(settings::read_text(path)?),
+            Source::TokenFile(path) => Token::new(files::read_text(path)?),
             Source::Provider(provider) => {
                 let answer = tokio::time::timeout(PROVIDER_TIMEOUT, provider()).await;
                 answer.map_err(|_| format!("its provider did not answer within {PROVIDER_TIMEOUT:?}"))??
@@ -371,30 +370,6 @@ fn no_token(why: impl fmt::Display) -> Status {
     NotSent::status(format!("no token to log in with: {why}"), ErrorKind::Connection)
 }
 
-/// Reason why a call was not sent. It is the source of the [`Status`] that the call returns.
-#[derive(Debug)]
-struct NotSent {
-    message: String,
-    /// [`ErrorKind::Connection`] if a later attempt may succeed without a change.
-    kind: ErrorKind,
-}
-
-impl NotSent {
-    fn status(message: String, kind: ErrorKind) -> Status {
-        let mut status = Status::unavailable(message.clone());
-        status.set_source(Arc::new(NotSent { message, kind }));
-        status
-    }
-}
-
-impl fmt::Display for NotSent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for NotSent {}
-
 /// Reason why the connection to one broker cannot work, as TLS or the first bytes have shown. HTTP/2 passes only a
 /// text on, if anything, so the connection leaves its finding here.
 #[derive(Clone, Default)]
@@ -490,28 +465,6 @@ fn explained(error: tonic::transport::Error, finding: &Finding) -> StdError {
         Some((kind, message)) => NotSent::status(message, kind).into(),
         None => error.into(),
     }
-}
-
-/// Returns the error for a call that was not sent or whose login was refused, and `None` for others.
-pub(crate) fn refusal(status: &Status, endpoint: &str) -> Option<Error> {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if let Some(NotSent { message, kind }) = error.downcast_ref() {
-            return Some(match kind {
-                ErrorKind::Connection => Error::connection(format!("cannot log in to {endpoint}: {message}")),
-                kind => Error::new(kind.clone(), format!("cannot connect to {endpoint}: {message}")),
-            });
-        }
-        source = error.source();
-    }
-    if status.code() != Code::Unauthenticated {
-        return None;
-    }
-    let message = format!("{endpoint} refused the login: {}", status.message());
-    Some(match status.metadata().contains_key(RENEWED) {
-        true => Error::connection(message),
-        false => Error::authentication(message),
-    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
 use super::*;
+use crate::error::login::refusal;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 #[test]

@@ -18,7 +18,7 @@ pub use types::{
     SchemaReference, SchemaType, Version,
 };
 
-use crate::admin_access::CallerCheck;
+use crate::admin::access::CallerCheck;
 use crate::call::{Answer, CallFuture, Effect};
 use crate::client::Client;
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};

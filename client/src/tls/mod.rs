@@ -2,8 +2,8 @@
 
 use crate::connection::{Connector, Io};
 use crate::error::{Error, Result};
+use crate::files::Pem;
 use crate::login::Finding;
-use crate::settings::Pem;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};

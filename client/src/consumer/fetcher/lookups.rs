@@ -1,7 +1,7 @@
 //! Lookups of the offsets at which partitions start: the group's commits, or an offset in the log.
 
-use crate::admin::groups::FetchedCommits;
 use crate::client::Client;
+use crate::commits::FetchedCommits;
 use crate::consumer::progress::AutoOffsetReset;
 use crate::error::Result;
 use crate::inner::Inner;
