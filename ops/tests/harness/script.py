@@ -1,0 +1,47 @@
+"""The parts that all scripts share: the program under test, free ports, and lines of progress."""
+import argparse
+import os
+import random
+import socket
+import time
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+BEGAN = time.monotonic()
+
+
+def program(path: str) -> Path:
+    """The type of an argument that names a program. No script builds the program that it tests."""
+    if not (Path(path).is_file() and os.access(path, os.X_OK)):
+        raise argparse.ArgumentTypeError(f"{path} is not a program; build it first")
+    return Path(path).absolute()
+
+
+def argument_parser(description: str | None, epilog: str | None = None) -> argparse.ArgumentParser:
+    """A parser whose first argument, `binary`, is the program under test."""
+    parser = argparse.ArgumentParser(description=description, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=program, metavar="PROGRAM", help="the `strandline` to test")
+    return parser
+
+
+def environment() -> dict[str, str]:
+    """The caller's variables without Strandline's: they may name another cluster, and a node refuses unknown ones."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("STRANDLINE_")}
+
+
+def free_ports(count: int) -> int:
+    """The first of `count` consecutive free ports, below the range that the kernel gives to connections."""
+    for first in random.sample(range(10_000, 17_000 - count, count), 50):
+        try:
+            for port in range(first, first + count):
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
+            return first
+        except OSError:
+            continue
+    raise RuntimeError(f"found no {count} consecutive free ports")
+
+
+def say(text: str) -> None:
+    # One write, so that the lines of threads do not mix.
+    print(f"{time.monotonic() - BEGAN:6.1f} s  {text}\n", end="", flush=True)
