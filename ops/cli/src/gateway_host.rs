@@ -1,15 +1,14 @@
 //! Sets up a gateway in this process: its configuration, listener, client and extensions.
 
 use crate::exit::{Exit, Failure};
+use crate::pipeline::{self, IngestConfig};
 use axum::serve::{Listener, ListenerExt};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use strandline_client::{Client, ClientBuilder};
 use strandline_demo::Demonstration;
 use strandline_gateway::extension::GatewayExtension;
 use strandline_gateway::{AccessConfig, GatewayConfig};
-use strandline_ingest::{IngestConfig, IngestExtension, StoreLocation};
 use strandline_node::config::{ClientAuthentication, HostPort, NodeConfig, TlsListener};
 use strandline_node::inspect::Inspect;
 
@@ -54,35 +53,6 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
     }
 }
 
-/// Takes the settings of the ingest pipeline: the file that `ingest.config` names, overridden by the other
-/// keys. `directory` holds the SQLite store if no other store is configured.
-pub fn ingest_config(config: &NodeConfig, directory: &Path) -> Result<IngestConfig, Failure> {
-    let mut ingest = match config.ingest_config.as_str() {
-        "none" => IngestConfig::default(),
-        path => {
-            let refuse = |why: String| Failure::usage(format_args!("ingest.config {path}: {why}"));
-            let text = std::fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
-            IngestConfig::from_toml(&text).map_err(refuse)?
-        }
-    };
-    ingest.development |= config.ingest_development;
-    match config.ingest_store.as_str() {
-        "none" => ingest.store = None,
-        // The default value does not override a store that the file names.
-        "sqlite" if ingest.store.is_some() => {}
-        "sqlite" => ingest.store = Some(StoreLocation::Sqlite(directory.join("ingest.sqlite"))),
-        text => {
-            let refuse = |why: String| {
-                let shown = strandline_node::config::without_secrets("ingest.store", text);
-                Failure::usage(format_args!("ingest.store {shown}: {why}"))
-            };
-            ingest.store = Some(text.parse().map_err(refuse)?);
-        }
-    }
-    ingest.compile().map_err(Failure::usage)?;
-    Ok(ingest)
-}
-
 /// Binds the HTTP listener. Callers do this first, so that a port in use is reported before anything else is
 /// done.
 pub async fn listen(address: &HostPort) -> Result<impl Listener<Addr = SocketAddr> + use<>, Failure> {
@@ -121,8 +91,9 @@ pub fn extensions(
     client: &Client,
 ) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
     let demonstration = Demonstration::new(&config.name, ingest.development);
-    let ingest = IngestExtension::new(ingest, client.clone()).map_err(Failure::usage)?;
-    Ok(vec![Arc::new(ingest), Arc::new(demonstration)])
+    let mut extensions = pipeline::extensions(ingest, client)?;
+    extensions.push(Arc::new(demonstration));
+    Ok(extensions)
 }
 
 /// Address at which a gateway reaches the node in the same process.

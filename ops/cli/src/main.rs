@@ -21,6 +21,8 @@ mod metrics;
 mod node_flags;
 mod otlp;
 mod output;
+#[cfg_attr(not(feature = "ingest"), path = "pipeline/absent.rs")]
+mod pipeline;
 mod position;
 mod producer_args;
 mod record_format;

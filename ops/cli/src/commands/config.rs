@@ -2,10 +2,10 @@
 
 use super::reference;
 use crate::exit::Failure;
-use crate::gateway_host::ingest_config;
 use crate::metrics;
 use crate::node_flags::NodeConfigArgs;
 use crate::output::Output;
+use crate::pipeline::ingest_config;
 use crate::table::table;
 use serde_json::json;
 use std::sync::Arc;

@@ -10,9 +10,11 @@ pub mod config;
 pub mod consume;
 pub mod demo;
 pub mod dev;
+#[cfg(feature = "ingest")]
 pub mod dlq;
 pub mod gateway;
 pub mod group;
+#[cfg(feature = "ingest")]
 pub mod ingest;
 pub mod link;
 pub mod produce;
@@ -24,17 +26,23 @@ pub mod txn;
 pub mod user;
 mod watch;
 
+#[cfg(not(feature = "ingest"))]
+pub(crate) use crate::{pipeline as dlq, pipeline as ingest};
+
 use crate::cli::{Cli, Command, Global};
 use crate::exit::{Exit, Failure};
 use crate::logging;
 use crate::output::Output;
 use crate::signals::Signals;
-use std::future::Future;
+use futures::future::LocalBoxFuture;
 use std::time::Duration;
 use strandline_client::{Client, ClientBuilder};
 
 /// Threads of the runtime for commands that move many records: one sends or receives, one (de)compresses.
 const DATA_THREADS: usize = 2;
+
+/// A command of any type, so that the runtime's code is compiled once.
+type Running<'a> = LocalBoxFuture<'a, Result<(), Failure>>;
 
 /// Runs a command to its end.
 pub fn run(cli: Cli) -> Result<(), Failure> {
@@ -50,25 +58,26 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     };
     match command {
         Command::Dev(args) => dev::run(args, &global, out),
-        Command::Demo(args) => run_on_threads(DATA_THREADS, demo::run(args, &global, out)),
+        Command::Demo(args) => run_on_threads(DATA_THREADS, Box::pin(demo::run(args, &global, out))),
         Command::Serve(args) => serve::run(&args, out),
         Command::Gateway(args) => gateway::run(&args, &global, out),
-        Command::Topic(command) => run_on_threads(1, topic::run(command, &global, out)),
-        Command::Produce(args) => run_on_threads(DATA_THREADS, produce::run(args, &global, out)),
-        Command::Consume(args) => run_on_threads(DATA_THREADS, consume::run(args, &global, out)),
-        Command::Group(command) => run_on_one_thread(group::run(command, &global, out)),
-        Command::Txn(command) => run_on_one_thread(txn::run(command, &global, out)),
-        Command::Schema(command) => run_on_one_thread(schema::run(command, &global, out)),
-        Command::Dlq(command) => run_on_one_thread(dlq::run(command, &global, out)),
-        Command::Ingest(command) => run_on_one_thread(ingest::run(command, &global, out)),
-        Command::Cluster(command) => run_on_threads(1, cluster::run(command, &global, out)),
-        Command::Migrate(command) => run_on_threads(1, link::migrate::run(command, &global, out)),
-        Command::Mirror(command) => run_on_threads(1, link::mirror::run(command, &global, out)),
-        Command::User(command) => run_on_one_thread(user::run(command, &global, out)),
-        Command::Acl(command) => run_on_one_thread(acl::run(command, &global, out)),
-        Command::Bench(command) => {
-            run_on_threads(command.threads().unwrap_or(DATA_THREADS), bench::run(command, &global, out))
-        }
+        Command::Topic(command) => run_on_threads(1, Box::pin(topic::run(command, &global, out))),
+        Command::Produce(args) => run_on_threads(DATA_THREADS, Box::pin(produce::run(args, &global, out))),
+        Command::Consume(args) => run_on_threads(DATA_THREADS, Box::pin(consume::run(args, &global, out))),
+        Command::Group(command) => run_on_one_thread(Box::pin(group::run(command, &global, out))),
+        Command::Txn(command) => run_on_one_thread(Box::pin(txn::run(command, &global, out))),
+        Command::Schema(command) => run_on_one_thread(Box::pin(schema::run(command, &global, out))),
+        Command::Dlq(command) => run_on_one_thread(Box::pin(dlq::run(command, &global, out))),
+        Command::Ingest(command) => run_on_one_thread(Box::pin(ingest::run(command, &global, out))),
+        Command::Cluster(command) => run_on_threads(1, Box::pin(cluster::run(command, &global, out))),
+        Command::Migrate(command) => run_on_threads(1, Box::pin(link::migrate::run(command, &global, out))),
+        Command::Mirror(command) => run_on_threads(1, Box::pin(link::mirror::run(command, &global, out))),
+        Command::User(command) => run_on_one_thread(Box::pin(user::run(command, &global, out))),
+        Command::Acl(command) => run_on_one_thread(Box::pin(acl::run(command, &global, out))),
+        Command::Bench(command) => run_on_threads(
+            command.threads().unwrap_or(DATA_THREADS),
+            Box::pin(bench::run(command, &global, out)),
+        ),
         Command::Cert(command) => cert::run(command, out),
         Command::Config(command) => config::run(command, out),
         Command::Completions(args) => completions::run(&args, out),
@@ -76,7 +85,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
 }
 
 /// Runs a command that makes a few requests. SIGINT and SIGTERM interrupt it at any point.
-fn run_on_one_thread(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn run_on_one_thread(command: Running<'_>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(no_runtime)?.block_on(async {
         let mut signals = Signals::listen()?;
@@ -89,7 +98,7 @@ fn run_on_one_thread(command: impl Future<Output = Result<(), Failure>>) -> Resu
 }
 
 /// Runs a command that handles signals itself, because it has work to finish or to explain.
-fn run_on_threads(threads: usize, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn run_on_threads(threads: usize, command: Running<'_>) -> Result<(), Failure> {
     let runtime = match threads {
         // With one thread there is no other thread to wake.
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),

@@ -1,13 +1,14 @@
 //! `strandline serve`: runs one node.
 
 use crate::exit::{Exit, Failure};
-use crate::gateway_host::{OwnNode, client_with, extensions, gateway_config, ingest_config};
+use crate::gateway_host::{OwnNode, client_with, extensions, gateway_config};
 use crate::https;
 use crate::logging;
 use crate::metrics::{ProcessMetrics, StartedNode};
 use crate::node_flags::NodeConfigArgs;
 use crate::otlp::{self, Traces};
 use crate::output::Output;
+use crate::pipeline::ingest_config;
 use crate::signals::Signals;
 use sd_notify::NotifyState;
 use std::future::Future;

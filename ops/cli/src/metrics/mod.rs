@@ -42,7 +42,7 @@ const SECTIONS: &[(&str, &str, &[&[&Metric]])] = &[
     (
         "Gateways",
         "Served by nodes with `listen.http` and by `strandline gateway`.",
-        &[strandline_gateway::metrics::METRICS, strandline_ingest::METRICS],
+        &[strandline_gateway::metrics::METRICS, crate::pipeline::METRICS],
     ),
     ("Processes", "Served by nodes and gateways, on Linux.", &[process::METRICS]),
 ];

@@ -6,8 +6,8 @@
 
 use super::ahead::{self, Piped};
 use super::lines::{self, Block, Blocks};
-use super::merged::Merged;
 use crate::output::Output;
+use crate::pipeline::{Merged, Rules, splits_exports};
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -18,10 +18,8 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_gateway::input::{
-    CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable,
+    CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable, otlp,
 };
-use strandline_ingest::normalise::{Rules, RulesVersion};
-use strandline_ingest::otlp;
 use tokio::sync::mpsc;
 
 /// How to name the encoding, for messages.
@@ -164,7 +162,7 @@ fn read(
     decimals: Decimals,
     mut send: impl FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<Findings> {
-    let splits_exports = columns.rules().is_some_and(|rules| rules.version() != RulesVersion::V1);
+    let splits_exports = columns.rules().is_some_and(splits_exports);
     let mut send = |block: Bytes| send(if splits_exports { without_exports(block)? } else { block });
     let mut findings = Findings::default();
     match first_byte(&mut input)? {
@@ -343,7 +341,7 @@ impl<'de, F: FnMut(&str) -> io::Result<()>> Visitor<'de> for ForEach<F> {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "ingest"))]
 mod tests {
     use super::*;
     use strandline_ingest::normalise::RulesConfig;

@@ -14,13 +14,13 @@ mod ahead;
 mod encode;
 mod events;
 mod lines;
-mod merged;
 mod tally;
 
 use super::connect;
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
+use crate::pipeline::{EVENTS, pipeline_rules};
 use crate::producer_args::ProducerArgs;
 use crate::record_format::unescape;
 use crate::signals::{Signals, Stop};
@@ -31,17 +31,12 @@ use lines::{Block, Splitter};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{Client, DeliveryHandle, Error, ErrorKind, Producer, Record, TopicDescription};
+use strandline_client::{DeliveryHandle, Error, ErrorKind, Producer, Record};
 use strandline_gateway::input::{DecodingReader, Encoding};
-use strandline_ingest::cluster_rules::{RulesError, RulesTopic};
-use strandline_ingest::normalise::{Rules, RulesVersion};
-use strandline_ingest::record::EVENTS;
 use tally::{Counts, Tally};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Timeout for reading the rules of the ingest pipeline.
-const RULES_WITHIN: Duration = Duration::from_secs(5);
 /// Blocks read ahead of the producer.
 const BLOCKS_AHEAD: usize = 4;
 /// Time to wait for records in flight after an interruption.
@@ -343,24 +338,4 @@ fn summary(counts: &Counts, elapsed: Duration, stopped: Option<Stop>, out: Outpu
     };
     // A single unknown outcome decides the exit code, however many lines certainly failed.
     Err(if unknown > 0 { failure.with_exit(Exit::OutcomeUnknown) } else { failure })
-}
-
-/// The rules by which the columns and amounts of a table are read. If the cluster's rules cannot be read, they are the
-/// defaults: the right to write events is enough to produce them.
-async fn pipeline_rules(client: &Client, events: &TopicDescription, out: Output) -> Result<Rules, Failure> {
-    let mut topic = RulesTopic::new(client.clone());
-    let read = tokio::time::timeout(RULES_WITHIN, topic.catch_up()).await;
-    let late = |_| Err(RulesError::Unavailable(format!("no answer within {RULES_WITHIN:?}")));
-    let revision = match read.unwrap_or_else(late) {
-        Ok(()) => topic.history().newest(),
-        Err(RulesError::Cluster(error)) if error.is_access_denied() => 0,
-        Err(error) => {
-            out.remark(&format!(
-                "tables are read with the default rules, because those of the cluster are unknown: {error}"
-            ));
-            0
-        }
-    };
-    let version = RulesVersion::of_events(events).map_err(Failure::usage)?;
-    Rules::of_version(topic.history().document(revision).rules, version).map_err(Failure::usage)
 }

@@ -1,0 +1,86 @@
+//! Stands in for the ingest pipeline and its commands in a program without the feature `ingest`, and refuses
+//! each use of them.
+
+use crate::cli::Global;
+use crate::exit::Failure;
+use crate::output::Output;
+use std::path::Path;
+use std::sync::Arc;
+use strandline_client::{Client, TopicDescription};
+use strandline_gateway::extension::GatewayExtension;
+use strandline_metrics::Metric;
+use strandline_node::config::NodeConfig;
+
+pub const EVENTS: &str = "ingest.events";
+pub const METRICS: &[&Metric] = &[];
+
+fn absent(used_by: &str) -> Failure {
+    Failure::usage(format_args!("{used_by} needs the ingest pipeline, and this program was built without it"))
+        .hint("build strandline-cli with its default features, or with --features ingest")
+}
+
+pub struct IngestConfig {
+    /// The demonstration uses this setting too.
+    pub development: bool,
+}
+
+pub fn ingest_config(config: &NodeConfig, _: &Path) -> Result<IngestConfig, Failure> {
+    match (config.ingest_config.as_str(), config.ingest_store.as_str()) {
+        // `sqlite` is the default value.
+        ("none", "none" | "sqlite") => Ok(IngestConfig { development: config.ingest_development }),
+        ("none", _) => Err(absent("ingest.store")),
+        _ => Err(absent("ingest.config")),
+    }
+}
+
+pub fn extensions(_: IngestConfig, _: &Client) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
+    Ok(Vec::new())
+}
+
+/// Not available: this program was built without the ingest pipeline
+#[derive(Debug, clap::Subcommand)]
+pub enum IngestCommand {
+    #[command(external_subcommand)]
+    Any(#[allow(dead_code, reason = "clap needs a place for the arguments")] Vec<String>),
+}
+
+pub type DlqCommand = IngestCommand;
+
+pub async fn run(_: IngestCommand, _: &Global, _: Output) -> Result<(), Failure> {
+    Err(absent("this command"))
+}
+
+pub async fn pipeline_rules(_: &Client, _: &TopicDescription, _: Output) -> Result<Rules, Failure> {
+    Err(absent("reading events for ingest.events"))
+}
+
+/// Has no values, so nothing below can be called.
+pub struct Rules(std::convert::Infallible);
+
+impl Rules {
+    pub fn knows_field(&self, _: &str) -> bool {
+        match self.0 {}
+    }
+
+    pub fn is_amount(&self, _: &str) -> bool {
+        match self.0 {}
+    }
+}
+
+pub fn splits_exports(rules: &Rules) -> bool {
+    match rules.0 {}
+}
+
+pub struct Merged;
+
+impl Merged {
+    pub fn new(_: &Rules) -> Merged {
+        Merged
+    }
+
+    pub fn add(&mut self, _: &[u8]) {}
+
+    pub fn warning(&self) -> Option<String> {
+        None
+    }
+}
