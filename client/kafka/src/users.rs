@@ -108,14 +108,9 @@ fn read_configs(line: &str, previous: &str, users: &mut Users) -> Option<()> {
 
 /// Decodes the name of a ZooKeeper node.
 fn percent_decoded(name: &str) -> Option<String> {
-    let mut parts = name.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
+    let decoded = percent_encoding::percent_decode_str(name).decode_utf8().ok()?;
+    // The decoder keeps a `%` without two digits, but Kafka writes none.
+    (decoded.len() + 2 * name.matches('%').count() == name.len()).then(|| decoded.into_owned())
 }
 
 #[cfg(test)]
@@ -162,5 +157,6 @@ mod tests {
         let expected = ["a@b SCRAM-SHA-256", "bob SCRAM-SHA-256", "cy SCRAM-SHA-256", "cy SCRAM-SHA-512"];
         assert_eq!(summary(&dump), expected);
         assert!(parse(&json).err().unwrap().starts_with("line 1 "));
+        assert!(parse(&format!("a%4 {json}")).is_err());
     }
 }

@@ -12,12 +12,6 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// Where systems keep the certificates of public authorities.
-const AUTHORITIES: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 const MAX_AUTHORITIES_BYTES: u64 = 16 << 20;
 const HTTPS: u16 = 443;
 
@@ -106,16 +100,13 @@ async fn send(
 
 /// Reads the authorities that the system trusts, and those of `tls.ca.file`.
 async fn authorities(access: &Access) -> Result<RootCertStore, String> {
-    let disk = access.env.disk();
+    let (env, disk) = (access.env.clone(), access.env.disk());
     let own = access.config.tls_ca_file.clone();
     let read = move || {
         let mut roots = RootCertStore::empty();
-        let system = AUTHORITIES
-            .iter()
-            .map(Path::new)
-            .find_map(|path| disk.read_file(path, MAX_AUTHORITIES_BYTES).ok());
+        roots.add_parsable_certificates(env.system_authorities());
         let own = own.and_then(|path| disk.read_file(Path::new(&path), MAX_AUTHORITIES_BYTES).ok());
-        for pem in system.into_iter().chain(own) {
+        if let Some(pem) = own {
             roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok));
         }
         roots

@@ -14,6 +14,7 @@ pub(crate) mod pool;
 pub(crate) mod problems;
 
 use futures::future::BoxFuture;
+use rustls_pki_types::CertificateDer;
 use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
@@ -66,6 +67,10 @@ pub trait Env: Send + Sync + Debug + 'static {
     /// Number of open files and connections of the process, and their limit. `None` if unknown.
     fn open_files(&self) -> Option<(u64, u64)> {
         None
+    }
+    /// The CA certificates that the system trusts. May block.
+    fn system_authorities(&self) -> Vec<CertificateDer<'static>> {
+        Vec::new()
     }
     /// Changes the level of the process's log; `None` returns to the one with which it was started.
     fn change_log_level(&self, _level: Option<&str>) {}
@@ -145,6 +150,10 @@ fn end_process(what: &str, error: &io::Error) -> ! {
 impl Env for RealEnv {
     fn disk(&self) -> Arc<dyn Disk> {
         Arc::new(RealDisk::new())
+    }
+
+    fn system_authorities(&self) -> Vec<CertificateDer<'static>> {
+        rustls_native_certs::load_native_certs().certs
     }
 
     fn workers(&self) -> Arc<dyn WorkerHost> {

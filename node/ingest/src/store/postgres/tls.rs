@@ -35,13 +35,6 @@ use tokio_rustls::client::TlsStream;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Files in which systems keep the certificates of public authorities.
-const SYSTEM: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
 /// The options with the connector that was made of them last.
 pub struct Tls {
     pub options: TlsOptions,
@@ -237,14 +230,12 @@ impl Trusted {
     fn read(from: &Authorities) -> Result<Self, String> {
         let certificates = match from {
             Authorities::File(path) => certificates(path, "sslrootcert")?,
-            Authorities::System => {
-                let found = SYSTEM.iter().find_map(|path| CertificateDer::pem_file_iter(path).ok());
-                let found = found.ok_or(
+            Authorities::System => Some(rustls_native_certs::load_native_certs().certs)
+                .filter(|found| !found.is_empty())
+                .ok_or(
                     "this system has no certificates of public authorities (sslrootcert=system); install the package \
                      ca-certificates",
-                )?;
-                found.filter_map(Result::ok).collect()
-            }
+                )?,
         };
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(certificates.iter().cloned());

@@ -1,35 +1,27 @@
-//! An HTTP client that reads JSON from one server. It follows no redirects, so the login reaches no other server.
+//! An HTTP client that reads JSON from one server. It uses no proxy and follows no redirects, so the login
+//! reaches no other server.
 
 use crate::exit::{Exit, Failure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{ACCEPT, AUTHORIZATION, HOST, HeaderValue, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue};
+use reqwest::{Certificate, StatusCode, Url, redirect};
+use rustls::RootCertStore;
+use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
 use serde::de::DeserializeOwned;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tokio_rustls::TlsConnector;
 
 const ANSWER_MAX_BYTES: usize = 32 << 20;
 /// The most bytes of all answers in one reading of a registry.
 const ROUND_MAX_BYTES: usize = 2 << 30;
 /// The first and the longest pause before a request is repeated.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
-/// Files in which systems keep the certificates of public authorities.
-const SYSTEM_AUTHORITIES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 // Not a doc comment, which would replace the command's description in `--help`.
 #[derive(Debug, clap::Args)]
@@ -65,15 +57,10 @@ enum Login {
 pub struct HttpClient {
     /// Without a slash at the end.
     url: String,
-    host: String,
-    port: u16,
-    authority: String,
-    path: String,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    http: reqwest::Client,
     login: Login,
     /// Time for one request with all its attempts.
     timeout: Duration,
-    idle: Mutex<Vec<SendRequest<Empty<Bytes>>>>,
     round_bytes: AtomicUsize,
 }
 
@@ -97,24 +84,23 @@ impl HttpClient {
                 "`{url}` is not a URL such as https://HOST:PORT or http://HOST:PORT/PATH"
             ))
         };
-        let uri: Uri = url.parse().map_err(|_| invalid())?;
-        let authority = uri.authority().filter(|_| uri.query().is_none()).ok_or_else(invalid)?;
-        let host = authority.host().trim_matches(['[', ']']).to_owned();
-        let (tls, default_port) = match uri.scheme_str() {
+        let parsed = Url::parse(url).ok().filter(|url| url.query().is_none() && url.fragment().is_none());
+        let trusted = match parsed.as_ref().map(Url::scheme) {
             Some("http") if args.from_ca_file.is_some() => {
                 return Err(Failure::usage("--from-ca-file needs a URL with https"));
             }
-            Some("http") => (None, 80),
-            Some("https") => {
-                let name = ServerName::try_from(host.clone()).map_err(|_| invalid())?;
-                (Some((connector(args.from_ca_file.as_deref())?, name)), 443)
-            }
+            Some("http") => Vec::new(),
+            Some("https") => authorities(args.from_ca_file.as_deref())?,
             _ => return Err(invalid()),
         };
-        let port = match authority.as_str() == authority.host() {
-            true => default_port,
-            false => authority.port_u16().ok_or_else(invalid)?,
-        };
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .http1_only()
+            .tls_certs_only(trusted)
+            .user_agent(concat!("strandline/", env!("CARGO_PKG_VERSION")))
+            .build()
+            .map_err(|error| Failure::new(Exit::Failure, root_cause(&error)))?;
         let login = match (&args.from_user, &args.from_password_file, &args.from_token_file) {
             (Some(user), Some(file), _) => {
                 let encoded = BASE64_STANDARD.encode(format!("{user}:{}", secret(file)?));
@@ -123,18 +109,8 @@ impl HttpClient {
             (.., Some(file)) => bearer(file).map(|_| Login::TokenFile(file.clone()))?,
             _ => Login::None,
         };
-        Ok(HttpClient {
-            url: url.trim_end_matches('/').to_owned(),
-            authority: authority.to_string(),
-            path: uri.path().trim_end_matches('/').to_owned(),
-            idle: Mutex::default(),
-            round_bytes: AtomicUsize::new(0),
-            host,
-            port,
-            tls,
-            login,
-            timeout,
-        })
+        let url = url.trim_end_matches('/').to_owned();
+        Ok(HttpClient { url, http, login, timeout, round_bytes: AtomicUsize::new(0) })
     }
 
     /// Starts counting the bytes of answers anew.
@@ -172,7 +148,7 @@ impl HttpClient {
     }
 
     /// Repeats a GET until it has a lasting answer, or the time is over.
-    async fn get(&self, path: &str) -> Result<(StatusCode, Bytes), Failure> {
+    async fn get(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
         let deadline = Instant::now() + self.timeout;
         let (mut pause, mut cause) = (RETRY.0, "no answer".to_owned());
         while let Ok(attempt) = tokio::time::timeout_at(deadline, self.attempt(path)).await {
@@ -198,11 +174,11 @@ impl HttpClient {
         ))
     }
 
-    async fn attempt(&self, path: &str) -> Result<(StatusCode, Bytes), Fault> {
-        let mut request = Request::get(format!("{}{path}", self.path))
-            .header(HOST, &self.authority)
+    async fn attempt(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Fault> {
+        let mut request = self
+            .http
+            .get(format!("{}{path}", self.url))
             .header(ACCEPT, "application/vnd.schemaregistry.v1+json, application/json")
-            .header(USER_AGENT, concat!("strandline/", env!("CARGO_PKG_VERSION")))
             // Without it, Confluent's registry leaves out the guids.
             .header("confluent-accept-unknown-properties", "true");
         match &self.login {
@@ -212,82 +188,62 @@ impl HttpClient {
                 request = request.header(AUTHORIZATION, bearer(file).map_err(Fault::Lasting)?)
             }
         }
-        let request =
-            request.body(Empty::new()).map_err(|error| Fault::Lasting(Failure::new(Exit::Failure, error)))?;
-        let idle = std::iter::from_fn(|| self.idle.lock().ok()?.pop()).find(|sender| !sender.is_closed());
-        let mut sender = match idle {
-            Some(sender) => sender,
-            None => self.connect().await?,
-        };
-        sender.ready().await.map_err(temporary)?;
-        let (head, body) = sender.send_request(request).await.map_err(temporary)?.into_parts();
+        let mut response = request.send().await?;
         let too_large = |what: String| Fault::Lasting(Failure::new(Exit::Failure, what));
-        let body = match Limited::new(body, ANSWER_MAX_BYTES).collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(error) if error.is::<LengthLimitError>() => {
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            if body.len() + chunk.len() > ANSWER_MAX_BYTES {
                 return Err(too_large(format!("the answer exceeds {ANSWER_MAX_BYTES} bytes")));
             }
-            Err(error) => return Err(temporary(error)),
-        };
+            body.extend_from_slice(&chunk);
+        }
         if self.round_bytes.fetch_add(body.len(), Ordering::Relaxed) > ROUND_MAX_BYTES {
             return Err(too_large(format!("the answers exceed {ROUND_MAX_BYTES} bytes in all")));
         }
-        if let Ok(mut idle) = self.idle.lock() {
-            idle.push(sender);
-        }
-        Ok((head.status, body))
+        Ok((response.status(), body))
     }
+}
 
-    async fn connect(&self) -> Result<SendRequest<Empty<Bytes>>, Fault> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(temporary)?;
-        stream.set_nodelay(true).map_err(temporary)?;
-        let Some((connector, name)) = &self.tls else { return handshake(stream).await };
-        match connector.connect(name.clone(), stream).await {
-            Ok(stream) => handshake(stream).await,
-            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => Err(Fault::Lasting(
-                Failure::new(Exit::Failure, format_args!("TLS failed: {error}"))
+impl From<reqwest::Error> for Fault {
+    fn from(error: reqwest::Error) -> Fault {
+        match root_cause(&error) {
+            cause if error.is_connect() && cause.is::<rustls::Error>() => Fault::Lasting(
+                Failure::new(Exit::Failure, format_args!("TLS failed: {cause}"))
                     .hint("name the authority of the source's certificate with --from-ca-file, or use http:// if it has none"),
-            )),
-            Err(error) => Err(temporary(error)),
+            ),
+            cause if error.is_builder() => Fault::Lasting(Failure::new(Exit::Failure, cause)),
+            cause => Fault::Temporary(cause.to_string()),
         }
     }
 }
 
-async fn handshake(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<SendRequest<Empty<Bytes>>, Fault> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(temporary)?;
-    // It ends when the sender is dropped. Its errors reach the requests.
-    tokio::spawn(connection);
-    Ok(sender)
-}
-
-fn temporary(error: impl std::fmt::Display) -> Fault {
-    Fault::Temporary(error.to_string())
-}
-
-fn connector(file: Option<&Path>) -> Result<TlsConnector, Failure> {
-    let system = SYSTEM_AUTHORITIES.into_iter().map(Path::new).find(|path| path.exists());
-    let path = file.or(system).ok_or_else(|| {
-        Failure::usage("this system has no certificates of public authorities")
-            .hint("name one with --from-ca-file")
-    })?;
-    let unusable = |cause: &dyn std::fmt::Display| {
-        Failure::usage(format_args!("cannot use {}: {cause}", path.display()))
-    };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(
-        CertificateDer::pem_file_iter(path).map_err(|error| unusable(&error))?.map_while(Result::ok),
-    );
-    if roots.is_empty() {
-        return Err(unusable(&"it has no certificate"));
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref().and_then(std::io::Error::get_ref) {
+        Some(wrapped) => root_cause(wrapped),
+        None => error.source().map_or(error, root_cause),
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| unusable(&error))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config).into())
+}
+
+/// Reads the CA certificates of a file, or else those of the system.
+fn authorities(file: Option<&Path>) -> Result<Vec<Certificate>, Failure> {
+    let (found, if_none) = match file {
+        Some(path) => {
+            let unusable =
+                |cause: &str| Failure::usage(format_args!("cannot use {}: {cause}", path.display()));
+            let found = CertificateDer::pem_file_iter(path).map_err(|error| unusable(&error.to_string()))?;
+            (found.map_while(Result::ok).collect(), unusable("it has no certificate"))
+        }
+        None => (
+            rustls_native_certs::load_native_certs().certs,
+            Failure::usage("this system has no certificates of public authorities")
+                .hint("name one with --from-ca-file"),
+        ),
+    };
+    // reqwest would refuse all for one that rustls cannot parse.
+    let usable = found.into_iter().filter(|der| RootCertStore::empty().add(der.clone()).is_ok());
+    let usable: Vec<_> = usable.filter_map(|der| Certificate::from_der(&der).ok()).collect();
+    if usable.is_empty() { Err(if_none) } else { Ok(usable) }
 }
 
 /// Returns the content of a file, without a byte order mark and the line break at its end.
@@ -315,11 +271,12 @@ fn quoted(text: &[u8]) -> String {
 
 /// Escapes a name for a path or a query.
 pub fn escaped(name: &str) -> String {
-    // Proxies shorten paths with the segments `.` and `..`.
-    let keeps_dots = !name.bytes().all(|byte| byte == b'.');
-    let is_plain =
-        |byte: u8| byte.is_ascii_alphanumeric() || b"-_~".contains(&byte) || (byte == b'.' && keeps_dots);
-    name.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'.');
+    let context = if is_dot_segment(name) { ":.:" } else { "" };
+    utf8_percent_encode(&format!("{context}{name}"), RESERVED).to_string()
+}
+
+/// Whether URLs drop this name from a path, even if escaped. Such a subject is named with its context.
+pub fn is_dot_segment(name: &str) -> bool {
+    matches!(name, "." | "..")
 }

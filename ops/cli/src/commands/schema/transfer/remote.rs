@@ -1,6 +1,6 @@
 //! Reads another registry through Confluent's HTTP API, with only the requests that its other implementations have too.
 
-use super::http::{HttpClient, LoginArgs, escaped};
+use super::http::{HttpClient, LoginArgs, escaped, is_dot_segment};
 use crate::exit::{Exit, Failure};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
@@ -96,6 +96,12 @@ impl Remote {
 
     async fn versions(&self, subject: &str) -> Result<Vec<Entry>, Failure> {
         let path = format!("/subjects/{}/versions", escaped(subject));
+        if is_dot_segment(subject) {
+            // A source without contexts must not seem to have no versions of it.
+            self.http.required::<Value>(&format!("{path}?deleted=true")).await.map_err(|failure| {
+failure.hint(format_args!("a URL can name the subject `{subject}` only with its context; if the source has no contexts, use --from-topic"))
+})?;
+        }
         // In this order, a version that is registered in between is not taken for a deleted one.
         let all: BTreeSet<u32> =
             self.http.optional(&format!("{path}?deleted=true")).await?.unwrap_or_default();
