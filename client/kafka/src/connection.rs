@@ -132,17 +132,20 @@ impl Connection {
         self.ask_versions(0, &ApiVersionsRequest::default(), within).await
     }
 
-    async fn ask_versions(
-        &self,
+    #[inline(never)]
+    fn ask_versions<'a>(
+        &'a self,
         version: i16,
-        request: &ApiVersionsRequest,
+        request: &'a ApiVersionsRequest,
         within: Duration,
-    ) -> Result<Versions, RequestError> {
-        let response = self.call(version, request, within).await?;
-        match response.error_code {
-            0 => Ok(Versions(response.api_keys)),
-            code => Err(RequestError::NotSent(format!("code {code} to ApiVersions"))),
-        }
+    ) -> BoxFuture<'a, Result<Versions, RequestError>> {
+        Box::pin(async move {
+            let response = self.call(version, request, within).await?;
+            match response.error_code {
+                0 => Ok(Versions(response.api_keys)),
+                code => Err(RequestError::NotSent(format!("code {code} to ApiVersions"))),
+            }
+        })
     }
 
     /// Sends a request and waits for the response. `within` limits the wait for room in the queue, and again
@@ -181,7 +184,7 @@ impl Connection {
         within: Duration,
     ) -> Result<(), RequestError> {
         let encode = |correlation| frame::encode(correlation, version, &self.client_id, request);
-        self.enqueue(self.room(within).await?, encode, None)
+        self.enqueue(self.room(within).await?, &encode, None)
     }
 
     /// Like [`call`](Self::call), for version 0 of a request that `kafka-protocol` lacks in that version. `body` and the
@@ -195,7 +198,7 @@ impl Connection {
     ) -> Result<T, RequestError> {
         let (reply, replied) = Reply::channel(within);
         let encode = |correlation| frame::encode_v0(correlation, key, &self.client_id, body);
-        self.enqueue(self.room(within).await?, encode, Some(reply))?;
+        self.enqueue(self.room(within).await?, &encode, Some(reply))?;
         // The reader has checked the correlation id, which is the whole header.
         let decode = |frame: Bytes| {
             decode(frame.slice(4..)).ok_or_else(|| RequestError::Malformed(format!("{key:?}")))
@@ -219,7 +222,7 @@ impl Connection {
     ) -> impl Future<Output = Result<Q::Response, RequestError>> + use<Q> {
         let (reply, replied) = Reply::channel(within);
         let encode = |correlation| frame::encode(correlation, version, &self.client_id, request);
-        let queued = room.and_then(|room| self.enqueue(room, encode, Some(reply)));
+        let queued = room.and_then(|room| self.enqueue(room, &encode, Some(reply)));
         let response = self.response(replied, move |bytes| Ok(frame::decode::<Q>(version, bytes)?.1), within);
         async move {
             queued?;
@@ -249,7 +252,7 @@ impl Connection {
     fn enqueue(
         &self,
         room: Permit<'_, Outgoing>,
-        encode: impl FnOnce(i32) -> Result<Bytes, RequestError>,
+        encode: &dyn Fn(i32) -> Result<Bytes, RequestError>,
         reply: Option<Reply>,
     ) -> Result<(), RequestError> {
         if self.is_dead() {

@@ -34,7 +34,7 @@ pub fn encode<Q: Request>(
     request: &Q,
 ) -> Result<Bytes, RequestError> {
     let body = |frame: &mut BytesMut| request.encode(frame, version).map_err(|error| error.to_string());
-    framed(correlation, (Q::KEY, version, Q::header_version(version)), client_id, body)
+    framed(correlation, (Q::KEY, version, Q::header_version(version)), client_id, &body)
 }
 
 /// Like [`encode`], for the body of a request in version 0.
@@ -44,7 +44,7 @@ pub(crate) fn encode_v0(
     client_id: &StrBytes,
     body: &[u8],
 ) -> Result<Bytes, RequestError> {
-    framed(correlation, (key as i16, 0, 1), client_id, |frame| {
+    framed(correlation, (key as i16, 0, 1), client_id, &|frame| {
         frame.put_slice(body);
         Ok(())
     })
@@ -54,7 +54,7 @@ fn framed(
     correlation: i32,
     (key, version, header_version): (i16, i16, i16),
     client_id: &StrBytes,
-    body: impl FnOnce(&mut BytesMut) -> Result<(), String>,
+    body: &dyn Fn(&mut BytesMut) -> Result<(), String>,
 ) -> Result<Bytes, RequestError> {
     let header = RequestHeader::default()
         .with_request_api_key(key)

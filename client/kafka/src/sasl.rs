@@ -4,6 +4,7 @@ use crate::requests::text;
 use crate::{Connection, RequestError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::BoxFuture;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use std::num::NonZeroU32;
@@ -99,8 +100,13 @@ impl Connection {
     ///
     /// # Errors
     /// [`RequestError::LoginRefused`] if the broker refuses the credentials.
-    pub async fn log_in(&self, login: &Login<'_>, within: Duration) -> Result<(), RequestError> {
-        self.log_in_for(login, 2, within).await.map(drop)
+    #[inline(never)]
+    pub fn log_in<'a>(
+        &'a self,
+        login: &'a Login<'a>,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move { self.log_in_for(login, 2, within).await.map(drop) })
     }
 
     /// Logs in with a version of SaslAuthenticate, and returns the lifetime of the login if it is limited.

@@ -13,6 +13,7 @@ use super::normalise::EventId;
 use super::record::{DEAD_LETTERS, DeadLetter};
 use super::tenant::Tenant;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
@@ -148,34 +149,37 @@ impl Letters {
 ///
 /// # Errors
 /// If the cluster cannot be reached. A topic that does not exist has no letters.
-pub async fn read_letters(
+#[inline(never)]
+pub fn read_letters(
     client: &Client,
     selection: Selection,
     patience: Duration,
-) -> Result<Letters, Error> {
-    let deadline = Instant::now() + patience;
-    let mut letters = Letters { selection, ..Letters::default() };
-    let admin = client.admin();
-    let topic = match admin.describe_topic(DEAD_LETTERS).await {
-        Ok(topic) => topic,
-        Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => return Ok(letters),
-        Err(error) => return Err(error),
-    };
-    let partitions: Vec<TopicPartition> = topic
-        .partitions
-        .iter()
-        .map(|partition| TopicPartition::new(DEAD_LETTERS, partition.partition))
-        .collect();
-    let ends =
-        admin.list_offsets(partitions.iter().map(|tp| (tp.clone(), OffsetSpec::Latest)).collect::<Vec<_>>());
-    let mut all: BTreeMap<TopicPartition, i64> =
-        ends.await?.into_iter().map(|(tp, listed)| (tp, listed.offset.unwrap_or(0))).collect();
-    all.retain(|_, end| *end > 0);
-    letters = read_to(client, all.clone(), letters, deadline).await?;
-    if letters.needs_second_pass() {
-        letters = read_to(client, all, letters.for_second_pass(), deadline).await?;
-    }
-    Ok(letters)
+) -> BoxFuture<'_, Result<Letters, Error>> {
+    Box::pin(async move {
+        let deadline = Instant::now() + patience;
+        let mut letters = Letters { selection, ..Letters::default() };
+        let admin = client.admin();
+        let topic = match admin.describe_topic(DEAD_LETTERS).await {
+            Ok(topic) => topic,
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => return Ok(letters),
+            Err(error) => return Err(error),
+        };
+        let partitions: Vec<TopicPartition> = topic
+            .partitions
+            .iter()
+            .map(|partition| TopicPartition::new(DEAD_LETTERS, partition.partition))
+            .collect();
+        let ends = admin
+            .list_offsets(partitions.iter().map(|tp| (tp.clone(), OffsetSpec::Latest)).collect::<Vec<_>>());
+        let mut all: BTreeMap<TopicPartition, i64> =
+            ends.await?.into_iter().map(|(tp, listed)| (tp, listed.offset.unwrap_or(0))).collect();
+        all.retain(|_, end| *end > 0);
+        letters = read_to(client, all.clone(), letters, deadline).await?;
+        if letters.needs_second_pass() {
+            letters = read_to(client, all, letters.for_second_pass(), deadline).await?;
+        }
+        Ok(letters)
+    })
 }
 
 async fn read_to(
@@ -205,19 +209,22 @@ async fn read_to(
 ///
 /// # Errors
 /// If writing failed. Repeating the call is harmless, because an event counts once.
-pub async fn redrive(client: &Client, letters: &[&DeadLetter]) -> Result<(), Error> {
-    let producer = client.producer().build()?;
-    // A letter is marked only after its event is durable.
-    for record in [DeadLetter::again, DeadLetter::done] {
-        let mut sent = Vec::with_capacity(letters.len());
-        for letter in letters {
-            sent.push(producer.send(record(letter)).await?);
+#[inline(never)]
+pub fn redrive<'a>(client: &'a Client, letters: &'a [&'a DeadLetter]) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let producer = client.producer().build()?;
+        // A letter is marked only after its event is durable.
+        for record in [DeadLetter::again, DeadLetter::done] {
+            let mut sent = Vec::with_capacity(letters.len());
+            for letter in letters {
+                sent.push(producer.send(record(letter)).await?);
+            }
+            for delivery in sent {
+                delivery.await?;
+            }
         }
-        for delivery in sent {
-            delivery.await?;
-        }
-    }
-    producer.close().await
+        producer.close().await
+    })
 }
 
 #[cfg(test)]

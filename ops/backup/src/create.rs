@@ -11,6 +11,7 @@ use super::{
 use crate::copy::{End, PAUSE, copy, end_of, warn_of_open_transactions};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
+use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +28,18 @@ const COUNTS: usize = 5;
 const ELECTION: Duration = Duration::from_secs(5);
 
 /// Copies the cluster into an empty directory. `patience`: how long one operation may take with all its retries.
-pub async fn create(
+#[inline(never)]
+pub fn create<'a>(
+    client: &'a Client,
+    directory: &'a dyn Directory,
+    options: &'a Options,
+    patience: Duration,
+    progress: &'a dyn Fn(Progress<'_>),
+) -> LocalBoxFuture<'a, Result<Report, Failure>> {
+    Box::pin(run(client, directory, options, patience, progress))
+}
+
+async fn run(
     client: &Client,
     directory: &dyn Directory,
     options: &Options,

@@ -8,6 +8,7 @@ use super::{
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use bytes::{Bytes, BytesMut};
+use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use strandline_client::{
@@ -25,7 +26,17 @@ const COMMITS_AT_ONCE: usize = 1000;
 const SET_BY_CLUSTER: [&str; 2] = ["min.insync.replicas", "flush"];
 
 /// Creates the topics of a backup with their records, and adds everything else that it has to the cluster.
-pub async fn restore(
+#[inline(never)]
+pub fn restore<'a>(
+    client: &'a Client,
+    directory: &'a dyn Directory,
+    options: &'a Options,
+    progress: &'a dyn Fn(Progress<'_>),
+) -> LocalBoxFuture<'a, Result<Report, Failure>> {
+    Box::pin(run(client, directory, options, progress))
+}
+
+async fn run(
     client: &Client,
     directory: &dyn Directory,
     options: &Options,

@@ -194,7 +194,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_documentation_of_a_gateway_includes_the_demonstration() {
-        let client = Client::builder().bootstrap("127.0.0.1:1").build().unwrap();
+        let refuse = Arc::new(|_| {
+            futures::FutureExt::boxed(async { Err(std::io::ErrorKind::ConnectionRefused.into()) })
+        });
+        let client = Client::builder().bootstrap("node:7070").connector(refuse).build().unwrap();
         let host = Host { extensions: vec![Arc::new(Demonstration::new("here", true))], ..Host::default() };
         let router =
             strandline_gateway::http::routes(App::new(GatewayConfig::default(), client, host).unwrap());

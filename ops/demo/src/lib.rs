@@ -38,6 +38,7 @@ pub use http::Demonstration;
 pub use lease::Holder;
 pub use report::{Ended, Group, Merchant, Paid, Report, State, Work, Written};
 
+use futures::future::BoxFuture;
 use lease::{Lease, LeaseError};
 use members::GroupState;
 use parking_lot::Mutex;
@@ -124,35 +125,38 @@ impl Demo {
     ///
     /// # Errors
     /// [`StartError`]. Nothing is running then.
-    pub async fn start(client: Client, plan: Plan) -> Result<Demo, StartError> {
-        if !RATES.contains(&plan.rate_per_minute) {
-            return Err(StartError::Rate(plan.rate_per_minute));
-        }
-        topics::create(&client).await?;
-        let lease = match Lease::take(&client).await {
-            Ok(lease) => lease,
-            Err(LeaseError::Held(holder)) => return Err(StartError::Elsewhere(holder)),
-            Err(LeaseError::Cluster(error)) => return Err(error.into()),
-        };
-        let started = Instant::now();
-        let settings = Settings {
-            rate_per_minute: plan.rate_per_minute,
-            ends: plan.limit.and_then(|limit| started.checked_add(limit)),
-        };
-        let demo = Demo(Arc::new(Running {
-            started_at: client.now_ms(),
-            client,
-            by: plan.by,
-            started,
-            settings: watch::Sender::new(settings),
-            stop: CancellationToken::new(),
-            stage: Mutex::new(Stage { state: State::Running, ended: None }),
-            done: CancellationToken::new(),
-            writing: Mutex::default(),
-            groups: if plan.groups { GroupState::all() } else { Vec::new() },
-        }));
-        tokio::spawn(demo.0.clone().run(lease));
-        Ok(demo)
+    #[inline(never)]
+    pub fn start(client: Client, plan: Plan) -> BoxFuture<'static, Result<Demo, StartError>> {
+        Box::pin(async move {
+            if !RATES.contains(&plan.rate_per_minute) {
+                return Err(StartError::Rate(plan.rate_per_minute));
+            }
+            topics::create(&client).await?;
+            let lease = match Lease::take(&client).await {
+                Ok(lease) => lease,
+                Err(LeaseError::Held(holder)) => return Err(StartError::Elsewhere(holder)),
+                Err(LeaseError::Cluster(error)) => return Err(error.into()),
+            };
+            let started = Instant::now();
+            let settings = Settings {
+                rate_per_minute: plan.rate_per_minute,
+                ends: plan.limit.and_then(|limit| started.checked_add(limit)),
+            };
+            let demo = Demo(Arc::new(Running {
+                started_at: client.now_ms(),
+                client,
+                by: plan.by,
+                started,
+                settings: watch::Sender::new(settings),
+                stop: CancellationToken::new(),
+                stage: Mutex::new(Stage { state: State::Running, ended: None }),
+                done: CancellationToken::new(),
+                writing: Mutex::default(),
+                groups: if plan.groups { GroupState::all() } else { Vec::new() },
+            }));
+            tokio::spawn(demo.0.clone().run(lease));
+            Ok(demo)
+        })
     }
 
     /// Changes the rate, clamped to [`RATES`].

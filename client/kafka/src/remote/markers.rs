@@ -3,6 +3,7 @@
 use super::{RemoteError, Session};
 use crate::requests::topic_name;
 use bytes::{Buf, BufMut, Bytes};
+use futures::future::BoxFuture;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
 use kafka_protocol::messages::{ApiKey, ProducerId, WriteTxnMarkersRequest};
@@ -30,28 +31,36 @@ impl Session {
     ///
     /// # Errors
     /// See [`RemoteError`].
-    pub async fn write_markers(
-        &self,
-        wanted: &[(&str, i32, Markers)],
-    ) -> Result<Vec<Result<(), RemoteError>>, RemoteError> {
-        let entries: Vec<_> = wanted.iter().flat_map(|one| std::iter::repeat_n(*one, one.2.count)).collect();
-        let outcomes = match self.version::<WriteTxnMarkersRequest>(1..=1) {
-            Ok(_) => self.write_markers_v1(&entries).await?,
-            Err(_) => self.call_v0(ApiKey::WriteTxnMarkers, &encode_v0(&entries), decode_v0, TIMEOUT).await?,
-        };
-        let mut codes = BTreeMap::new();
-        for (topic, partition, code) in outcomes {
-            let first = codes.entry((topic, partition)).or_insert(0);
-            *first = if *first == 0 { code } else { *first };
-        }
-        let code = |topic: &str, partition| {
-            codes.get(&(Bytes::copy_from_slice(topic.as_bytes()), partition)).copied()
-        };
-        let unanswered = ResponseError::RequestTimedOut.code();
-        Ok(wanted
-            .iter()
-            .map(|(topic, partition, _)| RemoteError::check(code(topic, *partition).unwrap_or(unanswered)))
-            .collect())
+    #[inline(never)]
+    pub fn write_markers<'a>(
+        &'a self,
+        wanted: &'a [(&'a str, i32, Markers)],
+    ) -> BoxFuture<'a, Result<Vec<Result<(), RemoteError>>, RemoteError>> {
+        Box::pin(async move {
+            let entries: Vec<_> =
+                wanted.iter().flat_map(|one| std::iter::repeat_n(*one, one.2.count)).collect();
+            let outcomes = match self.version::<WriteTxnMarkersRequest>(1..=1) {
+                Ok(_) => self.write_markers_v1(&entries).await?,
+                Err(_) => {
+                    self.call_v0(ApiKey::WriteTxnMarkers, &encode_v0(&entries), decode_v0, TIMEOUT).await?
+                }
+            };
+            let mut codes = BTreeMap::new();
+            for (topic, partition, code) in outcomes {
+                let first = codes.entry((topic, partition)).or_insert(0);
+                *first = if *first == 0 { code } else { *first };
+            }
+            let code = |topic: &str, partition| {
+                codes.get(&(Bytes::copy_from_slice(topic.as_bytes()), partition)).copied()
+            };
+            let unanswered = ResponseError::RequestTimedOut.code();
+            Ok(wanted
+                .iter()
+                .map(|(topic, partition, _)| {
+                    RemoteError::check(code(topic, *partition).unwrap_or(unanswered))
+                })
+                .collect())
+        })
     }
 
     async fn write_markers_v1(&self, entries: &[(&str, i32, Markers)]) -> Result<Vec<Outcome>, RemoteError> {

@@ -2,6 +2,7 @@
 
 use super::{GROUP_KEY, Remote, RemoteError, TRANSACTION_KEY, Target};
 use crate::requests::topic_name;
+use futures::future::BoxFuture;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
@@ -123,23 +124,36 @@ impl Remote {
     ///
     /// # Errors
     /// See [`RemoteError`].
-    pub async fn metadata(&self, topics: Option<&[&str]>) -> Result<Metadata, RemoteError> {
-        let metadata = Metadata::from(self.ask_any(VERSIONS, &metadata_request(topics)).await?);
-        if metadata.brokers.is_empty() {
-            // A broker that has just started knows neither brokers nor topics.
-            self.forget(Target::Any);
-            return Err(RemoteError::no_broker());
-        }
-        self.known.lock().learn(&metadata);
-        Ok(metadata)
+    #[inline(never)]
+    pub fn metadata<'a>(
+        &'a self,
+        topics: Option<&'a [&'a str]>,
+    ) -> BoxFuture<'a, Result<Metadata, RemoteError>> {
+        Box::pin(async move {
+            let metadata = Metadata::from(self.ask_any(VERSIONS, &metadata_request(topics)).await?);
+            if metadata.brokers.is_empty() {
+                // A broker that has just started knows neither brokers nor topics.
+                self.forget(Target::Any);
+                return Err(RemoteError::no_broker());
+            }
+            self.known.lock().learn(&metadata);
+            Ok(metadata)
+        })
     }
 
     /// Asks one broker for its view, for example to confirm that a topic is gone.
     ///
     /// # Errors
     /// See [`RemoteError`].
-    pub async fn metadata_from(&self, broker: i32, topics: Option<&[&str]>) -> Result<Metadata, RemoteError> {
-        Ok(self.call(Target::Broker(broker), VERSIONS, &metadata_request(topics)).await?.into())
+    #[inline(never)]
+    pub fn metadata_from<'a>(
+        &'a self,
+        broker: i32,
+        topics: Option<&'a [&'a str]>,
+    ) -> BoxFuture<'a, Result<Metadata, RemoteError>> {
+        Box::pin(async move {
+            Ok(self.call(Target::Broker(broker), VERSIONS, &metadata_request(topics)).await?.into())
+        })
     }
 
     /// Returns the leader of a partition, from the cache if possible.

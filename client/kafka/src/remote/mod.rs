@@ -20,6 +20,7 @@ pub use records::{EARLIEST, Isolation, LATEST, Listed};
 pub use session::{Credentials, Dial, Session, Stream};
 
 use crate::requests::text;
+use futures::future::BoxFuture;
 use kafka_protocol::messages::{ApiKey, FindCoordinatorRequest};
 use kafka_protocol::protocol::Request;
 use metadata::{Known, address_of};
@@ -121,9 +122,12 @@ impl Remote {
     ///
     /// # Errors
     /// See [`RemoteError`].
-    pub async fn connect(&self, broker: i32) -> Result<Session, RemoteError> {
-        let address = self.address(broker).await?;
-        self.pool.own(&address).await.inspect_err(|_| self.forget(Target::Broker(broker)))
+    #[inline(never)]
+    pub fn connect(&self, broker: i32) -> BoxFuture<'_, Result<Session, RemoteError>> {
+        Box::pin(async move {
+            let address = self.address(broker).await?;
+            self.pool.own(&address).await.inspect_err(|_| self.forget(Target::Broker(broker)))
+        })
     }
 
     /// Returns the id of the broker that a target means. Only the first call for a target asks the cluster.
@@ -155,17 +159,20 @@ impl Remote {
         self.known.lock().forget(target);
     }
 
-    async fn coordinator(&self, kind: i8, key: &str) -> Result<i32, RemoteError> {
-        if let Some(id) = self.known.lock().coordinator(kind, key) {
-            return Ok(id);
-        }
-        let request = FindCoordinatorRequest::default().with_key_type(kind).with_key(text(key));
-        let found = self.ask_any(1..=3, &request).await?;
-        RemoteError::check(found.error_code).inspect_err(|_| self.forget(Target::Any))?;
-        let id = found.node_id.0;
-        let address = address_of(&found.host, found.port).ok_or_else(RemoteError::no_broker)?;
-        self.known.lock().set_coordinator(kind, key, id, address);
-        Ok(id)
+    #[inline(never)]
+    fn coordinator<'a>(&'a self, kind: i8, key: &'a str) -> BoxFuture<'a, Result<i32, RemoteError>> {
+        Box::pin(async move {
+            if let Some(id) = self.known.lock().coordinator(kind, key) {
+                return Ok(id);
+            }
+            let request = FindCoordinatorRequest::default().with_key_type(kind).with_key(text(key));
+            let found = self.ask_any(1..=3, &request).await?;
+            RemoteError::check(found.error_code).inspect_err(|_| self.forget(Target::Any))?;
+            let id = found.node_id.0;
+            let address = address_of(&found.host, found.port).ok_or_else(RemoteError::no_broker)?;
+            self.known.lock().set_coordinator(kind, key, id, address);
+            Ok(id)
+        })
     }
 
     /// [`call`](Self::call) to any broker. It resolves no target, so resolving may use it.
@@ -179,17 +186,23 @@ impl Remote {
         response.inspect_err(|_| self.forget(Target::Any))
     }
 
-    async fn shared(&self, target: Target<'_>, lane: Lane) -> Result<Arc<Session>, RemoteError> {
-        if target == Target::Any {
-            return self.any(lane).await;
-        }
-        let session = async {
-            let broker = self.resolve(target).await?;
-            let session = self.pool.shared(&self.address(broker).await?, lane).await;
-            session.inspect_err(|_| self.forget(Target::Broker(broker)))
-        };
-        // Boxed, because resolving has a large state and most callers hold several calls.
-        Box::pin(session).await.inspect_err(|_| self.forget(target))
+    #[inline(never)]
+    fn shared<'a>(
+        &'a self,
+        target: Target<'a>,
+        lane: Lane,
+    ) -> BoxFuture<'a, Result<Arc<Session>, RemoteError>> {
+        Box::pin(async move {
+            if target == Target::Any {
+                return self.any(lane).await;
+            }
+            let session = async {
+                let broker = self.resolve(target).await?;
+                let session = self.pool.shared(&self.address(broker).await?, lane).await;
+                session.inspect_err(|_| self.forget(Target::Broker(broker)))
+            };
+            session.await.inspect_err(|_| self.forget(target))
+        })
     }
 
     /// Returns a connection to the broker that was asked last, or else to the next one that can be reached.

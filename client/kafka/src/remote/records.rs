@@ -2,7 +2,7 @@
 
 use super::{Remote, RemoteError, Target};
 use crate::requests::{fetch, topic_name};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -36,30 +36,35 @@ type Found<'a> = BTreeMap<(&'a str, i32), Result<Listed, RemoteError>>;
 impl Remote {
     /// Returns for each partition, in the given order, the first offset whose timestamp is at least `timestamp`, or
     /// the offset for [`LATEST`] or [`EARLIEST`]. Sends one request to each leader.
-    pub async fn list_offsets(
-        &self,
-        partitions: &[(&str, i32)],
+    #[inline(never)]
+    pub fn list_offsets<'a>(
+        &'a self,
+        partitions: &'a [(&'a str, i32)],
         timestamp: i64,
         isolation: Isolation,
-    ) -> Vec<Result<Listed, RemoteError>> {
-        let refreshed = self.refresh(partitions).await;
-        let (mut found, mut by_leader) = (Found::new(), BTreeMap::<i32, BTreeSet<(&str, i32)>>::new());
-        for &(topic, index) in partitions {
-            let leader = self.known.lock().leader(topic, index);
-            match (leader, &refreshed) {
-                (Some(Ok(leader)), _) => drop(by_leader.entry(leader).or_default().insert((topic, index))),
-                (_, Err(error)) => drop(found.insert((topic, index), Err(error.clone()))),
-                (Some(Err(code)), _) => drop(found.insert((topic, index), Err(RemoteError::Code(code)))),
-                (None, _) => {}
+    ) -> BoxFuture<'a, Vec<Result<Listed, RemoteError>>> {
+        Box::pin(async move {
+            let refreshed = self.refresh(partitions).await;
+            let (mut found, mut by_leader) = (Found::new(), BTreeMap::<i32, BTreeSet<(&str, i32)>>::new());
+            for &(topic, index) in partitions {
+                let leader = self.known.lock().leader(topic, index);
+                match (leader, &refreshed) {
+                    (Some(Ok(leader)), _) => {
+                        by_leader.entry(leader).or_default().insert((topic, index));
+                    }
+                    (_, Err(error)) => drop(found.insert((topic, index), Err(error.clone()))),
+                    (Some(Err(code)), _) => drop(found.insert((topic, index), Err(RemoteError::Code(code)))),
+                    (None, _) => {}
+                }
             }
-        }
-        let mut calls = Vec::new();
-        for (leader, led) in &by_leader {
-            calls.push(self.list_at(*leader, led, timestamp, isolation));
-        }
-        found.extend(join_all(calls).await.into_iter().flatten());
-        let missing = Err(RemoteError::Code(ResponseError::LeaderNotAvailable));
-        partitions.iter().map(|partition| found.get(partition).unwrap_or(&missing).clone()).collect()
+            let mut calls = Vec::new();
+            for (leader, led) in &by_leader {
+                calls.push(self.list_at(*leader, led, timestamp, isolation));
+            }
+            found.extend(join_all(calls).await.into_iter().flatten());
+            let missing = Err(RemoteError::Code(ResponseError::LeaderNotAvailable));
+            partitions.iter().map(|partition| found.get(partition).unwrap_or(&missing).clone()).collect()
+        })
     }
 
     async fn list_at<'a>(

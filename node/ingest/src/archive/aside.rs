@@ -13,10 +13,10 @@ pub(super) async fn aside<T: Send + 'static>(
     static TURNS: Semaphore = Semaphore::const_new(MAX_THREADS);
     let turn = TURNS.acquire().await.expect("the semaphore is never closed");
     let (answer, answered) = oneshot::channel();
-    let work = move || {
+    let work: Box<dyn FnOnce() + Send> = Box::new(move || {
         let _ = answer.send(job());
         drop(turn);
-    };
+    });
     let thread = std::thread::Builder::new().name("ingest-archive".into()).spawn(work);
     thread.map_err(|error| ArchiveError::Unavailable(format!("cannot start a thread: {error}")))?;
     answered.await.map_err(|_| ArchiveError::Unavailable("the work on an archived file panicked".into()))?

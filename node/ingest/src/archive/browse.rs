@@ -8,6 +8,7 @@ use super::row::Row;
 use super::{Archive, Format};
 use crate::tenant::Tenant;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -61,26 +62,33 @@ impl Archive {
     ///
     /// # Errors
     /// If the ledger cannot be read.
-    pub async fn chunks(&self) -> Result<Vec<Arc<Chunk>>, ArchiveError> {
-        self.ledger.sync().await?;
-        Ok(self.ledger.with(|catalog| catalog.chunks.clone()))
+    #[inline(never)]
+    pub fn chunks(&self) -> BoxFuture<'_, Result<Vec<Arc<Chunk>>, ArchiveError>> {
+        Box::pin(async move {
+            self.ledger.sync().await?;
+            Ok(self.ledger.with(|catalog| catalog.chunks.clone()))
+        })
     }
 
     /// Checks that the location has the cluster's archive.
     ///
     /// # Errors
     /// If it has none or another one, or cannot be read.
-    pub async fn check(&self) -> Result<(), ArchiveError> {
-        self.ledger.sync().await?;
-        self.files().await.map(drop)
+    #[inline(never)]
+    pub fn check(&self) -> BoxFuture<'_, Result<(), ArchiveError>> {
+        Box::pin(async move {
+            self.ledger.sync().await?;
+            self.files().await.map(drop)
+        })
     }
 
     /// Checks the manifest and the files of a chunk against their checksums.
     ///
     /// # Errors
     /// [`ArchiveError::Damaged`] for the first file that is missing or differs.
-    pub async fn verify(&self, chunk: &Chunk) -> Result<(), ArchiveError> {
-        self.files().await?.verify(chunk).await
+    #[inline(never)]
+    pub fn verify<'a>(&'a self, chunk: &'a Chunk) -> BoxFuture<'a, Result<(), ArchiveError>> {
+        Box::pin(async move { self.files().await?.verify(chunk).await })
     }
 
     /// Lists up to `limit` files of a tenant that have events with times in `range`, after the one with the id `after`.
@@ -88,61 +96,72 @@ impl Archive {
     ///
     /// # Errors
     /// If the ledger or a manifest cannot be read; [`ArchiveError::NotFound`] for an unknown `after`.
-    pub async fn list(
-        &self,
-        tenant: &Tenant,
-        range: &Range<i64>,
-        after: Option<&str>,
+    #[inline(never)]
+    pub fn list<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        range: &'a Range<i64>,
+        after: Option<&'a str>,
         limit: usize,
-    ) -> Result<FilePage, ArchiveError> {
-        self.ledger.sync().await?;
-        let mut chunks = self.ledger.with(|catalog| catalog.chunks_of(tenant, &(i64::MIN..i64::MAX)));
-        if let Some(after) = after {
-            let at = chunks.iter().position(|chunk| id_of(chunk) == after);
-            chunks.truncate(at.ok_or_else(|| NotFound(format!("there is no archived file {after:?}")))?);
-        }
-        chunks.retain(|chunk| chunk.times.overlaps(range));
-        let mut page = FilePage::default();
-        if chunks.is_empty() {
-            return Ok(page);
-        }
-        let files = self.files().await?;
-        for _ in 0..MAX_SCANNED {
-            let Some(chunk) = chunks.pop() else { break };
-            let id = id_of(&chunk).to_owned();
-            page.next = (!chunks.is_empty()).then(|| id.clone());
-            let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == *tenant);
-            if let Some(entry) = entry.filter(|file| file.times.overlaps(range)) {
-                page.files.push(ListedFile { id, chunk, entry });
+    ) -> BoxFuture<'a, Result<FilePage, ArchiveError>> {
+        Box::pin(async move {
+            self.ledger.sync().await?;
+            let mut chunks = self.ledger.with(|catalog| catalog.chunks_of(tenant, &(i64::MIN..i64::MAX)));
+            if let Some(after) = after {
+                let at = chunks.iter().position(|chunk| id_of(chunk) == after);
+                chunks.truncate(at.ok_or_else(|| NotFound(format!("there is no archived file {after:?}")))?);
             }
-            if page.files.len() >= limit {
-                break;
+            chunks.retain(|chunk| chunk.times.overlaps(range));
+            let mut page = FilePage::default();
+            if chunks.is_empty() {
+                return Ok(page);
             }
-        }
-        Ok(page)
+            let files = self.files().await?;
+            for _ in 0..MAX_SCANNED {
+                let Some(chunk) = chunks.pop() else { break };
+                let id = id_of(&chunk).to_owned();
+                page.next = (!chunks.is_empty()).then(|| id.clone());
+                let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == *tenant);
+                if let Some(entry) = entry.filter(|file| file.times.overlaps(range)) {
+                    page.files.push(ListedFile { id, chunk, entry });
+                }
+                if page.files.len() >= limit {
+                    break;
+                }
+            }
+            Ok(page)
+        })
     }
 
     /// The [events](super::ArchivedEvent) of a tenant's file with times in `range`, as JSON Lines.
     ///
     /// # Errors
     /// If the file cannot be read; [`ArchiveError::NotFound`] if the tenant has none with this id.
-    pub async fn events(&self, tenant: &Tenant, id: &str, range: Range<i64>) -> Result<Bytes, ArchiveError> {
-        self.ledger.sync().await?;
-        let unknown = || NotFound(format!("there is no archived file {id:?}"));
-        let is_it = |chunk: &&Arc<Chunk>| id_of(chunk) == id && chunk.tenants.contains(tenant);
-        let chunk =
-            self.ledger.with(|catalog| catalog.chunks.iter().find(is_it).cloned()).ok_or_else(unknown)?;
-        let files = self.files().await?;
-        let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == *tenant);
-        let lines = move |rows: Vec<Row>| {
-            let mut lines = Vec::new();
-            for row in rows.iter().filter(|row| range.contains(&row.event.time_ms)) {
-                serde_json::to_writer(&mut lines, &row.event).map_err(|why| why.to_string())?;
-                lines.push(b'\n');
-            }
-            Ok(Bytes::from(lines))
-        };
-        files.read(entry.ok_or_else(unknown)?, lines).await
+    #[inline(never)]
+    pub fn events<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        id: &'a str,
+        range: Range<i64>,
+    ) -> BoxFuture<'a, Result<Bytes, ArchiveError>> {
+        Box::pin(async move {
+            self.ledger.sync().await?;
+            let unknown = || NotFound(format!("there is no archived file {id:?}"));
+            let is_it = |chunk: &&Arc<Chunk>| id_of(chunk) == id && chunk.tenants.contains(tenant);
+            let chunk =
+                self.ledger.with(|catalog| catalog.chunks.iter().find(is_it).cloned()).ok_or_else(unknown)?;
+            let files = self.files().await?;
+            let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == *tenant);
+            let lines = move |rows: Vec<Row>| {
+                let mut lines = Vec::new();
+                for row in rows.iter().filter(|row| range.contains(&row.event.time_ms)) {
+                    serde_json::to_writer(&mut lines, &row.event).map_err(|why| why.to_string())?;
+                    lines.push(b'\n');
+                }
+                Ok(Bytes::from(lines))
+            };
+            files.read(entry.ok_or_else(unknown)?, lines).await
+        })
     }
 
     /// Makes every gateway bring back the events of a tenant with times from `from_ms` and before `to_ms`, and keep
@@ -150,48 +169,54 @@ impl Archive {
     ///
     /// # Errors
     /// [`ArchiveError::NotFound`] if the tenant has no archived events; [`ArchiveError::Refused`] past a limit.
-    pub async fn restore(
+    #[inline(never)]
+    pub fn restore(
         &self,
         tenant: Tenant,
         (from_ms, to_ms): (Option<i64>, Option<i64>),
         keep: Period,
-    ) -> Result<Restore, ArchiveError> {
-        let keep_ms = keep.ms().filter(|_| keep <= MAX_KEEP).ok_or_else(|| {
-            Refused(format!(
-                "events can be restored for at most {MAX_KEEP}, not {keep}; change the retention"
-            ))
-        })?;
-        let now_ms = self.client.now_ms();
-        self.ledger.sync().await?;
-        self.ledger.with(|catalog| {
-            let counts = |restore: &&Restore| {
-                restore.tenant == tenant && (restore.until_ms > now_ms || restore.requested_ms > now_ms - DAY_MS)
-            };
-            if !catalog.tenants.contains(&tenant) {
-                Err(NotFound(format!("the tenant '{tenant}' has no archived events")))
-            } else if catalog.restores.iter().filter(counts).count() >= MAX_TENANT_RESTORES {
-                Err(Refused(format!(
-                    "the tenant '{tenant}' has {MAX_TENANT_RESTORES} restores that are in force or less than a day \
-                     old; wait until one ends"
-                )))
-            } else {
-                Ok(())
-            }
-        })?;
-        let id = format!("{:016x}", self.nonce());
-        let restore =
-            Restore { id, tenant, from_ms, to_ms, requested_ms: now_ms, until_ms: now_ms + keep_ms };
-        self.ledger.append(Entry::Restore(restore.clone())).await?;
-        Ok(restore)
+    ) -> BoxFuture<'_, Result<Restore, ArchiveError>> {
+        Box::pin(async move {
+            let keep_ms = keep.ms().filter(|_| keep <= MAX_KEEP).ok_or_else(|| {
+                Refused(format!(
+                    "events can be restored for at most {MAX_KEEP}, not {keep}; change the retention"
+                ))
+            })?;
+            let now_ms = self.client.now_ms();
+            self.ledger.sync().await?;
+            self.ledger.with(|catalog| {
+                let counts = |restore: &&Restore| {
+                    restore.tenant == tenant && (restore.until_ms > now_ms || restore.requested_ms > now_ms - DAY_MS)
+                };
+                if !catalog.tenants.contains(&tenant) {
+                    Err(NotFound(format!("the tenant '{tenant}' has no archived events")))
+                } else if catalog.restores.iter().filter(counts).count() >= MAX_TENANT_RESTORES {
+                    Err(Refused(format!(
+                        "the tenant '{tenant}' has {MAX_TENANT_RESTORES} restores that are in force or less than a day \
+                         old; wait until one ends"
+                    )))
+                } else {
+                    Ok(())
+                }
+            })?;
+            let id = format!("{:016x}", self.nonce());
+            let restore =
+                Restore { id, tenant, from_ms, to_ms, requested_ms: now_ms, until_ms: now_ms + keep_ms };
+            self.ledger.append(Entry::Restore(restore.clone())).await?;
+            Ok(restore)
+        })
     }
 
     /// The restores that are in force, of all tenants.
     ///
     /// # Errors
     /// If the ledger cannot be read.
-    pub async fn restores(&self) -> Result<Vec<Restore>, ArchiveError> {
-        self.ledger.sync().await?;
-        Ok(self.ledger.with(|catalog| catalog.active_restores(self.client.now_ms())))
+    #[inline(never)]
+    pub fn restores(&self) -> BoxFuture<'_, Result<Vec<Restore>, ArchiveError>> {
+        Box::pin(async move {
+            self.ledger.sync().await?;
+            Ok(self.ledger.with(|catalog| catalog.active_restores(self.client.now_ms())))
+        })
     }
 
     /// Location and format, if this gateway has an archive.

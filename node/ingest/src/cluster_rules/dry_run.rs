@@ -12,6 +12,7 @@ use crate::schemas::{Found, RECORD_MISMATCH};
 use crate::store::{Verdict, Write};
 use crate::submit::identify;
 use crate::tenant::Tenant;
+use futures::future::BoxFuture;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -84,27 +85,36 @@ type Judgement = Result<(EventId, Normalised), String>;
 ///
 /// # Errors
 /// If the rules are invalid, the topics cannot be read, or a schema that `new` names is not available.
-pub async fn run(client: &Client, current: ClusterRules, new: ClusterRules) -> Result<Report, RulesError> {
-    let mut report = Report { changes: changes(&current, &new), ..Report::default() };
-    let compile =
-        async { Ok::<_, String>((InForce::new(0, current, client)?, InForce::new(0, new, client)?)) };
-    let (current, new) = run_schema_work(compile).await.map_err(RulesError::Invalid)?;
-    let Some(accepted) = describe(client, EVENTS, false).await? else { return Ok(report) };
-    let version = RulesVersion::of_events(&accepted).map_err(RulesError::Unavailable)?;
-    let rejected = describe(client, REJECTED, false).await?;
-    let mut events = Vec::new();
-    for topic in [Some(&accepted), rejected.as_ref()].into_iter().flatten() {
-        let mut sample = Sample::default();
-        match tokio::time::timeout(READ_WITHIN, sample.read(client, topic, current.rules_of(version))).await {
-            Ok(read) => read?,
-            Err(_) => report.partial = true,
+#[inline(never)]
+pub fn run(
+    client: &Client,
+    current: ClusterRules,
+    new: ClusterRules,
+) -> BoxFuture<'_, Result<Report, RulesError>> {
+    Box::pin(async move {
+        let mut report = Report { changes: changes(&current, &new), ..Report::default() };
+        let compile =
+            async { Ok::<_, String>((InForce::new(0, current, client)?, InForce::new(0, new, client)?)) };
+        let (current, new) = run_schema_work(compile).await.map_err(RulesError::Invalid)?;
+        let Some(accepted) = describe(client, EVENTS, false).await? else { return Ok(report) };
+        let version = RulesVersion::of_events(&accepted).map_err(RulesError::Unavailable)?;
+        let rejected = describe(client, REJECTED, false).await?;
+        let mut events = Vec::new();
+        for topic in [Some(&accepted), rejected.as_ref()].into_iter().flatten() {
+            let mut sample = Sample::default();
+            match tokio::time::timeout(READ_WITHIN, sample.read(client, topic, current.rules_of(version)))
+                .await
+            {
+                Ok(read) => read?,
+                Err(_) => report.partial = true,
+            }
+            events.extend(sample.into_events());
         }
-        events.extend(sample.into_events());
-    }
-    // Rejected records of other topics are no events.
-    events.retain(|event| !matches!(&event.verdict, Verdict::Rejected { reason, .. } if reason.starts_with(RECORD_MISMATCH)));
-    report.compare(&events, &current, &new, version).await?;
-    Ok(report)
+        // Rejected records of other topics are no events.
+        events.retain(|event| !matches!(&event.verdict, Verdict::Rejected { reason, .. } if reason.starts_with(RECORD_MISMATCH)));
+        report.compare(&events, &current, &new, version).await?;
+        Ok(report)
+    })
 }
 
 impl Report {

@@ -6,6 +6,7 @@ use super::log::{Announcement, History, MAX_HISTORY_BYTES, Revision, Start};
 use crate::record::EVENTS;
 use crate::topics::KEEP;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{
@@ -105,21 +106,24 @@ impl RulesTopic {
     ///
     /// # Errors
     /// If the cluster does not answer or refuses, or a later release has written a record.
-    pub async fn catch_up(&mut self) -> Result<(), RulesError> {
-        let topic = describe(&self.client, RULES, !self.is_absent).await?;
-        self.is_absent = topic.is_none();
-        let topic_id = topic.map(|topic| *topic.id.0.as_bytes());
-        if topic_id != self.position.map(|position| position.topic_id) {
-            self.forget();
-        }
-        let Some(topic_id) = topic_id else { return Ok(()) };
-        while !self.read_page(topic_id).await? {}
-        match self.history.later_format() {
-            Some(format) => Err(RulesError::Unavailable(format!(
-                "a later release has changed the rules (format {format} in the topic {RULES}); upgrade this program"
-            ))),
-            None => Ok(()),
-        }
+    #[inline(never)]
+    pub fn catch_up(&mut self) -> BoxFuture<'_, Result<(), RulesError>> {
+        Box::pin(async move {
+            let topic = describe(&self.client, RULES, !self.is_absent).await?;
+            self.is_absent = topic.is_none();
+            let topic_id = topic.map(|topic| *topic.id.0.as_bytes());
+            if topic_id != self.position.map(|position| position.topic_id) {
+                self.forget();
+            }
+            let Some(topic_id) = topic_id else { return Ok(()) };
+            while !self.read_page(topic_id).await? {}
+            match self.history.later_format() {
+                Some(format) => Err(RulesError::Unavailable(format!(
+                    "a later release has changed the rules (format {format} in the topic {RULES}); upgrade this program"
+                ))),
+                None => Ok(()),
+            }
+        })
     }
 
     /// Reads some records, and returns whether they reach the end.
@@ -160,31 +164,44 @@ impl RulesTopic {
     ///
     /// # Errors
     /// See [`RulesError`].
-    pub async fn change(&mut self, proposal: &Proposal) -> Result<(Revision, bool), RulesError> {
-        let mut attempts = 0;
-        loop {
-            self.catch_up().await?;
-            let newest = self.history.newest();
-            if let Some(base) = proposal.base.filter(|base| *base != newest) {
-                return Err(RulesError::Conflict { base, newest });
+    #[inline(never)]
+    pub fn change<'a>(
+        &'a mut self,
+        proposal: &'a Proposal,
+    ) -> BoxFuture<'a, Result<(Revision, bool), RulesError>> {
+        Box::pin(async move {
+            let mut attempts = 0;
+            loop {
+                self.catch_up().await?;
+                let newest = self.history.newest();
+                if let Some(base) = proposal.base.filter(|base| *base != newest) {
+                    return Err(RulesError::Conflict { base, newest });
+                }
+                let current = self.history.document(newest);
+                let document = run_schema_work(async { proposal.draft.apply(&current) }).await;
+                let document = document.map_err(RulesError::Invalid)?;
+                if let Some(revision) = self.history.get(newest).filter(|_| document == current) {
+                    return Ok((revision.clone(), false));
+                }
+                let (author, comment) = (proposal.author.clone(), proposal.comment.clone());
+                let time_ms = self.client.now_ms();
+                attempts += 1;
+                match self
+                    .announce(Announcement {
+                        number: newest + 1,
+                        author,
+                        comment,
+                        time_ms,
+                        document,
+                        file: None,
+                    })
+                    .await
+                {
+                    Err(RulesError::Conflict { .. }) if proposal.base.is_none() && attempts < ATTEMPTS => {}
+                    done => return done.map(|revision| (revision, true)),
+                }
             }
-            let current = self.history.document(newest);
-            let document = run_schema_work(async { proposal.draft.apply(&current) }).await;
-            let document = document.map_err(RulesError::Invalid)?;
-            if let Some(revision) = self.history.get(newest).filter(|_| document == current) {
-                return Ok((revision.clone(), false));
-            }
-            let (author, comment) = (proposal.author.clone(), proposal.comment.clone());
-            let time_ms = self.client.now_ms();
-            attempts += 1;
-            match self
-                .announce(Announcement { number: newest + 1, author, comment, time_ms, document, file: None })
-                .await
-            {
-                Err(RulesError::Conflict { .. }) if proposal.base.is_none() && attempts < ATTEMPTS => {}
-                done => return done.map(|revision| (revision, true)),
-            }
-        }
+        })
     }
 
     /// Imports a gateway's file, unless it was imported before.

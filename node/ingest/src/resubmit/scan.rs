@@ -8,6 +8,7 @@ use crate::pipeline::Ingest;
 use crate::store::{Source, Verdict, Write};
 use crate::submit::NotSubmitted;
 use crate::tenant::Tenant;
+use futures::future::BoxFuture;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -77,55 +78,69 @@ impl Scan {
     ///
     /// # Errors
     /// If the cluster does not answer, or the client may not read the rules.
-    pub async fn begin(client: Client, selection: Selection) -> Result<Scan, ScanError> {
-        let ingest =
-            Ingest::new(IngestConfig::default(), StoreLocation::Sqlite(Default::default()), client.clone());
-        let ingest = ingest.map_err(ScanError::Unavailable)?;
-        // Without the right to the rules, a pipeline goes on with the defaults and without schemas.
-        ingest.cluster_rules.history().await.map_err(|error| match error {
-            RulesError::Cluster(error) => ScanError::Cluster(error),
-            other => ScanError::Unavailable(other.to_string()),
-        })?;
-        let topics = ingest.topics.get().await.map_err(NotSubmitted::from)?;
-        let partitions: Vec<_> = topics.iter().flat_map(|topics| topics.partitions()).collect();
-        let admin = client.admin();
-        let at = |place: OffsetSpec| {
-            partitions.iter().map(|(partition, _)| (partition.clone(), place)).collect::<Vec<_>>()
-        };
-        let first =
-            selection.from_ms.filter(|ms| *ms >= 0).map_or(OffsetSpec::Earliest, OffsetSpec::Timestamp);
-        let (starts, ends) =
-            (admin.list_offsets(at(first)).await?, admin.list_offsets(at(OffsetSpec::Latest)).await?);
-        // The topic of rejected events is the last and the small one. Ids are mostly found there.
-        let left = partitions.iter().rev().filter_map(|(partition, source)| {
-            Some((partition.clone(), *source, starts.get(partition)?.offset?..ends.get(partition)?.offset?))
-        });
-        Ok(Scan { ingest, missing: selection.ids.clone(), selection, left: left.collect() })
+    #[inline(never)]
+    pub fn begin(client: Client, selection: Selection) -> BoxFuture<'static, Result<Scan, ScanError>> {
+        Box::pin(async move {
+            let ingest = Ingest::new(
+                IngestConfig::default(),
+                StoreLocation::Sqlite(Default::default()),
+                client.clone(),
+            );
+            let ingest = ingest.map_err(ScanError::Unavailable)?;
+            // Without the right to the rules, a pipeline goes on with the defaults and without schemas.
+            ingest.cluster_rules.history().await.map_err(|error| match error {
+                RulesError::Cluster(error) => ScanError::Cluster(error),
+                other => ScanError::Unavailable(other.to_string()),
+            })?;
+            let topics = ingest.topics.get().await.map_err(NotSubmitted::from)?;
+            let partitions: Vec<_> = topics.iter().flat_map(|topics| topics.partitions()).collect();
+            let admin = client.admin();
+            let at = |place: OffsetSpec| {
+                partitions.iter().map(|(partition, _)| (partition.clone(), place)).collect::<Vec<_>>()
+            };
+            let first =
+                selection.from_ms.filter(|ms| *ms >= 0).map_or(OffsetSpec::Earliest, OffsetSpec::Timestamp);
+            let (starts, ends) =
+                (admin.list_offsets(at(first)).await?, admin.list_offsets(at(OffsetSpec::Latest)).await?);
+            // The topic of rejected events is the last and the small one. Ids are mostly found there.
+            let left = partitions.iter().rev().filter_map(|(partition, source)| {
+                Some((
+                    partition.clone(),
+                    *source,
+                    starts.get(partition)?.offset?..ends.get(partition)?.offset?,
+                ))
+            });
+            Ok(Scan { ingest, missing: selection.ids.clone(), selection, left: left.collect() })
+        })
     }
 
     /// Resubmits the selected events among the next records; `None` after the last ones.
     ///
     /// # Errors
     /// If the cluster, the rules or a schema are not available.
-    pub async fn step(&mut self) -> Result<Option<Outcomes>, ScanError> {
-        self.left.retain(|(.., offsets)| !offsets.is_empty());
-        let is_complete = !self.selection.ids.is_empty() && self.missing.is_empty();
-        let Some((partition, source, offsets)) = self.left.front_mut().filter(|_| !is_complete) else {
-            return Ok(None);
-        };
-        let options = ReadOptions { max_records: STEP, ..ReadOptions::default() };
-        let page = self.ingest.client.read(partition, OffsetSpec::Offset(offsets.start), options).await?;
-        let records: Vec<_> = page.records.iter().map(|record| (*source, record)).collect();
-        let writes = self.ingest.writes_of(&records).await.map_err(NotSubmitted::from)?;
-        let mut rejects = Rejects::new();
-        for (write, record) in writes.iter().zip(&page.records).filter(|(write, _)| self.selection.has(write))
-        {
-            rejects.entry(write.id).or_insert_with(|| record.clone());
-        }
-        let outcomes = self.ingest.resubmit(&self.selection.tenant, &rejects, None).await?;
-        self.missing.retain(|id| !outcomes.contains_key(id));
-        offsets.start = page.next_offset;
-        Ok(Some(outcomes))
+    #[inline(never)]
+    pub fn step(&mut self) -> BoxFuture<'_, Result<Option<Outcomes>, ScanError>> {
+        Box::pin(async move {
+            self.left.retain(|(.., offsets)| !offsets.is_empty());
+            let is_complete = !self.selection.ids.is_empty() && self.missing.is_empty();
+            let Some((partition, source, offsets)) = self.left.front_mut().filter(|_| !is_complete) else {
+                return Ok(None);
+            };
+            let options = ReadOptions { max_records: STEP, ..ReadOptions::default() };
+            let page = self.ingest.client.read(partition, OffsetSpec::Offset(offsets.start), options).await?;
+            let records: Vec<_> = page.records.iter().map(|record| (*source, record)).collect();
+            let writes = self.ingest.writes_of(&records).await.map_err(NotSubmitted::from)?;
+            let mut rejects = Rejects::new();
+            for (write, record) in
+                writes.iter().zip(&page.records).filter(|(write, _)| self.selection.has(write))
+            {
+                rejects.entry(write.id).or_insert_with(|| record.clone());
+            }
+            let outcomes = self.ingest.resubmit(&self.selection.tenant, &rejects, None).await?;
+            self.missing.retain(|id| !outcomes.contains_key(id));
+            offsets.start = page.next_offset;
+            Ok(Some(outcomes))
+        })
     }
 
     /// The ids of the selection that were not found so far.

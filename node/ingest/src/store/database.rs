@@ -2,7 +2,9 @@
 
 use super::sql::Sql;
 use super::*;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::any::Any;
 use std::collections::BTreeSet;
 
 /// The kind of a transaction, which selects its connection and its locks.
@@ -32,10 +34,26 @@ pub trait Database: Send + Sync + 'static {
     fn chores(&self) -> &Chores;
 
     /// Runs `job` in a transaction, within the deadline of the store. An error rolls it back.
-    async fn run<T, F>(&self, work: Work, job: F) -> Result<T, StoreError>
+    async fn run_job(&self, work: Work, job: Job) -> Result<Returned, StoreError>;
+
+    /// Like [`run_job`](Self::run_job), with the type of the result.
+    fn run<T, F>(&self, work: Work, job: F) -> BoxFuture<'_, Result<T, StoreError>>
     where
         T: Send + 'static,
-        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static;
+        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
+    {
+        typed(self.run_job(work, Box::new(move |sql| Ok(Box::new(job(sql)?) as Returned))))
+    }
+}
+
+/// The statements of a transaction. Their types are erased, so that the code around them is compiled once.
+pub type Job = Box<dyn FnOnce(&dyn Sql) -> Result<Returned, StoreError> + Send>;
+pub type Returned = Box<dyn Any + Send>;
+
+fn typed<T: 'static>(
+    call: BoxFuture<'_, Result<Returned, StoreError>>,
+) -> BoxFuture<'_, Result<T, StoreError>> {
+    Box::pin(async { Ok(*call.await?.downcast::<T>().expect("the job returns this type")) })
 }
 
 /// Work that spans several calls. Losing this state only delays the work.
@@ -197,11 +215,7 @@ mod tests {
             &self.0
         }
 
-        async fn run<T, F>(&self, _: Work, _: F) -> Result<T, StoreError>
-        where
-            T: Send + 'static,
-            F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
-        {
+        async fn run_job(&self, _: Work, _: Job) -> Result<Returned, StoreError> {
             Err(self.1.clone())
         }
     }

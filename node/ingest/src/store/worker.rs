@@ -18,11 +18,11 @@ pub(super) async fn run_aside<T: Send + 'static>(
     job: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
     let (answer, answered) = oneshot::channel();
-    spawn(name, move || _ = answer.send(job()))?;
+    spawn(name, Box::new(move || _ = answer.send(job())))?;
     answered.await.map_err(|_| StoreError::Unavailable(format!("{name} panicked")))?
 }
 
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), StoreError> {
+fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> Result<(), StoreError> {
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(work);
     thread
         .map(drop)
@@ -48,14 +48,15 @@ impl Worker {
         for mut connection in connections {
             let queue = queue.clone();
             let next = move || queue.lock().blocking_recv();
-            spawn(name, move || {
+            let work = move || {
                 while let Some(job) = next() {
                     // A job that panics drops its sender, which the caller notices. The connection rolls back.
                     if catch_unwind(AssertUnwindSafe(|| job(&mut connection))).is_err() {
                         tracing::error!("a call to the ingest store panicked");
                     }
                 }
-            })?;
+            };
+            spawn(name, Box::new(work))?;
         }
         Ok(Worker { jobs, deadline })
     }

@@ -2,6 +2,7 @@
 
 use super::scopes;
 use super::snapshot::{Entry, OwnScope, Reference, Snapshot, plain};
+use futures::future::LocalBoxFuture;
 use serde_json::Value;
 use strandline_client::Error;
 use strandline_client::schemas::{Deleted, RegisteredSchema, SchemaFilter, Schemas, code};
@@ -10,20 +11,24 @@ use strandline_client::schemas::{Deleted, RegisteredSchema, SchemaFilter, Schema
 pub(super) const PLACEHOLDER: &str = "strandline-import-placeholder";
 
 /// Returns everything that the user may see.
-pub async fn read(schemas: &Schemas) -> Result<Snapshot, Error> {
-    let listed = schemas.list(SchemaFilter::all().deleted(Deleted::With)).await?;
-    let mut snapshot = Snapshot { versions: listed.into_iter().map(entry).collect(), ..Snapshot::default() };
-    for scope in schemas.scopes(":*:").await? {
-        let settings = scope.settings.as_ref().map(scopes::to_members).unwrap_or_default();
-        snapshot
-            .scopes
-            .insert(scope.name, OwnScope { settings, mode: scope.mode.map(|mode| mode.to_string()) });
-    }
-    // After the versions, so that none of them has a larger id.
-    for (context, id) in schemas.max_ids().await? {
-        snapshot.note_id(&plain(&format!(":{context}:")), id);
-    }
-    Ok(snapshot)
+#[inline(never)]
+pub fn read(schemas: &Schemas) -> LocalBoxFuture<'_, Result<Snapshot, Error>> {
+    Box::pin(async move {
+        let listed = schemas.list(SchemaFilter::all().deleted(Deleted::With)).await?;
+        let mut snapshot =
+            Snapshot { versions: listed.into_iter().map(entry).collect(), ..Snapshot::default() };
+        for scope in schemas.scopes(":*:").await? {
+            let settings = scope.settings.as_ref().map(scopes::to_members).unwrap_or_default();
+            snapshot
+                .scopes
+                .insert(scope.name, OwnScope { settings, mode: scope.mode.map(|mode| mode.to_string()) });
+        }
+        // After the versions, so that none of them has a larger id.
+        for (context, id) in schemas.max_ids().await? {
+            snapshot.note_id(&plain(&format!(":{context}:")), id);
+        }
+        Ok(snapshot)
+    })
 }
 
 /// Returns a warning if access rules may hide subjects from the user, because lists leave those out silently.

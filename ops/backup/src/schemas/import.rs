@@ -11,6 +11,7 @@ use super::cluster::{self, PLACEHOLDER};
 use super::scopes;
 use super::snapshot::{Entry, OwnScope, Snapshot, split};
 use crate::failure::{Cause, Failure};
+use futures::future::LocalBoxFuture;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::schemas::{
@@ -91,30 +92,36 @@ impl Importer {
 
     /// Fails if an id of the source belongs to another schema here: the source's records would be misread. Changes
     /// nothing.
-    pub async fn check_ids(&mut self, source: &Snapshot) -> Result<(), Failure> {
-        let here = cluster::read(&self.schemas).await?;
-        let by_id = by_id(&here);
-        let (in_source, in_cluster) = (by_key(source), by_key(&here));
-        let mut compared = BTreeSet::new();
-        for entry in &source.versions {
-            let Some(&other) = by_id.get(&(entry.context(), entry.id)) else { continue };
-            // Equal references may name other schemas here than in the source.
-            let mut pairs = vec![(entry, other)];
-            while let Some((theirs, ours)) = pairs.pop() {
-                if !compared.insert((theirs.key(), ours.key())) {
-                    continue;
+    #[inline(never)]
+    pub fn check_ids<'a>(&'a mut self, source: &'a Snapshot) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let here = cluster::read(&self.schemas).await?;
+            let by_id = by_id(&here);
+            let (in_source, in_cluster) = (by_key(source), by_key(&here));
+            let mut compared = BTreeSet::new();
+            for entry in &source.versions {
+                let Some(&other) = by_id.get(&(entry.context(), entry.id)) else { continue };
+                // Equal references may name other schemas here than in the source.
+                let mut pairs = vec![(entry, other)];
+                while let Some((theirs, ours)) = pairs.pop() {
+                    if !compared.insert((theirs.key(), ours.key())) {
+                        continue;
+                    }
+                    if !self.is_same(theirs, ours).await? {
+                        let message = format!("{}: {}; nothing was imported", name(entry), clash(other));
+                        return Err(Failure::new(Cause::Refused, message).hint(
+                            "import into a separate context: `strandline schema import --context .NAME`",
+                        ));
+                    }
+                    let key = |(subject, version): (String, i32)| (subject, version.cast_unsigned());
+                    let targets = theirs.targets().map(key).zip(ours.targets().map(key));
+                    pairs.extend(
+                        targets.filter_map(|(a, b)| Some((*in_source.get(&a)?, *in_cluster.get(&b)?))),
+                    );
                 }
-                if !self.is_same(theirs, ours).await? {
-                    let message = format!("{}: {}; nothing was imported", name(entry), clash(other));
-                    return Err(Failure::new(Cause::Refused, message)
-                        .hint("import into a separate context: `strandline schema import --context .NAME`"));
-                }
-                let key = |(subject, version): (String, i32)| (subject, version.cast_unsigned());
-                let targets = theirs.targets().map(key).zip(ours.targets().map(key));
-                pairs.extend(targets.filter_map(|(a, b)| Some((*in_source.get(&a)?, *in_cluster.get(&b)?))));
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Imports everything. The followed context keeps the mode that the user has set.
@@ -144,20 +151,23 @@ impl Importer {
     }
 
     /// Imports everything but the modes, which could forbid later rounds.
-    pub async fn copy(&mut self, source: &Snapshot) -> Result<Report, Failure> {
-        let here = cluster::read(&self.schemas).await?;
-        let mut report = Report::default();
-        let to_delete = self.copy_versions(source, &here, &mut report).await?;
-        self.reserve_ids(source, &here, &mut report).await?;
-        for entry in to_delete.into_iter().rev() {
-            let deleted =
-                self.schemas.delete(&entry.subject, Some(Version::Number(entry.version)), false).await;
-            report.deletions +=
-                usize::from(report.attempt(format_args!("the deletion of {}", name(entry)), deleted)?);
-        }
-        self.copy_settings(source, &here, &mut report).await?;
-        self.previous = source.scopes.clone();
-        Ok(report)
+    #[inline(never)]
+    pub fn copy<'a>(&'a mut self, source: &'a Snapshot) -> LocalBoxFuture<'a, Result<Report, Failure>> {
+        Box::pin(async move {
+            let here = cluster::read(&self.schemas).await?;
+            let mut report = Report::default();
+            let to_delete = self.copy_versions(source, &here, &mut report).await?;
+            self.reserve_ids(source, &here, &mut report).await?;
+            for entry in to_delete.into_iter().rev() {
+                let deleted =
+                    self.schemas.delete(&entry.subject, Some(Version::Number(entry.version)), false).await;
+                report.deletions +=
+                    usize::from(report.attempt(format_args!("the deletion of {}", name(entry)), deleted)?);
+            }
+            self.copy_settings(source, &here, &mut report).await?;
+            self.previous = source.scopes.clone();
+            Ok(report)
+        })
     }
 
     /// Returns the versions that are still to be marked as deleted.

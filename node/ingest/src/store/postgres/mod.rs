@@ -15,9 +15,9 @@ mod schema;
 mod tls;
 mod transaction;
 
-use super::database::{Chores, Database, Work};
-use super::sql::Sql;
+use super::database::{Chores, Database, Job, Returned, Work};
 use super::*;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tls::{Connector, Tls};
@@ -213,31 +213,34 @@ impl PostgresStore {
     /// # Errors
     /// If the connection string is invalid, the database cannot be reached, or its tables belong to another
     /// version.
-    pub async fn open(connection: &str, deadline: Duration) -> Result<Self, StoreError> {
-        let (config, tls) = configure(connection, deadline)?;
-        let mut store = PostgresStore {
-            config,
-            tls,
-            deadline,
-            writer: Connections::new(1),
-            queries: Connections::new(QUERY_CONNECTIONS),
-            lookups: Connections::new(LOOKUP_CONNECTIONS),
-            unreachable: AtomicBool::new(false),
-            is_plain: AtomicBool::new(false),
-            is_opening: true,
-            chores: Chores::default(),
-        };
-        let (mut progress, mut size) = (upgrade::Progress::default(), upgrade::STEP);
-        loop {
-            match store.run(Work::Exclusive, move |sql| upgrade::step(sql, progress, size)).await {
-                Ok(Some(next)) => (progress, size) = (next, (size + size / 8).min(upgrade::STEP)),
-                Ok(None) => break,
-                Err(error) if size > MIN_UPGRADE_STEP && store.has_timed_out(&error) => size /= 4,
-                Err(error) => return Err(error),
+    #[inline(never)]
+    pub fn open(connection: &str, deadline: Duration) -> BoxFuture<'_, Result<Self, StoreError>> {
+        Box::pin(async move {
+            let (config, tls) = configure(connection, deadline)?;
+            let mut store = PostgresStore {
+                config,
+                tls,
+                deadline,
+                writer: Connections::new(1),
+                queries: Connections::new(QUERY_CONNECTIONS),
+                lookups: Connections::new(LOOKUP_CONNECTIONS),
+                unreachable: AtomicBool::new(false),
+                is_plain: AtomicBool::new(false),
+                is_opening: true,
+                chores: Chores::default(),
+            };
+            let (mut progress, mut size) = (upgrade::Progress::default(), upgrade::STEP);
+            loop {
+                match store.run(Work::Exclusive, move |sql| upgrade::step(sql, progress, size)).await {
+                    Ok(Some(next)) => (progress, size) = (next, (size + size / 8).min(upgrade::STEP)),
+                    Ok(None) => break,
+                    Err(error) if size > MIN_UPGRADE_STEP && store.has_timed_out(&error) => size /= 4,
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        store.is_opening = false;
-        Ok(store)
+            store.is_opening = false;
+            Ok(store)
+        })
     }
 
     /// Whether a transaction took too long for this side or for the server, which can be reached.
@@ -306,11 +309,7 @@ impl PostgresStore {
     }
 
     /// Runs `job` in a transaction, on a thread that ends with the job or when this future is dropped.
-    async fn transact<T, F>(&self, client: &Arc<Client>, work: Work, job: F) -> Result<T, StoreError>
-    where
-        T: Send + 'static,
-        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
-    {
+    async fn transact(&self, client: &Arc<Client>, work: Work, job: Job) -> Result<Returned, StoreError> {
         self.begin(client, work).await?;
         let abandoned = CancellationToken::new();
         let _guard = abandoned.clone().drop_guard();
@@ -340,11 +339,7 @@ impl Database for PostgresStore {
     }
 
     /// Uses a pooled connection. After an error or a timeout it is closed, and the server rolls back.
-    async fn run<T, F>(&self, work: Work, job: F) -> Result<T, StoreError>
-    where
-        T: Send + 'static,
-        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
-    {
+    async fn run_job(&self, work: Work, job: Job) -> Result<Returned, StoreError> {
         let (connections, writes) = match work {
             Work::Lookup => (&self.lookups, false),
             Work::Query => (&self.queries, false),

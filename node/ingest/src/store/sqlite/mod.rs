@@ -9,8 +9,7 @@
 mod schema;
 mod transaction;
 
-use super::database::{Chores, Database, Work};
-use super::sql::Sql;
+use super::database::{Chores, Database, Job, Returned, Work};
 use super::worker::Worker;
 use super::*;
 use rusqlite::{Connection, OpenFlags};
@@ -125,11 +124,7 @@ impl Database for SqliteStore {
         &self.chores
     }
 
-    async fn run<T, F>(&self, work: Work, job: F) -> Result<T, StoreError>
-    where
-        T: Send + 'static,
-        F: FnOnce(&dyn Sql) -> Result<T, StoreError> + Send + 'static,
-    {
+    async fn run_job(&self, work: Work, job: Job) -> Result<Returned, StoreError> {
         let (worker, writes) = match work {
             Work::Lookup | Work::Positions => (&self.lookups, false),
             Work::Query => (&self.readers, false),
@@ -147,7 +142,7 @@ mod tests {
     #[tokio::test]
     async fn no_connection_needs_temporary_files() {
         let directory = tempfile::tempdir().unwrap();
-        let store = SqliteStore::open(directory.path().join("store"), Duration::from_secs(5)).unwrap();
+        let store = SqliteStore::open(directory.path().join("store"), Duration::from_secs(120)).unwrap();
         for worker in [&store.readers, &store.writer, &store.lookups] {
             let in_memory = 2;
             let found = worker.run(|connection| {

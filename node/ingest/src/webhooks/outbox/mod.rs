@@ -13,6 +13,7 @@ pub(super) use state::{
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use state::State;
 use std::time::Duration;
@@ -49,8 +50,9 @@ impl Outbox {
     ///
     /// # Errors
     /// If the cluster cannot be reached.
-    pub async fn refresh(&self) -> Result<(), Error> {
-        self.read_past(None).await
+    #[inline(never)]
+    pub fn refresh(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.read_past(None).await })
     }
 
     /// Reads the topic to its end, unless the record at `offset` was read already.

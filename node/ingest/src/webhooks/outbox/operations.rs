@@ -7,6 +7,7 @@ use super::{Key, MAX_DEAD, MAX_PENDING, Outbox, Undelivered, WebhookState, add_m
 use crate::normalise::format_time;
 use crate::record::EVENTS;
 use crate::tenant::Tenant;
+use futures::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 use std::cmp::Reverse;
@@ -196,20 +197,24 @@ impl Outbox {
     }
 
     /// Number of records of rejected and failed events that a webhook has yet to pass; `None` if it is unknown.
-    pub async fn backlog(&self, webhook: &str) -> Option<u64> {
-        let cursors = self.inspect(webhook, |state| Some(state.own_progress()?.cursors.clone()))?;
-        let mut positions = Vec::new();
-        for (topic, cursor) in cursors.into_iter().filter(|(topic, _)| topic != EVENTS) {
-            positions
-                .extend((0..).map(|partition| TopicPartition::new(&*topic, partition)).zip(cursor.offsets));
-        }
-        let wanted: Vec<_> =
-            positions.iter().map(|(partition, _)| (partition.clone(), OffsetSpec::Latest)).collect();
-        let ends = self.client.admin().list_offsets(wanted).await.ok()?;
-        let behind = |(partition, next): &(TopicPartition, i64)| {
-            Some(u64::try_from(ends.get(partition)?.offset?.saturating_sub(*next)).unwrap_or(0))
-        };
-        positions.iter().map(behind).sum()
+    #[inline(never)]
+    pub fn backlog<'a>(&'a self, webhook: &'a str) -> BoxFuture<'a, Option<u64>> {
+        Box::pin(async move {
+            let cursors = self.inspect(webhook, |state| Some(state.own_progress()?.cursors.clone()))?;
+            let mut positions = Vec::new();
+            for (topic, cursor) in cursors.into_iter().filter(|(topic, _)| topic != EVENTS) {
+                positions.extend(
+                    (0..).map(|partition| TopicPartition::new(&*topic, partition)).zip(cursor.offsets),
+                );
+            }
+            let wanted: Vec<_> =
+                positions.iter().map(|(partition, _)| (partition.clone(), OffsetSpec::Latest)).collect();
+            let ends = self.client.admin().list_offsets(wanted).await.ok()?;
+            let behind = |(partition, next): &(TopicPartition, i64)| {
+                Some(u64::try_from(ends.get(partition)?.offset?.saturating_sub(*next)).unwrap_or(0))
+            };
+            positions.iter().map(behind).sum()
+        })
     }
 
     /// Lists messages, newest first. Returns their number, and at most `limit` of them after the first `skip`.
@@ -233,38 +238,51 @@ impl Outbox {
     ///
     /// # Errors
     /// If the cluster cannot be reached.
-    pub async fn show(&self, selection: Selection<'_>) -> Result<Option<MessageDocument>, Error> {
-        let first =
-            |state: &WebhookState| selection.of(state).next().map(|(id, message)| message.document(id));
-        let Some(document) = self.inspect(selection.webhook, first) else { return Ok(None) };
-        let body = self.body(selection.webhook, &document.id).await?;
-        Ok(Some(MessageDocument {
-            body: body.and_then(|body| serde_json::from_slice(&body).ok()),
-            ..document
-        }))
+    #[inline(never)]
+    pub fn show<'a>(
+        &'a self,
+        selection: Selection<'a>,
+    ) -> BoxFuture<'a, Result<Option<MessageDocument>, Error>> {
+        Box::pin(async move {
+            let first =
+                |state: &WebhookState| selection.of(state).next().map(|(id, message)| message.document(id));
+            let Some(document) = self.inspect(selection.webhook, first) else { return Ok(None) };
+            let body = self.body(selection.webhook, &document.id).await?;
+            Ok(Some(MessageDocument {
+                body: body.and_then(|body| serde_json::from_slice(&body).ok()),
+                ..document
+            }))
+        })
     }
 
     /// Gives the selected messages of the dead end all their attempts again, and returns their number.
     ///
     /// # Errors
     /// If writing failed. Repeating the call is harmless.
-    pub async fn retry(&self, selection: Selection<'_>) -> Result<usize, Error> {
-        let (dead, now_ms) = (self.dead(selection), self.client.now_ms());
-        let records = dead.iter().map(|(id, message)| {
-            let again = Undelivered { attempts: 0, changed_ms: now_ms, due_ms: Some(0), ..message.clone() };
-            Key::Message(id).set(selection.webhook, &again)
-        });
-        self.write(records.collect::<Vec<_>>()).await.map(|()| dead.len())
+    #[inline(never)]
+    pub fn retry<'a>(&'a self, selection: Selection<'a>) -> BoxFuture<'a, Result<usize, Error>> {
+        Box::pin(async move {
+            let (dead, now_ms) = (self.dead(selection), self.client.now_ms());
+            let records = dead.iter().map(|(id, message)| {
+                let again =
+                    Undelivered { attempts: 0, changed_ms: now_ms, due_ms: Some(0), ..message.clone() };
+                Key::Message(id).set(selection.webhook, &again)
+            });
+            self.write(records.collect::<Vec<_>>()).await.map(|()| dead.len())
+        })
     }
 
     /// Removes the selected messages from the dead end without delivering them, and returns their number.
     ///
     /// # Errors
     /// If writing failed. Repeating the call is harmless.
-    pub async fn discard(&self, selection: Selection<'_>) -> Result<usize, Error> {
-        let dead = self.dead(selection);
-        let records = dead.iter().flat_map(|(id, _)| remove_message(selection.webhook, id));
-        self.write(records.collect::<Vec<_>>()).await.map(|()| dead.len())
+    #[inline(never)]
+    pub fn discard<'a>(&'a self, selection: Selection<'a>) -> BoxFuture<'a, Result<usize, Error>> {
+        Box::pin(async move {
+            let dead = self.dead(selection);
+            let records = dead.iter().flat_map(|(id, _)| remove_message(selection.webhook, id));
+            self.write(records.collect::<Vec<_>>()).await.map(|()| dead.len())
+        })
     }
 
     fn dead(&self, selection: Selection<'_>) -> Vec<(String, Undelivered)> {
@@ -278,24 +296,33 @@ impl Outbox {
     ///
     /// # Errors
     /// If writing failed. Repeating the call is harmless.
-    pub async fn resume(&self, rule: &WebhookRule) -> Result<bool, Error> {
-        let is_gone = self.inspect(&rule.name, |state| state.is_gone(rule));
-        self.write(is_gone.then(|| Key::Gone.remove(&rule.name))).await.map(|()| is_gone)
+    #[inline(never)]
+    pub fn resume<'a>(&'a self, rule: &'a WebhookRule) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let is_gone = self.inspect(&rule.name, |state| state.is_gone(rule));
+            self.write(is_gone.then(|| Key::Gone.remove(&rule.name))).await.map(|()| is_gone)
+        })
     }
 
     /// Adds a message of the type `webhook.test` and returns its id. The inner error says why it was not added.
     ///
     /// # Errors
     /// If writing failed.
-    pub async fn send_test(&self, rule: &WebhookRule) -> Result<Result<String, &'static str>, Error> {
-        match self.inspect(&rule.name, |state| (state.registration, state.pending.len())) {
-            (None, _) => return Ok(Err("no gateway has set up the webhook yet")),
-            (_, MAX_PENDING..) => return Ok(Err("too many messages of the webhook wait for an attempt")),
-            _ => {}
-        }
-        let tenant = rule.tenant.clone().unwrap_or_default();
-        let message = Message::test(&rule.name, &tenant, self.client.fork_seed(), self.client.now_ms());
-        self.write(add_message(&rule.name, &message, &Undelivered::new(&message))).await?;
-        Ok(Ok(message.id))
+    #[inline(never)]
+    pub fn send_test<'a>(
+        &'a self,
+        rule: &'a WebhookRule,
+    ) -> BoxFuture<'a, Result<Result<String, &'static str>, Error>> {
+        Box::pin(async move {
+            match self.inspect(&rule.name, |state| (state.registration, state.pending.len())) {
+                (None, _) => return Ok(Err("no gateway has set up the webhook yet")),
+                (_, MAX_PENDING..) => return Ok(Err("too many messages of the webhook wait for an attempt")),
+                _ => {}
+            }
+            let tenant = rule.tenant.clone().unwrap_or_default();
+            let message = Message::test(&rule.name, &tenant, self.client.fork_seed(), self.client.now_ms());
+            self.write(add_message(&rule.name, &message, &Undelivered::new(&message))).await?;
+            Ok(Ok(message.id))
+        })
     }
 }
