@@ -8,6 +8,7 @@ mod postgres;
 mod postgresql;
 mod proxy;
 mod retention;
+mod skip;
 mod sqlite;
 mod tls;
 mod upgrade;
@@ -17,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_ingest::store::*;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+/// A guard against hangs.
+const DEADLINE: Duration = Duration::from_secs(120);
 
 /// The location of a case's store, which it may open several times.
 enum Location {

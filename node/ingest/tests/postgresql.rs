@@ -125,16 +125,29 @@ async fn prepared_by_another(server: &Postgres) {
 
 /// As during the creation of an index: events cannot be written, everything else can.
 async fn locked(url: &str) {
-    let store = PostgresStore::open(url, Duration::from_secs(1)).await.unwrap();
+    PostgresStore::open(url, DEADLINE).await.unwrap();
+    let store = patiently(async || PostgresStore::open(url, Duration::from_secs(1)).await).await;
     let (other, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await.unwrap();
     tokio::spawn(connection);
     other.batch_execute("BEGIN; LOCK TABLE strandline_ingest.events IN SHARE MODE").await.unwrap();
     let one = batch(0, 0, 1, vec![write(0, event("a", "m", "1", 0))]);
     let error = store.apply(one.clone()).await.unwrap_err();
     assert!(matches!(error, StoreError::OutOfOrder(_) | StoreError::Late(_)), "{error}");
-    store.probe().await.unwrap();
+    patiently(async || store.probe().await).await;
     other.batch_execute("ROLLBACK").await.unwrap();
-    store.apply(one).await.unwrap();
+    patiently(async || store.apply(one.clone()).await).await;
+}
+
+/// Repeats a call while it misses its short deadline, as it may on a busy machine.
+async fn patiently<T>(call: impl AsyncFn() -> Result<T, StoreError>) -> T {
+    let began = std::time::Instant::now();
+    loop {
+        match call().await {
+            Err(StoreError::Late(_)) if began.elapsed() < DEADLINE => {}
+            Err(error) if error.to_string().contains("timed out") && began.elapsed() < DEADLINE => {}
+            result => return result.unwrap(),
+        }
+    }
 }
 
 /// An abandoned call is cancelled on the server, long before its deadline. Otherwise its locks would block

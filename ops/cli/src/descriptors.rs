@@ -30,8 +30,8 @@ pub fn fit(config: &mut NodeConfig, limit: u64) -> Result<(), Failure> {
             "this process may open {limit} files and connections, but a node needs at least {LIMIT_MIN}"
         );
         return Err(Failure::new(Exit::Failure, message).hint(
-            "raise the hard limit: `ulimit -Hn 65536` as root before the start, LimitNOFILE=65536 in a systemd unit, or \
-             `--ulimit nofile=65536` in Docker",
+            "raise the hard limit: `ulimit -Hn 524288` as root before the start, LimitNOFILE=524288 in a systemd unit, or \
+             `--ulimit nofile=524288` in Docker",
         ));
     }
     let connections = connections(limit);

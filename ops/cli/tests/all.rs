@@ -45,6 +45,8 @@ mod secure;
 mod serializers;
 mod settings;
 mod single_reads;
+#[path = "../../../node/ingest/tests/skip.rs"]
+mod skip;
 mod streams;
 mod traces;
 mod transactions;

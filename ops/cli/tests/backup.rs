@@ -200,7 +200,14 @@ async fn a_restored_cluster_has_the_same_records_offsets_and_configuration() {
     }
     let cut_off = Client::builder().bootstrap(old.bootstrap()).operation_timeout(Duration::from_secs(1));
     let cut_off = cut_off.build().unwrap().admin();
-    assert_eq!(cut_off.list_topics().await.unwrap().len(), TOPICS.len());
+    let listed = async {
+        loop {
+            if let Ok(topics) = cut_off.list_topics().await {
+                return topics;
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(crate::common::GUARD, listed).await.unwrap().len(), TOPICS.len());
     cut_off.list_confirmed_topics().await.unwrap_err();
     drop(old);
 
@@ -320,9 +327,7 @@ async fn a_topic_that_is_deleted_during_a_backup_is_left_out() {
     let mut backup = single.cli.command(&["cluster", "backup", directory.path().to_str().unwrap()]);
     let backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let file = directory.path().join("topics/scratch/0.batches");
-    wait_for("the copy to begin", Duration::from_secs(60), || {
-        file.metadata().is_ok_and(|file| file.len() > 0)
-    });
+    wait_for("the copy to begin", || file.metadata().is_ok_and(|file| file.len() > 0));
     admin.delete_topic("scratch").await.unwrap();
     let limits = BTreeMap::from([("consumer_byte_rate".to_owned(), 1 << 40)]);
     admin.set_quota(&Quota { user: Some(QuotaName::Default), client_id: None, limits }).await.unwrap();
@@ -384,9 +389,7 @@ fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
     assert!(cli.ok(&["cluster", "can-stop", "3", "--ignore-single"]).contains("can be stopped"));
     cli.refuses(&["cluster", "can-stop", "9"], "", 3, &["node 9 is not in the cluster"]);
     old.kill(3);
-    wait_for("the loss to show", Duration::from_secs(10), || {
-        cli.json(&["cluster", "status"])["leaderless"].as_u64() == Some(2)
-    });
+    wait_for("the loss to show", || cli.json(&["cluster", "status"])["leaderless"].as_u64() == Some(2));
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     cli.refuses(&["cluster", "backup", path], "", 8, &["lacks the records of 2 partitions", "scratch-"]);
@@ -408,7 +411,7 @@ fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
         "not only the present number"
     );
     let new = new.restart_with(3);
-    wait_for("all replicas", Duration::from_secs(60), || {
+    wait_for("all replicas", || {
         let topic = new.cli().json(&["topic", "describe", "safe"]);
         topic["partitions"].as_array().unwrap().iter().all(|p| p["isr"].as_array().unwrap().len() == 3)
     });
@@ -441,7 +444,7 @@ fn refusals(backup: &Path, manifest: &Value) {
     single.cli.refuses(&["cluster", "restore", path, "--topic", "none"], "", 3, &["has no topic none"]);
     let said = single.cli.json(&["cluster", "restore", path, "--topic", "orders"]);
     assert!(said["warnings"][0].as_str().unwrap().contains("1 replicas instead of 3"), "{said}");
-    wait_for("the restored group", Duration::from_secs(5), || {
+    wait_for("the restored group", || {
         single.cli.json(&["group", "describe", "billing"])["partitions"][0]["committed"] == 17
     });
 }

@@ -10,7 +10,7 @@ use strandline_client::{
     TopicPartition, Transaction,
 };
 
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = Duration::from_secs(60);
 /// Time in which a reader that wrongly does not wait would have got a record.
 const QUIET: Duration = Duration::from_millis(500);
 
@@ -122,7 +122,7 @@ async fn a_consumer_starts_only_when_the_pending_offsets_of_its_partition_are_de
     // The SDK sends offsets only together with the end of their transaction.
     let kafka = format!("127.0.0.1:{}", crate::common::free_ports(1));
     let single = Single::start(&["--listen-kafka", &kafka]);
-    wait_for("the Kafka listener", LIMIT, || std::net::TcpStream::connect(&kafka).is_ok());
+    wait_for("the Kafka listener", || std::net::TcpStream::connect(&kafka).is_ok());
     let client = client(&single.cli.bootstrap);
     client.admin().create_topic(NewTopic::new("t").partitions(2)).await.unwrap();
     let producer = client.producer().build().unwrap();
@@ -276,14 +276,14 @@ async fn the_ingest_pipeline_counts_streams_and_archives_only_committed_events()
     let event = |amount: i64| {
         json!({ "client": "c", "metric": "m", "amount": amount, "ts": 1_705_000_000 }).to_string()
     };
-    wait_for("the pipeline", LIMIT, || post(http, "/api/events", &event(1)).status == 200);
+    wait_for("the pipeline", || post(http, "/api/events", &event(1)).status == 200);
     let [events, letters, rules] =
         ["ingest.events", "ingest.dlq", "ingest.rules"].map(|topic| TopicPartition::new(topic, 0));
     for tp in [&events, &letters] {
         cli.ok(&["topic", "alter", &tp.topic, "--unset", "dedup.key"]);
     }
     let settles_at = |http: &str, count: i64| {
-        wait_for("the store to reach the end", LIMIT, || get(http, "/get_status").json()["lag"] == 0);
+        wait_for("the store to reach the end", || get(http, "/get_status").json()["lag"] == 0);
         assert_eq!(get(http, "/api/aggregations").expect(200)["aggregations"][0]["count"], count);
     };
     let start = latest(&client, &events).await;
@@ -311,11 +311,11 @@ async fn the_ingest_pipeline_counts_streams_and_archives_only_committed_events()
     let end = latest(&client, &rules).await;
     open(&client, &rules, &["no revision"]).await.abort().await.unwrap();
     wait_for_stable_end(&client, &rules, end + 2).await;
-    wait_for("the log to be trimmed up to its last marker", 2 * LIMIT, || {
+    wait_for("the log to be trimmed up to its last marker", || {
         partitions(cli, "ingest.events")[0]["log_start_offset"] == start + 5
     });
     // A new store has only the archive.
     let rebuilt = start_gateway();
-    wait_for("the store to be rebuilt", LIMIT, || get(&rebuilt.address, "/api/aggregations").status == 200);
+    wait_for("the store to be rebuilt", || get(&rebuilt.address, "/api/aggregations").status == 200);
     settles_at(&rebuilt.address, 3);
 }

@@ -2,10 +2,7 @@
 
 use crate::common::{Dev, partitions, wait_for};
 use std::collections::BTreeMap;
-use std::time::Duration;
 use strandline_client::{Client, Record};
-
-const SOON: Duration = Duration::from_secs(60);
 
 /// Numbered lines with twenty keys in turn.
 fn lines(range: std::ops::Range<usize>) -> String {
@@ -43,7 +40,7 @@ async fn only_the_last_value_of_each_key_remains_on_every_leader() {
     let policy = ["cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01", "delete.retention.ms=100"];
     let configs = policy.iter().flat_map(|config| ["--config", config]);
     cli.ok(&["topic", "alter", "t"].into_iter().chain(configs).collect::<Vec<_>>());
-    wait_for("compaction", SOON, || read(&dev).len() < 2000);
+    wait_for("compaction", || read(&dev).len() < 2000);
     let expected: BTreeMap<String, (u64, String)> =
         (5980..6000).map(|n| (format!("key-{}", n % 20), (n, format!("value {n}")))).collect();
     assert_eq!(last_values(&dev), expected);
@@ -61,7 +58,7 @@ async fn only_the_last_value_of_each_key_remains_on_every_leader() {
     let others = lines(6001..9000);
     let others: Vec<&str> = others.lines().filter(|line| !line.starts_with("key-3:")).collect();
     cli.produce_ok(&keyed, &(others.join("\n") + "\n"));
-    wait_for("the deletion", SOON, || {
+    wait_for("the deletion", || {
         // More records, so that there is something to compact.
         cli.produce_ok(&keyed, &lines(9000..9003).repeat(100));
         last_values(&dev).keys().all(|key| key != "key-3")
@@ -73,15 +70,15 @@ async fn only_the_last_value_of_each_key_remains_on_every_leader() {
     dev.wait_in_sync();
     let led = leader(&dev);
     dev.kill(led);
-    wait_for("another leader", SOON, || {
-        let output = dev.run(&["--json", "topic", "describe", "t"]);
-        output.status.success() && leader(&dev) != led
+    dev.wait_fenced(led);
+    wait_for("another leader", || {
+        partitions(&cli, "t")[0]["leader"].as_u64().is_some_and(|id| id != u64::from(led))
     });
     let mut found = last_values(&dev);
     // Each replica removes a tombstone in its own time.
     found.retain(|key, last| key != "key-3" || *last != (6000, String::new()));
     assert_eq!(found, expected);
-    wait_for("the new leader's compaction", SOON, || read(&dev).len() < 2000);
+    wait_for("the new leader's compaction", || read(&dev).len() < 2000);
     cli.produce_ok(&keyed, &lines(9003..9020));
     let values = last_values(&dev);
     assert_eq!(values["key-0"].1, "value 9000", "and it continues");

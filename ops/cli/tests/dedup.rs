@@ -4,12 +4,11 @@
 use crate::common::http::{get, post, try_request};
 use crate::common::{Dev, Single, wait_for};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 /// Sends a record until a leader has been found, as a client would.
 fn written(address: &str, topic: &str, body: &str) -> Value {
     let mut answer = Value::Null;
-    wait_for("an answer to a record", Duration::from_secs(30), || {
+    wait_for("an answer to a record", || {
         let got = post(address, &format!("/v1/topics/{topic}/records"), body);
         answer = serde_json::from_str(&got.body).unwrap_or(Value::Null);
         got.status == 200
@@ -55,7 +54,7 @@ fn a_key_is_written_once_on_every_node_and_after_crashes() {
     for (node, pid) in (1..=3).zip(pids) {
         dev.wait_restarted(node, pid);
         // The process exists before its listeners do.
-        wait_for("a node that serves HTTP", Duration::from_secs(30), || {
+        wait_for("a node that serves HTTP", || {
             try_request(&dev.http(node), "GET", "/readyz", &[], "").is_ok_and(|got| got.status == 200)
         });
     }

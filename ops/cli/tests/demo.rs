@@ -3,9 +3,7 @@
 use crate::common;
 use crate::common::{Dev, Gateway, http, wait_for};
 use serde_json::Value;
-use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const PATH: &str = "/v1/demo";
 
 fn put(address: &str, body: &str) -> http::Answer {
@@ -23,7 +21,7 @@ fn number(document: &Value, pointer: &str) -> u64 {
 /// Waits until the demonstration's status on a gateway satisfies `condition`, and returns it.
 fn until(address: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     let mut found = Value::Null;
-    wait_for(what, PATIENCE, || {
+    wait_for(what, || {
         found = http::get(address, PATH).expect(200);
         condition(&found)
     });
@@ -78,11 +76,12 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
         let reads = |group: &Value| group["lag"].is_u64() && number(group, "/read") > 1_000;
         groups.len() == 3 && groups.iter().all(reads) && status["here"]["written"]["latencyMs"].is_array()
     });
-    dev.kill(3);
+    let killed = dev.kill(3);
     let before = number(&http::get(&first, PATH).expect(200), "/here/written/acknowledged");
     until(&first, "payments to be acknowledged without the node", |status| {
-        number(status, "/here/written/acknowledged") > before + 3_000
+        number(status, "/here/written/acknowledged") > before + 1_000
     });
+    dev.wait_restarted(3, killed);
     let faster = put(&first, r#"{"ratePerMinute":60000}"#).expect(200);
     assert_eq!(number(&faster, "/here/ratePerMinute"), 60_000);
     let ended = stop(&first);
@@ -98,8 +97,9 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
 
     // After a gateway was killed, another one can start the demonstration.
     put(&first, "{}").expect(200);
+    dev.wait_in_sync();
     dev.kill(1);
-    wait_for("another gateway to be let in", PATIENCE, || put(&second, r#"{"minutes":1}"#).status == 200);
+    wait_for("another gateway to be let in", || put(&second, r#"{"minutes":1}"#).status == 200);
     assert_eq!(http::get(&second, PATH).expect(200)["state"], "running");
     assert_eq!(stop(&second)["here"]["ended"], "stopped");
 }

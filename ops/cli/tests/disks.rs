@@ -1,15 +1,12 @@
 //! Disks that are full, hang or cannot be written to, and few file descriptors.
 
-use crate::common::{Cli, Node, NodeFlags, Process, free_bytes, free_ports, wait_for};
+use crate::common::{Cli, Node, NodeFlags, Process, free_bytes, free_ports, installed, signal, wait_for};
 use serde_json::Value;
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-
-/// Generous, for a machine that runs many tests at once.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Runs a tool of the system. `false`: it failed or is missing.
 fn system(program: &str, args: &[&str]) -> bool {
@@ -33,16 +30,15 @@ impl Mounted {
         let image = path.with_extension("ext4");
         std::fs::File::create(&image).and_then(|file| file.set_len(mib << 20)).expect("an image");
         let image = image.to_str().expect("a path");
-        if !system("mkfs.ext4", &["-q", image]) {
-            eprintln!("skipped: mkfs.ext4 is missing");
-            return None;
-        }
+        installed(&["mkfs.ext4", "fsfreeze"]).then_some(())?;
+        assert!(system("mkfs.ext4", &["-q", image]));
         Mounted::with(path, &["-o", "loop", image])
     }
 
     fn with(path: &Path, args: &[&str]) -> Option<Mounted> {
+        installed(&["mount", "umount"]).then_some(())?;
         if !system("mount", &[args, &[path.to_str().expect("a path")]].concat()) {
-            eprintln!("skipped: mounting a file system needs root");
+            crate::skip::note("this process may not mount a file system");
             return None;
         }
         Some(Mounted(path.to_owned()))
@@ -68,16 +64,16 @@ pub fn trio(dir: &Path, more: &[&str]) -> (Vec<NodeFlags>, Cli) {
 
 fn create(cli: &Cli, topic: &str, partitions: &str) {
     // A node that is not in service yet gets replicas, but is not their preferred leader.
-    wait_for("all nodes to be in service", LIMIT, || {
-        let status = cli.run(&["--json", "--timeout", "2s", "cluster", "status"]);
+    wait_for("all nodes to be in service", || {
+        let status = cli.run(&["--json", "cluster", "status"]);
         let status: Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
         status["brokers"]
             .as_array()
             .is_some_and(|all| all.iter().filter(|it| it["fenced"] == false).count() == 3)
     });
     let create =
-        ["--timeout", "2s", "topic", "create", topic, "--partitions", partitions, "--replication", "3"];
-    wait_for("the cluster to take a topic", LIMIT, || cli.run(&create).status.success());
+        ["topic", "create", "--if-not-exists", topic, "--partitions", partitions, "--replication", "3"];
+    wait_for("the cluster to take a topic", || cli.run(&create).status.success());
 }
 
 fn leaders(cli: &Cli, topic: &str) -> Vec<u64> {
@@ -113,18 +109,18 @@ fn leadership_leaves_a_node_whose_disk_fills_up_and_a_restart_does_not_bring_it_
     );
     let mut running: Vec<Node> = nodes.iter().map(Node::start).collect();
     create(&cli, "t", "3");
-    wait_for("each node to lead", LIMIT, || leaders(&cli, "t").contains(&3));
+    wait_for("each node to lead", || leaders(&cli, "t").contains(&3));
     // Something else uses up the disk, but for a part of the reserve.
     let other = vec![1_u8; free_bytes(&disk.0).saturating_sub(12 << 20) as usize];
     std::fs::write(disk.0.join("other"), other).expect("there is space");
-    wait_for("the full node to give up its leadership", LIMIT, || {
+    wait_for("the full node to give up its leadership", || {
         let leaders = leaders(&cli, "t");
         leaders.len() == 3 && !leaders.contains(&3) && !leaders.contains(&0)
     });
     all_take_records(&cli, "t", 3);
     let third = running.pop().expect("it runs");
     // Others lead as soon as the disk is nearly full, which a measurement during the write may have found.
-    wait_for("the node to report the full disk", LIMIT, || {
+    wait_for("the node to report the full disk", || {
         let log = third.log();
         log.contains("node-3 is full") && log.contains("disk.reserved.bytes")
     });
@@ -132,7 +128,7 @@ fn leadership_leaves_a_node_whose_disk_fills_up_and_a_restart_does_not_bring_it_
     assert!(log.matches("out of sync").count() <= 1, "each condition is logged once:\n{log}");
     third.stop();
     running.push(Node::start(&nodes[2]));
-    wait_for("node 3 to be back", LIMIT, || {
+    wait_for("node 3 to be back", || {
         let status = cli.json(&["cluster", "status"]);
         status["brokers"].as_array().is_some_and(|all| all.iter().all(|broker| broker["fenced"] == false))
     });
@@ -150,31 +146,31 @@ fn a_node_whose_disk_hangs_closes_its_connections_and_ends() {
     let dir = tempfile::tempdir().expect("a directory");
     let Some(disk) = Mounted::ext4(&dir.path().join("node-3"), 400) else { return };
     let (mut nodes, cli) = trio(dir.path(), &[]);
-    nodes[2] = nodes[2].with(&["--disk-hang-timeout-ms", "4000"]);
+    nodes[2] = nodes[2].with(&["--disk-stall-ms", "3000", "--disk-hang-timeout-ms", "4000"]);
     let mut running: Vec<Node> = nodes.iter().map(Node::start).collect();
     create(&cli, "t", "3");
-    wait_for("each node to lead", LIMIT, || leaders(&cli, "t").contains(&3));
+    wait_for("each node to lead", || leaders(&cli, "t").contains(&3));
     if !disk.freeze(true) {
-        eprintln!("skipped: fsfreeze is missing");
+        crate::skip::note("this process may not freeze a file system");
         return;
     }
     let frozen = Instant::now();
     all_take_records(&cli, "t", 3);
     let connects = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
-    wait_for("the node to close its ports", LIMIT, || !connects(nodes[2].grpc) && !connects(nodes[2].peer));
+    wait_for("the node to close its ports", || !connects(nodes[2].grpc) && !connects(nodes[2].peer));
     let closed = frozen.elapsed();
     assert!(closed < Duration::from_secs(30), "{closed:?}");
     assert!(!leaders(&cli, "t").contains(&3));
     // Only now can the threads that wait for the disk end, and the process with them.
     disk.freeze(false);
-    let (code, log) = running.pop().expect("it runs").wait(LIMIT);
+    let (code, log) = running.pop().expect("it runs").wait();
     assert_eq!(code, Some(70), "{log}");
     for part in ["the disk hangs", "node-3", "has not returned for", "disk.hang.timeout.ms is 4000"] {
         assert!(log.contains(part), "{part} in\n{log}");
     }
     assert!(!log.contains('\0'), "no response is written into the log:\n{log:?}");
     running.push(Node::start(&nodes[2]));
-    wait_for("all replicas to be in sync again", LIMIT, || {
+    wait_for("all replicas to be in sync again", || {
         let status = cli.run(&["--json", "cluster", "status"]);
         let status: Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
         status["under_replicated"] == 0 && status["leaderless"] == 0
@@ -199,7 +195,7 @@ fn nodes_that_start_before_the_volume_of_their_logs_is_mounted_lose_nothing() {
         std::fs::rename(&away, &logs).expect("it moves back");
     }
     let _running: Vec<Node> = nodes.iter().map(Node::start).collect();
-    wait_for("all partitions to have leaders", LIMIT, || {
+    wait_for("all partitions to have leaders", || {
         let leaders = leaders(&cli, "t");
         leaders.len() == 3 && !leaders.contains(&0)
     });
@@ -250,11 +246,11 @@ fn a_node_serves_more_partitions_than_it_may_open_files() {
         let mut node = start_limited(&flags, 256);
         if start == 1 {
             let create =
-                ["--timeout", "2s", "topic", "create", "t", "--partitions", "300", "--replication", "1"];
-            wait_for("the node to take a topic", LIMIT, || cli.run(&create).status.success());
+                ["topic", "create", "--if-not-exists", "t", "--partitions", "300", "--replication", "1"];
+            wait_for("the node to take a topic", || cli.run(&create).status.success());
         }
-        wait_for("the node to take records", LIMIT, || {
-            let produced = cli.produce(&["t", "--key-separator", ":", "--delivery-timeout", "5s"], &lines);
+        wait_for("the node to take records", || {
+            let produced = cli.produce(&["t", "--key-separator", ":"], &lines);
             produced.status.success() && node.0.try_wait().expect("it can be asked").is_none()
         });
         assert!(cli.read("t").lines().count() >= 6_000 * start);
@@ -265,13 +261,13 @@ fn a_node_serves_more_partitions_than_it_may_open_files() {
 #[test]
 fn when_all_nodes_stop_none_waits_for_the_others() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (nodes, cli) = trio(dir.path(), &[]);
+    // A node that waits for this timeout fails the test.
+    let (nodes, cli) = trio(dir.path(), &["--shutdown-timeout-ms", "3600000"]);
     let running: Vec<Node> = nodes.iter().map(Node::start).collect();
     create(&cli, "t", "3");
-    let began = Instant::now();
-    let stopping: Vec<_> = running.into_iter().map(|node| std::thread::spawn(move || node.stop())).collect();
-    for node in stopping {
-        assert_eq!(node.join().expect("it stops"), Some(0));
+    running.iter().for_each(|node| signal(node.pid(), libc::SIGTERM));
+    for node in running {
+        let (code, log) = node.wait();
+        assert_eq!(code, Some(0), "{log}");
     }
-    assert!(began.elapsed() < Duration::from_secs(6), "the last one stopped after {:?}", began.elapsed());
 }

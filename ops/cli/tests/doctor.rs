@@ -1,10 +1,7 @@
 //! `strandline cluster doctor` on real clusters: what it finds, in which order, and its exit code.
 
-use crate::common::{Cli, Dev, wait_for};
+use crate::common::{Cli, Dev, free_ports, wait_for};
 use serde_json::Value;
-use std::time::Duration;
-
-const LIMIT: Duration = Duration::from_secs(20);
 
 /// Runs the doctor and returns its exit code and the kinds of its findings.
 fn diagnose(cli: &Cli, more: &[&str]) -> (i32, Vec<String>, Value) {
@@ -27,7 +24,7 @@ fn a_killed_node_is_found_with_its_consequences_and_the_command_that_helps() {
     assert!(cli.ok(&["cluster", "doctor"]).starts_with("nothing is wrong with the 3 nodes"));
 
     dev.kill(3);
-    wait_for("the node to be found", LIMIT, || diagnose(&cli, &[]).1.iter().any(|kind| kind == "node-down"));
+    wait_for("the node to be found", || diagnose(&cli, &[]).1.iter().any(|kind| kind == "node-down"));
     let (code, kinds, document) = diagnose(&cli, &[]);
     let expected = ["node-down", "no-spare-voter", "partitions-at-minimum", "partitions-under-replicated"];
     assert_eq!((code, kinds), (9, expected.map(str::to_owned).into()), "{document}");
@@ -45,7 +42,7 @@ fn a_killed_node_is_found_with_its_consequences_and_the_command_that_helps() {
 
 #[test]
 fn the_version_names_the_commit_that_the_program_was_built_from() {
-    let cli = Cli { bootstrap: "127.0.0.1:1".to_owned() };
+    let cli = Cli { bootstrap: format!("127.0.0.1:{}", free_ports(1)) };
     let version = cli.ok(&["--version"]);
     let number = env!("CARGO_PKG_VERSION");
     // Without the repository, such as in a published crate, only the number is known.
@@ -56,6 +53,6 @@ fn the_version_names_the_commit_that_the_program_was_built_from() {
 
 #[test]
 fn without_a_node_the_doctor_says_that_none_answers() {
-    let cli = Cli { bootstrap: "127.0.0.1:1".to_owned() };
+    let cli = Cli { bootstrap: format!("127.0.0.1:{}", free_ports(1)) };
     cli.refuses(&["--timeout", "1s", "cluster", "doctor"], "", 4, &["cannot connect to the cluster"]);
 }

@@ -268,7 +268,7 @@ fn offsets_of_a_group_with_members_cannot_be_changed_from_outside() {
 
     let mut member = cli.command(&["consume", "t", "--group", "g"]);
     let mut member = member.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
-    wait_for("the member to have its partition", Duration::from_secs(20), || {
+    wait_for("the member to have its partition", || {
         cli.json(&["group", "describe", "g"])["partitions"][0]["member"].is_string()
     });
     let reset = ["group", "reset", "g", "--topic", "t", "--to", "earliest"];
@@ -303,10 +303,10 @@ fn the_port_of_another_listener_is_refused_at_once() {
     for (address, says) in
         [(&peer, "--listen-grpc"), (&kafka, "is for Kafka clients"), (&http, "is for HTTP")]
     {
-        let list = ["topic", "list", "--bootstrap", address];
+        let list = ["topic", "list", "--timeout", "10m", "--bootstrap", address];
         single.cli.refuses(&list, "", 1, &[says, "not those of their listeners"]);
     }
-    assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < crate::common::GUARD, "a command has waited for its timeout");
 }
 
 #[test]
@@ -399,7 +399,7 @@ async fn an_offset_that_is_gone_is_an_error_and_not_a_silent_jump() {
     cli.produce_ok(&["retained", "--batch-bytes", "1KiB"], &more);
     lines += &more;
     let mut first = 0;
-    wait_for("retention to remove the oldest records", Duration::from_secs(10), || {
+    wait_for("retention to remove the oldest records", || {
         let topic = cli.json(&["topic", "describe", "retained"]);
         first = topic["partitions"][0]["log_start_offset"].as_i64().unwrap();
         first > 4000
@@ -499,7 +499,7 @@ fn with_fewer_replicas_than_the_minimum_writes_are_refused_and_other_topics_go_o
     let replicas = partition["replicas"].as_array().unwrap();
     let follower = replicas.iter().filter_map(serde_json::Value::as_u64).find(|id| *id != leader).unwrap();
     dev.kill(follower as u16);
-    wait_for("the dead replica to leave the in-sync set", Duration::from_secs(10), || {
+    wait_for("the dead replica to leave the in-sync set", || {
         cli.json(&["topic", "describe", "strict"])["partitions"][0]["isr"].as_array().map(Vec::len) == Some(1)
     });
 
@@ -543,10 +543,10 @@ fn nodes_that_stop_cleanly_report_no_fault_of_raft_or_the_controller() {
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     let nodes = flags.each_ref().map(Node::start);
     let create = ["topic", "create", "t", "--replication", "3", "--if-not-exists"];
-    wait_for("all nodes to serve", Duration::from_secs(60), || cli.run(&create).status.success());
+    wait_for("all nodes to serve", || cli.run(&create).status.success());
     nodes.iter().for_each(|node| signal(node.pid(), libc::SIGTERM));
     for node in nodes {
-        let (_, log) = node.wait(Duration::from_secs(60));
+        let (_, log) = node.wait();
         assert!(!log.contains("queue is full") && !log.contains("raft stopped"), "{log}");
     }
 }

@@ -6,7 +6,6 @@ use crate::common::{Cli, Gateway, Single, wait_for};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::process::Output;
-use std::time::Duration;
 
 /// Runs `strandline produce ARGS < FILE`.
 fn produce_file(cli: &Cli, args: &[&str], content: &[u8]) -> Output {
@@ -25,7 +24,7 @@ fn totals(gateway: &Gateway, client: &str) -> (Value, Value) {
 
 fn wait_for_totals(gateway: &Gateway, client: &str, expected: (u64, f64)) {
     let expected = (json!(expected.0), expected.1);
-    wait_for("the events to count", Duration::from_secs(20), || {
+    wait_for("the events to count", || {
         let (count, sum) = totals(gateway, client);
         count == expected.0 && sum.as_f64() == Some(expected.1)
     });
@@ -149,10 +148,10 @@ fn an_existing_installation_keeps_its_rules_until_it_is_told_otherwise() {
     let command = hint.split('`').nth(1).expect("a command").to_owned();
     let words: Vec<&str> = command.split(' ').skip(1).collect();
     single.cli.ok(&words);
-    wait_for("the gateway to use the new rules", Duration::from_secs(20), || status()["rulesVersion"] == 2);
+    wait_for("the gateway to use the new rules", || status()["rulesVersion"] == 2);
     assert_eq!((duplicates(), duplicates()), (json!(0), json!(2)));
     assert_eq!(totals(&gateway, "a"), (json!(3), json!(60)));
-    wait_for("the other topics to follow", Duration::from_secs(20), || {
+    wait_for("the other topics to follow", || {
         let rejected = get(&gateway.address, "/v1/topics/ingest.rejected").expect(200);
         rejected["configs"]["dedup.key"] == "header:ingest-id-2"
     });

@@ -12,7 +12,7 @@ fn every_node_and_a_gateway_alone_serve_http() {
         assert_eq!(http::get(&address, "/healthz").expect(200)["status"], "ok");
         // On a busy machine an election may have followed the start.
         let is_ready = || http::get(&address, "/readyz").json()["status"] == "ready";
-        common::wait_for("the gateway to be ready", std::time::Duration::from_secs(30), is_ready);
+        common::wait_for("the gateway to be ready", is_ready);
         assert!(http::get(&address, "/openapi.json").expect(200)["paths"]["/produce"]["post"].is_object());
         assert!(http::get(&address, "/docs").body.contains("/v1/topics/{topic}/records"));
         let problem = http::get(&address, "/nowhere").expect(404);
@@ -29,8 +29,9 @@ fn a_restarted_node_is_in_sync_when_its_replicas_have_caught_up() {
     cli.ok(&["topic", "create", "t", "--partitions", "6", "--replication", "3"]);
     cli.produce_ok(&["t"], "a line\n");
     let killed = dev.kill(3);
+    dev.wait_fenced(3);
     dev.wait_restarted(3, killed);
-    common::wait_for("node 3 to be in sync", std::time::Duration::from_secs(30), || {
+    common::wait_for("node 3 to be in sync", || {
         http::try_request(&dev.http(3), "GET", "/readyz?in_sync=true", &[], "")
             .is_ok_and(|got| got.status == 200)
     });
@@ -88,17 +89,17 @@ fn the_dashboard_is_served_and_its_stream_shows_records_and_a_killed_node() {
         let rows = http::get(&dev.http(1), "/v1/cluster/topics").expect(200);
         rows["topics"][0]["end"] == 2
     };
-    common::wait_for("the ends to be known", std::time::Duration::from_secs(30), known);
+    common::wait_for("the ends to be known", known);
     http::post(&dev.http(2), "/produce", r#"[{"value":3},{"value":4}]"#).expect(200);
     message(&mut lines, |data| data["in"].as_f64().is_some_and(|rate| rate > 0.0));
     let rows = http::get(&dev.http(1), "/v1/cluster/partitions?topic=events").expect(200);
     assert_eq!(rows["partitions"][0]["isr"].as_array().map(Vec::len), Some(3), "{rows}");
 
-    dev.kill(3);
+    let killed = dev.kill(3);
     let silent = message(&mut lines, |data| serving(data) == Some(2));
     assert_eq!(silent["cluster"]["nodes"][2]["id"], 3, "{silent}");
     assert_eq!(silent["cluster"]["reachable"], true);
-    // `dev` starts it again.
+    dev.wait_restarted(3, killed);
     message(&mut lines, |data| serving(data) == Some(3));
 }
 
@@ -128,6 +129,9 @@ fn without_times(text: &str) -> String {
 
 #[test]
 fn the_examples_of_the_page_print_what_it_says() {
+    if !common::installed(&["bash", "curl"]) {
+        return;
+    }
     let dev = Dev::start(3);
     let examples = examples(include_str!("../../docs/http.md"));
     assert!(examples.len() >= 10, "{}", examples.len());
@@ -135,7 +139,11 @@ fn the_examples_of_the_page_print_what_it_says() {
         let there = (1..=3).fold(command.clone(), |text, node| {
             text.replace(&format!("localhost:{}", 8079 + node), &dev.http(node))
         });
-        let output = std::process::Command::new("bash").args(["-c", &there]).output().expect("bash runs");
+        let output = std::process::Command::new("bash")
+            .env("no_proxy", "*")
+            .args(["-c", &there])
+            .output()
+            .expect("bash runs");
         let found = String::from_utf8(output.stdout).expect("text");
         assert_eq!(without_times(found.trim_end()), without_times(expected.trim_end()), "{command}");
     }

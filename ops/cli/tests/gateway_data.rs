@@ -52,7 +52,7 @@ fn the_default_topic_appears_by_itself(one: &str, two: &str) {
 /// Old clients send an additional line end after the body.
 fn bytes_after_a_body_do_not_delay_the_answer(one: &str) {
     let mut stream = TcpStream::connect(one).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    stream.set_read_timeout(Some(common::GUARD)).unwrap();
     stream
         .write_all(b"POST /produce HTTP/1.1\r\nhost: x\r\ncontent-length: 11\r\n\r\n{\"value\":1}\r\n")
         .unwrap();
@@ -184,7 +184,7 @@ fn a_group_joins_polls_commits_and_leaves(one: &str, two: &str) {
     let joined = post(one, "/v1/groups/readers/consumers", r#"{"topics":["orders"]}"#).expect(201);
     let path = joined["path"].as_str().unwrap().to_owned();
     let mut values = Vec::new();
-    wait_for("both records", Duration::from_secs(30), || {
+    wait_for("both records", || {
         let polled = get(one, &format!("{path}/records?wait_ms=1000")).expect(200);
         let events = polled["events"].as_array().unwrap();
         values.extend(events.iter().map(|e| (e["partition"].as_i64().unwrap(), e["value"].clone())));
@@ -226,7 +226,7 @@ fn a_group_joins_polls_commits_and_leaves(one: &str, two: &str) {
         post(two, "/v1/groups/readers/consumers", r#"{"topics":["orders"]}"#).expect(201)["path"].clone();
     let path = path.as_str().unwrap();
     let mut again = Vec::new();
-    wait_for("the record again", Duration::from_secs(30), || {
+    wait_for("the record again", || {
         let polled = get(two, &format!("{path}/records?wait_ms=1000")).expect(200);
         again.extend(polled["events"].as_array().unwrap().iter().map(|e| e["value"].clone()));
         !again.is_empty()
@@ -306,7 +306,7 @@ fn excess_requests_get_429_before_their_body_is_read() {
         slow
     };
     let (mut slow, mut answer) = (begin(), None);
-    wait_for("the slow body to take its bytes", Duration::from_secs(10), || {
+    wait_for("the slow body to take its bytes", || {
         let found = post(&address, "/produce", &body);
         let refused = found.status == 429;
         answer = Some(found);
@@ -316,7 +316,7 @@ fn excess_requests_get_429_before_their_body_is_read() {
         }
         refused
     });
-    slow.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    slow.set_read_timeout(Some(common::GUARD)).unwrap();
     assert_eq!(answer.unwrap().expect(429)["type"], "/docs#too-many-bytes-in-flight");
     assert_eq!(http::read_answer(&mut slow).unwrap().expect(408)["type"], "/docs#body-too-slow");
     let large = format!("content-length: {}", 1_u64 << 40);

@@ -4,9 +4,7 @@ use crate::common::{Gateway, Single, http, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
-use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const ORDER: &str = r#"{"type":"record","name":"Order","fields":[
     {"name":"id","type":"long"},{"name":"note","type":["null","string"],"default":null}]}"#;
 const SHIPPING: &str = r#"syntax = "proto3"; package shop;
@@ -22,7 +20,7 @@ impl Site {
     fn start() -> Site {
         let node = Single::start(&[]);
         let gateway = Gateway::start(&node.cli.bootstrap);
-        wait_for("the gateway to be ready", LIMIT, || http::get(&gateway.address, "/readyz").status == 200);
+        wait_for("the gateway to be ready", || http::get(&gateway.address, "/readyz").status == 200);
         Site { gateway, node }
     }
 
@@ -266,14 +264,12 @@ fn a_poll_that_cannot_look_up_a_schema_skips_no_record() {
     site.write("orders", &batch.to_string()).expect(200);
     let poll = site.join("orders");
     // The consumer fetches both records.
-    wait_for("the first record", LIMIT, || {
-        !events(&site.get(&format!("{poll}?max=1&wait_ms=1000"))).is_empty()
-    });
+    wait_for("the first record", || !events(&site.get(&format!("{poll}?max=1&wait_ms=1000"))).is_empty());
     site.node.kill();
     let problem = site.get(&format!("{poll}?decode=true&wait_ms=30000")).expect(503);
     assert_eq!(problem["type"], "/docs#schemas-unavailable", "{problem}");
     site.node.start_again();
-    wait_for("the second record", LIMIT, || {
+    wait_for("the second record", || {
         site.get(&format!("{poll}?decode=true&wait_ms=1000")).body.contains(r#""value":{"id":1,"note":null}"#)
     });
 }

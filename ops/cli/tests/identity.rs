@@ -4,10 +4,7 @@ use crate::common::{Cli, Node, NodeFlags, signal, wait_for};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 use tempfile::TempDir;
-
-const LIMIT: Duration = Duration::from_secs(40);
 
 /// Three nodes, each started separately.
 pub struct Cluster {
@@ -30,11 +27,11 @@ impl Cluster {
         let nodes = flags.iter().map(|flags| Some(Node::start(flags))).collect();
         let cluster = Cluster { dir, flags: plain, nodes };
         // A node that is not in service yet would be the preferred leader of no partition.
-        wait_for("all nodes to serve", LIMIT, || (1..=3).all(|id| cluster.peer(id).is_some()));
+        wait_for("all nodes to serve", || (1..=3).all(|id| cluster.peer(id).is_some()));
         // An attempt may create the topic after its time is over.
         let create = ["topic", "create", "t", "--partitions", "3", "--replication", "3", "--if-not-exists"];
         let create = [&create[..], &["--timeout", "5s"]].concat();
-        wait_for("the cluster to take a topic", LIMIT, || cluster.cli().run(&create).status.success());
+        wait_for("the cluster to take a topic", || cluster.cli().run(&create).status.success());
         cluster
     }
 
@@ -67,14 +64,17 @@ impl Cluster {
 
     fn wait_at(&self, id: u64, port: u16) {
         let address = format!("127.0.0.1:{port}");
-        wait_for("the node to serve at its address", LIMIT, || self.peer(id).as_deref() == Some(&address));
+        wait_for("the node to serve at its address", || self.peer(id).as_deref() == Some(&address));
     }
 }
 
 /// Copies a directory as an operator does.
 pub fn copy(from: &Path, to: PathBuf) -> PathBuf {
-    let copied = Command::new("cp").arg("-a").args([from, &to]).status().unwrap();
-    assert!(copied.success());
+    // It fails if a running node removes a file meanwhile.
+    wait_for("a complete copy", || {
+        let _ = std::fs::remove_dir_all(&to);
+        Command::new("cp").arg("-a").args([from, &to]).status().unwrap().success()
+    });
     to
 }
 
@@ -105,7 +105,7 @@ fn a_snapshot_of_a_running_node_does_not_pass_for_the_node() {
     for topic in ["a", "b", "c"] {
         cli.ok(&["topic", "create", topic, "--partitions", "1", "--replication", "3"]);
     }
-    cli.ok(&["cluster", "status", "--wait=40s"]);
+    cli.ok(&["cluster", "status", "--wait=2m"]);
     cluster.kill(id);
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&snapshot, &dir).unwrap();
@@ -127,7 +127,7 @@ fn a_snapshot_of_the_metadata_leader_does_not_pass_for_it() {
     let (restarts, stays) = (id % 3 + 1, (id + 1) % 3 + 1);
     assert_eq!(cluster.nodes[restarts - 1].take().unwrap().stop(), Some(0));
     cluster.restart(restarts);
-    cli.ok(&["cluster", "status", "--wait=40s"]);
+    cli.ok(&["cluster", "status", "--wait=2m"]);
     cluster.kill(stays);
     cluster.kill(id);
     std::fs::remove_dir_all(&dir).unwrap();
@@ -163,7 +163,7 @@ fn the_only_node_with_committed_changes_keeps_them_if_a_snapshot_has_elected_ano
         cluster.restart(id);
     }
     let create = ["topic", "create", "other", "--if-not-exists", "--timeout", "5s"];
-    wait_for("the two to elect a leader", LIMIT, || cluster.cli().run(&create).status.success());
+    wait_for("the two to elect a leader", || cluster.cli().run(&create).status.success());
     cluster.flags[keeps - 1].refused(2, &["lacks a committed change", "strandline cluster recover"]);
 
     // As the message says.
@@ -174,9 +174,9 @@ fn the_only_node_with_committed_changes_keeps_them_if_a_snapshot_has_elected_ano
     cli.ok(&["cluster", "recover", "--yes", "--data-dir", cluster.flags[keeps - 1].dir.to_str().unwrap()]);
     cluster.restart(keeps);
     let alone = ["topic", "alter", "precious", "--config", "min.insync.replicas=1", "--timeout", "5s"];
-    wait_for("the node to take a change", LIMIT, || cli.run(&alone).status.success());
+    wait_for("the node to take a change", || cli.run(&alone).status.success());
     let read = ["consume", "precious", "--from", "earliest", "--exit-at-end", "--timeout", "5s"];
-    wait_for("the record", LIMIT, || cli.run(&read).stdout == b"acknowledged\n");
+    wait_for("the record", || cli.run(&read).stdout == b"acknowledged\n");
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_frozen_process_that_wakes_up_gives_way_to_the_one_in_its_place() {
     cluster.restart(2);
     cluster.wait_at(2, moved.peer);
     signal(pid, libc::SIGCONT);
-    let (code, log) = old.wait(LIMIT);
+    let (code, log) = old.wait();
     assert_eq!(code, Some(2), "{log}");
     assert!(
         log.contains("node 2 was started on") && log.contains(&format!("127.0.0.1:{}", moved.peer)),
@@ -226,7 +226,7 @@ fn a_directory_of_another_cluster_does_not_run_beside_the_one_that_join_names() 
         let forming = plain.with(&["--form-cluster", &format!("1=127.0.0.1:{}", plain.peer)]);
         let (node, cli) = (Node::start(&forming), Cli { bootstrap: format!("127.0.0.1:{}", plain.grpc) });
         let mut id = String::new();
-        wait_for("a cluster", LIMIT, || {
+        wait_for("a cluster", || {
             let output = cli.run(&["--json", "cluster", "status", "--timeout", "5s"]);
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             id = status["cluster_id"].as_str().unwrap_or_default().to_owned();
@@ -241,7 +241,7 @@ fn a_directory_of_another_cluster_does_not_run_beside_the_one_that_join_names() 
     let says = [format!("belongs to cluster {first_id}"), format!("cluster {second_id}"), "empty".to_owned()];
     joining.refused(2, &says.each_ref().map(String::as_str));
     let alone = Node::start(&first);
-    wait_for("it to be what it was, without --join", LIMIT, || {
+    wait_for("it to be what it was, without --join", || {
         alone.log().matches("registered node=1").count() == 2
     });
     assert_eq!(alone.stop(), Some(0));
@@ -258,7 +258,7 @@ fn nodes_that_have_all_moved_say_whom_they_miss_and_find_each_other_through_one(
     }
     (1..=3).for_each(|id| cluster.restart(id));
     let missing = format!("node 3 at 127.0.0.1:{} (no process listens there)", old[2]);
-    wait_for("the reason in the log", LIMIT, || cluster.log(1).contains(&missing));
+    wait_for("the reason in the log", || cluster.log(1).contains(&missing));
     assert!(cluster.log(1).contains("restart this node with --join"), "{}", cluster.log(1));
     let join: Vec<String> =
         cluster.flags[1..].iter().map(|node| format!("127.0.0.1:{}", node.peer)).collect();

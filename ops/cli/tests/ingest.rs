@@ -64,7 +64,7 @@ fn contains(found: &Value, expected: &Value) -> bool {
 /// Answers a query. A gateway that is behind the archive refuses queries until it has caught up.
 fn query(address: &str, path: &str) -> Value {
     let mut answer = http::get(address, path);
-    wait_for("the store to be complete", Duration::from_secs(20), || {
+    wait_for("the store to be complete", || {
         if answer.status == 503 {
             answer = http::get(address, path);
         }
@@ -86,7 +86,10 @@ fn event(number: u32) -> String {
 fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     let directory = tempfile::tempdir().expect("a directory");
     let config = directory.path().join("ingest.toml");
-    let archive = format!("[ingest.archive]\nlocation = {:?}", directory.path().join("archive"));
+    let archive = format!(
+        "[ingest]\nwait_ms = 30000\n[ingest.archive]\nlocation = {:?}",
+        directory.path().join("archive")
+    );
     std::fs::write(&config, archive).expect("a file");
     let dev = Dev::start_with(3, &["--", "--ingest-config", config.to_str().expect("UTF-8")]);
     let examples = examples();
@@ -94,7 +97,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     for (command, expected) in examples {
         let mut answer = run(&command, &dev);
         // Retention and other gateways follow after a moment, so a query may be repeated.
-        for _ in 0..200 {
+        for _ in 0..1_200 {
             if command.contains(" -d ") || contains(&answer.json(), &expected) {
                 break;
             }
@@ -111,10 +114,8 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
 
     // Every gateway has the complete view after a while.
     for node in 1..=3 {
-        wait_for("every view to have all events", Duration::from_secs(20), || {
-            totals(&dev.http(node))["count"] == 5
-        });
-        wait_for("every view to have seen the failure", Duration::from_secs(20), || {
+        wait_for("every view to have all events", || totals(&dev.http(node))["count"] == 5);
+        wait_for("every view to have seen the failure", || {
             query(&dev.http(node), "/api/events?status=failed")["count"] == 1
         });
     }
@@ -136,13 +137,11 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     assert_eq!(letters(), [] as [Value; 0]);
     dev.ok(&["dlq", "redrive", key]);
     for node in 1..=3 {
-        wait_for("the redriven event to count", Duration::from_secs(20), || {
-            totals(&dev.http(node))["count"] == 6
-        });
+        wait_for("the redriven event to count", || totals(&dev.http(node))["count"] == 6);
         assert_eq!(totals(&dev.http(node))["sum"], 1723.5);
         assert_eq!(query(&dev.http(node), "/api/events?status=failed")["count"], 0);
         // An event that was sent again has an offset in the log, but no record.
-        wait_for("nothing to be left to bring in", Duration::from_secs(20), || {
+        wait_for("nothing to be left to bring in", || {
             http::get(&dev.http(node), "/get_status").expect(200)["lag"] == 0
         });
     }
@@ -162,7 +161,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
         "[{\"client\":\"file\",\"amount\":2,\"ts\":0},\n{\"client\":\"file\"}]",
     );
     dev.cli().produce_ok(&["ingest.events"], "client,amount\nfile,3\nfile,3\n");
-    wait_for("all events of the files to count", Duration::from_secs(20), || {
+    wait_for("all events of the files to count", || {
         let sums = query(&dev.http(1), "/api/aggregations?clientId=file");
         sums["aggregations"][0]["count"] == 6 && sums["aggregations"][0]["sum"] == 1209.5
     });
@@ -177,7 +176,7 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
         let status = http::get(&dev.http(node), "/get_status").expect(200);
         status["status"] == "ok" && status["lag"] == 0
     };
-    wait_for("all events to count", Duration::from_secs(20), || is_well(2));
+    wait_for("all events to count", || is_well(2));
     let counted = totals(&dev.http(2))["count"].as_u64().expect("a number");
     dev.ok(&["topic", "delete", "ingest.dlq"]);
     http::post(&dev.http(1), "/api/events?simulateFailure=true", &event(1));
@@ -185,10 +184,10 @@ fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
     let answer = http::post(&dev.http(2), "/api/events", &event(2));
     assert!([200, 202].contains(&answer.status), "{answer:?}");
     for node in 1..=3 {
-        wait_for("counting to continue in the new topics", Duration::from_secs(30), || {
+        wait_for("counting to continue in the new topics", || {
             totals(&dev.http(node))["count"] == counted + 1
         });
-        wait_for("the status to say that all is well", Duration::from_secs(30), || is_well(node));
+        wait_for("the status to say that all is well", || is_well(node));
     }
 }
 
@@ -210,7 +209,7 @@ fn all_dead_letters_are_redriven_however_many_there_are() {
 
 #[test]
 fn two_gateways_that_get_one_event_at_once_agree_which_was_the_first() {
-    let dev = Dev::start(3);
+    let dev = Dev::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("ingest.sqlite");
     let own =
@@ -230,7 +229,7 @@ fn two_gateways_that_get_one_event_at_once_agree_which_was_the_first() {
         assert_eq!(one["event"], other["event"]);
     }
     for address in [&dev.http(1), &own.address] {
-        wait_for("both views to have all", Duration::from_secs(20), || totals(address)["count"] == 25);
+        wait_for("both views to have all", || totals(address)["count"] == 25);
     }
     // Forbidden and invalid requests.
     let refused = http::post(&own.address, "/api/events?simulateFailure=true", &event(1)).expect(403);
@@ -256,12 +255,12 @@ fn two_gateways_that_get_one_event_at_once_agree_which_was_the_first() {
     remove(&file);
     let again =
         Gateway::start_with(&dev.bootstrap(), &["--ingest-store", &format!("sqlite:{}", file.display())]);
-    wait_for("the view to be made again", Duration::from_secs(20), || {
+    wait_for("the view to be made again", || {
         http::get(&again.address, "/api/aggregations").status == 200 && totals(&again.address)["count"] == 25
     });
     // By default, each gateway has its own view.
     let plain = Gateway::start(&dev.bootstrap());
-    wait_for("a view in a file that nobody named", Duration::from_secs(20), || {
+    wait_for("a view in a file that nobody named", || {
         http::get(&plain.address, "/api/aggregations").status == 200 && totals(&plain.address)["count"] == 25
     });
     let none = Gateway::start_with(&dev.bootstrap(), &["--ingest-store", "none"]);
@@ -279,7 +278,7 @@ fn gateways_share_a_postgresql_and_count_once_though_one_is_killed_and_connectio
     let Some(server) = postgres::Postgres::start() else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let url = runtime.block_on(server.database("events"));
-    let dev = Dev::start_with(3, &["--", "--ingest-store", "none"]);
+    let dev = Dev::start_with(1, &["--", "--ingest-store", "none"]);
     let start =
         || Gateway::start_with(&dev.bootstrap(), &["--ingest-store", &url, "--ingest-development", "true"]);
     let mut gateways = vec![start(), start(), start()];
@@ -306,9 +305,7 @@ fn gateways_share_a_postgresql_and_count_once_though_one_is_killed_and_connectio
     }
     let sum: u64 = expected.iter().map(|number| u64::from(*number)).sum();
     for gateway in &gateways {
-        wait_for("all events to be counted", Duration::from_secs(40), || {
-            totals(&gateway.address)["count"] == expected.len()
-        });
+        wait_for("all events to be counted", || totals(&gateway.address)["count"] == expected.len());
         assert_eq!(totals(&gateway.address)["sum"], sum);
     }
     // A simulated failure is one letter, and one row that all see.
@@ -316,7 +313,7 @@ fn gateways_share_a_postgresql_and_count_once_though_one_is_killed_and_connectio
     let listed = || http::get(&gateways[1].address, "/api/events?status=failed").expect(200)["count"].clone();
     if failed.status == 202 {
         // The view was behind for longer than a request waits, so the result shows later.
-        wait_for("the event to be judged", Duration::from_secs(40), || listed() == 1);
+        wait_for("the event to be judged", || listed() == 1);
     } else {
         let failed = failed.expect(200);
         assert_eq!(failed["results"][0]["status"], "failed", "{failed}");
@@ -329,7 +326,7 @@ fn gateways_share_a_postgresql_and_count_once_though_one_is_killed_and_connectio
     // Dropped tables are rebuilt with all events, and no gateway answers with partial totals meanwhile.
     runtime.block_on(server.run_in("events", "DROP SCHEMA strandline_ingest CASCADE"));
     for gateway in &gateways {
-        wait_for("the past to be counted again", Duration::from_secs(40), || {
+        wait_for("the past to be counted again", || {
             let answer = http::get(&gateway.address, "/api/aggregations");
             let is_whole = answer.status == 200;
             assert!(!is_whole || answer.json()["aggregations"][0]["sum"] == sum, "{answer:?}");

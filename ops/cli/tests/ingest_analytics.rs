@@ -11,7 +11,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use strandline_client::{Client, Quota, QuotaName, TopicPartition};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// A reader of server-sent events.
 struct Stream {
@@ -38,7 +38,7 @@ impl Stream {
     /// Opens a stream as soon as the store is complete, and reads its first message.
     fn open(address: &str, query: &str, headers: &[&str]) -> Stream {
         let mut stream = Stream::request(address, query, headers);
-        wait_for("the store to be complete", LIMIT, || {
+        wait_for("the store to be complete", || {
             if stream.status == 503 {
                 stream = Stream::request(address, query, headers);
             }
@@ -98,9 +98,7 @@ fn runtime() -> tokio::runtime::Runtime {
 fn redrive_one(dev: &Dev, address: &str, live: &mut Stream) {
     let before = format!("from={}", live.id);
     send(address, "?simulateFailure=true", &events([1000]));
-    wait_for("the event to fail", LIMIT, || {
-        http::get(address, "/api/events?status=failed").json()["count"] == 1
-    });
+    wait_for("the event to fail", || http::get(address, "/api/events?status=failed").json()["count"] == 1);
     send(address, "", &events([1001]));
     assert_eq!(live.amounts(1), [1001]);
     dev.ok(&["dlq", "redrive", "--all"]);
@@ -152,7 +150,7 @@ fn a_stream_has_each_event_once_on_any_gateway_and_says_what_is_missing() {
             .expect("they are deleted");
     });
     // The gateway keeps the record for a moment, and sends it until then.
-    wait_for("the deleted record to be a gap", LIMIT, || {
+    wait_for("the deleted record to be a gap", || {
         let mut late = Stream::open(&node, &format!("from={before_topic}"), &[]);
         let found =
             std::iter::from_fn(|| late.message()).find(|(name, data)| name == "gap" || data["amount"] == 8);
@@ -170,7 +168,7 @@ fn a_stream_has_each_event_once_on_any_gateway_and_says_what_is_missing() {
     let more: Vec<Stream> = (0..50).map(|_| Stream::request(&node, "", &[])).collect();
     assert_eq!((more[0].status, more[49].status), (200, 429));
     drop((more, late, live));
-    wait_for("closed streams to give up their places", LIMIT, || {
+    wait_for("closed streams to give up their places", || {
         http::get(&node, "/metrics").body.contains("strandline_ingest_streams 0")
     });
 }
@@ -206,7 +204,7 @@ fn a_reader_changes_between_gateways_of_one_postgresql_and_both_stores_give_the_
     ] {
         let answer = |address: &str| http::get(address, &format!("/api/aggregations?{all}&{query}"));
         let shared = answer(&addresses[1]).expect(200);
-        wait_for("the private store to agree", LIMIT, || answer(&addresses[2]).json() == shared);
+        wait_for("the private store to agree", || answer(&addresses[2]).json() == shared);
     }
     let day = "/api/aggregations?timeZone=Europe/Berlin&startDate=2024-03-31&endDate=2024-03-31";
     assert_eq!(http::get(&addresses[0], day).expect(200)["aggregations"][0]["count"], 23);
@@ -227,9 +225,7 @@ fn a_tenant_follows_its_own_events_within_its_quota_until_the_rules_move_it() {
     };
     let (admin, ann, ben) = (login("admin", ADMIN_PASSWORD), login("ann", "x"), login("ben", "x"));
     let post = |login: &str, path: &str, body: &str| {
-        wait_for(path, LIMIT, || {
-            (200..300).contains(&http::request(&address, "POST", path, &[login], body).status)
-        });
+        wait_for(path, || (200..300).contains(&http::request(&address, "POST", path, &[login], body).status));
     };
     let set_tenants = |tenants: Value| {
         post(&admin, "/api/rules", &json!({ "merge": true, "document": { "tenants": tenants } }).to_string());
@@ -243,7 +239,7 @@ fn a_tenant_follows_its_own_events_within_its_quota_until_the_rules_move_it() {
         cluster.admin(&["acl", "add", "--user", user, "--topic", "ingest.tenant", "--allow", "read,write"]);
     }
     // The gateway remembers a refusal for a second.
-    wait_for("the right to be in force", LIMIT, || Stream::request(&address, "", &[&ben]).status != 403);
+    wait_for("the right to be in force", || Stream::request(&address, "", &[&ben]).status != 403);
     post(&ben, "/api/events", &events(0..3));
     post(&ann, "/api/events", &events(2..4));
     assert_eq!(Stream::request(&address, "tenant=ben", &[&ann]).status, 403);
@@ -263,7 +259,7 @@ fn a_tenant_follows_its_own_events_within_its_quota_until_the_rules_move_it() {
             (Some(QuotaName::Named("ben".into())), [("consumer_byte_rate".into(), 100_000)].into());
         client.admin().set_quota(&Quota { user, client_id: None, limits }).await.expect("the quota is set");
     });
-    wait_for("the quota to slow the stream", LIMIT, || {
+    wait_for("the quota to slow the stream", || {
         let began = Instant::now();
         assert_eq!(Stream::open(&address, "from=start", &[&ben]).amounts(800), (0..800).collect::<Vec<_>>());
         began.elapsed() > Duration::from_millis(1500)

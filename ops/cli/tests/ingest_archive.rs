@@ -6,15 +6,15 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const SUMS: &str = "/api/aggregations?groupBy=both";
 
 /// Writes the file of a gateway whose archive is the directory `name`, and returns its path.
 pub fn config(directory: &Path, name: &str, format: &str) -> String {
     let path = directory.join(format!("{name}-{format}.toml"));
     let location = directory.join(name).display().to_string();
-    let text =
-        format!("[ingest]\npartitions = 2\n[ingest.archive]\nlocation = {location:?}\nformat = {format:?}");
+    let text = format!(
+        "[ingest]\npartitions = 2\nwait_ms = 30000\n[ingest.archive]\nlocation = {location:?}\nformat = {format:?}"
+    );
     std::fs::write(&path, text).unwrap();
     path.display().to_string()
 }
@@ -22,7 +22,7 @@ pub fn config(directory: &Path, name: &str, format: &str) -> String {
 /// Waits until a request has this status and its answer fits, and returns the answer.
 fn until(gateway: &Gateway, path: &str, status: u16, fits: impl Fn(&Value) -> bool) -> Value {
     let mut found = Value::Null;
-    wait_for(&format!("the expected answer to {path}"), LIMIT, || {
+    wait_for(&format!("the expected answer to {path}"), || {
         let answer = http::get(&gateway.address, path);
         found = answer.json();
         answer.status == status && fits(&found)
@@ -43,7 +43,7 @@ fn assert_sums(gateway: &Gateway, tenant: &str, expected: &Value) {
 
 fn send(gateway: &Gateway, query: &str, body: &str) -> Value {
     let mut found = Value::Null;
-    wait_for("the results of events", LIMIT, || {
+    wait_for("the results of events", || {
         let answer = http::post(&gateway.address, &format!("/api/events?{query}"), body);
         found = answer.json();
         answer.status == 200
@@ -74,7 +74,7 @@ fn is_empty(cli: &Cli, topic: &str) -> bool {
 
 fn wait_until_trimmed(cli: &Cli) {
     for topic in ["ingest.events", "ingest.rejected"] {
-        wait_for("the log to be trimmed", LIMIT, || is_empty(cli, topic));
+        wait_for("the log to be trimmed", || is_empty(cli, topic));
     }
 }
 
@@ -111,9 +111,11 @@ fn details_expire_sums_stay_and_events_come_back() {
     listed(&one, "acme", 0);
     until(&one, "/api/archive", 200, |status| status["reasons"].to_string().contains("the group 'slow'"));
     // And a webhook, here one that no gateway may call.
-    let webhook =
-        "[[webhooks]]\nname = 'late'\nurl = 'http://127.0.0.1:9/'\nsecret = 'none'\non = ['rejected']";
-    set_rules(cli, webhook);
+    let port = crate::common::free_ports(1);
+    let webhook = format!(
+        "[[webhooks]]\nname = 'late'\nurl = 'http://127.0.0.1:{port}/'\nsecret = 'none'\non = ['rejected']"
+    );
+    set_rules(cli, &webhook);
     until(&two, "/api/webhooks", 200, |list| list.to_string().contains("late"));
     until(&one, "/api/webhooks", 200, |list| list.to_string().contains("late"));
     cli.ok(&["group", "delete", "slow"]);
@@ -154,8 +156,14 @@ fn details_expire_sums_stay_and_events_come_back() {
         assert_sums(gateway, "default", &sums);
         assert_sums(gateway, "acme", &acme_sums);
     }
-    cli.ok(&["ingest", "archive", "restore", "--tenant", "acme", "--keep", "4s"]);
-    listed(&two, "acme", 5);
+    // On a busy machine, the restore may be over before the gateway has carried it out.
+    wait_for("a short restore to show", || {
+        cli.ok(&["ingest", "archive", "restore", "--tenant", "acme", "--keep", "4s"]);
+        (0..30).any(|_| {
+            std::thread::sleep(Duration::from_millis(100));
+            http::get(&two.address, "/api/events?tenant=acme").json()["count"] == 5
+        })
+    });
     listed(&two, "acme", 2);
     cli.refuses(&["ingest", "archive", "restore", "--tenant", "nobody"], "", 3, &["no archived events"]);
     cli.refuses(&["ingest", "archive", "restore", "--keep", "forever"], "", 6, &["at most 365d"]);
@@ -178,7 +186,7 @@ fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
     let before = chunks();
     set_rules(cli, "[retention]\ndetails = 'forever'");
     cli.ok(&["topic", "delete", "ingest.archive"]);
-    wait_for("the chunks to be found again", LIMIT, || chunks() == before);
+    wait_for("the chunks to be found again", || chunks() == before);
     set_rules(cli, "[retention]\ndetails = '1s'");
     // An older copy of the archive has the right id, but is not written to.
     let (manifests, aside) = (directory.join("archive/manifests"), directory.join("aside"));
@@ -194,7 +202,7 @@ fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
 
     let refuses = |gateway: &Gateway, why: &str| {
         let status = || http::get(&gateway.address, "/get_status").body;
-        wait_for(why, LIMIT, || {
+        wait_for(why, || {
             http::get(&gateway.address, SUMS).expect(503);
             status().contains(why)
         });

@@ -4,9 +4,6 @@ use crate::common::{Gateway, Single, assert_says, http, wait_for};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Writes a file and returns its path.
 pub fn file(directory: &Path, name: &str, text: &str) -> String {
@@ -27,7 +24,7 @@ pub fn naming(client: &str) -> Value {
 /// Sends an event until it is processed, and returns its client.
 fn client_at(gateway: &Gateway, number: u32) -> String {
     let mut answer = Value::Null;
-    wait_for("the result of an event", LIMIT, || {
+    wait_for("the result of an event", || {
         answer = http::post(&gateway.address, "/api/events", &event(number)).json();
         answer["processed"] == 1
     });
@@ -39,13 +36,13 @@ fn state(gateway: &Gateway) -> Value {
 }
 
 fn wait_for_revision(gateway: &Gateway, revision: u64) {
-    wait_for(&format!("revision {revision}"), LIMIT, || state(gateway)["revision"] == revision);
+    wait_for(&format!("revision {revision}"), || state(gateway)["revision"] == revision);
 }
 
 /// Waits until the store has `count` events, and returns the sums by client.
 fn sums(gateway: &Gateway, count: u64) -> BTreeMap<String, u64> {
     let mut groups = Vec::new();
-    wait_for(&format!("{count} events"), LIMIT, || {
+    wait_for(&format!("{count} events"), || {
         let answer = http::get(&gateway.address, "/api/aggregations?groupBy=clientId").json();
         groups = answer["aggregations"].as_array().cloned().unwrap_or_default();
         groups.iter().filter_map(|group| group["count"].as_u64()).sum::<u64>() == count
@@ -57,7 +54,7 @@ fn sums(gateway: &Gateway, count: u64) -> BTreeMap<String, u64> {
 }
 
 fn wait_for_refusal(gateway: &Gateway, says: &str) {
-    wait_for(says, LIMIT, || state(gateway)["error"].as_str().is_some_and(|error| error.contains(says)));
+    wait_for(says, || state(gateway)["error"].as_str().is_some_and(|error| error.contains(says)));
     let problem = http::post(&gateway.address, "/api/events", &event(0)).expect(503);
     assert_eq!(
         (&problem["type"], &problem["may_have_happened"]),
@@ -110,7 +107,7 @@ fn a_change_reaches_every_gateway_and_each_record_keeps_its_revision() {
         &["ingest.rules"],
         &format!("nonsense\n{}\n", json!({"strandline_rules": 1, "revision": revision})),
     );
-    wait_for("a gateway to write the start", LIMIT, || {
+    wait_for("a gateway to write the start", || {
         cli.read("ingest.rules").contains(r#""start":{"revision":2"#)
     });
     cli.produce_ok(&["ingest.events"], &event(16));
@@ -185,7 +182,7 @@ fn a_file_is_imported_once_and_the_rules_outlast_their_topic() {
     assert_eq!(history["revisions"][2]["imported"], true);
     [&first, &old].into_iter().for_each(|gateway| wait_for_revision(gateway, 3));
     cli.ok(&["topic", "delete", "ingest.rules"]);
-    wait_for("the history to return", LIMIT, || {
+    wait_for("the history to return", || {
         serde_json::from_slice::<Value>(&cli.run(&["--json", "ingest", "rules", "history"]).stdout)
             .is_ok_and(|now| now == history)
     });

@@ -2,9 +2,7 @@
 
 use crate::common::{Gateway, Single, http, wait_for};
 use serde_json::{Value, json};
-use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const RULES: &str = r#"
 [[ingest.schemas]]
 subject = "purchases"
@@ -19,7 +17,7 @@ client = "old-shop"
 /// Sends one event until its fate is known, and returns its result.
 fn send(gateway: &Gateway, event: &str) -> Value {
     let mut result = Value::Null;
-    wait_for("the result of an event", LIMIT, || {
+    wait_for("the result of an event", || {
         let answer = http::post(&gateway.address, "/api/events", event);
         result = answer.json()["results"][0].take();
         answer.status == 200
@@ -30,7 +28,7 @@ fn send(gateway: &Gateway, event: &str) -> Value {
 /// Returns the status of each stored event by its id.
 fn fates(gateway: &Gateway) -> serde_json::Map<String, Value> {
     let mut events = Value::Null;
-    wait_for("the store to be complete", LIMIT, || {
+    wait_for("the store to be complete", || {
         events = http::get(&gateway.address, "/api/events").json()["events"].take();
         events.as_array().is_some_and(|events| !events.is_empty())
     });

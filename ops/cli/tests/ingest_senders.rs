@@ -113,7 +113,7 @@ fn tables(dev: &Dev) {
     let rows = values(dev, "rows");
     assert_eq!(rows.len(), 20);
     assert!(rows.chunks(2).all(|pair| *pair == rows[..2]), "{rows:?}");
-    crate::common::wait_for("the store to find the duplicates", std::time::Duration::from_secs(20), || {
+    crate::common::wait_for("the store to find the duplicates", || {
         http::get(address, "/get_status").expect(200)["lag"] == 0
     });
     let sums = http::get(address, "/api/aggregations?clientId=book").expect(200)["aggregations"][0].clone();

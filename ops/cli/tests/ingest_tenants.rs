@@ -8,10 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::time::Duration;
 use strandline_client::Record;
 
-const LIMIT: Duration = Duration::from_secs(30);
 const REJECTED: &str = r#"{"client":"shop","amount":50,"date":"01/02/2024"}"#;
 
 /// A user at one gateway.
@@ -72,7 +70,7 @@ impl User {
     #[track_caller]
     fn await_sum(&self, query: &str, count: u64, sum: u64) {
         let group = || self.read(&format!("/api/aggregations?{query}"))["aggregations"][0].clone();
-        wait_for("the events to count", LIMIT, || group()["count"].as_u64() >= Some(count));
+        wait_for("the events to count", || group()["count"].as_u64() >= Some(count));
         assert_eq!((&group()["count"], &group()["sum"]), (&json!(count), &json!(sum)), "{query}");
     }
 }
@@ -135,7 +133,7 @@ fn two_tenants_with_equal_events_have_their_own_results_through_every_route() {
         "tenants": { "from_login": true, "field": "org", "named": { "acme": { "users": ["ann"] } } },
         "webhooks": [hook("all", None), hook("of-bob", Some("bob"))],
     }));
-    wait_for("the webhooks to start", LIMIT, || {
+    wait_for("the webhooks to start", || {
         ["all", "of-bob"]
             .iter()
             .all(|name| admin.post(&format!("/api/webhooks/{name}/test"), "").status == 202)
@@ -231,7 +229,7 @@ fn reading(admin: &User, ann: &User, bob: &User) {
 fn webhooks(admin: &User, ann: &User, bob: &User) {
     let dead = |user: &User| user.read("/api/webhooks/all/messages")["messages"].clone();
     for user in [ann, bob] {
-        wait_for("the message to be given up", LIMIT, || !list(&dead(user)).is_empty());
+        wait_for("the message to be given up", || !list(&dead(user)).is_empty());
         assert_eq!(list(&dead(user)).len(), 1);
     }
     let hooks = ann.read("/api/webhooks")["webhooks"].clone();
@@ -334,7 +332,7 @@ fn logs_and_resubmits(admin: &User, ann: &User, bob: &User) {
 fn archive(admin: &User, ann: &User, bob: &User) {
     admin.set_rules(json!({ "retention": { "tenants": { "acme": "1s" } } }));
     let listed = |user: &User| user.read("/api/events?status=processed")["count"].clone();
-    wait_for("the details of one tenant to expire", LIMIT, || listed(ann) == 0);
+    wait_for("the details of one tenant to expire", || listed(ann) == 0);
     assert_eq!((listed(bob), &bob.read("/api/archive")["retention"]), (json!(11), &json!("forever")));
     let files = ann.read("/api/archive/files");
     assert!(!list(&files["files"]).is_empty());
@@ -348,7 +346,7 @@ fn archive(admin: &User, ann: &User, bob: &User) {
         assert!(!bob.get(&path).body.contains("acme"));
     }
     assert!([200, 202].contains(&ann.post("/api/archive/restores", "").status));
-    wait_for("the details to come back", LIMIT, || listed(ann) == 8);
+    wait_for("the details to come back", || listed(ann) == 8);
     assert_eq!(bob.read("/api/archive")["restores"], json!([]));
     ann.await_sum("", 8, 93);
     bob.await_sum("", 11, 3_146);
@@ -357,8 +355,8 @@ fn archive(admin: &User, ann: &User, bob: &User) {
 #[test]
 fn a_quota_holds_across_gateways_and_stops_no_other_tenant() {
     // A new day would begin a new quota.
-    wait_for("midnight to pass", Duration::from_secs(90), || {
-        std::time::UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() % 86_400 < 86_340)
+    wait_for("midnight to pass", || {
+        std::time::UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() % 86_400 < 86_300)
     });
     let cluster = Secured::start();
     let (admin, ann, bob) =
@@ -378,7 +376,7 @@ fn a_quota_holds_across_gateways_and_stops_no_other_tenant() {
     let ann_there = User::of(gateway.address.clone(), "ann", "x");
     let admin_there =
         User { is_operator: true, ..User::of(gateway.address.clone(), "admin", ADMIN_PASSWORD) };
-    wait_for("the other gateway to have all events", LIMIT, || {
+    wait_for("the other gateway to have all events", || {
         let status = admin_there.get("/get_status");
         status.status == 200 && status.json()["counts"]["processed"] == 9
     });
@@ -386,7 +384,7 @@ fn a_quota_holds_across_gateways_and_stops_no_other_tenant() {
     assert!([200, 202].contains(&ann_there.post("/api/events", &events(9..=10)).status));
     ann.await_sum("", 10, 55);
     // An event that the log has already is harmless as long as it is admitted.
-    wait_for("the first gateway to refuse", LIMIT, || ann.post("/api/events", &events([1])).status == 429);
+    wait_for("the first gateway to refuse", || ann.post("/api/events", &events([1])).status == 429);
     assert_eq!(admin.read("/api/tenants")["tenants"][1]["perDay"], json!({ "used": 10, "limit": 10 }));
     let third = admin.post("/api/events?tenant=third", &events([1])).expect(403);
     assert!(text(&third["type"]).ends_with("too-many-tenants"), "{third}");

@@ -5,10 +5,7 @@ use crate::common::{Dev, Gateway, assert_says, http, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use std::time::Duration;
 use strandline_ingest::resubmit::{RESUBMITTED, STEP};
-
-const LIMIT: Duration = Duration::from_secs(30);
 
 struct Cluster {
     dev: Dev,
@@ -22,7 +19,7 @@ impl Cluster {
         let revision = |address| {
             http::get(address, "/get_status").expect(200)["rules"]["revision"].as_u64().expect("a number")
         };
-        wait_for("both gateways to use the rules", LIMIT, || {
+        wait_for("both gateways to use the rules", || {
             revision(&self.gateways[0]) == revision(&self.gateways[1])
         });
     }
@@ -56,7 +53,7 @@ impl Cluster {
 
     fn await_sum(&self, client: &str, count: u64, sum: u64) {
         for address in &self.gateways {
-            wait_for("the events to count", LIMIT, || {
+            wait_for("the events to count", || {
                 let answer = http::get(address, &format!("/api/aggregations?clientId={client}"));
                 let sums = &answer.json()["aggregations"][0];
                 sums["count"] == count && sums["sum"] == sum
@@ -81,7 +78,7 @@ fn what_a_schema_rejects_is_kept_and_resubmitted_once() {
 
 fn events(cluster: &Cluster) {
     let address = &cluster.gateways[0];
-    let invalid = json!({ "merge": true, "document": { "schemas": [{ "schema": { "$ref": "http://schemas.invalid/a.json" } }] } });
+    let invalid = json!({ "merge": true, "document": { "schemas": [{ "schema": { "$ref": format!("http://{address}/healthz") } }] } });
     http::post(address, "/api/rules", &invalid.to_string()).expect(422);
     let small = json!({ "properties": { "amount": { "maximum": 10 } } });
     cluster.set_rules(
@@ -195,7 +192,7 @@ fn ownerless(cluster: &Cluster) {
         json!({ "value": { "client": "ownerless" }, "headers": { "ingest-tenant": "x".repeat(2_000) } });
     http::post(address, "/produce?topic=ingest.events", &ownerless.to_string()).expect(200);
     let mut id = None;
-    wait_for("the record to be rejected", LIMIT, || {
+    wait_for("the record to be rejected", || {
         let listed = cluster.list("status=rejected&limit=5");
         let found = listed.iter().find(|event| event["reason"].to_string().contains("invalid_tenant"));
         id = found.map(|event| event["id"].clone());

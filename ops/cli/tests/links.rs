@@ -10,8 +10,6 @@ use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-
 /// The Kafka listener of a cluster with one node.
 fn kafka(dev: &Dev) -> String {
     format!("127.0.0.1:{}", dev.grpc_port + 2)
@@ -74,7 +72,7 @@ fn a_move_keeps_offsets_and_can_go_back() {
 
     here.ok(&["migrate", "cutover"]);
     here.ok(&["migrate", "finish"]);
-    wait_for("the link to end", PATIENCE, || {
+    wait_for("the link to end", || {
         http::get(&new.http(1), "/v1/links").expect(200) == json!({ "links": [] })
     });
     here.produce_ok(&["orders"], "ordinary\n");
@@ -104,7 +102,7 @@ fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
     there.ok(&["topic", "delete", "orders"]);
     there.produce_ok(&["orders", "--partition", "0"], "anew\n");
     assert_eq!(here.json(&["migrate", "resume", "--rate", "1MB"])["bytes_per_second"], 1_000_000);
-    wait_for("the topic to stop", PATIENCE, || outcome(&here, &["migrate", "status"]).0 == Some(8));
+    wait_for("the topic to stop", || outcome(&here, &["migrate", "status"]).0 == Some(8));
     assert_eq!(here.read("orders"), lines(0..100));
     here.ok(&["migrate", "start", "--again", "orders"]);
     assert_eq!(here.read("orders"), "anew\n");
@@ -182,7 +180,7 @@ fn strays_stop_the_way_back_and_can_be_added() {
     assert_eq!(here.ok(&["migrate", "strays"]), "");
     there.produce_ok(&["orders"], "forgotten\n");
     here.produce_ok(&["orders"], "100\n");
-    wait_for("the partition to stop", PATIENCE, || outcome(&here, &["migrate", "status"]).0 == Some(8));
+    wait_for("the partition to stop", || outcome(&here, &["migrate", "status"]).0 == Some(8));
     assert_eq!(here.ok(&["migrate", "strays", "--format", "%v"]), "forgotten\n");
     assert_eq!(here.json(&["migrate", "strays", "--add"])["added"], 1);
     assert_eq!(here.json(&["migrate", "strays", "--add"])["added"], 0);
@@ -238,10 +236,12 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
 
     west.refuses(&["mirror", "rejoin", "--from", &east.bootstrap], "", 6, &["was promoted on this cluster"]);
     let warns = |cli: &Cli| outcome(cli, &["mirror", "status"]).1["problems"].to_string().contains("on both");
-    wait_for("the warning", PATIENCE, || warns(&west));
+    wait_for("the warning", || warns(&west));
     east.ok(&["mirror", "rejoin", "--from", &west.bootstrap]);
     // Less than the interval of the catalog's thorough rounds.
-    wait_for("the warning to end", Duration::from_secs(9), || !warns(&west) && !warns(&east));
+    crate::common::wait_within("the warning to end", Duration::from_secs(9), || {
+        !warns(&west) && !warns(&east)
+    });
     assert_eq!(east.json(&["mirror", "lost"])["ranges"][0]["first_offset"], safe);
     assert_eq!(east.ok(&["mirror", "lost", "--records", "--format", "%v"]), lines(safe..120));
     assert_eq!(east.json(&["mirror", "switch", "--from", &west.bootstrap])["topics"], json!(["orders"]));
@@ -270,7 +270,7 @@ fn a_secured_mirror_gets_users_and_rules_and_shows_no_password() {
     let command = ["--from", &from, "--from-client-config", &settings];
     let nodes = ["--from-config", &forth, "--back-login-file", &back];
     let mut shown = run(&west, &[&["mirror", "start"], &command[..], &nodes].concat(), "");
-    wait_for("the user and her rule", PATIENCE, || {
+    wait_for("the user and her rule", || {
         [["user", "list"], ["acl", "list"]].iter().all(|list| run(&west, list, "").contains("ann"))
     });
     run(&west, &[&["mirror", "switch"], &command[..]].concat(), "");

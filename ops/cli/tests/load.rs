@@ -71,7 +71,7 @@ fn every_acknowledged_record_is_in_the_log_once() {
             requests["acknowledged"].as_u64().unwrap() + requests["warmup_acknowledged"].as_u64().unwrap();
     }
     let address = dev.http(2);
-    common::wait_for("all events to be processed", std::time::Duration::from_secs(30), || {
+    common::wait_for("all events to be processed", || {
         let answer = http::get(&address, "/api/aggregations?metric=load").expect(200);
         answer["aggregations"][0]["count"] == taken
     });
@@ -128,7 +128,7 @@ fn an_address_that_does_not_answer_is_named_with_a_hint() {
     let wrong: [(&[&str], &str); 4] = [
         (&["--size", "10"], "--size must be at least 40"),
         (&["--find-limit", "--rate", "max"], "cannot begin at --rate max"),
-        (&["--url", "https://x"], "TLS is not supported"),
+        (&["--url", &format!("https://{nobody}")], "TLS is not supported"),
         (&["--rate", "fast"], "20k, or max"),
     ];
     for (args, says) in wrong {

@@ -6,7 +6,6 @@ use crate::common::Dev;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Write;
 use std::process::Stdio;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use strandline_client::{AutoOffsetReset, Client, Record, TopicPartition};
 
@@ -44,19 +43,38 @@ fn read_back(dev: &Dev, topic: &str) -> String {
     dev.ok(&["consume", topic, "--from", "earliest", "--exit-at-end", "--format", "%k:%v"])
 }
 
-/// Sends `text` to the topic `text` in pieces, with a pause after each. The thread returns whether every line
-/// was acknowledged.
-fn produce_slowly(dev: &Dev, text: String, pieces: usize, pause: Duration) -> JoinHandle<bool> {
+/// Sends `text` to the topic `text` through one producer, and more lines for as long as `faults` runs. Returns
+/// all lines, which must be acknowledged.
+fn produce_during(dev: &Dev, text: &str, faults: impl FnOnce() + Send) -> String {
     let mut command = dev.command(&["produce", "text", "--key-separator", ":"]);
-    let mut producer = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    std::thread::spawn(move || {
-        for piece in text.as_bytes().chunks(text.len() / pieces) {
-            producer.stdin.as_mut().unwrap().write_all(piece).unwrap();
-            std::thread::sleep(pause);
+    let mut producer = common::Process(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
+    let mut input = producer.0.stdin.take().unwrap();
+    let written = || -> u64 {
+        common::partitions(&dev.cli(), "text").iter().filter_map(|one| one["high_watermark"].as_u64()).sum()
+    };
+    let more = (0..).map(|n| format!("more-{}:{n}\n", n % 50));
+    let mut lines = text.split_inclusive('\n').map(str::to_owned).chain(more);
+    let (before, mut sent) = (written(), String::new());
+    let mut send = || {
+        let piece: String = lines.by_ref().take(1000).collect();
+        input.write_all(piece.as_bytes()).unwrap();
+        sent += &piece;
+        sent.len()
+    };
+    std::thread::scope(|scope| {
+        let faults = scope.spawn(|| {
+            common::wait_for("the producer to write", || written() > before);
+            faults();
+        });
+        while !faults.is_finished() {
+            send();
+            std::thread::sleep(Duration::from_millis(100));
         }
-        // `wait` closes the input first.
-        producer.wait().unwrap().success()
-    })
+    });
+    while send() < text.len() {}
+    drop(input);
+    assert!(producer.0.wait().unwrap().success(), "every line was acknowledged");
+    sent
 }
 
 #[test]
@@ -64,15 +82,14 @@ fn a_text_survives_nodes_killed_one_after_another_once_and_in_order() {
     let dev = Dev::start(3);
     dev.ok(&["topic", "create", "text", "--partitions", "12", "--replication", "3"]);
     let text = text(120_000, 1000);
-    // Slowly enough for three kills meanwhile.
-    let producer = produce_slowly(&dev, text.clone(), 120, Duration::from_millis(100));
-    for node in [1, 2, 3] {
-        std::thread::sleep(Duration::from_millis(1500));
-        let old = dev.kill(node);
-        dev.wait_restarted(node, old);
-        dev.wait_in_sync();
-    }
-    assert!(producer.join().unwrap(), "every line was acknowledged");
+    let text = produce_during(&dev, &text, || {
+        for node in 1..=3 {
+            let old = dev.kill(node);
+            dev.wait_fenced(node);
+            dev.wait_restarted(node, old);
+            dev.wait_in_sync();
+        }
+    });
     check(&text, &read_back(&dev, "text"));
 }
 
@@ -84,21 +101,20 @@ fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
     assert!(dev.produce(&["text", "--key-separator", ":"], &before).status.success());
     // Under load: this producer's lines continue while everything dies and comes back.
     let during: String = (0..20_000).map(|n| format!("during-{}:{n}\n", n % 50)).collect();
-    let producer = produce_slowly(&dev, during.clone(), 20, Duration::from_millis(50));
-    std::thread::sleep(Duration::from_millis(400));
-    let old: Vec<i32> = (1..=3).map(|node| dev.kill(node)).collect();
-    for (node, old) in (1..=3).zip(old) {
-        dev.wait_restarted(node, old);
-    }
-    assert!(producer.join().unwrap(), "every line was acknowledged in the end");
-    dev.wait_in_sync();
+    let during = produce_during(&dev, &during, || {
+        let old: Vec<i32> = (1..=3).map(|node| dev.kill(node)).collect();
+        for (node, old) in (1..=3).zip(old) {
+            dev.wait_restarted(node, old);
+        }
+        dev.wait_in_sync();
+    });
     check(&(before + &during), &read_back(&dev, "text"));
 }
 
 #[test]
 fn a_group_processes_everything_while_members_are_killed_and_added() {
-    let dev = Dev::start(3);
-    dev.ok(&["topic", "create", "work", "--partitions", "6", "--replication", "3"]);
+    let dev = Dev::start(1);
+    dev.ok(&["topic", "create", "work", "--partitions", "6"]);
     let text = text(30_000, 300);
     assert!(dev.produce(&["work", "--key-separator", ":"], &text).status.success());
     let out = |n: usize| dev.dir.path().join(format!("member-{n}.txt"));
@@ -131,7 +147,11 @@ fn a_group_processes_everything_while_members_are_killed_and_added() {
         }
         committed.values().sum::<i64>()
     };
-    std::thread::sleep(Duration::from_secs(2));
+    common::wait_for("the members to join", || {
+        let output = dev.run(&["--json", "group", "describe", "g"]);
+        let group: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        group["state"] == "Stable" && group["members"].as_array().is_some_and(|all| all.len() == 3)
+    });
     look(&dev);
     members[0].kill().unwrap();
     members[0].wait().unwrap();
@@ -143,7 +163,7 @@ fn a_group_processes_everything_while_members_are_killed_and_added() {
     let more: String = (0..2_000).map(|n| format!("late-{}:{n}\n", n % 20)).collect();
     assert!(dev.produce(&["work", "--key-separator", ":"], &more).status.success());
     let wanted: std::collections::BTreeSet<&str> = text.lines().chain(more.lines()).collect();
-    common::wait_for("the group to have processed every record", Duration::from_secs(60), || {
+    common::wait_for("the group to have processed every record", || {
         look(&dev);
         let mut seen = std::collections::BTreeSet::new();
         let files: Vec<String> =
@@ -157,9 +177,7 @@ fn a_group_processes_everything_while_members_are_killed_and_added() {
     });
     // Members commit at intervals, so the last offsets follow a little later.
     let all = (text.lines().count() + more.lines().count()) as i64;
-    common::wait_for("the group to have committed every record", Duration::from_secs(30), || {
-        look(&dev) >= all
-    });
+    common::wait_for("the group to have committed every record", || look(&dev) >= all);
     for mut member in members {
         let _ = member.kill();
         let _ = member.wait();

@@ -10,8 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_client::{Client, Delivery, ErrorCode, Record, TopicPartition};
 
-const LIMIT: Duration = Duration::from_secs(20);
-
 fn status(cli: &Cli) -> Value {
     cli.json(&["cluster", "status"])
 }
@@ -45,7 +43,7 @@ async fn a_fourth_node_joins_takes_replicas_and_is_drained_and_removed() {
     // Joins through a node that need not be the leader.
     let joining = plain.with(&["--join", &peers[2], "--cluster-id", &cluster_id]);
     let four = Node::start(&joining);
-    wait_for("node 4 to serve", LIMIT, || serves(&cli, 4));
+    wait_for("node 4 to serve", || serves(&cli, 4));
 
     // New partitions use it, and old ones can be moved to it.
     cli.ok(&["topic", "create", "new", "--partitions", "8", "--replication", "3"]);
@@ -53,7 +51,7 @@ async fn a_fourth_node_joins_takes_replicas_and_is_drained_and_removed() {
     assert!(replicas(&cli, "new").contains(&4));
     let client = Client::builder().bootstrap(&cli.bootstrap).build().unwrap();
     client.admin().reassign(&TopicPartition::new("t", 0), vec![4, 1, 2]).await.unwrap();
-    wait_for("partition 0 to have moved", LIMIT, || {
+    wait_for("partition 0 to have moved", || {
         let moved = &partitions(&cli, "t")[0];
         moved["replicas"] == json!([4, 1, 2])
             && ids(&moved["isr"]) == [1, 2, 4].into()
@@ -74,12 +72,12 @@ async fn a_fourth_node_joins_takes_replicas_and_is_drained_and_removed() {
     let after = status(&cli);
     assert!(after["brokers"].as_array().unwrap().iter().all(|broker| broker["id"] != 4), "{after}");
     // Only the node that carried out the removal has waited for this. Others may be a moment behind.
-    wait_for("Raft to have forgotten node 4", LIMIT, || {
+    wait_for("Raft to have forgotten node 4", || {
         let raft = &status(&cli)["raft"];
         !ids(&raft["voters"]).contains(&4) && !ids(&raft["learners"]).contains(&4)
     });
     // Its process learns of the removal and ends, and starting it again does not bring it back.
-    let (code, log) = four.wait(LIMIT);
+    let (code, log) = four.wait();
     assert_eq!(code, Some(7), "{log}");
     assert!(log.contains("node 4 was removed from cluster") && !log.contains("panicked"), "{log}");
     joining.refused(7, &["node 4 was removed from cluster", "no longer needed", "--join"]);
@@ -94,17 +92,17 @@ async fn a_fourth_node_joins_takes_replicas_and_is_drained_and_removed() {
     let list = format!("{},4=127.0.0.1:{}", dev.form_cluster(), plain.peer);
     let again = NodeFlags { dir: dir(&dev, "four-again"), ..plain }.with(&["--form-cluster", &list]);
     let four = Node::start(&again);
-    wait_for("the new node 4 to serve", LIMIT, || serves(&cli, 4));
+    wait_for("the new node 4 to serve", || serves(&cli, 4));
 
     // A client that knows only the removed node still learns the result, even after that node is gone.
     let client = Client::builder().bootstrap(format!("127.0.0.1:{}", again.grpc)).build().unwrap();
     let steps: Vec<_> = client.admin().remove_node(4).await.unwrap().collect().await;
     assert!(steps.last().unwrap().as_ref().unwrap().done, "{steps:?}");
-    wait_for("Raft to have forgotten node 4 again", LIMIT, || {
+    wait_for("Raft to have forgotten node 4 again", || {
         let raft = &status(&cli)["raft"];
         !ids(&raft["voters"]).contains(&4) && !ids(&raft["learners"]).contains(&4)
     });
-    let (code, log) = four.wait(LIMIT);
+    let (code, log) = four.wait();
     assert_eq!(code, Some(7), "{log}");
     let refused = match client.admin().remove_node(4).await {
         Ok(mut steps) => steps.next().await.unwrap().unwrap_err(),
@@ -128,7 +126,7 @@ async fn a_node_that_comes_back_at_another_peer_address_is_found_there() {
     for _ in 0..2 {
         let leader = status(&cli)["raft"]["leader"].as_u64().unwrap();
         let old = dev.kill(leader as u16);
-        wait_for("its process to be gone", LIMIT, || !std::path::Path::new(&format!("/proc/{old}")).exists());
+        wait_for("its process to be gone", || !std::path::Path::new(&format!("/proc/{old}")).exists());
         let flags = NodeFlags {
             id: leader,
             dir: dev.data_dir().join(format!("node-{leader}")),
@@ -143,7 +141,7 @@ async fn a_node_that_comes_back_at_another_peer_address_is_found_there() {
             broker["peer"].as_str().map(str::to_owned)
         };
         let address = format!("127.0.0.1:{}", flags.peer);
-        wait_for("it to serve there", LIMIT, || at(&status(&cli)).as_deref() == Some(&address));
+        wait_for("it to serve there", || at(&status(&cli)).as_deref() == Some(&address));
         dev.wait_in_sync();
         cli.produce_ok(&["t"], "after\n");
     }
@@ -164,11 +162,9 @@ async fn leadership_is_transferred_on_request_and_by_a_node_that_stops() {
     let leader = status(&cli)["raft"]["leader"].as_u64().unwrap();
     let next = leader % 3 + 1;
     cli.ok(&["cluster", "transfer-leadership", "--to", &next.to_string()]);
-    wait_for("the metadata to be led by the node asked for", LIMIT, || {
-        status(&cli)["raft"]["leader"] == next
-    });
+    wait_for("the metadata to be led by the node asked for", || status(&cli)["raft"]["leader"] == next);
     cli.ok(&["cluster", "transfer-leadership"]);
-    wait_for("another node to lead", LIMIT, || {
+    wait_for("another node to lead", || {
         status(&cli)["raft"]["leader"].as_u64().is_some_and(|leader| leader != next)
     });
     let to = ["cluster", "transfer-leadership", "--to", "9", "--timeout", "10m"];
@@ -190,10 +186,10 @@ async fn leadership_is_transferred_on_request_and_by_a_node_that_stops() {
     });
     let stopping = status(&cli)["raft"]["leader"].as_u64().unwrap();
     let leads = |node: u64| partitions(&cli, "t").iter().filter(|p| p["leader"] == node).count();
-    wait_for("the node to lead partitions", LIMIT, || leads(stopping) > 0);
+    wait_for("the node to lead partitions", || leads(stopping) > 0);
     let pid = dev.pid(stopping as u16).unwrap();
     signal(pid, libc::SIGTERM);
-    wait_for("the node to end", LIMIT, || dev.pid(stopping as u16).is_none());
+    wait_for("the node to end", || dev.pid(stopping as u16).is_none());
     assert_eq!(leads(stopping), 0);
     assert!(partitions(&cli, "t").iter().all(|p| p["leader"].is_u64()), "every partition is led");
     tokio::time::sleep(Duration::from_millis(300)).await;

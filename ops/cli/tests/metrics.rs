@@ -5,7 +5,6 @@ use crate::common::{Dev, Gateway, http, wait_for};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 use strandline_metrics::Kind;
 
 /// Series of one scrape, as they are written, with their values.
@@ -95,7 +94,7 @@ fn counters_move_by_exactly_what_was_done() {
     // The lag of a group counts from what it has committed, not from what it has read.
     dev.ok(&["group", "reset", "behind", "--topic", "counted", "--to", "earliest", "--create"]);
     let lag = "strandline_group_lag_records{group=\"behind\",topic=\"counted\"}";
-    wait_for("every node to know what was committed", Duration::from_secs(10), || sum(&dev, lag) == 6.0);
+    wait_for("every node to know what was committed", || sum(&dev, lag) == 6.0);
 }
 
 #[test]
@@ -111,7 +110,7 @@ fn a_dead_leader_is_reported_and_replaced_until_it_is_back() {
     let elections = "strandline_roles_begun_total{role=\"leader\"}";
     let before = of_left(elections);
     let old = dev.kill(leader);
-    wait_for("the others to miss it", Duration::from_secs(30), || {
+    wait_for("the others to miss it", || {
         of_left("strandline_under_replicated_partitions") == 1.0
             && of_left("strandline_brokers{state=\"fenced\"}") == 2.0
     });
@@ -119,9 +118,7 @@ fn a_dead_leader_is_reported_and_replaced_until_it_is_back() {
     assert!(of_left(elections) - before >= 1.0, "one of the others was elected");
     dev.wait_restarted(leader, old);
     dev.wait_in_sync();
-    wait_for("nothing to be missed", Duration::from_secs(30), || {
-        sum(&dev, "strandline_under_replicated_partitions") == 0.0
-    });
+    wait_for("nothing to be missed", || sum(&dev, "strandline_under_replicated_partitions") == 0.0);
 }
 
 #[test]
@@ -133,7 +130,7 @@ fn the_figures_of_every_node_arrive_over_http_with_the_help_of_the_table() {
         let answer = http::get(&alone.address, "/v1/cluster/figures").expect(200);
         answer["nodes"].as_array().expect("a list").clone()
     };
-    wait_for("three nodes to report their replicas", Duration::from_secs(20), || {
+    wait_for("three nodes to report their replicas", || {
         nodes().iter().filter(|node| node["figures"]["strandline_replicas"]["value"] == 2.0).count() == 3
     });
     let scrape = Scrape::of(&dev.http(2));
@@ -175,6 +172,8 @@ fn every_metric_is_documented_and_promtool_accepts_the_output() {
     let alone = Gateway::start(&dev.bootstrap());
     http::post(&alone.address, "/produce", r#"{"value":1}"#).expect(200);
     http::post(&dev.http(1), "/api/events", r#"{"source":"a","metric":"m","amount":1}"#);
+    // Debian has it in the package prometheus.
+    let has_promtool = crate::common::installed(&["promtool"]);
     let documented = documented();
     assert!(documented.len() > 80, "{documented:?}");
     for address in [dev.http(1), dev.http(2), dev.http(3), alone.address.clone()] {
@@ -182,7 +181,9 @@ fn every_metric_is_documented_and_promtool_accepts_the_output() {
         let families = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
         let unknown: Vec<&str> = families.filter(|family| !documented.contains(*family)).collect();
         assert!(unknown.is_empty(), "not in ops/docs/metrics.md: {unknown:?}");
-        check_with_promtool(&text);
+        if has_promtool {
+            check_with_promtool(&text);
+        }
         let accept = ["accept: application/openmetrics-text; version=1.0.0"];
         let open = http::request(&address, "GET", "/metrics", &accept, "");
         assert!(
@@ -194,20 +195,13 @@ fn every_metric_is_documented_and_promtool_accepts_the_output() {
 }
 
 fn check_with_promtool(text: &str) {
-    let promtool = Command::new("promtool")
+    let mut promtool = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn();
-    let mut promtool = match promtool {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let missing = "the page was not checked by promtool (Debian: apt-get install prometheus)";
-            assert!(std::env::var_os("TEST_TOOLS_REQUIRED").is_none(), "{missing}");
-            return eprintln!("skipped: {missing}");
-        }
-        started => started.expect("promtool starts"),
-    };
+        .spawn()
+        .expect("promtool starts");
     promtool.stdin.take().expect("piped").write_all(text.as_bytes()).expect("it reads");
     let output = promtool.wait_with_output().expect("it ends");
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
@@ -222,7 +216,7 @@ fn series_are_bounded_and_the_rest_is_counted() {
     }
     // A new topic reaches the node's partitions a moment after its creation was answered.
     let mut scrape = Scrape::of(&dev.http(1));
-    wait_for("all partitions to be on the node", Duration::from_secs(10), || {
+    wait_for("all partitions to be on the node", || {
         scrape = Scrape::of(&dev.http(1));
         scrape.get("strandline_replicas") == 8.0
     });

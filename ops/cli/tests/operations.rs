@@ -10,8 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(30);
-
 /// `strandline produce` with numbered lines, until it is stopped.
 struct Writer {
     producer: Child,
@@ -88,7 +86,7 @@ fn a_node_with_an_empty_disk_comes_back_as_its_own_error_says_and_gets_all_its_r
     // The loss shows until the node is back.
     assert_eq!(cli.json(&["cluster", "status"])["under_replicated"], 4);
     let three = Node::start(&flags);
-    cli.ok(&["cluster", "status", "--wait=30s"]);
+    cli.ok(&["cluster", "status", "--wait=2m"]);
     assert_eq!(broker(&cli, 3)["replicas"], 4);
     for partition in partitions(&cli, "t") {
         assert_eq!((ids(&partition["replicas"]).len(), ids(&partition["isr"]).len()), (3, 3), "{partition}");
@@ -105,7 +103,7 @@ fn a_new_node_gets_its_share_and_is_drained_and_replicas_and_leaders_move_on_com
     let writer = Writer::start(&cli, "t");
     let join = format!("127.0.0.1:{}", dev.peer_port());
     let four = Node::start(&NodeFlags::new(4, dev.dir.path().join("four"), &["--join", &join]));
-    wait_for("node 4 to serve", LIMIT, || broker(&cli, 4)["fenced"] == false);
+    wait_for("node 4 to serve", || broker(&cli, 4)["fenced"] == false);
 
     // A dry run changes nothing, and the real one gives the new node its share.
     assert!(!cli.json(&["cluster", "rebalance", "--dry-run"])["moves"].as_array().unwrap().is_empty());
@@ -132,7 +130,7 @@ fn a_new_node_gets_its_share_and_is_drained_and_replicas_and_leaders_move_on_com
     let plan = cli.ok(&[&more[..], &["--dry-run"]].concat());
     assert!(plan.contains("1 partition would have fewer than 4 replicas"), "{plan}");
     let mut waits = cli.command(&more).stdout(Stdio::piped()).spawn().unwrap();
-    wait_for("the number to be set", LIMIT, || partitions(&cli, "u")[0]["intended_replicas"] == 4);
+    wait_for("the number to be set", || partitions(&cli, "u")[0]["intended_replicas"] == 4);
     std::thread::sleep(Duration::from_secs(1));
     assert!(waits.try_wait().unwrap().is_none(), "the fourth replica does not exist yet");
     cli.ok(&["cluster", "uncordon", "4"]);
@@ -157,7 +155,7 @@ fn waiting_for_a_healthy_cluster_may_begin_before_a_node_serves() {
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags.grpc) };
     let wait = ["cluster", "status", "--timeout", "1s"];
     cli.refuses(&[&wait[..], &["--wait=1s"]].concat(), "", 1, &["the cluster is not healthy after 1 s"]);
-    let waits = cli.command(&[&wait[..], &["--wait=30s"]].concat()).stdout(Stdio::piped()).spawn().unwrap();
+    let waits = cli.command(&[&wait[..], &["--wait=2m"]].concat()).stdout(Stdio::piped()).spawn().unwrap();
     // Longer than the time-out of a single request.
     std::thread::sleep(Duration::from_secs(2));
     let node = Node::start(&flags);
@@ -178,7 +176,7 @@ fn a_command_that_waits_fails_if_partitions_stay_where_they_are() {
 
     let mut waits = cli.command(&["topic", "reassign", "t", "--to", &other]);
     let waits = waits.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_for("the move to begin", LIMIT, || cli.json(&["cluster", "moves"])[0]["copying"] == true);
+    wait_for("the move to begin", || cli.json(&["cluster", "moves"])[0]["copying"] == true);
     assert_eq!(cli.ok(&["topic", "reassign", "t", "--cancel"]), "1 move cancelled\n");
     let ended = waits.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&ended.stderr);
@@ -198,7 +196,7 @@ fn commands_do_not_wait_for_a_node_that_is_down_or_cannot_lead() {
     dev.kill(3);
     let (_, said) = cli.fails(&["cluster", "transfer-leadership", "--to", "3"], "");
     assert!(said.contains("node 3"), "{said}");
-    wait_for("the node to count as down", LIMIT, || broker(&cli, 3)["fenced"] == true);
+    wait_for("the node to count as down", || broker(&cli, 3)["fenced"] == true);
 
     for order in ["2,1,3", "1,2,3"] {
         cli.ok(&["topic", "reassign", "t", "--to", order]);
@@ -220,7 +218,7 @@ fn replicas_are_not_sent_to_a_disk_without_room() {
     assert_eq!(cluster.nodes[at].take().unwrap().stop(), Some(0));
     cluster.flags[at] = cluster.flags[at].with(&["--disk-reserved-bytes", "100000GiB"]);
     cluster.restart(at + 1);
-    wait_for("the node to serve", LIMIT, || broker(&cli, spare)["fenced"] == false);
+    wait_for("the node to serve", || broker(&cli, spare)["fenced"] == false);
 
     let (leaves, spare) = (held.first().unwrap().to_string(), spare.to_string());
     cli.refuses(&["topic", "reassign", "pair", "--to", &spare], "", 6, &["has no room"]);
@@ -236,7 +234,7 @@ fn a_node_that_returns_deletes_the_replicas_that_have_moved_away_and_reports_wha
     let mut cluster = Cluster::start();
     let cli = cluster.cli();
     cli.ok(&["topic", "create", "deleted", "--partitions", "1", "--replication", "3"]);
-    cli.ok(&["cluster", "status", "--wait=30s"]);
+    cli.ok(&["cluster", "status", "--wait=2m"]);
     cli.produce_ok(&["deleted"], "record\n");
     cli.produce_ok(&["t"], "one\ntwo\nthree\n");
     assert_eq!(cluster.nodes[2].take().unwrap().stop(), Some(0));
@@ -250,9 +248,9 @@ fn a_node_that_returns_deletes_the_replicas_that_have_moved_away_and_reports_wha
     cli.ok(&["topic", "reassign", "t", "--to", "1,2"]);
 
     cluster.restart(3);
-    wait_for("the logs to be gone", 4 * LIMIT, || logs_in("logs") == 0);
+    wait_for("the logs to be gone", || logs_in("logs") == 0);
     assert_eq!(logs_in("orphaned"), 1, "only the log of which the metadata knows nothing is kept");
-    wait_for("the doctor to name the files", LIMIT, || {
+    wait_for("the doctor to name the files", || {
         String::from_utf8_lossy(&cli.run(&["cluster", "doctor"]).stdout).contains("Node 3 keeps")
     });
     assert_eq!(cli.read("t").lines().count(), 3);

@@ -6,9 +6,6 @@ use crate::secure::certificate_flags;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
-use std::time::Duration;
-
-const LIMIT: Duration = Duration::from_secs(40);
 
 #[test]
 fn one_good_copy_serves_again_and_takes_in_old_and_new_nodes() {
@@ -23,7 +20,7 @@ fn one_good_copy_serves_again_and_takes_in_old_and_new_nodes() {
     cli.refuses(&recover, "", 6, &["reaches a majority", "nothing was changed"]);
     let older = copy(&dir, cluster.dir.path().join("older"));
     cluster.restart(3);
-    wait_for("the node to be in sync again", LIMIT, || {
+    wait_for("the node to be in sync again", || {
         is_up(&cluster, 3) && status(&cluster)["under_replicated"] == 0
     });
 
@@ -48,9 +45,9 @@ fn one_good_copy_serves_again_and_takes_in_old_and_new_nodes() {
     // It serves alone if that is allowed: every partition had it in sync.
     cluster.restart(best);
     let alone = ["topic", "alter", "t", "--config", "min.insync.replicas=1", "--timeout", "5s"];
-    wait_for("the node to take a change", LIMIT, || cli.run(&alone).status.success());
+    wait_for("the node to take a change", || cli.run(&alone).status.success());
     let mut found = String::new();
-    wait_for("all partitions to be led", LIMIT, || {
+    wait_for("all partitions to be led", || {
         let output = cli.run(&["consume", "t", "--from", "earliest", "--exit-at-end", "--timeout", "5s"]);
         found = String::from_utf8_lossy(&output.stdout).into_owned();
         output.status.success()
@@ -59,14 +56,14 @@ fn one_good_copy_serves_again_and_takes_in_old_and_new_nodes() {
 
     // The surviving node rejoins as it is; the lost one gets a new disk.
     cluster.restart(other);
-    wait_for("the surviving node to serve", LIMIT, || is_up(&cluster, other));
+    wait_for("the surviving node to serve", || is_up(&cluster, other));
     cli.produce_ok(&["t"], "after\n");
     cli.ok(&["cluster", "replace-node", "1"]);
     let join = format!("127.0.0.1:{}", cluster.flags[best - 1].peer);
     cluster.flags[0] = cluster.flags[0].with(&["--join", &join]);
     cluster.restart(1);
-    wait_for("the new node to serve", LIMIT, || is_up(&cluster, 1));
-    wait_for("three voters", LIMIT, || {
+    wait_for("the new node to serve", || is_up(&cluster, 1));
+    wait_for("three voters", || {
         status(&cluster)["raft"]["voters"].as_array().is_some_and(|voters| voters.len() == 3)
     });
     assert_eq!(sorted(&cluster.cli().read("t")), sorted(&(lines + "after\n")));
@@ -76,7 +73,7 @@ fn one_good_copy_serves_again_and_takes_in_old_and_new_nodes() {
 fn lost_nodes_are_replaced_one_after_the_other_and_no_record_is_acknowledged_by_the_only_disk() {
     let mut cluster = Cluster::start();
     let cli = cluster.cli();
-    cli.ok(&["cluster", "status", "--wait=40s"]);
+    cli.ok(&["cluster", "status", "--wait=2m"]);
     // Otherwise its copy could show the others as out of sync.
     let survivor = status(&cluster)["raft"]["leader"].as_u64().unwrap() as usize;
     let lost = [survivor % 3 + 1, (survivor + 1) % 3 + 1];
@@ -91,9 +88,7 @@ fn lost_nodes_are_replaced_one_after_the_other_and_no_record_is_acknowledged_by_
     );
     cli.ok(&["cluster", "recover", "--data-dir", &dir, "--yes"]);
     cluster.restart(survivor);
-    wait_for("all partitions to be led", LIMIT, || {
-        is_up(&cluster, survivor) && status(&cluster)["leaderless"] == 0
-    });
+    wait_for("all partitions to be led", || is_up(&cluster, survivor) && status(&cluster)["leaderless"] == 0);
 
     let [first, second] = lost.map(|id| id.to_string());
     let plan = cli.ok(&["cluster", "replace-node", &first, "--dry-run"]);
@@ -120,7 +115,7 @@ fn of_two_recovered_nodes_one_serves_and_the_other_can_be_made_to_follow() {
         cluster.cli().ok(&["cluster", "recover", "--data-dir", dir, "--yes"]);
     }
     cluster.restart(first);
-    wait_for("the first node to serve", LIMIT, || is_up(&cluster, first));
+    wait_for("the first node to serve", || is_up(&cluster, first));
     let second = cluster.flags[other - 1].clone();
     second.refused(
         2,
@@ -129,7 +124,7 @@ fn of_two_recovered_nodes_one_serves_and_the_other_can_be_made_to_follow() {
     std::fs::remove_dir_all(second.dir.join("raft")).unwrap();
     std::fs::rename(second.dir.join("raft.before-recovery-1"), second.dir.join("raft")).unwrap();
     cluster.restart(other);
-    wait_for("the second node to follow", LIMIT, || is_up(&cluster, other));
+    wait_for("the second node to follow", || is_up(&cluster, other));
 }
 
 #[test]
@@ -141,7 +136,7 @@ fn a_working_cluster_with_tls_between_its_nodes_is_not_recovered() {
     let flags = NodeFlags::cluster::<3>(dir.path(), &tls).to_vec();
     let mut nodes: Vec<Node> = flags.iter().map(Node::start).collect();
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
-    cli.ok(&["cluster", "status", "--wait=40s"]);
+    cli.ok(&["cluster", "status", "--wait=2m"]);
     nodes.pop().expect("three nodes").kill();
 
     let data_dir = flags[2].dir.display().to_string();

@@ -5,7 +5,6 @@ use crate::common::http::{get, request};
 use crate::common::{Dev, wait_for};
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 /// Reads the same data as `released/make`, in the same format.
 fn answers(dev: &Dev) -> String {
@@ -43,17 +42,20 @@ fn upgrade(dev: &Dev) {
     dev.ok(&["topic", "create", "atomic"]);
     let transact =
         || request(&dev.http(2), "POST", "/produce?topic=atomic&atomic=true&body=value", &json, "[1,2]");
-    wait_for("node 2 to know the topic", Duration::from_secs(60), || transact().status != 404);
+    wait_for("node 2 to know the topic", || transact().status != 404);
     let refusal = transact().expect(409);
     assert!(refusal["detail"].as_str().is_some_and(|text| text.contains("metadata version 6")), "{refusal}");
     // The upgrade is refused while a node does not answer in time.
-    wait_for("the upgrade", Duration::from_secs(60), || dev.run(&["cluster", "upgrade"]).status.success());
+    wait_for("the upgrade", || dev.run(&["cluster", "upgrade"]).status.success());
     assert_eq!(register().expect(200)["id"], 1);
     transact().expect(200);
 }
 
 #[test]
 fn data_of_earlier_releases_opens_completely() {
+    if !crate::common::installed(&["tar", "gzip"]) {
+        return;
+    }
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let mut releases = 0;
     for entry in std::fs::read_dir(&folder).expect("the folder") {

@@ -1,7 +1,6 @@
 //! Deleted records leave a line in the log of their leader.
 
 use crate::common::{Single, wait_for};
-use std::time::Duration;
 use strandline_client::{Client, Record, TopicPartition};
 
 #[tokio::test]
@@ -38,7 +37,7 @@ async fn the_log_of_a_node_says_which_records_were_deleted_and_why() {
         ["topic=large", "records=2", first, last, "retention.bytes=1"],
         ["topic=asked", "records=2", first, last, "DeleteRecords"],
     ] {
-        wait_for(&format!("a line with {parts:?}"), Duration::from_secs(60), || {
+        wait_for(&format!("a line with {parts:?}"), || {
             let log = std::fs::read_to_string(node.flags.dir.with_extension("log")).unwrap_or_default();
             log.lines().any(|line| parts.iter().all(|part| line.contains(part)))
         });

@@ -7,9 +7,6 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
-use std::time::Duration;
-
-const LIMIT: Duration = Duration::from_secs(90);
 
 /// A cluster of one node, with its HTTP address.
 struct Registry {
@@ -21,7 +18,7 @@ impl Registry {
     fn start() -> Registry {
         let address = format!("127.0.0.1:{}", free_ports(1));
         let node = Single::start(&["--listen-http", &address]);
-        wait_for("the registry to answer", LIMIT, || {
+        wait_for("the registry to answer", || {
             http::try_request(&address, "GET", "/subjects", &[], "").is_ok_and(|answer| answer.status == 200)
         });
         Registry { node, address }
@@ -212,13 +209,27 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
 }
 
 #[test]
+fn subjects_that_urls_would_drop_are_imported_and_no_proxy_is_used() {
+    let (source, target) = (Registry::start(), Registry::start());
+    source.register("%2E", fixed(1));
+    source.register("%2E%2E", fixed(2));
+    source.call("PUT", "/config/%2E", json!({"compatibility": "FULL"}));
+    let mut command = target.node.cli.command(&["schema", "import", "--from", &source.url()]);
+    // As a proxy, the target would answer with its own empty registry.
+    command.env_remove("no_proxy").env_remove("NO_PROXY").env("HTTP_PROXY", target.url());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(target.export("export"), source.export("export"));
+}
+
+#[test]
 fn an_import_follows_its_source_until_the_mode_is_readwrite() {
     let (source, target) = (Registry::start(), Registry::start());
     source.register("orders", fixed(1));
     source.call("PUT", "/config/orders", json!({"compatibility": "NONE"}));
     let mut command = target.node.cli.command(&["schema", "import", "--follow", "--from", &source.url()]);
     let mut follower = Process(command.stdin(Stdio::null()).spawn().unwrap());
-    wait_for("the first round", LIMIT, || target.get("/config/orders")["compatibilityLevel"] == "NONE");
+    wait_for("the first round", || target.get("/config/orders")["compatibilityLevel"] == "NONE");
     let early = http::post(&target.address, "/subjects/other/versions", &fixed(9).to_string());
     assert_eq!(early.expect(422)["error_code"], 42205);
 
@@ -227,9 +238,9 @@ fn an_import_follows_its_source_until_the_mode_is_readwrite() {
     source.call("PUT", "/config/orders", json!({"compatibility": "FULL"}));
     source.call("PUT", "/mode/orders", json!({"mode": "READONLY"}));
     source.call("PUT", "/mode", json!({"mode": "READONLY"}));
-    wait_for("a later round", LIMIT, || target.get("/config/orders")["compatibilityLevel"] == "FULL");
+    wait_for("a later round", || target.get("/config/orders")["compatibilityLevel"] == "FULL");
     target.node.cli.ok(&["schema", "mode", "readwrite"]);
-    wait_for("the import to end", LIMIT, || follower.0.try_wait().unwrap().is_some());
+    wait_for("the import to end", || follower.0.try_wait().unwrap().is_some());
     assert!(follower.0.wait().unwrap().success());
     assert_eq!(target.get("/subjects/orders/versions"), json!([2]));
     assert_eq!(target.get("/mode/orders")["mode"], "READONLY");

@@ -76,7 +76,7 @@ fn one_command_gives_a_secured_cluster_and_settings_for_its_clients() {
         .arg(security.join("node-1.pem"))
         .output();
     assert!(renew.expect("strandline runs").status.success());
-    wait_for("the renewed certificate to be used", Duration::from_secs(15), || {
+    wait_for("the renewed certificate to be used", || {
         https(&dev.http(1), &admin.join("ca.pem"), "/healthz").1 != before
     });
     ok(&limited, &["produce", "demo.a"], "second\n");
@@ -182,7 +182,7 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
         answer.split(' ').nth(1).unwrap_or_default().to_owned()
     };
     let status = |n: usize| status_with(n, "x: y");
-    let serves = |n: usize| wait_for("a gateway to serve", Duration::from_secs(30), || status(n) == "200");
+    let serves = |n: usize| wait_for("a gateway to serve", || status(n) == "200");
 
     let alone = NodeFlags::new(1, dir.path().join("alone"), &[]);
     let alone = alone.with(&["--form-cluster", &format!("1=127.0.0.1:{}", alone.peer)]);
@@ -200,9 +200,7 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
     let mut add = Command::new(BIN);
     add.args(["user", "add", "alice", "--new-password-file"]).arg(&password).arg("--ca-file").arg(&ca);
     add.args(["--bootstrap", &format!("127.0.0.1:{}", flags[1].grpc)]);
-    wait_for("the cluster to add a user", Duration::from_secs(30), || {
-        add.status().expect("it runs").success()
-    });
+    wait_for("the cluster to add a user", || add.status().expect("it runs").success());
 
     // No certificate is demanded over HTTP, where a login is.
     assert_eq!(nodes[0].take().expect("it runs").stop(), Some(0), "a clean end");
@@ -210,7 +208,7 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
     nodes[0] = Some(Node::start(&flags[0].with(&secured)));
     // The others ask the cluster, and demand what one of its nodes does.
     for n in 0..3 {
-        wait_for("a gateway to demand logins", Duration::from_secs(30), || status(n) == "401");
+        wait_for("a gateway to demand logins", || status(n) == "401");
     }
     let alice = "authorization: Basic YWxpY2U6eA==";
     for n in [0, 1, 2].repeat(15) {
@@ -240,7 +238,7 @@ fn a_node_names_a_certificate_without_a_user_and_logs_each_kind_of_disconnect() 
     list.args(["topic", "list", "--bootstrap", &format!("127.0.0.1:{}", flags.grpc), "--ca-file"]);
     list.arg(file("ca.pem")).arg("--client-certificate").arg(file("billing.pem"));
     list.arg("--client-key").arg(file("billing.key"));
-    wait_for("the client to learn why it is refused", Duration::from_secs(30), || {
+    wait_for("the client to learn why it is refused", || {
         let output = list.output().expect("it runs");
         String::from_utf8_lossy(&output.stderr).contains("matches this one's certificate CN=billing")
     });
@@ -263,14 +261,14 @@ fn a_node_names_a_certificate_without_a_user_and_logs_each_kind_of_disconnect() 
         stream.conn.complete_io(&mut stream.sock).expect("the handshake is complete");
         stream
     };
-    wait_for("the Kafka listener", Duration::from_secs(30), || TcpStream::connect(&kafka).is_ok());
+    wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
     // Metadata of version 9, and Produce of a version that does not exist.
     for request in [[0, 3, 0, 9, 0, 0, 0, 1, 255, 255, 0], [0, 0, 0, 99, 0, 0, 0, 1, 255, 255, 0]] {
         let mut stream = connect();
         stream.write_all(&[&[0, 0, 0, 11], &request[..]].concat()).expect("it can be written");
         let _ = stream.read_to_end(&mut Vec::new());
     }
-    let logs = |text: &str| wait_for(text, Duration::from_secs(30), || node.log().contains(text));
+    let logs = |text: &str| wait_for(text, || node.log().contains(text));
     logs("no rule of ssl.principal.mapping.rules matches its certificate CN=billing");
     logs("Produce in version 99 is not served");
     let _open = [connect(), connect(), connect()];
@@ -294,10 +292,8 @@ fn the_load_generator_uses_a_kafka_listener_with_or_without_tls_and_logs_in_only
             command.env("STRANDLINE_CA_FILE", dir.path().join("ca.pem")).stdin(Stdio::null());
             command
         };
-        wait_for("the node", Duration::from_secs(30), || {
-            command(&["topic", "list"]).output().expect("it runs").status.success()
-        });
-        wait_for("the Kafka listener", Duration::from_secs(30), || TcpStream::connect(&kafka).is_ok());
+        wait_for("the node", || command(&["topic", "list"]).output().expect("it runs").status.success());
+        wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
         let is_plain = listeners == "grpc";
         let mut load = command(&["bench", "load", "--via", "kafka", "--brokers", &kafka]);
         load.args(["--rate", "50", "--duration", "500ms"]);
@@ -325,7 +321,7 @@ fn nodes_of_a_running_cluster_change_to_tls_one_by_one_and_back() {
     let cli = Cli { bootstrap: bootstrap.join(",") };
     let mut nodes: Vec<Option<Node>> = flags.iter().map(|flags| Some(Node::start(flags))).collect();
     let in_sync = || {
-        wait_for("all nodes and replicas to be in sync", Duration::from_secs(90), || {
+        wait_for("all nodes and replicas to be in sync", || {
             let output = cli.run(&["--json", "--timeout", "2s", "cluster", "status"]);
             let status = serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default();
             let up = status["brokers"]
@@ -365,7 +361,7 @@ fn nodes_of_a_running_cluster_change_to_tls_one_by_one_and_back() {
     let stranger =
         NodeFlags::new(4, dir.path().join("node-4"), &["--join", &format!("127.0.0.1:{}", flags[0].peer)]);
     let stranger = Node::start(&stranger);
-    wait_for("the listener to name the cause", Duration::from_secs(10), || {
+    wait_for("the listener to name the cause", || {
         nodes[0].as_ref().is_some_and(|node| node.log().contains("the other node does not use TLS"))
     });
     stranger.kill();

@@ -28,19 +28,19 @@ fn a_node_keeps_its_replicas_while_its_replacement_is_suspended() {
     for (topic, nodes, list) in [("kept", "1,4", json!([1, 4])), ("replaced", "1,5", json!([1, 5]))] {
         cli.ok(&["topic", "create", topic, "--partitions", "1", "--replication", "2"]);
         cli.ok(&["topic", "reassign", &format!("{topic}:0"), "--to", nodes]);
-        wait_for("the replicas to move", LIMIT, || replicas(&cli, topic) == list);
+        wait_for("the replicas to move", || replicas(&cli, topic) == list);
     }
     cli.refuses(&["cluster", "suspend-replacement", "9"], "", 3, &["9"]);
     assert!(cli.ok(&["cluster", "suspend-replacement", "4"]).contains("suspended for node 4,"));
     // Node 4 is down for longer than node 5, so it would be replaced first.
     dev.kill(4);
-    wait_for("node 4 to be down", LIMIT, || state(&cli, 4) == "down, replacement suspended");
+    wait_for("node 4 to be down", || state(&cli, 4) == "down, replacement suspended");
     dev.kill(5);
     cli.ok(&["cluster", "settings", "set", "replica.replace.after.ms=1s"]);
     let has = |topic, node: u64| replicas(&cli, topic).as_array().unwrap().contains(&json!(node));
-    wait_for("node 5 to be replaced", LIMIT, || !has("replaced", 5));
+    wait_for("node 5 to be replaced", || !has("replaced", 5));
     assert_eq!(replicas(&cli, "kept"), json!([1, 4]));
-    wait_for("the doctor's reminder", LIMIT, || doctor(&cli).contains("Replacement suspended"));
+    wait_for("the doctor's reminder", || doctor(&cli).contains("Replacement suspended"));
 
     cli.ok(&["cluster", "suspend-replacement"]);
     let left = cli.json(&["cluster", "resume-replacement", "4"]);
@@ -48,7 +48,7 @@ fn a_node_keeps_its_replicas_while_its_replacement_is_suspended() {
     cli.ok(&["cluster", "suspend-replacement", "2"]);
     let left = cli.json(&["cluster", "resume-replacement"]);
     assert_eq!(left, json!({ "all_suspended": false, "suspended": [] }));
-    wait_for("node 4 to be replaced", LIMIT, || !has("kept", 4));
+    wait_for("node 4 to be replaced", || !has("kept", 4));
     assert!(!doctor(&cli).contains("Replacement suspended"));
 }
 
@@ -68,10 +68,10 @@ fn the_log_level_changes_at_once_and_lasts_over_a_restart() {
 
     let info = json!({ "key": "log.level", "node": 1, "value": "info" });
     assert_eq!(settings(&cli, &["set", "log.level=info", "--node", "1"]), json!([info]));
-    wait_for("a line of the new level", LIMIT, || lines() == 1);
+    wait_for("a line of the new level", || lines() == 1);
     single.stop();
     single.start_again();
-    wait_for("a line after the restart", LIMIT, || lines() == 2);
+    wait_for("a line after the restart", || lines() == 2);
 
     let unset = cli.run(&["cluster", "settings", "unset", "log.level"]);
     assert!(String::from_utf8_lossy(&unset.stderr).contains("log.level was not set for all nodes"));
@@ -118,7 +118,7 @@ async fn a_node_cannot_stop_while_another_one_hangs() {
     let dev = Dev::start_with(3, &["--no-restart", "--", "--broker-session-timeout-ms", "600000"]);
     let cli = dev.cli();
     cli.ok(&["topic", "create", "orders", "--partitions", "1", "--replication", "3"]);
-    wait_for("a node that can stop", LIMIT, || cli.run(&["cluster", "can-stop", "1"]).status.success());
+    wait_for("a node that can stop", || cli.run(&["cluster", "can-stop", "1"]).status.success());
     let leader = cli.json(&["cluster", "status"])["raft"]["leader"].clone();
     let pid = dev.pid(if leader == 3 { 2 } else { 3 }).unwrap();
     // Some requests go to the node that hangs.

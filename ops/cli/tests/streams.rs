@@ -8,17 +8,15 @@ use std::os::fd::AsRawFd;
 use std::process::{Child, Output, Stdio};
 use std::time::{Duration, Instant};
 
-const SOON: Duration = Duration::from_secs(20);
-
 fn start(cli: &Cli, args: &[&str]) -> Child {
     let mut command = cli.command(args);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().expect("strandline runs")
 }
 
-/// Waits for the end of a command, and kills it if it does not end soon.
+/// Waits for the end of a command, and kills it if it hangs.
 fn end(mut child: Child) -> Output {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + crate::common::GUARD;
     while child.try_wait().expect("it can be waited for").is_none() {
         if Instant::now() > deadline {
             child.kill().expect("it can be killed");
@@ -31,14 +29,14 @@ fn end(mut child: Child) -> Output {
 /// Sends two signals, of which the second ends all waiting.
 fn interrupt_twice(child: &Child) {
     signal(child.id() as i32, libc::SIGTERM);
-    std::thread::sleep(Duration::from_millis(500));
+    std::thread::sleep(Duration::from_secs(1));
     signal(child.id() as i32, libc::SIGTERM);
 }
 
 /// Waits until a command can write no more, because nobody reads its output.
 fn wait_for_full_pipe(child: &Child) {
     let pipe = child.stdout.as_ref().unwrap().as_raw_fd();
-    wait_for("the pipe to be full", SOON, || {
+    wait_for("the pipe to be full", || {
         let mut waiting: libc::c_int = 0;
         // SAFETY: the descriptor is open, and the call writes one integer.
         assert_eq!(unsafe { libc::ioctl(pipe, libc::FIONREAD, &raw mut waiting) }, 0);
@@ -62,7 +60,7 @@ fn an_interrupted_produce_says_how_much_was_written() {
     let mut child = start(&single.cli, &["--json", "produce", "t"]);
     let mut input = child.stdin.take().unwrap();
     let feeder = std::thread::spawn(move || while input.write_all(&b"line\n".repeat(1000)).is_ok() {});
-    wait_for("the first records", SOON, || end_offset(&single.cli, 0) > 0);
+    wait_for("the first records", || end_offset(&single.cli, 0) > 0);
     signal(child.id() as i32, libc::SIGTERM);
     let output = end(child);
     feeder.join().unwrap();
@@ -81,7 +79,7 @@ fn an_interrupted_produce_does_not_wait_for_a_cluster_that_stalls() {
     let mut child = start(&cli, &["--json", "produce", "t"]);
     let mut input = child.stdin.take().unwrap();
     input.write_all(b"first\n").unwrap();
-    wait_for("the first record", SOON, || end_offset(&cli, 0) == 1);
+    wait_for("the first record", || end_offset(&cli, 0) == 1);
     let node = dev.pid(1).unwrap();
     signal(node, libc::SIGSTOP);
     // More blocks of lines than the command lets wait for a result.
@@ -126,7 +124,7 @@ fn consume_ends_at_the_end_although_another_partition_grows() {
             std::thread::sleep(Duration::from_millis(1));
         }
     });
-    wait_for("the first records", SOON, || end_offset(&single.cli, 1) > 0);
+    wait_for("the first records", || end_offset(&single.cli, 1) > 0);
     // Nothing is left to read in partition 0, so no record shows that its end is reached.
     let output = end(start(&single.cli, &["consume", "t", "--from", "latest", "--exit-at-end"]));
     signal(busy.id() as i32, libc::SIGTERM);

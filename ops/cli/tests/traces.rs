@@ -11,7 +11,6 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 /// Stores every span, with the instance that sent it.
@@ -50,7 +49,7 @@ impl Receiver {
     fn wait_for(&self, what: &str, fits: impl Fn(&Span) -> bool) -> Span {
         let found =
             || self.0.lock().unwrap().iter().find(|(_, span)| fits(span)).map(|(_, span)| span.clone());
-        common::wait_for(what, Duration::from_secs(30), || found().is_some());
+        common::wait_for(what, || found().is_some());
         found().expect("it was there")
     }
 }
@@ -124,7 +123,7 @@ fn a_missing_receiver_delays_nothing_and_is_named_in_the_log() {
     http::post(&dev.http(1), "/produce", r#"{"value":1}"#).expect(200);
     assert_eq!(dev.cli().read("events"), "1\n");
     let log = dev.data_dir().join("node-1/log.txt");
-    common::wait_for("the log to say so", Duration::from_secs(30), || {
+    common::wait_for("the log to say so", || {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
         log.lines().any(|line| line.contains("traces cannot be sent") && line.contains(&nobody))
     });

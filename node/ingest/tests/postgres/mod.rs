@@ -61,9 +61,9 @@ impl Postgres {
     /// server.
     pub fn start_with(prepare: impl FnOnce(&Path) -> Vec<String>) -> Option<Postgres> {
         let Some(bin) = programs() else {
-            let missing = "it needs a PostgreSQL server's programs (Debian: apt-get install postgresql; none has to run)";
-            assert!(std::env::var_os("TEST_TOOLS_REQUIRED").is_none(), "{missing}");
-            eprintln!("skipped: {missing}");
+            crate::skip::missing(
+                "PostgreSQL's programs (Debian: apt-get install postgresql; none has to run)",
+            );
             return None;
         };
         let as_user = unprivileged();
@@ -117,7 +117,7 @@ impl Postgres {
     }
 
     fn wait(&mut self) {
-        let until = Instant::now() + Duration::from_secs(30);
+        let until = Instant::now() + Duration::from_secs(120);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (url, log) = (self.url("postgres"), self._directory.path().join("log"));
         while runtime.block_on(tokio_postgres::connect(&url, tokio_postgres::NoTls)).is_err() {
@@ -125,7 +125,7 @@ impl Postgres {
             if let Ok(Some(status)) = self.server.try_wait() {
                 panic!("the server ended with {status}: {}", log());
             }
-            assert!(Instant::now() < until, "the server did not answer within 30 s: {}", log());
+            assert!(Instant::now() < until, "the server did not answer in time: {}", log());
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -1,8 +1,8 @@
 //! A gateway decodes and encodes records only with schemas that its caller may read.
 
 use super::doors::http_as;
-use super::{ADMIN_PASSWORD, LIMIT, Secured};
-use crate::common::wait_for;
+use super::{ADMIN_PASSWORD, Secured};
+use crate::common::{wait_for, wait_within};
 use serde_json::json;
 
 #[test]
@@ -24,7 +24,7 @@ fn a_schema_that_one_caller_has_used_stays_hidden_from_the_others() {
     cluster.admin(&["acl", "add", "--user", "bob", "--topic", "mixed", "--allow", "read,write"]);
     let decoded = "/v1/topics/mixed/records?decode=true";
     let read = || http_as(&cluster, "bob", "x", "GET", decoded, "");
-    wait_for("the rule to count", LIMIT, || read().status == 200);
+    wait_for("the rule to count", || read().status == 200);
     // Each request of the administrator fills a cache just before that of the user.
     for _ in 0..3 {
         assert_eq!(admin("GET", decoded, "").expect(200)["events"][1]["value"]["salary"], 5);
@@ -43,7 +43,9 @@ fn a_schema_that_one_caller_has_used_stays_hidden_from_the_others() {
     );
 
     cluster.admin(&["acl", "add", "--user", "bob", "--subject", "payroll", "--allow", "describe"]);
-    wait_for("the schema to be readable", LIMIT, || read().body.contains("salary"));
+    wait_for("the schema to be readable", || read().body.contains("salary"));
     cluster.admin(&["acl", "remove", "--user", "bob", "--subject", "payroll"]);
-    wait_for("the cache to forget the schema", LIMIT, || !read().body.contains("salary"));
+    wait_within("the cache to forget the schema", crate::access::REVOKED_WITHIN, || {
+        !read().body.contains("salary")
+    });
 }

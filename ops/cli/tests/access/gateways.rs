@@ -1,7 +1,7 @@
 //! Gateways ask the cluster what it demands of their callers.
 
 use super::doors::http_as;
-use super::{ADMIN_PASSWORD, LIMIT, Secured};
+use super::{ADMIN_PASSWORD, Secured};
 use crate::common::{Cli, Gateway, Node, NodeFlags, free_ports, http, wait_for};
 
 const DEMANDS: [&str; 4] = ["--client-authentication", "required", "--authorizer-enable", "true"];
@@ -32,7 +32,7 @@ fn a_gateway_does_not_lend_its_own_rights_whatever_its_flags_say() {
     std::fs::write(&wrong, "wrong").expect("it is written");
     let wrong = ["--user", "admin", "--password-file", wrong.to_str().expect("text")];
     let wrong = Gateway::start_with(&cluster.bootstrap(), &wrong);
-    wait_for("a gateway to learn that its password is wrong", LIMIT, || {
+    wait_for("a gateway to learn that its password is wrong", || {
         http::get(&wrong.address, "/v1/topics").expect(503)["type"] == "/docs#gateway-not-allowed"
     });
 
@@ -50,7 +50,7 @@ fn a_gateway_creates_the_default_topic_only_for_those_who_may_create_it() {
     let refused = write().expect(403);
     assert!(refused["detail"].as_str().is_some_and(|why| why.contains("may not create")), "{refused}");
     cluster.admin(&["acl", "add", "--user", "bob", "--topic", "events", "--allow", "create"]);
-    wait_for("the new rule to count", LIMIT, || write().status == 200);
+    wait_for("the new rule to count", || write().status == 200);
 
     // The topic exists, so a gateway that cannot see it must not tell its caller to create it.
     cluster.add_user("ann", "x");
@@ -60,7 +60,7 @@ fn a_gateway_creates_the_default_topic_only_for_those_who_may_create_it() {
     let password = cluster.directory.path().join("new.password").display().to_string();
     let gateway = Gateway::start_with(&cluster.bootstrap(), &["--user", "web", "--password-file", &password]);
     let ann = ["authorization: Basic YW5uOng="];
-    wait_for("the gateway to name its own missing right", LIMIT, || {
+    wait_for("the gateway to name its own missing right", || {
         let answer = http::request(&gateway.address, "POST", "/produce", &ann, r#"{"value":1}"#);
         answer.expect(503)["type"] == "/docs#gateway-not-allowed"
     });
@@ -72,7 +72,7 @@ fn a_session_writes_only_from_the_gateways_pages_and_other_callers_from_anywhere
     let address = cluster.http();
     let form = format!("user=admin&password={}", ADMIN_PASSWORD.replace(' ', "+"));
     let mut cookie = None;
-    wait_for("the login", LIMIT, || {
+    wait_for("the login", || {
         let answer = http::request(&address, "POST", "/login", &[], &form);
         cookie = answer.header("set-cookie").and_then(|line| line.split(';').next()).map(str::to_owned);
         cookie.is_some()
@@ -97,18 +97,18 @@ fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_log
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     let login = ["--user", "admin", "--password-file", &password];
     let create = [&["topic", "create", "t", "--replication", "2", "--if-not-exists"], &login[..]].concat();
-    wait_for("both nodes to serve", 4 * LIMIT, || cli.run(&create).status.success());
+    wait_for("both nodes to serve", || cli.run(&create).status.success());
 
     // It knows only the address of the node without the keys.
     let start = || Gateway::start_with(&cli.bootstrap, &[&login[..], &["--ingest-store", "none"]].concat());
     let status = |gateway: &Gateway| http::get(&gateway.address, "/v1/topics").status;
-    wait_for("a new gateway to refuse its first caller", 4 * LIMIT, || status(&start()) == 401);
+    wait_for("a new gateway to refuse its first caller", || status(&start()) == 401);
 
     let gateway = start();
-    wait_for("the gateway to demand a login", LIMIT, || status(&gateway) == 401);
+    wait_for("the gateway to demand a login", || status(&gateway) == 401);
     secured.stop();
     let _opened = Node::start(&flags[1]);
-    wait_for("the gateway to serve everybody", 4 * LIMIT, || status(&gateway) == 200);
+    wait_for("the gateway to serve everybody", || status(&gateway) == 200);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
     let first = flags[0].with(&["--listen-http", &address]);
     let serves = |path: &str| {
         let answer = || http::try_request(&address, "GET", path, &[], "");
-        wait_for(path, LIMIT, || answer().is_ok_and(|answer| answer.status == 200));
+        wait_for(path, || answer().is_ok_and(|answer| answer.status == 200));
     };
     let node = Node::start(&first);
     serves("/metrics");
@@ -143,16 +143,16 @@ fn gateways_demand_logins_as_soon_as_one_node_of_the_cluster_does() {
         http::try_request(gateway, "GET", "/v1/topics", &[], "").map_or(0, |answer| answer.status)
     };
     for gateway in [&address, &alone.address] {
-        wait_for("the open cluster to answer", LIMIT, || status(gateway) == 200);
+        wait_for("the open cluster to answer", || status(gateway) == 200);
     }
 
     // The second node serves strangers on, and would allow everything to everybody.
     node.stop();
     let _node = Node::start(&first.with(&DEMANDS));
-    wait_for("the node's gateway to demand a login", LIMIT, || status(&address) == 401);
+    wait_for("the node's gateway to demand a login", || status(&address) == 401);
     assert!((0..30).all(|_| status(&address) == 401), "it also asks the second node");
 
     other.stop();
     let _other = Node::start(&flags[1].with(&DEMANDS));
-    wait_for("the other gateway to notice that it needs a login", LIMIT, || status(&alone.address) == 503);
+    wait_for("the other gateway to notice that it needs a login", || status(&alone.address) == 503);
 }

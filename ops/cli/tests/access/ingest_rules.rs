@@ -1,7 +1,7 @@
 //! The rights to see, try and change the rules of the ingest pipeline.
 
 use super::doors::{http_as, http_at};
-use super::{ADMIN_PASSWORD, LIMIT, Secured};
+use super::{ADMIN_PASSWORD, Secured};
 use crate::common::{Gateway, assert_says, http, wait_for};
 use crate::ingest_rules::{event, file, naming};
 use serde_json::json;
@@ -57,9 +57,9 @@ fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
             http_at(&gateway.address, "admin", ADMIN_PASSWORD, "POST", "/api/events", &event(number)).json();
         answer["results"][0]["event"]["clientId"] == client
     };
-    wait_for("the gateway to use its file", LIMIT, || is_read_as(1, "file"));
+    wait_for("the gateway to use its file", || is_read_as(1, "file"));
     let status = http_at(&gateway.address, "admin", ADMIN_PASSWORD, "GET", "/get_status", "").expect(200);
     assert_says(status["rules"]["warning"].as_str().unwrap(), &["acl add", "--topic ingest.rules"]);
     allow("web", "ingest.rules", "read");
-    wait_for("the gateway to use the cluster's rules", LIMIT, || is_read_as(2, "cluster"));
+    wait_for("the gateway to use the cluster's rules", || is_read_as(2, "cluster"));
 }

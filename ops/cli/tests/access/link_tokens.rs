@@ -11,11 +11,9 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use strandline_client::Client;
 use strandline_client::links::{LinkSasl, LinkSettings};
 
-const PATIENCE: Duration = Duration::from_secs(120);
 const SECRET: &str = "the-client-secret";
 
 /// Starts a cluster with one record in `orders`. Returns it with its Kafka address and a token that it accepts.
@@ -31,7 +29,7 @@ fn old_cluster() -> (Secured, String, String) {
 }
 
 fn wait_for_copy(new: &Dev) {
-    wait_for("the copy", PATIENCE, || {
+    wait_for("the copy", || {
         new.run(&["consume", "orders", "--from", "earliest", "--exit-at-end"]).stdout == b"first\n"
     });
 }

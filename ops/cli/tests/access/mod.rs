@@ -15,7 +15,9 @@ mod quotas;
 mod table;
 mod tokens;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = Duration::from_secs(60);
+/// Time after which a removed right must have no effect. Gateways remember rights for a second.
+const REVOKED_WITHIN: Duration = Duration::from_secs(30);
 pub const ADMIN_PASSWORD: &str = "correct horse";
 
 /// One node whose clients must log in, and which enforces access rules.
@@ -58,7 +60,8 @@ impl Secured {
         ]);
         let grpc = flags.grpc;
         let secured = Secured { node: Node::start(&flags), directory, grpc, kafka, http };
-        wait_for("the administrator to log in", LIMIT, || {
+        flags.wait_listening();
+        wait_for("the administrator to log in", || {
             secured.run_as("admin", ADMIN_PASSWORD, &["topic", "list"]).status.success()
         });
         secured
@@ -132,7 +135,7 @@ impl Secured {
         Client::builder()
             .bootstrap(self.bootstrap())
             .credentials(Credentials::password(user, password))
-            .operation_timeout(Duration::from_secs(10))
+            .operation_timeout(LIMIT)
     }
 }
 
@@ -253,12 +256,12 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
     let count = || cluster.admin(&["consume", "load", "--from", "earliest", "--exit-at-end"]);
     let both = |text: &str| ["alice 20\n", "bob 20\n"].iter().all(|line| text.contains(line));
     tokio::task::block_in_place(|| {
-        wait_for("both to write", LIMIT, || both(&count()));
+        wait_for("both to write", || both(&count()));
         // Changes that do not concern them stop nobody.
         cluster.add_user("carol", "x");
         cluster.admin(&["acl", "add", "--user", "carol", "--topic", "other", "--allow", "read"]);
         let written = count().lines().count();
-        wait_for("both to continue", LIMIT, || count().lines().count() > written + 40);
+        wait_for("both to continue", || count().lines().count() > written + 40);
         cluster.admin(&["acl", "remove", "--user", "alice", "--topic", "load"]);
         cluster.admin(&["user", "remove", "bob"]);
     });

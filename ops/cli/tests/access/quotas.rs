@@ -1,6 +1,6 @@
 //! Quotas of a user, as the SDK and HTTP clients notice them.
 
-use super::{ADMIN_PASSWORD, LIMIT, Secured, doors};
+use super::{ADMIN_PASSWORD, Secured, doors};
 use crate::common::{Node, NodeFlags, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
 use std::time::{Duration, Instant};
@@ -51,15 +51,20 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
     let large = format!(r#"{{"value":"{}"}}"#, "x".repeat(900_000));
     tokio::task::block_in_place(|| {
         let write = |body| http("alice", "x", "POST", "/v1/topics/events/records", body);
-        write(&large);
-        let before = throttled("produce");
-        write(r#"{"value":"small"}"#);
-        assert!(throttled("produce") > before, "the first write was not paid");
+        // A debt passes with time, so a slow machine may need another attempt.
+        wait_for("a write to pay for the one before", || {
+            write(&large);
+            let before = throttled("produce");
+            write(r#"{"value":"small"}"#);
+            throttled("produce") > before
+        });
         let read = || http("alice", "x", "GET", "/v1/topics/events/records?offset=20&max=1", "");
-        read();
-        let before = throttled("fetch");
-        read();
-        assert!(throttled("fetch") > before, "the first read was not paid");
+        wait_for("a read to pay for the one before", || {
+            read();
+            let before = throttled("fetch");
+            read();
+            throttled("fetch") > before
+        });
     });
 }
 
@@ -73,7 +78,7 @@ async fn the_quota_of_any_user_holds_over_http_without_logins() {
     let mut flags = flags.with(&["--form-cluster", &form, "--tls-listeners", "grpc"]);
     flags.more.extend(certificate_flags(directory.path()));
     let _node = Node::start(&flags);
-    wait_for("the node", LIMIT, || {
+    wait_for("the node", || {
         http::try_request(&address, "GET", "/readyz", &[], "").is_ok_and(|answer| answer.status == 200)
     });
     let client = Client::builder().bootstrap(format!("127.0.0.1:{}", flags.grpc));
@@ -86,7 +91,7 @@ async fn the_quota_of_any_user_holds_over_http_without_logins() {
 
     let large = format!(r#"{{"value":"{}"}}"#, "x".repeat(900_000));
     let metric = r#"strandline_throttled_requests_total{protocol="grpc",request="produce"} "#;
-    wait_for("a write to be held back", LIMIT, || {
+    wait_for("a write to be held back", || {
         http::post(&address, "/produce", &large);
         let page = http::get(&address, "/metrics").body;
         page.lines().filter_map(|line| line.strip_prefix(metric)).any(|count| count.parse::<f64>() != Ok(0.0))

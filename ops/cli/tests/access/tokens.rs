@@ -15,6 +15,8 @@ use strandline_client::{Client, Credentials, ErrorKind, Record, Token};
 
 /// Nodes accept a token for this time after its end, because clocks differ.
 const CLOCK_SKEW: u64 = 30;
+/// Time between two records while a test waits for the end of a token.
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// An identity provider with one key.
 pub struct Provider(EcdsaKeyPair);
@@ -80,7 +82,7 @@ fn a_token_names_its_user_in_the_configured_claim_and_its_faults_are_named() {
     let right = ask(&format!(r#""sub":"f47ac10b","preferred_username":"billing","exp":{exp}"#));
     assert!(right.contains("billing") && !right.contains("f47ac10b"), "{right}");
     let token = provider.sign(&format!(r#""preferred_username":"billing","exp":{exp}"#));
-    wait_for("the dashboard's form to take a token", LIMIT, || {
+    wait_for("the dashboard's form to take a token", || {
         let form = http::request(&cluster.http(), "POST", "/login", &[], &format!("user=&password={token}"));
         form.headers.iter().any(|(name, value)| name == "set-cookie" && value.contains("=billing;"))
     });
@@ -118,6 +120,7 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
         let sent = producer.send_and_wait(Record::to("events").value(format!("{written}\n"))).await;
         sent.expect("the next token is valid");
         written += 1;
+        tokio::time::sleep(PAUSE).await;
         since += u32::from(issued.load(Ordering::Relaxed) > 1);
         assert!(begun.elapsed() < LIMIT, "one token lasted for all of the time");
     }
@@ -136,6 +139,7 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
             {
                 return error;
             }
+            tokio::time::sleep(PAUSE).await;
         }
     });
     let error = error.await.expect("the token ends");
@@ -155,7 +159,7 @@ async fn a_password_in_the_address_of_the_keys_is_neither_logged_nor_described()
             "--sasl-oauthbearer-expected-audience=strandline".to_owned(),
         ]
     });
-    wait_for("the warning", LIMIT, || cluster.log().contains("cannot read the keys for tokens"));
+    wait_for("the warning", || cluster.log().contains("cannot read the keys for tokens"));
     assert!(!cluster.log().contains("hunter2"), "{}", cluster.log());
     let wire = doors::kafka_login(&cluster, "admin", ADMIN_PASSWORD).await;
     let broker = DescribeConfigsResource::default().with_resource_type(4).with_resource_name("1".into());

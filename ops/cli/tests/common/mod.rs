@@ -1,11 +1,14 @@
 //! A real cluster of real processes for tests: `strandline dev` on free ports in its own directory.
 
 pub mod http;
+mod time;
+
+pub use time::{GUARD, wait_for, wait_within};
 
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -17,7 +20,7 @@ pub const BIN: &str = env!("CARGO_BIN_EXE_strandline");
 /// and are below the range from which the system takes the local ports of outgoing connections.
 pub fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = 20_000 + (std::process::id() % 120) as u16 * 100;
+    let start = 10_000 + (std::process::id() % 190) as u16 * 100;
     loop {
         let base = start.wrapping_add(NEXT.fetch_add(count, Ordering::Relaxed)).max(10_000);
         let free =
@@ -34,6 +37,7 @@ pub struct Dev {
     pub dir: tempfile::TempDir,
     pub grpc_port: u16,
     nodes: u16,
+    restarts: bool,
 }
 
 impl Dev {
@@ -73,8 +77,8 @@ impl Dev {
         env: &[(&str, &str)],
     ) -> Dev {
         let mut child = Command::new(BIN)
-            .envs(env.iter().copied())
-            .args(["dev", "--nodes", &nodes.to_string()])
+            .envs(time::STEADY.iter().chain(env).copied())
+            .args(["dev", "--restart-after", "50ms", "--nodes", &nodes.to_string()])
             .args(["--grpc-port", &grpc_port.to_string(), "--peer-port", &(grpc_port + nodes).to_string()])
             .args(["--kafka-port", &(grpc_port + 2 * nodes).to_string()])
             .args(["--http-port", &(grpc_port + 3 * nodes).to_string()])
@@ -100,7 +104,7 @@ impl Dev {
             let mut rest = String::new();
             let _ = lines.read_to_string(&mut rest);
         });
-        Dev { child, dir, grpc_port, nodes }
+        Dev { child, dir, grpc_port, nodes, restarts: !flags.contains(&"--no-restart") }
     }
 
     pub fn data_dir(&self) -> PathBuf {
@@ -135,26 +139,40 @@ impl Dev {
         std::fs::read_to_string(path).ok()?.trim().parse().ok()
     }
 
-    /// Kills a node with SIGKILL and returns its pid. The supervisor starts it again after 3 s.
+    /// Kills a node with SIGKILL and returns its pid. It stays down until [`wait_restarted`](Self::wait_restarted),
+    /// because a supervisor that would start it again is suspended until then.
     pub fn kill(&self, node: u16) -> i32 {
         let pid = self.pid(node).expect("a running node");
+        if self.restarts {
+            signal(self.child.id() as i32, libc::SIGSTOP);
+        }
         signal(pid, libc::SIGKILL);
-        // It has its ports until its last thread is gone and the supervisor knows its end.
-        // SAFETY: a plain system call, which only asks whether the process exists.
-        wait_for("the node to end", Duration::from_secs(10), || unsafe { libc::kill(pid, 0) } != 0);
+        // It has its ports until its last thread is gone.
+        wait_for("the node to end", || match std::fs::read_to_string(format!("/proc/{pid}/status")) {
+            Ok(status) => self.restarts && status.contains("State:\tZ") && status.contains("Threads:\t1\n"),
+            Err(_) => true,
+        });
         pid
     }
 
-    /// Waits until node `node` runs again under another pid.
-    pub fn wait_restarted(&self, node: u16, old: i32) {
-        wait_for("the node to be started again", Duration::from_secs(30), || {
-            self.pid(node).is_some_and(|pid| pid != old)
+    /// Waits until the other nodes have taken over from one that was killed.
+    pub fn wait_fenced(&self, node: u16) {
+        wait_for("the node to be fenced", || {
+            let output = self.run(&["--json", "cluster", "status"]);
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            status["brokers"][usize::from(node) - 1]["fenced"] == true
         });
+    }
+
+    /// Lets the supervisor start the killed nodes, and waits until `node` runs under another pid.
+    pub fn wait_restarted(&self, node: u16, old: i32) {
+        signal(self.child.id() as i32, libc::SIGCONT);
+        wait_for("the node to be started again", || self.pid(node).is_some_and(|pid| pid != old));
     }
 
     /// Waits until every partition has all its replicas in sync.
     pub fn wait_in_sync(&self) {
-        wait_for("all replicas to be in sync", Duration::from_secs(60), || {
+        wait_for("all replicas to be in sync", || {
             let output = self.run(&["--json", "cluster", "status"]);
             let Ok(status) = serde_json::from_slice::<Value>(&output.stdout) else {
                 return false;
@@ -311,9 +329,9 @@ impl Node {
     }
 
     /// Waits for the node to end on its own, and returns its exit code and its log.
-    pub fn wait(mut self, limit: Duration) -> (Option<i32>, String) {
+    pub fn wait(mut self) -> (Option<i32>, String) {
         let mut status = None;
-        wait_for("the node to end on its own", limit, || {
+        wait_for("the node to end on its own", || {
             status = self.process.0.try_wait().expect("it can be waited for");
             status.is_some()
         });
@@ -374,9 +392,15 @@ impl NodeFlags {
         flags
     }
 
+    /// Waits for the gRPC listener, which is cheaper than commands that fail and back off.
+    pub fn wait_listening(&self) {
+        wait_for("the node to listen", || TcpStream::connect(("127.0.0.1", self.grpc)).is_ok());
+    }
+
     pub fn command(&self) -> Command {
         let mut command = Command::new(BIN);
         command
+            .envs(time::STEADY.iter().copied())
             .args(["serve", "--node-id", &self.id.to_string()])
             .arg("--data-dir")
             .arg(&self.dir)
@@ -391,7 +415,7 @@ impl NodeFlags {
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("strandline serve starts");
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + GUARD;
         while child.try_wait().expect("it can be waited for").is_none() {
             if Instant::now() > deadline {
                 let _ = child.kill();
@@ -424,13 +448,14 @@ impl Gateway {
         let address = format!("127.0.0.1:{}", free_ports(1));
         let directory = tempfile::tempdir().expect("a directory");
         let child = Command::new(BIN)
+            .envs(time::STEADY.iter().copied())
             .current_dir(directory.path())
             .args(["gateway", "--bootstrap", bootstrap, "--listen-http", &address])
             .args(flags)
             .spawn()
             .expect("strandline gateway starts");
         let gateway = Gateway { process: Process(child), _directory: directory, address };
-        wait_for("the gateway to answer", Duration::from_secs(20), || {
+        wait_for("the gateway to answer", || {
             http::try_request(&gateway.address, "GET", "/healthz", &[], "").is_ok()
         });
         gateway
@@ -462,8 +487,9 @@ impl Single {
 
     pub fn start_again(&mut self) {
         self.node = Some(Node::start(&self.flags));
-        wait_for("the node to serve", Duration::from_secs(20), || {
-            let status = self.cli.run(&["--json", "--timeout", "1s", "cluster", "status"]);
+        self.flags.wait_listening();
+        wait_for("the node to serve", || {
+            let status = self.cli.run(&["--json", "cluster", "status"]);
             serde_json::from_slice::<Value>(&status.stdout)
                 .is_ok_and(|status| status["brokers"][0]["fenced"] == false)
         });
@@ -499,8 +525,12 @@ impl Drop for Dev {
         if matches!(self.child.try_wait(), Ok(Some(_))) {
             return;
         }
+        // A clean stop of the nodes would only take time.
+        let nodes: Vec<i32> = (1..=self.nodes).filter_map(|node| self.pid(node)).collect();
         signal(self.child.id() as i32, libc::SIGTERM);
-        let deadline = Instant::now() + Duration::from_secs(20);
+        nodes.into_iter().for_each(|pid| signal(pid, libc::SIGKILL));
+        signal(self.child.id() as i32, libc::SIGCONT);
+        let deadline = Instant::now() + GUARD;
         while Instant::now() < deadline {
             if matches!(self.child.try_wait(), Ok(Some(_))) {
                 return;
@@ -517,12 +547,12 @@ pub fn signal(pid: i32, signal: i32) {
     unsafe { libc::kill(pid, signal) };
 }
 
-pub fn wait_for(what: &str, limit: Duration, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + limit;
-    while !done() {
-        assert!(Instant::now() < deadline, "waited {limit:?} for {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+/// Whether these programs are installed. Otherwise the test is reported as skipped.
+pub fn installed(programs: &[&str]) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut missing =
+        programs.iter().filter(|name| !std::env::split_paths(&path).any(|dir| dir.join(name).is_file()));
+    missing.next().inspect(|name| crate::skip::missing(name)).is_none()
 }
 
 pub fn free_bytes(path: &Path) -> u64 {

@@ -10,9 +10,6 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
-use std::time::Duration;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Writes a gateway's file that allows these receivers, and returns its path.
 fn gateway_file(directory: &Path, receivers: &[&Receiver], attempts: u32) -> String {
@@ -87,7 +84,7 @@ fn the_manuals_section_works_as_written() {
     };
     for step in commands.split("$ ").skip(1) {
         let (command, expected) = step.split_once('\n').expect("a line");
-        wait_for(command, LIMIT, || match command.strip_prefix("curl -s localhost:8080") {
+        wait_for(command, || match command.strip_prefix("curl -s localhost:8080") {
             Some(rest) => {
                 let (path, body) = rest.split_once(" -d ").expect("a body");
                 says(&http::post(&gateway.address, path, body.trim_matches('\'')).body, expected)
@@ -127,12 +124,12 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
         "/api/events?simulateFailure=true&tenant=t",
         r#"{"client":"f","metric":"m","amount":1,"ts":0}"#,
     );
-    wait_for("the other messages", LIMIT, || picky.clients() == clients(2..201));
-    wait_for("the failed event", LIMIT, || picky.accepted("event.failed").len() == 1);
+    wait_for("the other messages", || picky.clients() == clients(2..201));
+    wait_for("the failed event", || picky.accepted("event.failed").len() == 1);
     let failed = &picky.accepted("event.failed")[0];
     assert_eq!([&failed["tenant"], &failed["clientId"], &failed["metric"]], ["t", "f", "m"]);
     for gateway in &gateways {
-        wait_for("the dead end", LIMIT, || state(gateway, "picky")["dead"] == 1);
+        wait_for("the dead end", || state(gateway, "picky")["dead"] == 1);
         let metrics = http::get(&gateway.address, "/metrics").body;
         assert!(metrics.contains(r#"strandline_ingest_webhook_messages{webhook="picky",state="dead"} 1"#));
     }
@@ -149,9 +146,7 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
         "c1"
     );
 
-    wait_for("the backlog of the silent receiver", LIMIT, || {
-        state(one, "silent")["backlog"].as_u64() >= Some(200)
-    });
+    wait_for("the backlog of the silent receiver", || state(one, "silent")["backlog"].as_u64() >= Some(200));
     let blocked = state(one, "forbidden");
     assert!(
         blocked["status"] == "idle" && blocked["error"].to_string().contains("is not allowed"),
@@ -163,36 +158,36 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     picky.answer(|_| Some(410));
     http::post(&two.address, "/api/webhooks/picky/retry?id=", "").expect(400);
     assert_eq!(post(two, &format!("/api/webhooks/picky/retry?id={id}"), "")["count"], 1);
-    wait_for("the webhook to stop", LIMIT, || state(one, "picky")["status"] == "gone");
+    wait_for("the webhook to stop", || state(one, "picky")["status"] == "gone");
     picky.answer(|_| Some(200));
     reject(one, 201..203);
-    wait_for("the events to wait", LIMIT, || state(one, "picky")["backlog"] == 2);
+    wait_for("the events to wait", || state(one, "picky")["backlog"] == 2);
     assert_eq!(picky.clients(), clients(2..201));
     assert_eq!(single.cli.json(&["ingest", "webhooks", "resume", "picky"])["resumed"], true);
-    wait_for("the rest", LIMIT, || picky.clients() == clients(1..203));
+    wait_for("the rest", || picky.clients() == clients(1..203));
     assert_eq!(picky.calls().iter().filter(|call| call.id == *id).count(), 5);
 
     picky.answer(|_| Some(400));
     single.cli.ok(&["ingest", "webhooks", "test", "picky"]);
-    wait_for("the test to fail", LIMIT, || {
+    wait_for("the test to fail", || {
         let picky = state(one, "picky");
         picky["dead"] == 1 && picky["status"] == "failing"
     });
     assert_eq!(single.cli.json(&["ingest", "webhooks", "discard", "picky", "--all"])["count"], 1);
-    wait_for("the failure to be forgotten", LIMIT, || state(two, "picky")["status"] == "ok");
+    wait_for("the failure to be forgotten", || state(two, "picky")["status"] == "ok");
 
     // A webhook that is deleted and added again begins anew.
     single.cli.ok(&["ingest", "webhooks", "test", "picky"]);
-    wait_for("the test to fail", LIMIT, || state(one, "picky")["dead"] == 1);
+    wait_for("the test to fail", || state(one, "picky")["dead"] == 1);
     post(one, "/api/rules", &change(&[]));
-    wait_for("the webhook to end", LIMIT, || {
+    wait_for("the webhook to end", || {
         gateways.iter().all(|gateway| !http::get(&gateway.address, "/metrics").body.contains("picky"))
     });
     picky.answer(|_| Some(200));
     reject(one, 203..204);
     post(one, "/api/rules", &change(&rules[..1]));
     reject(one, 204..205);
-    wait_for("the new webhook", LIMIT, || picky.clients().contains("c204"));
+    wait_for("the new webhook", || picky.clients().contains("c204"));
     assert!(!picky.clients().contains("c203"));
     assert_eq!(state(one, "picky")["dead"], 0);
 }
@@ -217,15 +212,15 @@ fn messages_and_the_state_of_a_threshold_survive_the_gateway_that_delivers() {
     limit["threshold"] = json!({ "percent": 50, "min_events": 100 });
     post(&gateways[0], "/api/rules", &change(&[rule("events", &events, &["rejected"]), limit]));
     reject(&gateways[0], 0..300);
-    wait_for("the alarm", LIMIT, || state(&gateways[0], "limit")["delivered"] == 1);
+    wait_for("the alarm", || state(&gateways[0], "limit")["delivered"] == 1);
     assert_eq!(state(&gateways[0], "limit")["exceeded"], json!(["default"]));
-    wait_for("calls to hang", LIMIT, || events.calls().len() > 30);
+    wait_for("calls to hang", || events.calls().len() > 30);
 
     let file = single.dir.path().join("gateway.toml").display().to_string();
     let next = Gateway::start_with(&single.cli.bootstrap, &["--ingest-config", &file]);
     gateways.clear();
     events.answer(|_| Some(200));
-    wait_for("every message", LIMIT, || events.clients() == clients(0..300));
+    wait_for("every message", || events.clients() == clients(0..300));
     let mut ids = BTreeMap::new();
     for call in events.calls() {
         assert_eq!(*ids.entry(call.body["data"]["clientId"].to_string()).or_insert(call.id.clone()), call.id);
@@ -234,7 +229,7 @@ fn messages_and_the_state_of_a_threshold_survive_the_gateway_that_delivers() {
 
     let good: Value = (0..300).map(|n| json!({ "client": "good", "amount": n, "ts": 0 })).collect();
     post(&next, "/api/events", &good.to_string());
-    wait_for("the recovery", LIMIT, || !alarms.accepted("threshold.recovered").is_empty());
+    wait_for("the recovery", || !alarms.accepted("threshold.recovered").is_empty());
     let kinds: Vec<Value> = alarms.calls().iter().map(|call| call.body["type"].clone()).collect();
     assert_eq!(kinds, ["threshold.exceeded", "threshold.recovered"]);
     let recovered = &alarms.accepted("threshold.recovered")[0];

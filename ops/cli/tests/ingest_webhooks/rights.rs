@@ -1,7 +1,7 @@
 //! The routes of webhooks with each right, and between tenants.
 
 use super::receiver::Receiver;
-use super::{LIMIT, change, gateway_file, rule};
+use super::{change, gateway_file, rule};
 use crate::access::{ADMIN_PASSWORD, Secured};
 use crate::common::{http, wait_for};
 use base64::Engine;
@@ -40,7 +40,7 @@ fn a_tenant_sees_and_changes_only_its_own_webhooks_and_messages() {
     let list = |user, query: &str| {
         ask(user, "GET", &format!("/api/webhooks{query}"), "").expect(200)["webhooks"].clone()
     };
-    wait_for("the dead ends", LIMIT, || {
+    wait_for("the dead ends", || {
         let webhooks = list("admin", "");
         webhooks[0]["dead"] == 1 && webhooks[1]["dead"] == 2
     });
@@ -86,12 +86,12 @@ fn a_tenant_sees_and_changes_only_its_own_webhooks_and_messages() {
     }
 
     // A message does not follow its webhook to another tenant.
-    wait_for("the test to fail", LIMIT, || list("admin", "")[0]["dead"] == 1);
+    wait_for("the test to fail", || list("admin", "")[0]["dead"] == 1);
     let calls = own.calls().len();
     rules["document"]["webhooks"][0]["tenant"] = "b".into();
     assert!(ask("admin", "POST", "/api/rules", &rules.to_string()).status < 300);
     assert_eq!(ask("ben", "GET", "/api/webhooks/own/messages", "").expect(200)["total"], 0);
-    wait_for("the message to be refused", LIMIT, || {
+    wait_for("the message to be refused", || {
         ask("admin", "POST", "/api/webhooks/own/retry?all=true", "").expect(200);
         ask("admin", "GET", "/api/webhooks/own/messages?state=pending", "").body.contains("no longer reports")
     });

@@ -8,15 +8,12 @@ use crate::common::http::{self, Answer};
 use crate::common::{Dev, Single, free_ports, signal, wait_for};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A cluster of one node, and its HTTP address.
 fn start(flags: &[&str]) -> (Single, String) {
     let address = format!("127.0.0.1:{}", free_ports(1));
     let node = Single::start(&[&["--listen-http", &address], flags].concat());
-    wait_for("the registry to answer", LIMIT, || {
+    wait_for("the registry to answer", || {
         http::try_request(&address, "GET", "/subjects", &[], "").is_ok_and(|answer| answer.status == 200)
     });
     (node, address)
@@ -165,7 +162,7 @@ fn every_node_registers_and_knows_each_id_at_once_and_a_minority_only_reads() {
             let body = fixed(number * 3 + node + 1);
             let mut id = Value::Null;
             // On a busy machine an election may interrupt a registration, which is then repeated.
-            wait_for("a registration", LIMIT, || {
+            wait_for("a registration", || {
                 id = register(&addresses[node], &format!("s-{node}-{number}"), &body).json()["id"].take();
                 !id.is_null()
             });

@@ -57,7 +57,7 @@ fn a_topic_is_copied_exactly_once_while_copiers_and_nodes_are_killed() {
                     std::thread::sleep(Duration::from_millis(50));
                 }
             });
-            wait_for("the copiers to work", SOON, || copied(&dev) > round * RECORDS_PER_ROUND);
+            wait_for("the copiers to work", || copied(&dev) > round * RECORDS_PER_ROUND);
             if round == 1 {
                 // A second member rebalances the group.
                 copiers.push(start_copier(&dev, "copier-1"));
@@ -68,13 +68,14 @@ fn a_topic_is_copied_exactly_once_while_copiers_and_nodes_are_killed() {
             assert_eq!(copiers[victim].0.try_wait().unwrap(), None, "a copier has given up");
             copiers[victim].0.kill().unwrap();
             copiers[victim] = start_copier(&dev, &format!("copier-{victim}"));
+            dev.wait_fenced(node);
             dev.wait_restarted(node, pid);
         });
         dev.wait_in_sync();
     }
 
-    wait_for("the whole topic to be copied", 2 * SOON, || copied(&dev) >= ROUNDS * RECORDS_PER_ROUND);
-    wait_for("the last markers", SOON, || {
+    wait_for("the whole topic to be copied", || copied(&dev) >= ROUNDS * RECORDS_PER_ROUND);
+    wait_for("the last markers", || {
         let unfinished =
             ["txn", "list", "--state", "Ongoing", "--state", "PrepareCommit", "--state", "PrepareAbort"];
         cli.json(&unfinished) == serde_json::json!([])

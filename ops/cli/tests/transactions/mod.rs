@@ -24,7 +24,7 @@ async fn with_record(producer: &Producer, topic: &str, value: &'static str) -> T
 
 /// Waits until a topic has exactly these committed values. Markers follow the answer to a commit.
 fn expect_values(cli: &Cli, topic: &str, values: &[&str]) {
-    wait_for(&format!("{topic} to have {values:?}"), SOON, || sorted(&cli.read(topic)) == values);
+    wait_for(&format!("{topic} to have {values:?}"), || sorted(&cli.read(topic)) == values);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -50,7 +50,7 @@ async fn only_committed_transactions_are_read_whatever_ended_the_others() {
     // No transaction of this producer has to commit.
     let producer = builder.clone().transaction_timeout(Duration::from_secs(3)).build().unwrap();
     let slow = with_record(&producer, "t", "timed out").await;
-    wait_for("the time-out", SOON, || cli.json(&["txn", "describe", "p"])["last_end_reason"] == "timeout");
+    wait_for("the time-out", || cli.json(&["txn", "describe", "p"])["last_end_reason"] == "timeout");
     let error = slow.commit().await.unwrap_err();
     assert!(error.kind() == &ErrorKind::TransactionAborted && error.is_retriable(), "{error:?}");
 
@@ -86,7 +86,7 @@ async fn an_operator_finds_and_aborts_the_transaction_that_holds_consumers_back(
     assert!(ids(&["--older-than", "1h"]).is_empty());
     let held =
         json!([{ "topic": "t", "partition": 0, "stable_end": 0, "high_watermark": 2, "held_back": 2 }]);
-    wait_for("the ends of t-0", SOON, || cli.json(&["txn", "describe", "stuck"])["partitions"] == held);
+    wait_for("the ends of t-0", || cli.json(&["txn", "describe", "stuck"])["partitions"] == held);
     assert_says(&cli.ok(&["txn", "describe", "stuck"]), &["Ongoing", "STABLE END"]);
     for command in ["describe", "abort"] {
         cli.refuses(&["txn", command, "nobody"], "", 3, &["no transactional id", "strandline txn list"]);

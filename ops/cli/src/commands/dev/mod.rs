@@ -30,8 +30,6 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// Pause before a node that died is started again.
-const RESTART_AFTER: Duration = Duration::from_secs(3);
 /// Time for nodes to stop before they are killed.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
 /// Time after which the command reports that the cluster is not ready, and why.
@@ -86,6 +84,9 @@ pub struct DevArgs {
     /// Do not start nodes again when they die
     #[arg(long)]
     pub no_restart: bool,
+    /// Pause before a node that died is started again
+    #[arg(long, default_value = "3s", value_name = "TIME", value_parser = crate::cli::parse_time)]
+    pub restart_after: Duration,
     /// Encrypt all connections, and let clients log in
     #[arg(long)]
     pub secure: bool,
@@ -117,7 +118,9 @@ pub fn run(args: DevArgs, _global: &Global, out: Output) -> Result<(), Failure> 
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(super::no_runtime)?;
     runtime.block_on(async {
         let signals = Signals::listen()?;
-        Supervisor::start(plan, dir, !args.no_restart, out)?.watch(signals).await
+        Supervisor::start(plan, dir, (!args.no_restart).then_some(args.restart_after), out)?
+            .watch(signals)
+            .await
     })
 }
 
@@ -138,7 +141,7 @@ enum Event {
 struct Supervisor {
     plan: Plan,
     dir: DataDir,
-    restart: bool,
+    restart_after: Option<Duration>,
     out: Output,
     /// Processes of the plan's nodes, in the same order. `None` while a node is dead.
     running: Vec<Option<NodeProcess>>,
@@ -152,7 +155,12 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn start(plan: Plan, dir: DataDir, restart: bool, out: Output) -> Result<Supervisor, Failure> {
+    fn start(
+        plan: Plan,
+        dir: DataDir,
+        restart_after: Option<Duration>,
+        out: Output,
+    ) -> Result<Supervisor, Failure> {
         let begun = Instant::now();
         let (sender, events) = mpsc::unbounded_channel();
         let (members, expected) = watch::channel(plan.nodes.clone());
@@ -162,7 +170,7 @@ impl Supervisor {
             members,
             plan,
             dir,
-            restart,
+            restart_after,
             out,
             events,
             sender,
@@ -307,16 +315,17 @@ impl Supervisor {
             return Err(Failure::new(exit, what.trim_end()));
         }
         let document = json!({ "event": "died", "node": plan.id, "pid": pid, "status": status.to_string() });
-        let seconds = RESTART_AFTER.as_secs();
-        self.out.show(&document, || match self.restart {
-            true => format!("node {} (pid {pid}) died: {status}; starting it again in {seconds} s", plan.id),
-            false => format!("node {} (pid {pid}) died: {status}", plan.id),
+        self.out.show(&document, || match self.restart_after.map(|pause| pause.as_secs_f64()) {
+            Some(seconds) => {
+                format!("node {} (pid {pid}) died: {status}; starting it again in {seconds} s", plan.id)
+            }
+            None => format!("node {} (pid {pid}) died: {status}", plan.id),
         })?;
-        if self.restart {
+        if let Some(pause) = self.restart_after {
             self.restarting += 1;
             let sender = self.sender.clone();
             tokio::spawn(async move {
-                tokio::time::sleep(RESTART_AFTER).await;
+                tokio::time::sleep(pause).await;
                 let _ = sender.send(Event::StartAgain(node));
             });
         }

@@ -227,6 +227,7 @@ mod tests {
             kafka_port: 9092,
             http_port: 8080,
             no_restart: false,
+            restart_after: Default::default(),
             secure: false,
             convert: false,
             node_flags: vec!["--log-level".into(), "debug".into()],

@@ -1,7 +1,7 @@
 //! Administration over HTTP: what the routes change, whom the audit log names, and pages of other sites.
 
 use super::{http_as, http_at};
-use crate::access::{ADMIN_PASSWORD, LIMIT, Secured};
+use crate::access::{ADMIN_PASSWORD, Secured};
 use crate::common::{Dev, http, wait_for};
 use serde_json::{Value, json};
 
@@ -60,7 +60,7 @@ fn users_and_rules_change_in_the_callers_name_and_no_password_shows() {
     assert_eq!([me(SECRET).status, me("new").status], [401, 200]);
     assert_eq!(expect(olga("DELETE", path, json!({})), 200)["rulesRemoved"], 2);
     for change in ["add user <b>/ä", "set the password of user", "remove user", "remove the rule: allow"] {
-        wait_for(change, LIMIT, || {
+        wait_for(change, || {
             cluster.log().lines().any(|line| line.contains(change) && line.contains("User:olga"))
         });
     }
@@ -161,5 +161,7 @@ fn a_setting_applies_to_the_next_record_of_the_gateway_that_changed_it() {
     post("/v1/topics", r#"{"name":"t","partitions":1}"#).expect(201);
     deliver();
     expect(post("/v1/topics/t/configs", r#"{"set":{"dedup.key":"header:sender-id"}}"#), 204);
-    wait_for("a duplicate", std::time::Duration::from_secs(20), || deliver()["duplicate"] == true);
+    crate::common::wait_within("a duplicate", std::time::Duration::from_secs(20), || {
+        deliver()["duplicate"] == true
+    });
 }

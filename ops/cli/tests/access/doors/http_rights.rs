@@ -1,8 +1,8 @@
 //! Rights over HTTP that depend on the content of a request, or on its answer.
 
 use super::http_as;
-use crate::access::{LIMIT, Secured};
-use crate::common::wait_for;
+use crate::access::Secured;
+use crate::common::{wait_for, wait_within};
 use serde_json::Value;
 
 #[test]
@@ -50,7 +50,7 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     assert_eq!(ask("carol", "GET", "/v1/groups", "", 200)["groups"].as_array().map(Vec::len), Some(0));
     ask("carol", "POST", "/v1/topics", r#"{"name":"new"}"#, 403);
     cluster.admin(&["acl", "add", "--user", "carol", "--cluster", "--allow", "create,describe"]);
-    wait_for("the new rule to count", LIMIT, || {
+    wait_for("the new rule to count", || {
         http_as(&cluster, "carol", "x", "POST", "/v1/topics", r#"{"name":"new"}"#).status == 201
     });
     assert_eq!(ask("carol", "GET", "/v1/groups", "", 200)["groups"][0]["group"], "team");
@@ -67,7 +67,7 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     ask("alice", "POST", &commit, r#"{"offsets":[{"topic":"theirs","partition":0,"offset":1}]}"#, 403);
     ask("alice", "POST", &commit, "{}", 200);
     cluster.admin(&["acl", "remove", "--user", "alice", "--topic", "mine"]);
-    wait_for("the removed rule to count", LIMIT, || {
+    wait_within("the removed rule to count", crate::access::REVOKED_WITHIN, || {
         http_as(&cluster, "alice", "x", "GET", &format!("{path}/records"), "").status == 403
     });
     ask("alice", "POST", &commit, "{}", 403);

@@ -1,0 +1,39 @@
+//! Timeouts and waits with which results do not depend on the speed of the machine.
+
+use std::time::{Duration, Instant};
+
+/// A guard against hangs: far longer than anything takes on a busy machine.
+pub const GUARD: Duration = Duration::from_secs(120);
+
+/// The environment of nodes and gateways, in which a stall of the machine starts no election, fences no node
+/// and counts as no fault of a disk. A killed node is still noticed at once. A test's flags override it.
+pub const STEADY: &[(&str, &str)] = &[
+    ("STRANDLINE_RAFT_HEARTBEAT_MS", "200"),
+    ("STRANDLINE_RAFT_ELECTION_MIN_MS", "1000"),
+    ("STRANDLINE_RAFT_ELECTION_MAX_MS", "2000"),
+    ("STRANDLINE_BROKER_SESSION_TIMEOUT_MS", "8000"),
+    ("STRANDLINE_DISK_SLOW_MS", "10000"),
+    ("STRANDLINE_DISK_STALL_MS", "30000"),
+    ("STRANDLINE_DISK_HANG_TIMEOUT_MS", "120000"),
+    ("STRANDLINE_SHUTDOWN_TIMEOUT_MS", "60000"),
+    ("STRANDLINE_GROUP_INITIAL_REBALANCE_DELAY_MS", "0"),
+    ("STRANDLINE_INGEST_CONFIG", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/ingest.toml")),
+];
+
+#[track_caller]
+pub fn wait_for(what: &str, done: impl FnMut() -> bool) {
+    wait_within(what, GUARD, done);
+}
+
+/// Like [`wait_for`], where the product is at fault after `limit`. That must be many times its usual time.
+#[track_caller]
+pub fn wait_within(what: &str, limit: Duration, mut done: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !done() {
+        assert!(began.elapsed() < limit, "waited {limit:?} for {what}");
+        // Many conditions start a process, so a long wait checks less often.
+        std::thread::sleep(
+            (began.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(300)),
+        );
+    }
+}
