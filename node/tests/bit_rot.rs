@@ -1,15 +1,16 @@
 //! Flipped bits on the disk of one node: it detects them, and fetches the records again from its peers.
-#![allow(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 use crate::common::{Node, client, cluster};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_record::{BatchBuilder, Compression, SharedBatchIter};
 use strandline_storage::disk::Disk;
+use strandline_testbed::block_on;
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 /// Position of the leader epoch in a batch. The checksum does not cover it.
@@ -104,11 +105,10 @@ fn batches(content: &Bytes) -> Vec<(u64, i32)> {
 #[test]
 fn records_of_a_future_leader_epoch_are_damage_and_are_repaired() {
     let mut nodes = cluster(3, 113_102_907_006);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     for node in &mut nodes {
         node.start();
     }
-    let (before, follower) = runtime.block_on(async {
+    let (before, follower) = block_on(async {
         let mut first = client(&nodes[0], 3).await;
         let request = CreateTopicRequest {
             name: "t".to_owned(),
@@ -135,7 +135,7 @@ fn records_of_a_future_leader_epoch_are_damage_and_are_repaired() {
     nodes[follower].start();
 
     let other = (follower + 1) % 3;
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[other], 3).await;
         // The damage report begins a new leader epoch.
         let topic = topic(&mut client, before.partitions[0].leader_epoch).await;

@@ -1,9 +1,8 @@
 //! Conversations with the Kafka listener that have caused problems in other implementations.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::strangers::request_frame;
 use crate::common::wire::{Wire, batch, built};
-use crate::common::{cluster, on_one_node, runtime};
+use crate::common::{cluster, on_one_node};
 use bytes::{Buf, Bytes};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -19,8 +18,8 @@ use strandline_kafka::frame;
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 use strandline_node::fuzzing::{SERVED, request_body};
 use strandline_record::{BatchHeader, Compression};
+use strandline_testbed::{block_on, net};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 
 #[test]
 fn an_unknown_version_of_api_versions_is_answered_in_version_0_and_the_connection_goes_on() {
@@ -132,7 +131,7 @@ fn idle_connections_are_closed_and_connections_per_address_are_limited() {
     nodes[0].config.connections_max_idle = std::time::Duration::from_secs(1);
     nodes[0].config.connections_max_per_ip = 2;
     nodes[0].start();
-    runtime().block_on(async {
+    block_on(async {
         let (mut first, mut second) = (Wire::introduced(&nodes[0]).await, Wire::connect(&nodes[0]).await);
         let mut third = Wire::connect(&nodes[0]).await;
         assert!(third.frame().await.is_none(), "one too many");
@@ -149,18 +148,34 @@ fn idle_connections_are_closed_and_connections_per_address_are_limited() {
 fn a_node_that_is_still_starting_refuses_connections() {
     let mut nodes = cluster(3, 6);
     nodes[0].start();
-    runtime().block_on(async {
-        let until = std::time::Instant::now() + std::time::Duration::from_secs(30);
-        while TcpStream::connect(nodes[0].grpc()).await.is_err() {
-            assert!(std::time::Instant::now() < until, "the node does not start");
+    block_on(async {
+        let until = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
+        while net::connect(&nodes[0].grpc()).is_err() {
+            assert!(tokio::time::Instant::now() < until, "the node does not start");
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         // A single node cannot enter a cluster of three.
-        let refused = TcpStream::connect(nodes[0].kafka()).await.expect_err("nobody is served");
+        let refused = net::connect(&nodes[0].kafka()).expect_err("nobody is served");
         assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
         nodes[1].start();
         nodes[2].start();
         Wire::introduced(&nodes[0]).await;
     });
+}
+
+/// The part of the test above that needs a real socket.
+#[tokio::test]
+async fn a_reserved_port_refuses_connections_until_the_first_accept() {
+    use futures::FutureExt;
+    use strandline_node::env::{Env, RealEnv};
+    let env = RealEnv::new();
+    let mut listener = env.reserve("127.0.0.1:0").await.unwrap();
+    let (connect, address) = (env.connect(), listener.local_addr().unwrap());
+    let refused = connect(address.clone()).await.err().map(|error| error.kind());
+    assert_eq!(refused, Some(std::io::ErrorKind::ConnectionRefused));
+    assert!(listener.accept().now_or_never().is_none());
+    let _client = connect(address).await.unwrap();
+    listener.accept().await.unwrap();
 }
 
 #[test]
@@ -169,7 +184,7 @@ fn a_missing_topic_is_created_if_node_and_client_allow_it() {
     nodes[0].config.auto_create_topics_enable = true;
     nodes[0].config.num_partitions = 3;
     nodes[0].start();
-    runtime().block_on(async {
+    block_on(async {
         let mut wire = Wire::introduced(&nodes[0]).await;
         let consumer = metadata_of("made").with_allow_auto_topic_creation(false);
         let unknown = UnknownTopicOrPartition.code();
@@ -410,7 +425,7 @@ fn a_client_over_its_quota_is_throttled() {
         // Consumers have a separate quota, and their next request waits for the announced time.
         let altered = wire.ask(1, &entry(vec![limit("consumer_byte_rate", 100_000.0)])).await;
         assert_eq!(altered.entries[0].error_code, 0, "{altered:?}");
-        let asked = std::time::Instant::now();
+        let asked = tokio::time::Instant::now();
         let fetched = wire.ask(11, &fetch("t", 0, 1)).await;
         assert!((1..=200).contains(&fetched.throttle_time_ms), "{}", fetched.throttle_time_ms);
         assert!(fetched.responses[0].partitions[0].records.as_ref().unwrap().len() > 110_000);
@@ -477,9 +492,20 @@ fn a_long_topic_name_with_many_partitions_is_answered_in_time() {
         let topic =
             ListOffsetsTopic::default().with_name(name).with_partitions(vec![Default::default(); count]);
         let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+        let began = processor_seconds();
         let listed = &wire.ask(7, &request).await.topics[0].partitions;
         assert_eq!((listed.len(), listed[0].error_code), (count, UnknownTopicOrPartition.code()));
+        let took = processor_seconds() - began;
+        assert!(took < 30, "it took {took} processor seconds");
     });
+}
+
+/// Processor time of this thread, which runs the nodes too. Computing takes no simulated time.
+fn processor_seconds() -> libc::time_t {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes the struct that it is given.
+    assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) }, 0);
+    time.tv_sec
 }
 
 #[test]

@@ -1,5 +1,4 @@
 //! Logins and rights on the Kafka listener.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::{Wire, batch};
 use crate::secured::{ADMIN, add_rules, admin, begin, log_in, on_a_secured_node, set_password, try_send};
@@ -11,13 +10,15 @@ use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredent
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::*;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_core::access::scram::encode;
 use strandline_kafka::acl::{ALLOW, ANY, DENY, LITERAL, PREFIXED, TOPIC, WRITE, rule};
 use strandline_kafka::requests::{fetch, metadata_of, produce, text};
 use strandline_kafka::sasl::{Login, Scram, ScramMechanism, upsertion};
 use strandline_storage::disk::Disk;
+use strandline_testbed::wall_clock_ms;
 use tokio::io::AsyncWriteExt;
+use tokio::time::Instant;
 
 async fn send(wire: &mut Wire, message: &[u8]) -> SaslAuthenticateResponse {
     wire.ask(2, &SaslAuthenticateRequest::default().with_auth_bytes(Bytes::copy_from_slice(message))).await
@@ -313,7 +314,7 @@ fn tokens_log_in_if_key_issuer_audience_and_time_are_right() {
         async |node| {
             drop(admin(node).await);
             node.disk.write_file_atomically(Path::new("/keys.json"), keys.as_bytes()).unwrap();
-            let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
+            let now = wall_clock_ms() as u64 / 1000;
             let claims = |iss: &str, aud: &str, exp: u64| {
                 format!(r#"{{"sub":"carol","iss":"{iss}","aud":["{aud}","x"],"exp":{exp}}}"#)
             };

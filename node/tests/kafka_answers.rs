@@ -6,14 +6,14 @@
 //! settings:
 //!
 //! ```text
-//! KAFKA_ANSWERS_FROM=127.0.0.1:9092 cargo test --release -p strandline-node --test all kafka_answers
+//! KAFKA_ANSWERS_FROM=127.0.0.1:9092 cargo test --workspace --test node kafka_answers
 //! ```
 //!
 //! The test compares whole responses, except for identifiers, addresses, times and the wording of messages.
 #![allow(clippy::disallowed_methods, reason = "tests use sockets, files and wait")]
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, cluster, runtime};
+use crate::common::{Node, cluster};
 use bytes::Bytes;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
@@ -37,6 +37,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use strandline_kafka::requests::{create_topic, fetch, produce, text, topic_name};
 use strandline_record::{BatchBuilder, Compression, ProducerEpoch, ProducerId, ProducerStamp};
+use strandline_testbed::{block_on, wall_clock_ms};
 
 /// Deliberate differences from Kafka: the label of the request, and the reason.
 const DIFFERENCES: &[(&str, &str)] = &[
@@ -69,9 +70,33 @@ const IGNORED: &[&str] = &[
     "leader_recovery_state: \\d+",
 ];
 
+enum Broker {
+    /// The address of a real broker.
+    Kafka(String),
+    Strandline(Box<Node>),
+}
+
+impl Broker {
+    async fn connect(&self) -> Wire {
+        match self {
+            Broker::Kafka(address) => {
+                Wire::introduced_on(Box::new(tokio::net::TcpStream::connect(address).await.unwrap())).await
+            }
+            Broker::Strandline(node) => Wire::introduced(node).await,
+        }
+    }
+
+    fn now_ms(&self) -> i64 {
+        match self {
+            Broker::Kafka(_) => std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64,
+            Broker::Strandline(_) => wall_clock_ms(),
+        }
+    }
+}
+
 /// Requests of one client with their responses.
 struct Conversation {
-    address: String,
+    broker: Broker,
     wire: Wire,
     ignored: Regex,
     /// Matches current times, in milliseconds since the Unix epoch.
@@ -82,12 +107,12 @@ struct Conversation {
 }
 
 impl Conversation {
-    async fn with(address: &str) -> Conversation {
+    async fn with(broker: Broker) -> Conversation {
         let ignored = Regex::new(&format!("({})(, )?", IGNORED.join("|"))).unwrap();
         let times = Regex::new("\\b\\d{13}\\b").unwrap();
         let gaps = Regex::new(",? +\\}").unwrap();
-        let wire = Wire::introduced_to(address).await;
-        Conversation { address: address.to_owned(), wire, ignored, times, gaps, answers: Vec::new() }
+        let wire = broker.connect().await;
+        Conversation { broker, wire, ignored, times, gaps, answers: Vec::new() }
     }
 
     fn note(&mut self, label: &str, answer: &impl Debug) {
@@ -127,7 +152,7 @@ impl Conversation {
     async fn quietly<Q: Request>(&mut self, version: i16, request: &Q) -> Option<Q::Response> {
         let response = self.wire.try_ask(version, request).await;
         if response.is_none() {
-            self.wire = Wire::introduced_to(&self.address).await;
+            self.wire = self.broker.connect().await;
         }
         response
     }
@@ -220,15 +245,14 @@ fn lying(batch: &Bytes, changes: &[(usize, &[u8])]) -> Bytes {
 }
 
 /// Builds a record with the current time, because Kafka forgets producers by the timestamps of their records.
-fn idempotent(producer: i64, epoch: i16, sequence: i32) -> Bytes {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+fn idempotent(broker: &Broker, producer: i64, epoch: i16, sequence: i32) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     builder.set_producer(Some(ProducerStamp {
         id: ProducerId(producer),
         epoch: ProducerEpoch(epoch),
         base_sequence: sequence,
     }));
-    builder.append(now.as_millis() as i64, Some(b"key"), Some(b"value"), &[]);
+    builder.append(broker.now_ms(), Some(b"key"), Some(b"value"), &[]);
     builder.build()
 }
 
@@ -360,10 +384,10 @@ async fn producing(client: &mut Conversation) {
         ("idempotent: a newer epoch", 1, 0),
         ("idempotent: the older epoch", 0, 2),
     ] {
-        let records = idempotent(id, epoch, sequence);
+        let records = idempotent(&client.broker, id, epoch, sequence);
         client.produce(label, &produce("p", 0, -1, records)).await;
     }
-    let unknown = idempotent(id + 1000, 0, 5);
+    let unknown = idempotent(&client.broker, id + 1000, 0, 5);
     client.produce("idempotent: an unknown producer in the middle", &produce("p", 0, -1, unknown)).await;
 }
 
@@ -525,8 +549,8 @@ fn file() -> PathBuf {
     PathBuf::from("tests/kafka_answers.txt")
 }
 
-async fn converse(address: &str) -> Vec<(String, String)> {
-    let mut client = Conversation::with(address).await;
+async fn converse(broker: Broker) -> Vec<(String, String)> {
+    let mut client = Conversation::with(broker).await;
     topics(&mut client).await;
     producing(&mut client).await;
     reading(&mut client).await;
@@ -537,18 +561,18 @@ async fn converse(address: &str) -> Vec<(String, String)> {
 
 #[test]
 fn responses_match_apache_kafka_except_for_listed_differences() {
-    let runtime = runtime();
     if let Ok(address) = std::env::var("KAFKA_ANSWERS_FROM") {
-        let answers = runtime.block_on(converse(&address));
+        let real_time = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let answers = real_time.block_on(converse(Broker::Kafka(address)));
         let lines = answers.iter().map(|(label, answer)| format!("{label}\n    {answer}\n"));
         std::fs::write(file(), lines.collect::<String>()).unwrap();
     }
     let stored = std::fs::read_to_string(file()).expect("Kafka's answers are stored");
     let lines: Vec<&str> = stored.lines().collect();
     let kafka: BTreeMap<&str, &str> = lines.chunks(2).map(|pair| (pair[0], pair[1].trim_start())).collect();
-    let mut nodes: Vec<Node> = cluster(1, 12);
-    nodes[0].start();
-    let ours = runtime.block_on(converse(&nodes[0].kafka()));
+    let mut node = Box::new(cluster(1, 12).remove(0));
+    node.start();
+    let ours = block_on(converse(Broker::Strandline(node)));
     let mut wrong = String::new();
     for (label, answer) in &ours {
         let theirs = kafka.get(label.as_str()).copied().unwrap_or("no answer of Kafka is stored");

@@ -1,16 +1,17 @@
 //! Kafka clients that read committed records: Fetch and ListOffsets, on leaders and followers.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::transactional::{TIMESTAMP_MS, Transactional};
 use crate::common::wire::{Wire, batch};
-use crate::common::{self, on_one_node, runtime, steady_cluster};
+use crate::common::{self, on_one_node, steady_cluster};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 use strandline_metadata::transactions::TransactionFlow::Explicit;
 use strandline_record::BatchIter;
+use strandline_testbed::block_on;
+use tokio::time::Instant;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const LATEST: i64 = -1;
@@ -122,8 +123,7 @@ fn a_follower_hides_open_transactions_and_lists_aborted_ones_also_after_a_restar
         node.config.broker_rack = Some(rack.to_owned());
         node.start();
     }
-    let runtime = runtime();
-    let (follower, mut writer) = runtime.block_on(async {
+    let (follower, mut writer) = block_on(async {
         common::client(&nodes[0], 3).await;
         let mut any = Wire::introduced(&nodes[0]).await;
         assert_eq!(any.create_topic("t", 1, &[]).await, 0);
@@ -142,13 +142,13 @@ fn a_follower_hides_open_transactions_and_lists_aborted_ones_also_after_a_restar
             nodes[follower].stop();
             nodes[follower].start();
         }
-        runtime.block_on(async {
+        block_on(async {
             common::client(&nodes[follower], 3).await;
             let read = fetch_at(&mut Wire::introduced(&nodes[follower]).await, &near(1), 3, 4).await;
             assert_eq!((offsets(&read), aborted(&read)), (vec![1, 2], vec![(writer.id, 1)]));
         });
     }
-    runtime.block_on(async {
+    block_on(async {
         let mut following = Wire::introduced(&nodes[follower]).await;
         following.send(11, &near(3).with_max_wait_ms(50_000)).await;
         writer.end(true).await;

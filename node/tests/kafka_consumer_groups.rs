@@ -1,6 +1,5 @@
 //! Groups of the consumer protocol (KIP-848) over the Kafka listener, also together with the classic
 //! protocol.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::on_one_node;
 use crate::common::wire::Wire;

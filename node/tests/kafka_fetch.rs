@@ -1,5 +1,4 @@
 //! Conversations with the Kafka listener about Fetch.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::on_one_node;
 use crate::common::wire::{Wire, batch, built};
@@ -7,9 +6,9 @@ use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::fetch_request::ForgottenTopic;
 use kafka_protocol::messages::*;
-use std::time::Instant;
 use strandline_kafka::requests::{fetch, metadata_of, produce, topic_name};
 use strandline_record::{BatchBuilder, BatchHeader, Compression, DecodeLimits, decode_batch};
+use tokio::time::Instant;
 
 #[test]
 fn a_fetch_returns_whole_batches_and_the_first_one_whatever_its_size() {

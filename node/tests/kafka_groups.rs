@@ -1,8 +1,7 @@
 //! Groups, offsets and administration over the Kafka listener, also together with gRPC.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{client, cluster, on_one_node, runtime};
+use crate::common::{client, cluster, on_one_node};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -18,6 +17,7 @@ use kafka_protocol::messages::offset_fetch_request::{
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
 use strandline_kafka::requests::{produce, text, topic_name};
+use strandline_testbed::block_on;
 use strandline_wire::v1;
 
 fn group(name: &str) -> GroupId {
@@ -165,7 +165,7 @@ fn a_topic_accepts_all_keys_of_kafka_and_falls_back_to_broker_defaults() {
     nodes[0].config.log_retention = None;
     nodes[0].config.log_flush_mode = strandline_node::config::FlushMode::Os;
     nodes[0].start();
-    runtime().block_on(async {
+    block_on(async {
         let mut wire = Wire::introduced(&nodes[0]).await;
         // Some tools create topics for clusters of three nodes, but here only one replica can be in sync.
         let configs = [

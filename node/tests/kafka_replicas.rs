@@ -1,9 +1,8 @@
 //! Replicas as Kafka clients and tools use them: reading from a nearby one, moving them, choosing the leader.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common;
+use crate::common::cluster;
 use crate::common::wire::{Wire, batch};
-use crate::common::{cluster, runtime};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
@@ -13,9 +12,11 @@ use kafka_protocol::messages::describe_producers_request::TopicRequest;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 use strandline_record::BatchHeader;
+use strandline_testbed::block_on;
+use tokio::time::Instant;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -40,7 +41,7 @@ async fn until(wire: &mut Wire, is_so: impl Fn(&MetadataResponsePartition) -> bo
 fn kafkas_tools_can_move_replicas_and_choose_leaders() {
     let mut nodes = cluster(3, 8);
     nodes.iter_mut().for_each(|node| node.start());
-    runtime().block_on(async {
+    block_on(async {
         common::client(&nodes[0], 3).await;
         let mut wire = Wire::introduced(&nodes[0]).await;
         assert_eq!(wire.create_topic("t", 1, &[]).await, 0);
@@ -97,7 +98,7 @@ fn a_consumer_is_referred_to_a_follower_in_its_rack_and_reads_from_it() {
         node.config.broker_rack = Some(rack.to_owned());
         node.start();
     }
-    runtime().block_on(async {
+    block_on(async {
         common::client(&nodes[0], 3).await;
         let mut any = Wire::introduced(&nodes[0]).await;
         assert_eq!(any.create_topic("t", 1, &[]).await, 0);

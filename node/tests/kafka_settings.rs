@@ -1,14 +1,15 @@
 //! Settings of running brokers, changed by Kafka clients.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::Wire;
-use crate::common::{self, cluster, runtime};
+use crate::common::{self, cluster};
 use kafka_protocol::error::ResponseError::InvalidConfig;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::text;
+use strandline_testbed::block_on;
+use tokio::time::Instant;
 
 const COPY: &str = "replica.copy.bytes.per.second";
 const BROKER: i8 = 4;
@@ -50,8 +51,7 @@ async fn until(wire: &mut Wire, value: &str, source: i8) {
 fn the_speed_of_copies_changes_without_a_restart_and_survives_one() {
     let mut nodes = cluster(1, 31);
     nodes[0].start();
-    let runtime = runtime();
-    let usual = runtime.block_on(async {
+    let usual = block_on(async {
         common::client(&nodes[0], 1).await;
         let mut wire = Wire::introduced(&nodes[0]).await;
         let usual = describe(&mut wire, COPY).await;
@@ -77,7 +77,7 @@ fn the_speed_of_copies_changes_without_a_restart_and_survives_one() {
     });
     nodes[0].kill();
     nodes[0].start();
-    runtime.block_on(async {
+    block_on(async {
         common::client(&nodes[0], 1).await;
         let mut wire = Wire::introduced(&nodes[0]).await;
         until(&mut wire, "1000", 3).await;

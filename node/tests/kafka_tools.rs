@@ -1,16 +1,17 @@
 //! Answers that Kafka's administration tools show, compare or compute with.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::Wire;
-use crate::common::{self, cluster, on_one_node, runtime};
+use crate::common::{self, cluster, on_one_node};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use kafka_protocol::messages::describe_quorum_response::{PartitionData, ReplicaState};
 use kafka_protocol::messages::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{text, topic_name};
+use strandline_testbed::block_on;
+use tokio::time::Instant;
 
 /// Resource types.
 const TOPIC: i8 = 2;
@@ -129,8 +130,7 @@ fn voter(quorum: &PartitionData, id: BrokerId) -> &ReplicaState {
 fn every_node_shows_a_dead_voter_of_the_metadata_as_behind() {
     let mut nodes = cluster(3, 12);
     nodes.iter_mut().for_each(|node| node.start());
-    let runtime = runtime();
-    let dead = runtime.block_on(async {
+    let dead = block_on(async {
         common::client(&nodes[0], 3).await;
         let is_caught_up = |voter: &ReplicaState| {
             voter.log_end_offset > 0 && voter.last_fetch_timestamp > 0 && voter.last_caught_up_timestamp > 0
@@ -146,7 +146,7 @@ fn every_node_shows_a_dead_voter_of_the_metadata_as_behind() {
     });
     let mut gone = nodes.remove(dead.0 as usize - 1);
     gone.kill();
-    runtime.block_on(async {
+    block_on(async {
         let mut wire = Wire::introduced(&nodes[0]).await;
         // The log grows without the dead voter.
         let deadline = Instant::now() + Duration::from_secs(60);

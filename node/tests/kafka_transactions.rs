@@ -1,9 +1,8 @@
 //! Transactional producers over the Kafka listener, in the flow of older clients and in that of version 2.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::transactional::{FLOWS, Transactional, committed_values, init_request};
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster, on_one_node, runtime, steady_cluster};
+use crate::common::{Node, client, cluster, on_one_node, steady_cluster};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
@@ -12,6 +11,7 @@ use std::time::Duration;
 use strandline_kafka::requests::{fetch, metadata_of, produce, produced, text, topic_name};
 use strandline_metadata::MetadataVersion;
 use strandline_metadata::transactions::TransactionFlow::{Explicit, Implicit};
+use strandline_testbed::block_on;
 
 /// Runs a test on one node that has topic `t` with two partitions.
 fn with_topic(test: impl AsyncFnOnce(&Node, &mut Wire)) {
@@ -200,7 +200,7 @@ fn a_late_request_on_an_abandoned_connection_does_not_touch_the_next_transaction
 fn a_node_that_was_cut_off_does_not_repeat_a_request_that_another_has_overtaken() {
     let mut nodes = steady_cluster(3, 39);
     nodes.iter_mut().for_each(|node| node.start());
-    runtime().block_on(async {
+    block_on(async {
         client(&nodes[0], 3).await;
         let mut one = Transactional::new(&nodes[0], "other", Explicit).await.wire;
         let mut two = Wire::introduced(&nodes[0]).await;
@@ -341,11 +341,11 @@ fn transactions_are_refused_until_the_cluster_is_upgraded() {
             told.finalized_features_epoch,
         )
     };
-    let (mut nodes, runtime) = (cluster(1, 7), runtime());
+    let mut nodes = cluster(1, 7);
     let node = &mut nodes[0];
     node.metadata_version_max = MetadataVersion::V5;
     node.start();
-    runtime.block_on(async {
+    block_on(async {
         let mut wire = Wire::introduced(node).await;
         let refused = TransactionalIdAuthorizationFailed.code();
         assert_eq!(features(&mut wire).await, (false, 0));
@@ -363,7 +363,7 @@ fn transactions_are_refused_until_the_cluster_is_upgraded() {
     node.metadata_version_max = MetadataVersion::LATEST;
     node.config.upgrade_automatic = true;
     node.start();
-    runtime.block_on(async {
+    block_on(async {
         let (mut wire, mut tries) = (Wire::introduced(node).await, 0..600);
         while !matches!(features(&mut wire).await, (true, 1..)) {
             assert!(tries.next().is_some(), "the cluster was not upgraded");
@@ -377,8 +377,7 @@ fn transactions_are_refused_until_the_cluster_is_upgraded() {
 fn transactions_follow_each_other_at_any_node_and_outlive_it() {
     let mut nodes = steady_cluster(3, 38);
     nodes.iter_mut().for_each(|node| node.start());
-    let runtime = runtime();
-    let (leader, mut wire, mut producers) = runtime.block_on(async {
+    let (leader, mut wire, mut producers) = block_on(async {
         for node in &nodes {
             client(node, 3).await;
         }
@@ -411,7 +410,7 @@ fn transactions_follow_each_other_at_any_node_and_outlive_it() {
         (leader, wire, producers)
     });
     nodes[(leader + 1) % 3].kill();
-    runtime.block_on(async {
+    block_on(async {
         for producer in &mut producers {
             let version = if producer.flow == Explicit { 3 } else { 5 };
             let mut tries = 0..20;

@@ -1,7 +1,8 @@
 //! Rights on a topic that a lagging node does not know yet.
 
-use crate::common::{client, cluster};
+use crate::common::{channel, client, cluster};
 use std::time::Duration;
+use strandline_testbed::block_on;
 use strandline_wire::v1::access_client::AccessClient;
 use strandline_wire::v1::*;
 
@@ -25,7 +26,7 @@ fn a_node_that_learns_of_a_topic_during_a_request_checks_the_rights_on_it() {
         node.config.allow_everyone_if_no_acl_found = true;
         node.start();
     }
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
+    block_on(async {
         let mut clients = Vec::new();
         for node in &nodes {
             clients.push(client(node, 3).await);
@@ -37,7 +38,7 @@ fn a_node_that_learns_of_a_topic_during_a_request_checks_the_rights_on_it() {
         ];
         // Through each node, so that each knows the rules.
         for node in &nodes {
-            let mut access = AccessClient::connect(format!("http://{}", node.grpc())).await.unwrap();
+            let mut access = AccessClient::new(channel(&node.grpc()));
             let added = access.add_acls(AddAclsRequest { rules: rules.clone() }).await.unwrap();
             assert_eq!(added.into_inner().error, None);
         }

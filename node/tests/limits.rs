@@ -1,16 +1,15 @@
 //! Limits of a node: connections, the size of a fetch response, and during shutdown the time for waiting group
 //! members and for nodes that stopped before it.
-#![allow(clippy::disallowed_methods, reason = "tests drive real sockets")]
 
 use crate::common::wire::batch;
 use crate::common::{client, cluster, fetch_from};
+use strandline_testbed::{block_on, net};
 use strandline_wire::v1::*;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Whether the server sends anything before it closes the connection. It begins with its HTTP/2 settings.
-async fn is_served(connection: &mut TcpStream) -> bool {
+async fn is_served(connection: &mut DuplexStream) -> bool {
     connection.read(&mut [0; 1]).await.is_ok_and(|read| read > 0)
 }
 
@@ -19,16 +18,15 @@ fn clients_beyond_max_connections_are_refused_but_other_nodes_do_not_count() {
     let mut nodes = cluster(1, 11);
     nodes[0].config.max_connections = 3;
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut first = client(&nodes[0], 1).await;
-        let connect = || TcpStream::connect(nodes[0].grpc());
+        let connect = || net::connect(&nodes[0].grpc());
         // Earlier connections of the client may still hold slots. The maximum is reached when a connection is
         // refused.
         let mut held = Vec::new();
         let mut refused = 0;
         while refused == 0 {
-            let mut connection = connect().await.unwrap();
+            let mut connection = connect().unwrap();
             match is_served(&mut connection).await {
                 true => held.push(connection),
                 false => refused += 1,
@@ -36,14 +34,14 @@ fn clients_beyond_max_connections_are_refused_but_other_nodes_do_not_count() {
             assert!(held.len() < 3, "the client has its own connection");
         }
         let peer = nodes[0].config.listen_peer.to_string();
-        let mut peer = TcpStream::connect(peer).await.unwrap();
+        let mut peer = net::connect(&peer).unwrap();
         peer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         assert!(is_served(&mut peer).await, "the other nodes have their own listener");
         let status = first.cluster_status(ClusterStatusRequest {}).await.unwrap().into_inner();
         assert!(status.error.is_none(), "who is connected is served");
 
         drop(held);
-        while !is_served(&mut connect().await.unwrap()).await {
+        while !is_served(&mut connect().unwrap()).await {
             tokio::task::yield_now().await; // The node has not noticed yet that the connections are closed.
         }
     });
@@ -56,9 +54,8 @@ fn a_stopping_node_answers_members_that_wait_to_join() {
     // The first member waits for others far longer than this test takes.
     nodes[0].config.group_initial_rebalance_delay = std::time::Duration::from_secs(300);
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut waiting = None;
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 1).await;
         let protocols = vec![GroupProtocol { name: "range".to_owned(), metadata: Default::default() }];
         let mut request = JoinGroupRequest {
@@ -85,8 +82,7 @@ fn a_stopping_node_answers_members_that_wait_to_join() {
         }
     });
     nodes[0].stop();
-    let answer = runtime
-        .block_on(waiting.expect("it was asked"))
+    let answer = block_on(waiting.expect("it was asked"))
         .unwrap()
         .expect("an answer, not a broken connection")
         .into_inner();
@@ -99,11 +95,10 @@ fn the_last_node_of_a_cluster_stops_without_waiting_for_others() {
     for node in &mut nodes {
         node.start();
     }
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async { drop(client(&nodes[2], 3).await) });
+    block_on(async { drop(client(&nodes[2], 3).await) });
     nodes[0].stop();
     nodes[1].stop();
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     nodes[2].stop();
     let took = began.elapsed();
     assert!(took < std::time::Duration::from_secs(2), "it took {took:?}");
@@ -118,8 +113,7 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
     nodes[0].config.fetch_max_bytes = 1 << 30;
     nodes[0].config.journal_file_bytes = 64 << 20;
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 1).await.max_decoding_message_size(64 << 20);
         let configs = [("max.message.bytes".to_owned(), (10 << 20).to_string())].into();
         let partitions = PARTITIONS as i32;
@@ -170,8 +164,7 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
 fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
     let mut nodes = cluster(3, 15);
     nodes.iter_mut().for_each(|node| node.start());
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let topic_id = runtime.block_on(async {
+    let topic_id = block_on(async {
         let configs = [("min.insync.replicas".to_owned(), "3".to_owned())].into();
         let (name, partitions, replication_factor) = ("t".to_owned(), 1, 3);
         let request =
@@ -181,7 +174,7 @@ fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
     nodes[2].stop();
     // Produces at both nodes until the leader refuses with `wanted`.
     let refused_with = async |wanted: ErrorCode| {
-        let until = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        let until = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
         for node in nodes[..2].iter().cycle() {
             let (topic_id, batches) = (topic_id.clone(), batch(&["x"]));
             let partitions = vec![ProducePartition { topic_id, partition: 0, leader_epoch: -1, batches }];
@@ -192,15 +185,15 @@ fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
             if code == Some(wanted) {
                 return;
             }
-            assert!(std::time::Instant::now() < until, "{code:?} instead of {wanted:?}");
+            assert!(tokio::time::Instant::now() < until, "{code:?} instead of {wanted:?}");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
-    runtime.block_on(refused_with(ErrorCode::NotEnoughReplicas));
+    block_on(refused_with(ErrorCode::NotEnoughReplicas));
     for node in &nodes[..2] {
         node.disk.set_capacity(Some(node.disk.used_bytes() + node.config.disk_reserved_bytes / 2));
     }
-    runtime.block_on(refused_with(ErrorCode::StorageFull));
+    block_on(refused_with(ErrorCode::StorageFull));
     nodes[0].stop();
     nodes[1].stop();
 }

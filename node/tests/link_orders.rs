@@ -96,7 +96,7 @@ fn a_link_needs_another_cluster_and_its_status_outlasts_that() {
         assert_refused(cut_over(here, unknown).await.error, "'x' does not belong");
         here.await_partitions("orders", |partition| partition.behind_ms.is_some()).await;
 
-        there.end(0, crate::common::Node::kill);
+        there.nodes[0].kill();
         let topic = here.await_partitions("orders", |partition| partition.behind_ms > Some(1500)).await;
         assert_eq!(topic.partitions[0].safe_offset, Some(1));
     });

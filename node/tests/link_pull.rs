@@ -1,17 +1,16 @@
 //! Copying from another cluster: equal offsets, the log start, losses there, and what the status says meanwhile.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::Node;
 use crate::common::linked::{LINK, Side, eventually, on_two_clusters};
 use crate::common::transactional::Transactional;
 use crate::common::wire::{Wire, built};
 use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{produce, topic_name};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_record::{BatchBuilder, Compression, ProducerEpoch, ProducerId, ProducerStamp};
 use strandline_wire::v1::{self, LinkTopicState};
+use tokio::time::Instant;
 
 /// Records of the tests are from 1970.
 const FOR_EVER: &[(&str, &str)] = &[("retention.ms", "-1")];
@@ -116,8 +115,8 @@ fn the_copy_goes_on_when_leaders_die_on_both_sides() {
             }
             match round {
                 0 => drop(here.await_partitions("t", |it| it.high_watermark == 2).await),
-                1 => there.end(0, Node::kill),
-                2 => here.end(0, Node::power_loss),
+                1 => there.nodes[0].kill(),
+                2 => here.nodes[0].power_loss(),
                 _ => {}
             }
         }
@@ -148,7 +147,7 @@ fn records_that_were_lost_there_are_cut_and_kept() {
             .await;
 
         // The lag grows from the last contact on, and is not forgotten.
-        there.end(0, Node::kill);
+        there.nodes[0].kill();
         let lost_at = Instant::now();
         tokio::time::sleep(Duration::from_millis(500)).await;
         let silence_ms = lost_at.elapsed().as_millis() as u64;
@@ -222,7 +221,7 @@ fn a_compacted_copy_does_not_keep_fillers_where_the_other_side_has_records_now()
         here.await_partitions("t", |it| it.high_watermark == 3).await;
 
         pause(here, true).await;
-        there.end(0, Node::kill);
+        there.nodes[0].kill();
         there.nodes[0].disk = earlier;
         there.nodes[0].start();
         there.write("t", 0, &["b", "c", "d"]).await;
@@ -245,7 +244,7 @@ fn records_below_a_cut_are_listed_if_the_topic_opens_before_they_are_back() {
         here.await_partitions("t", |it| it.high_watermark == 41).await;
 
         pause(here, true).await;
-        there.end(0, Node::kill);
+        there.nodes[0].kill();
         there.nodes[0].disk = earlier;
         there.nodes[0].start();
         there.write("t", 0, &["new"]).await;
@@ -255,7 +254,7 @@ fn records_below_a_cut_are_listed_if_the_topic_opens_before_they_are_back() {
         assert_eq!(here.links().await.change_link(request).await.unwrap().into_inner().error, None);
         here.await_status(|status| status.counters.as_ref().is_some_and(|it| it.cut_records > 0)).await;
         here.await_partitions("t", |it| it.leader.is_some()).await;
-        there.end(0, Node::kill);
+        there.nodes[0].kill();
         let lost = async |here: &Side| -> Vec<(i64, i64)> {
             let listed = here.links().await.list_lost(v1::ListLostRequest::default()).await.unwrap();
             listed.into_inner().ranges.iter().map(|it| (it.first_offset, it.end_offset)).collect()

@@ -1,7 +1,5 @@
 //! The way back: equal offsets there, new leaders, strays, and topics that are created after the cutover.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
-use crate::common::Node;
 use crate::common::linked::{LINK, Side, eventually, on_two_clusters};
 use crate::common::transactional::Transactional;
 use crate::common::wire::{Wire, batch};
@@ -81,7 +79,7 @@ fn a_new_leader_continues_the_copy() {
         let mut records = vec![(0, "a")];
         for value in ["b", "c", "d"] {
             records.push((here.write("t", 0, &[value]).await, value));
-            here.end(0, Node::kill);
+            here.nodes[0].kill();
             here.nodes[0].start();
             here.await_partitions("t", |it| it.joined && it.records_behind == Some(0)).await;
         }

@@ -1,8 +1,7 @@
 //! Producers and groups on both sides of a link. The old cluster is a Strandline node that knows nothing of the link.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::{Wire, batch, built};
-use crate::common::{Node, client, cluster, runtime};
+use crate::common::{Node, channel, client, cluster};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
@@ -10,10 +9,12 @@ use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{fetch, produce, text, topic_name};
 use strandline_record::Compression;
+use strandline_testbed::block_on;
 use strandline_wire::v1::{self, links_client::LinksClient};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 const LINK: &str = "old";
@@ -29,10 +30,10 @@ fn on_both_sides(test: impl AsyncFnOnce(&mut Sides, &Node)) {
     let mut nodes = [cluster(1, 7).remove(0), cluster(1, 8).remove(0)];
     nodes.iter_mut().for_each(Node::start);
     let [old, new] = &nodes;
-    runtime().block_on(async {
+    block_on(async {
         client(old, 1).await;
         client(new, 1).await;
-        let links = LinksClient::connect(format!("http://{}", new.grpc())).await.unwrap();
+        let links = LinksClient::new(channel(&new.grpc()));
         let mut sides = Sides { old: Wire::introduced(old).await, new: Wire::introduced(new).await, links };
         sides.old.create_topic("t", 1, &[]).await;
         sides.old.produce_until_taken(9, &produce("t", 0, -1, batch(&["a", "b", "c", "d", "e"]))).await;

@@ -1,14 +1,13 @@
 //! Invalid connections to the peer listener, with their bytes written out.
-#![allow(clippy::disallowed_methods, reason = "a test dials for itself")]
 
-use crate::common::{client, cluster};
+use crate::common::{channel, client, cluster};
 use bytes::Bytes;
 use prost::Message;
+use strandline_testbed::{block_on, net};
 use strandline_wire::peer::peer_client::PeerClient;
 use strandline_wire::peer::replica_data_partition::Outcome;
 use strandline_wire::peer::{ProbeRequest, ReplicaData, ReplicaFetch, ReplicaFetchPartition};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 const PREFACE: &[u8] = b"SLREPL\0\x01";
 
@@ -17,7 +16,7 @@ fn frame(head: &impl Message) -> Vec<u8> {
     [&(head.len() as u32).to_be_bytes()[..], &[0; 4], &head].concat()
 }
 
-async fn receive(stream: &mut TcpStream) -> ReplicaData {
+async fn receive(stream: &mut DuplexStream) -> ReplicaData {
     let (head, body) = (stream.read_u32().await.unwrap(), stream.read_u32().await.unwrap());
     let mut bytes = vec![0; (head + body) as usize];
     stream.read_exact(&mut bytes).await.unwrap();
@@ -25,7 +24,7 @@ async fn receive(stream: &mut TcpStream) -> ReplicaData {
 }
 
 /// Whether the other side has closed the connection and there is nothing left to read.
-async fn is_closed(stream: &mut TcpStream) -> bool {
+async fn is_closed(stream: &mut DuplexStream) -> bool {
     // A reset counts too: the node may not have read everything.
     !matches!(stream.read(&mut [0; 1]).await, Ok(1..))
 }
@@ -35,22 +34,21 @@ fn invalid_replication_streams_are_refused_without_affecting_others() {
     let mut nodes = cluster(1, 6);
     nodes[0].start();
     let addr = nodes[0].config.listen_peer.to_string();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         client(&nodes[0], 1).await;
         // A silent connection must not block the others.
-        let _silent = TcpStream::connect(&addr).await.unwrap();
+        let _silent = net::connect(&addr).unwrap();
         let open = |bytes: Vec<u8>| {
             let addr = addr.clone();
             async move {
-                let mut stream = TcpStream::connect(addr).await.unwrap();
+                let mut stream = net::connect(&addr).unwrap();
                 stream.write_all(PREFACE).await.unwrap();
                 stream.write_all(&bytes).await.unwrap();
                 stream
             }
         };
 
-        let mut peer = PeerClient::connect(format!("http://{addr}")).await.unwrap();
+        let mut peer = PeerClient::new(channel(&addr));
         let probed =
             peer.probe(ProbeRequest { broker_id: 9, ..Default::default() }).await.unwrap().into_inner();
         let cluster_id = probed.cluster_id;

@@ -1,16 +1,17 @@
 //! All nodes lose power at the same moment under load, which loses or tears everything that was not synced;
 //! or only their processes die. Afterwards no acknowledged record is missing, no record occurs twice, and the
 //! replicas agree.
-#![allow(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 use crate::common::{Node, client, cluster, fetch_from};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_record::{BatchBuilder, Compression, DecodeLimits, SharedBatchIter, decode_batch};
+use strandline_testbed::block_on;
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
@@ -156,12 +157,11 @@ async fn check(nodes: &[Node], acknowledged: &Acknowledged) {
 /// Ends all nodes at once while records arrive, and checks the acknowledged ones, several times.
 fn outages(rounds: u32, flush: &str, end: fn(&mut Node)) {
     let mut nodes = cluster(3, 20_261_121);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     let acknowledged: Acknowledged = Arc::default();
     for node in &mut nodes {
         node.start();
     }
-    runtime.block_on(async {
+    block_on(async {
         let mut first = client(&nodes[0], 3).await;
         let request = CreateTopicRequest {
             name: "t".to_owned(),
@@ -174,7 +174,7 @@ fn outages(rounds: u32, flush: &str, end: fn(&mut Node)) {
         assert!(created.error.is_none(), "{created:?}");
     });
     for round in 0..rounds {
-        runtime.block_on(async {
+        block_on(async {
             let mut first = client(&nodes[0], 3).await;
             let topic = topic(&mut first).await;
             for id in 1..=3u64 {
@@ -194,7 +194,7 @@ fn outages(rounds: u32, flush: &str, end: fn(&mut Node)) {
         for node in &mut nodes {
             node.start();
         }
-        runtime.block_on(check(&nodes, &acknowledged));
+        block_on(check(&nodes, &acknowledged));
     }
     assert!(acknowledged.lock().unwrap().len() >= 300 * rounds as usize);
     for node in &mut nodes {

@@ -1,47 +1,42 @@
 //! Quotas of users through gRPC. The account is the one that Kafka clients have, too.
-#![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster, fetch_from};
+use crate::common::{Node, channel, client, cluster, fetch_from};
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kafka_protocol::messages::AlterClientQuotasRequest;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::acl::{ALLOW, LITERAL, READ, TOPIC, WRITE, rule};
 use strandline_kafka::requests::{metadata_of, produce, text};
+use strandline_testbed::block_on;
 use strandline_wire::v1::access_client::AccessClient;
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::Code;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tower::util::{BoxCloneService, MapRequest};
 
 /// Bytes per second that the user may produce, and as many that it may consume.
 const RATE: f64 = 400_000.0;
 /// Size of a record that costs more than the second's worth that is free.
 const LARGE: usize = 600_000;
-/// Time in which the rest is paid. Times are measured from before the large record on, so that a slow machine
-/// only makes them longer.
+/// Time in which the rest is paid. Times are measured from before the large record on.
 const PAID: Duration = Duration::from_millis(500);
 
-type Authorized =
-    InterceptedService<Channel, Box<dyn FnMut(Request<()>) -> Result<Request<()>, Status> + Send>>;
+type Authorized = BoxCloneService<http::Request<Body>, http::Response<Body>, tonic::transport::Error>;
 
-async fn log_in_by_grpc(node: &Node, user: &str, password: &str) -> Authorized {
-    let channel = Channel::from_shared(format!("http://{}", node.grpc())).unwrap().connect().await.unwrap();
-    let header = format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))).parse().unwrap();
-    InterceptedService::new(
-        channel,
-        Box::new(move |mut request| {
-            let header: &tonic::metadata::MetadataValue<_> = &header;
-            request.metadata_mut().insert("authorization", header.clone());
-            Ok(request)
-        }),
-    )
+fn log_in_by_grpc(node: &Node, user: &str, password: &str) -> Authorized {
+    let header = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
+    BoxCloneService::new(MapRequest::new(channel(&node.grpc()), move |mut request: http::Request<Body>| {
+        request.headers_mut().insert("authorization", header.parse().unwrap());
+        request
+    }))
 }
 
 async fn limit(admin: &mut Wire, user: &str) {
@@ -84,7 +79,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
                 ..Default::default()
             };
             for (user, is_limited) in [("alice", true), ("bob", false)] {
-                let mut client = StrandlineClient::new(log_in_by_grpc(node, user, "x").await);
+                let mut client = StrandlineClient::new(log_in_by_grpc(node, user, "x"));
                 let (requests, stream) = tokio::sync::mpsc::channel(4);
                 let began = Instant::now();
                 requests.send(write(1, &large)).await.unwrap();
@@ -114,7 +109,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
             let large = produce("t", 0, -1, batch(&[&large]));
             let began = Instant::now();
             assert!(alice.ask(9, &large).await.throttle_time_ms > 0);
-            let mut client = StrandlineClient::new(log_in_by_grpc(node, "alice", "x").await);
+            let mut client = StrandlineClient::new(log_in_by_grpc(node, "alice", "x"));
             let (requests, stream) = tokio::sync::mpsc::channel(1);
             requests.send(write(3, "small")).await.unwrap();
             let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
@@ -128,8 +123,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
 fn quotas_hold_for_clients_without_a_login() {
     let mut nodes = cluster(1, 78);
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 1).await;
         let request = CreateTopicRequest { name: "t".to_owned(), partitions: 1, ..Default::default() };
         let topic_id = client.create_topic(request).await.unwrap().into_inner().topic_id;
@@ -181,12 +175,12 @@ fn only_gateways_may_ask_about_the_credentials_of_others() {
                 host: "10.0.0.1".to_owned(),
                 ..Default::default()
             };
-            let mut alice = AccessClient::new(log_in_by_grpc(node, "alice", "x").await);
+            let mut alice = AccessClient::new(log_in_by_grpc(node, "alice", "x"));
             let refused = alice.check_access(guess()).await.unwrap_err();
             assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
             let refused = alice.count_traffic(CountTrafficRequest::default()).await.unwrap_err();
             assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-            let admin = log_in_by_grpc(node, "admin", crate::secured::ADMIN).await;
+            let admin = log_in_by_grpc(node, "admin", crate::secured::ADMIN);
             let answer = AccessClient::new(admin).check_access(guess()).await.unwrap().into_inner();
             assert!(answer.refused.contains("wrong password"), "{answer:?}");
         },

@@ -1,13 +1,14 @@
 //! Nodes that are missing: replicas of topics that are created meanwhile, and the removal of a node that is itself asked
 //! to carry it out.
-#![allow(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 use crate::common;
-use crate::common::{client, cluster};
+use crate::common::{channel, client, cluster};
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use strandline_testbed::block_on;
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 type Client = StrandlineClient<Channel>;
@@ -16,7 +17,7 @@ type Client = StrandlineClient<Channel>;
 fn a_node_that_removes_itself_answers_after_it_has_left_raft() {
     let mut nodes = cluster(4, 20_261_220);
     nodes.iter_mut().for_each(common::Node::start);
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
+    block_on(async {
         let (mut other, mut itself) = (client(&nodes[0], 4).await, client(&nodes[3], 4).await);
         let mut steps = itself.remove_node(RemoveNodeRequest { id: 4 }).await.unwrap().into_inner();
         let mut last = None;
@@ -51,10 +52,9 @@ fn a_topic_that_is_created_while_a_node_is_away_has_a_replica_on_it() {
         node.config.auto_create_topics_enable = true;
         node.start();
     }
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(client(&nodes[0], 3));
+    block_on(client(&nodes[0], 3));
     nodes[2].stop();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 2).await;
         for (name, replicas) in [("default", -1), ("explicit", 3)] {
             let created = create(&mut client, name, replicas).await;
@@ -72,7 +72,7 @@ fn a_topic_that_is_created_while_a_node_is_away_has_a_replica_on_it() {
         assert!(refused.message.contains("the cluster has 3"), "{refused:?}");
     });
     nodes[2].start();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 3).await;
         let until = Instant::now() + Duration::from_secs(30);
         while partitions(&mut client, "default", false).await.iter().any(|partition| partition.isr.len() < 3)
@@ -89,19 +89,16 @@ fn a_topic_that_is_created_while_a_node_is_away_has_a_replica_on_it() {
 fn a_topic_from_the_first_moment_of_a_cluster_has_all_its_replicas() {
     let mut nodes = cluster(3, 20_261_224);
     nodes.iter_mut().for_each(common::Node::start);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let until = Instant::now() + Duration::from_secs(30);
         let mut early = loop {
             assert!(Instant::now() < until, "the cluster did not form");
-            let Ok(mut client) = StrandlineClient::connect(format!("http://{}", nodes[0].grpc())).await
-            else {
-                continue;
-            };
+            let mut client = StrandlineClient::new(channel(&nodes[0].grpc()));
             let request = CreateTopicRequest { name: "early".to_owned(), ..Default::default() };
             if client.create_topic(request).await.is_ok_and(|made| made.into_inner().error.is_none()) {
                 break client;
             }
+            tokio::time::sleep(Duration::from_millis(1)).await;
         };
         while partitions(&mut early, "early", false).await[0].isr.len() < 3 {
             assert!(Instant::now() < until, "the topic has too few replicas");

@@ -1,9 +1,9 @@
 //! Responses of a node to invalid requests. None of them may leave records in the log.
-#![allow(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 use crate::common::{client, cluster};
 use bytes::{Bytes, BytesMut};
 use strandline_record::{BatchBuilder, Compression};
+use strandline_testbed::block_on;
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
 use tonic::Code;
@@ -50,8 +50,7 @@ fn code(result: &ProducePartitionResult) -> ErrorCode {
 fn invalid_batches_are_refused_and_not_appended() {
     let mut nodes = cluster(1, 5);
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 1).await;
         let request = CreateTopicRequest { name: "t".to_owned(), partitions: 1, ..Default::default() };
         let created = client.create_topic(request).await.unwrap().into_inner();
@@ -91,8 +90,7 @@ fn invalid_batches_are_refused_and_not_appended() {
 fn every_partition_of_a_request_has_a_result_however_many_there_are() {
     let mut nodes = cluster(1, 6);
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 1).await.max_decoding_message_size(128 << 20);
         let request = CreateTopicRequest { name: "t".to_owned(), partitions: 1, ..Default::default() };
         let topic_id = client.create_topic(request).await.unwrap().into_inner().topic_id;
@@ -139,8 +137,7 @@ fn every_partition_of_a_request_has_a_result_however_many_there_are() {
 fn lists_are_limited_before_they_are_answered() {
     let mut nodes = cluster(1, 7);
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 1).await;
         let request = CreateTopicRequest { name: "t".to_owned(), partitions: 2, ..Default::default() };
         let topic_id = client.create_topic(request).await.unwrap().into_inner().topic_id;
@@ -181,8 +178,7 @@ fn lists_are_limited_before_they_are_answered() {
 fn a_late_commit_of_a_member_does_not_replace_its_newer_one() {
     let mut nodes = cluster(1, 23);
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut client = client(&nodes[0], 1).await;
         let request = CreateTopicRequest { name: "t".to_owned(), partitions: 1, ..Default::default() };
         let topic_id = client.create_topic(request).await.unwrap().into_inner().topic_id;

@@ -1,8 +1,7 @@
 //! Topics that refuse records whose schema id is wrong.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::wire::Wire;
-use crate::common::{self, Node, cluster, runtime};
+use crate::common::{self, Node, channel, cluster};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
     InvalidConfig, InvalidRecord, OutOfOrderSequenceNumber, RequestTimedOut,
@@ -10,11 +9,13 @@ use kafka_protocol::error::ResponseError::{
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{metadata_of, produce, text};
 use strandline_record::{BatchBuilder, Compression, ProducerEpoch, ProducerId, ProducerStamp, RecordHeader};
+use strandline_testbed::block_on;
 use strandline_wire::v1;
 use strandline_wire::v1::registry_client::RegistryClient;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use uuid::Uuid;
 
@@ -65,7 +66,7 @@ struct User {
 impl User {
     async fn of(node: &Node, brokers: usize) -> User {
         common::client(node, brokers).await;
-        let registry = RegistryClient::connect(format!("http://{}", node.grpc())).await.unwrap();
+        let registry = RegistryClient::new(channel(&node.grpc()));
         User { registry, wire: Wire::introduced(node).await }
     }
 
@@ -120,7 +121,7 @@ impl User {
 fn a_topic_accepts_only_the_ids_of_its_subjects() {
     let mut nodes = cluster(1, 61);
     nodes[0].start();
-    runtime().block_on(async {
+    block_on(async {
         let mut user = User::of(&nodes[0], 1).await;
         wrong_records_are_named_and_nothing_of_their_batch_is_stored(&mut user).await;
         the_grpc_front_refuses_them_too(&mut user, &nodes[0]).await;
@@ -242,10 +243,9 @@ async fn a_retry_is_answered_like_its_first_copy_after_the_rules_have_changed(us
 fn without_a_majority_an_unknown_id_is_postponed_and_later_batches_do_not_overtake_it() {
     let mut nodes = cluster(3, 62);
     nodes.iter_mut().for_each(Node::start);
-    let runtime = runtime();
     let earlier =
         |sequence, id| batch_of(ProducerId(8), Compression::None, Some(sequence), &[(None, Some(id))]);
-    let (mut user, leader, gone, id) = runtime.block_on(async {
+    let (mut user, leader, gone, id) = block_on(async {
         let mut user = User::of(&nodes[0], 3).await;
         let gone = user.register("t-value", "Gone").await.id;
         user.create("t", &[VALUES]).await;
@@ -260,7 +260,7 @@ fn without_a_majority_an_unknown_id_is_postponed_and_later_batches_do_not_overta
         (user, leader, gone, id)
     });
     nodes.iter_mut().enumerate().filter(|(at, _)| *at != leader).for_each(|(_, node)| node.kill());
-    runtime.block_on(async {
+    block_on(async {
         let numbered = |sequence, id| batch(Compression::None, Some(sequence), &[(None, Some(id))]);
         assert_eq!(user.write("t", numbered(0, UNKNOWN_ID)).await.error_code, RequestTimedOut.code());
         assert_eq!(user.write("t", numbered(1, id)).await.error_code, OutOfOrderSequenceNumber.code());

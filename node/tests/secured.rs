@@ -1,18 +1,19 @@
 //! A node on which clients must log in, its users and their rights.
-#![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
 use crate::common::wire::Wire;
-use crate::common::{Node, cluster, runtime};
+use crate::common::{Node, cluster};
 use bytes::Bytes;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::*;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::text;
 use strandline_kafka::sasl::ScramMechanism::{ScramSha256, ScramSha512};
 use strandline_kafka::sasl::upsertion;
 use strandline_node::config::{ClientAuthentication, NodeConfig, Principals};
 use strandline_storage::disk::Disk;
+use strandline_testbed::block_on;
+use tokio::time::Instant;
 
 pub const ADMIN: &str = "the administrator's password";
 
@@ -27,7 +28,7 @@ pub fn on_a_secured_node(change: impl FnOnce(&mut NodeConfig), test: impl AsyncF
     let password = format!("{ADMIN}\n");
     nodes[0].disk.write_file_atomically(Path::new("/admin.password"), password.as_bytes()).unwrap();
     nodes[0].start();
-    runtime().block_on(test(&nodes[0]));
+    block_on(test(&nodes[0]));
 }
 
 pub async fn begin(wire: &mut Wire, mechanism: &str) {

@@ -1,16 +1,16 @@
 //! Answers on a Produce stream: none is lost when the client reads late, or when its login ends.
-#![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
 use crate::common::wire::batch;
-use crate::common::{Node, client, cluster};
+use crate::common::{Node, channel, channel_with, client, cluster};
 use crate::kafka_access::{key_set, token};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use strandline_storage::disk::Disk;
+use strandline_testbed::{block_on, wall_clock_ms};
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,14 +48,12 @@ fn a_client_that_reads_late_gets_all_answers() {
     const REQUESTS: u64 = 5000;
     let mut nodes = cluster(1, 21);
     nodes[0].start();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let mut other = client(&nodes[0], 1).await;
         let request = CreateTopicRequest { name: "t".to_owned(), partitions: 1, ..Default::default() };
         let topic_id = other.create_topic(request).await.unwrap().into_inner().topic_id;
         // The window has no room for all answers.
-        let endpoint = Channel::from_shared(format!("http://{}", nodes[0].grpc())).unwrap();
-        let channel = endpoint.initial_stream_window_size(65_535).connect().await.unwrap();
+        let channel = channel_with(&nodes[0].grpc(), |endpoint| endpoint.initial_stream_window_size(65_535));
         let (requests, stream) = tokio::sync::mpsc::channel(REQUESTS as usize);
         for id in 0..REQUESTS {
             requests.send(write(id, &topic_id)).await.unwrap();
@@ -128,11 +126,10 @@ async fn expiring_stream(
     let request = MetadataRequest { topics: vec!["t".to_owned()], ..Default::default() };
     let described = any.metadata(request).await.unwrap().into_inner();
     let leader = described.topics[0].partitions[0].leader.expect("a new partition has a leader") as usize;
-    let address = format!("http://{}", nodes[leader - 1].grpc());
-    let mut client = StrandlineClient::connect(address).await.unwrap();
+    let mut client = StrandlineClient::new(channel(&nodes[leader - 1].grpc()));
 
     // Accepted for 30 s after its end, because clocks differ.
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    let now = wall_clock_ms() as u64 / 1000;
     let claims = format!(
         r#"{{"sub":"carol","iss":"https://login.example","aud":"strandline","exp":{}}}"#,
         now - 30 + seconds
@@ -148,8 +145,7 @@ async fn expiring_stream(
 #[test]
 fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
     let (mut nodes, key) = cluster_with_tokens();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let Expiring { leader, topic_id, requests, mut answers } =
             expiring_stream(&nodes, &key, &[], 3).await;
         requests.send(write(1, &topic_id)).await.unwrap();
@@ -170,17 +166,16 @@ fn open_requests_are_answered_before_the_stream_ends_with_its_login() {
 #[test]
 fn a_request_that_waits_for_a_schema_is_not_interrupted_by_the_end_of_its_login() {
     let (mut nodes, key) = cluster_with_tokens();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     let configs = [("confluent.value.schema.validation", "true")];
     let Expiring { leader, topic_id, requests, mut answers } =
-        runtime.block_on(expiring_stream(&nodes, &key, &configs, 6));
+        block_on(expiring_stream(&nodes, &key, &configs, 6));
     let unknown_id = || {
         let mut request = write(1, &topic_id);
         request.partitions[0].batches = batch(&["\0\0\0\0\x09body"]);
         request
     };
     let code = |answer: ProduceResponse| answer.partitions[0].error.as_ref().map(Error::code);
-    runtime.block_on(async {
+    block_on(async {
         // Until the leader has opened the partition.
         loop {
             requests.send(unknown_id()).await.unwrap();
@@ -190,7 +185,7 @@ fn a_request_that_waits_for_a_schema_is_not_interrupted_by_the_end_of_its_login(
         }
     });
     nodes.iter_mut().enumerate().filter(|(at, _)| at + 1 != leader).for_each(|(_, node)| node.kill());
-    runtime.block_on(async {
+    block_on(async {
         // Without a majority each of them waits for a second, so one is waiting when the login ends.
         for _ in 0..20 {
             let _ = requests.send(unknown_id()).await;

@@ -1,19 +1,20 @@
 //! Transactions at the leader of a partition: the batches that it takes, and its markers after failures.
-#![allow(clippy::disallowed_methods, reason = "tests use sockets and wait")]
 
 use crate::common::transactional::{Transactional, init_request};
 use crate::common::wire::{Wire, built};
-use crate::common::{Node, client, cluster, on_one_node, runtime, steady_cluster};
+use crate::common::{Node, client, cluster, on_one_node, steady_cluster};
 use kafka_protocol::error::ResponseError::{self, *};
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{create_topic, fetch, metadata_of, produce, produced};
 use strandline_metadata::transactions::TransactionFlow::{Explicit, Implicit};
 use strandline_record::TransactionOutcome::{self, Aborted, Committed};
 use strandline_record::{BatchIter, Compression, Marker};
 use strandline_storage::disk::sim::{SimFault, SimOp};
+use strandline_testbed::block_on;
 use strandline_wire::v1;
+use tokio::time::Instant;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Versions of Produce in the two flows.
@@ -114,7 +115,7 @@ fn an_older_clients_batch_needs_its_own_open_transaction() {
 #[test]
 fn batches_that_add_their_partition_stay_in_order_and_a_late_one_opens_nothing() {
     let nodes = three_nodes(381);
-    runtime().block_on(async {
+    block_on(async {
         let wire = &mut with_topic(&nodes, 3, &[]).await;
         let mut producer = Transactional::new(&nodes[1], "a", Implicit).await;
         assert_eq!(send(wire, IMPLICIT, &request(&producer, 1)).await, Err(OutOfOrderSequenceNumber));
@@ -154,7 +155,7 @@ fn a_transaction_is_aborted_after_its_timeout_and_its_idle_id_expires() {
     let mut nodes = cluster(1, 382);
     nodes[0].config.transactional_id_expiration = Duration::from_secs(2);
     nodes[0].start();
-    runtime().block_on(async {
+    block_on(async {
         let wire = &mut alone(&nodes[0], &[]).await;
         let init = init_request("a").with_transaction_timeout_ms(4_000);
         let mut producer = Transactional::on(Wire::introduced(&nodes[0]).await, &init, Implicit).await;
@@ -194,13 +195,13 @@ fn a_marker_that_found_no_room_is_written_later() {
 
 #[test]
 fn a_transactional_batch_over_grpc_waits_for_all_replicas_whatever_its_request_says() {
-    let (mut nodes, runtime) = (three_nodes(385), runtime());
-    let wire = &mut runtime.block_on(with_topic(&nodes, 2, &[("min.insync.replicas", "2")]));
-    let mut producer = runtime.block_on(Transactional::new(&nodes[0], "a", Implicit));
-    runtime.block_on(producer.write(0, "value"));
-    let mut grpc = runtime.block_on(client(&nodes[0], 3));
+    let mut nodes = three_nodes(385);
+    let wire = &mut block_on(with_topic(&nodes, 2, &[("min.insync.replicas", "2")]));
+    let mut producer = block_on(Transactional::new(&nodes[0], "a", Implicit));
+    block_on(producer.write(0, "value"));
+    let mut grpc = block_on(client(&nodes[0], 3));
     nodes[1].kill();
-    runtime.block_on(async {
+    block_on(async {
         let topic_id = wire.ask(12, &metadata_of("t")).await.topics[0].topic_id.as_bytes().to_vec().into();
         let batches = request(&producer, 1).topic_data[0].partition_data[0].records.clone().unwrap();
         let request = v1::ProduceRequest {
@@ -218,12 +219,12 @@ fn a_transactional_batch_over_grpc_waits_for_all_replicas_whatever_its_request_s
 
 #[test]
 fn the_next_leader_writes_and_confirms_the_marker() {
-    let (mut nodes, runtime) = (three_nodes(383), runtime());
-    let wire = &mut runtime.block_on(with_topic(&nodes, 2, &[("min.insync.replicas", "1")]));
-    let mut producer = runtime.block_on(Transactional::new(&nodes[2], "a", Implicit));
-    runtime.block_on(producer.write_at(Some(wire), 0, "value"));
+    let mut nodes = three_nodes(383);
+    let wire = &mut block_on(with_topic(&nodes, 2, &[("min.insync.replicas", "1")]));
+    let mut producer = block_on(Transactional::new(&nodes[2], "a", Implicit));
+    block_on(producer.write_at(Some(wire), 0, "value"));
     nodes[0].kill();
-    runtime.block_on(async {
+    block_on(async {
         commit(&mut producer).await;
         expect_log(&mut Wire::introduced(&nodes[1]).await, &[DATA, Some(Committed)]).await;
         await_confirmations(&nodes[1]).await;
@@ -232,13 +233,13 @@ fn the_next_leader_writes_and_confirms_the_marker() {
 
 #[test]
 fn the_sweep_restores_a_commit_that_an_unclean_election_has_lost() {
-    let (mut nodes, runtime) = (three_nodes(384), runtime());
+    let mut nodes = three_nodes(384);
     let configs = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")];
-    let wire = &mut runtime.block_on(with_topic(&nodes, 2, &configs));
-    let mut producer = runtime.block_on(Transactional::new(&nodes[0], "a", Implicit));
-    runtime.block_on(producer.write(0, "value"));
+    let wire = &mut block_on(with_topic(&nodes, 2, &configs));
+    let mut producer = block_on(Transactional::new(&nodes[0], "a", Implicit));
+    block_on(producer.write(0, "value"));
     nodes[1].stop();
-    runtime.block_on(async {
+    block_on(async {
         commit(&mut producer).await;
         expect_log(wire, &[DATA, Some(Committed)]).await;
         // From here on, the metadata asks no leader for the marker.
@@ -246,7 +247,5 @@ fn the_sweep_restores_a_commit_that_an_unclean_election_has_lost() {
     });
     nodes[0].kill();
     nodes[1].start();
-    runtime.block_on(async {
-        expect_log(&mut Wire::introduced(&nodes[1]).await, &[DATA, Some(Committed)]).await
-    });
+    block_on(async { expect_log(&mut Wire::introduced(&nodes[1]).await, &[DATA, Some(Committed)]).await });
 }

@@ -2,16 +2,18 @@
 //! for Kafka.
 
 use super::wire::{Wire, batch};
-use super::{Node, client, runtime, steady_cluster};
+use super::{Node, channel, client, steady_cluster};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use std::fmt::Debug;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{create_topic, fetch, produce, produced};
 use strandline_record::{FetchedBatches, Offset, ProducerId};
+use strandline_testbed::{block_on, net};
 use strandline_wire::v1;
 use strandline_wire::v1::links_client::LinksClient;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 /// The name of the link, on both sides.
@@ -29,7 +31,7 @@ pub fn on_two_clusters(here: u64, there: u64, test: impl AsyncFnOnce(&mut Side, 
         [(here, 11), (there, 12)].map(|(count, seed)| Side { nodes: steady_cluster(count, seed) });
     sides.iter_mut().flat_map(|side| &mut side.nodes).for_each(Node::start);
     let [here, there] = &mut sides;
-    runtime().block_on(async {
+    block_on(async {
         for side in [&*here, &*there] {
             client(&side.nodes[0], side.nodes.len()).await;
             // The Kafka listeners open last.
@@ -66,12 +68,6 @@ impl Side {
     /// The first node that runs.
     pub fn node(&self) -> &Node {
         self.running().next().expect("a node runs")
-    }
-
-    /// Ends a node with `end`, such as [`Node::kill`]. That waits for the node's runtime, so it needs another thread.
-    pub fn end(&mut self, index: usize, end: fn(&mut Node)) {
-        let node = &mut self.nodes[index];
-        std::thread::scope(|scope| drop(scope.spawn(move || end(node))));
     }
 
     // ---- records ----
@@ -165,7 +161,9 @@ impl Side {
 
     /// A client for the calls about links.
     pub async fn links(&self) -> LinksClient<Channel> {
-        eventually(async || LinksClient::connect(format!("http://{}", self.node().grpc())).await).await
+        let address = self.node().grpc();
+        eventually(async || net::connect(&address)).await;
+        LinksClient::new(channel(&address))
     }
 
     /// The settings of a link to this cluster, which takes it for Kafka and copies everything.

@@ -5,30 +5,27 @@
 //! ends inside a frame. Then follow requests in the encoding of `fuzzing::row`, each after two bytes with its
 //! length.
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::sync::OnceLock;
 use std::time::Duration;
 use strandline_node::fuzzing::{Served, row};
+use strandline_testbed::{block_on, net};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 /// ApiVersions, version 0.
 const HELLO: [u8; 12] = [0, 18, 0, 0, 0, 0, 0, 1, 0, 2, b'f', b'z'];
 /// Longer than any correct reaction of the node takes.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Address of a node that the whole process shares.
-fn node() -> &'static str {
-    static ADDRESS: OnceLock<String> = OnceLock::new();
-    ADDRESS.get_or_init(|| {
+thread_local! {
+    /// Address of the node that gets all inputs of this thread.
+    static ADDRESS: String = {
         let mut node = super::cluster(1, 1).remove(0);
         node.start();
+        block_on(super::wire::Wire::introduced(&node));
         let address = node.kafka();
         std::mem::forget(node);
-        while introduced(&address).is_none() {
-            std::thread::sleep(Duration::from_millis(10));
-        }
         address
-    })
+    };
 }
 
 fn framed(request: &[u8]) -> Vec<u8> {
@@ -38,15 +35,12 @@ fn framed(request: &[u8]) -> Vec<u8> {
 }
 
 /// Opens a connection and waits for the response to its ApiVersions request.
-fn introduced(address: &str) -> Option<TcpStream> {
-    let mut connection = TcpStream::connect(address).ok()?;
-    connection.set_read_timeout(Some(DEADLINE)).ok()?;
-    connection.write_all(&framed(&HELLO)).ok()?;
-    let mut length = [0; 4];
-    connection.read_exact(&mut length).ok()?;
-    let mut answer = vec![0; u32::from_be_bytes(length) as usize];
-    connection.read_exact(&mut answer).ok()?;
-    Some(connection)
+async fn introduce(address: &str) -> std::io::Result<()> {
+    let mut connection = net::connect(address)?;
+    connection.write_all(&framed(&HELLO)).await?;
+    let mut answer = vec![0; connection.read_u32().await? as usize];
+    connection.read_exact(&mut answer).await?;
+    Ok(())
 }
 
 /// Puts the length and a header with correlation id 7 before a request body.
@@ -78,20 +72,24 @@ fn requests(mut data: &[u8]) -> Vec<u8> {
 /// # Panics
 /// If the node neither answers nor closes the connection, or no longer answers other clients.
 pub fn connection(data: &[u8]) {
-    let address = node();
+    let address = ADDRESS.with(String::clone);
     let Some((&flags, rest)) = data.split_first() else { return };
     let mut sent = if flags & 1 == 0 { Vec::new() } else { framed(&HELLO) };
     sent.extend(requests(rest));
     if flags & 2 != 0 {
         sent.extend([0, 0, 1, 0, 0]);
     }
-    let mut connection = TcpStream::connect(address).expect("the node takes connections");
-    connection.set_read_timeout(Some(DEADLINE)).expect("a socket takes a timeout");
-    // The node may have closed the connection after the first request.
-    let _ = connection.write_all(&sent);
-    let _ = connection.shutdown(Shutdown::Write);
-    let ended = connection.read_to_end(&mut Vec::new());
-    let hung = ended.is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut));
-    assert!(!hung, "neither answered nor closed");
-    introduced(address).expect("the node answers another client");
+    block_on(async {
+        let mut connection = net::connect(&address).expect("the node takes connections");
+        // The node may have closed the connection after the first request.
+        let _ = connection.write_all(&sent).await;
+        let _ = connection.shutdown().await;
+        let mut answers = vec![0; 1 << 16];
+        while let Ok(1..) =
+            timeout(DEADLINE, connection.read(&mut answers)).await.expect("neither answered nor closed")
+        {
+        }
+        let introduced = timeout(DEADLINE, introduce(&address)).await;
+        assert!(matches!(introduced, Ok(Ok(()))), "the node answers no other client: {introduced:?}");
+    });
 }

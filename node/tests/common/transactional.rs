@@ -11,10 +11,11 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::*;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::requests::{fetch, produce, text, topic_name};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_record::{BatchBuilder, BatchIter, DecodeLimits, ProducerEpoch, ProducerStamp, decode_batch};
+use tokio::time::Instant;
 
 /// The timestamp of the transactional records. Those of [`super::wire::batch`] are older.
 pub const TIMESTAMP_MS: i64 = 5_000;

@@ -5,33 +5,30 @@ use bytes::Bytes;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{ApiVersionsRequest, ProduceRequest};
 use kafka_protocol::protocol::Request;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_kafka::frame;
 use strandline_kafka::requests::{create_topic, text};
+use strandline_raft::io::BoxedIo;
 use strandline_record::{BatchBuilder, Compression, ProducerEpoch, ProducerId, ProducerStamp};
+use strandline_testbed::net;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 /// Longer than anything that a test waits for.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 pub struct Wire {
-    pub stream: TcpStream,
+    pub stream: BoxedIo,
     correlation: i32,
 }
 
 impl Wire {
     /// Connects as soon as the node serves Kafka clients.
     pub async fn connect(node: &Node) -> Wire {
-        Wire::connect_to(&node.kafka()).await
-    }
-
-    /// Connects to any Kafka broker as soon as it listens.
-    pub async fn connect_to(address: &str) -> Wire {
         let until = Instant::now() + DEADLINE;
         loop {
-            if let Ok(stream) = TcpStream::connect(address).await {
-                return Wire { stream, correlation: 0 };
+            if let Ok(stream) = net::connect(&node.kafka()) {
+                return Wire { stream: Box::new(stream), correlation: 0 };
             }
             assert!(Instant::now() < until, "nobody listens");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -40,12 +37,12 @@ impl Wire {
 
     /// Connects and introduces itself, so that large frames are allowed.
     pub async fn introduced(node: &Node) -> Wire {
-        Wire::introduced_to(&node.kafka()).await
+        Wire::introduced_on(Wire::connect(node).await.stream).await
     }
 
-    /// Like [`Wire::introduced`], for any broker.
-    pub async fn introduced_to(address: &str) -> Wire {
-        let mut wire = Wire::connect_to(address).await;
+    /// Like [`Wire::introduced`], on a connection to any broker.
+    pub async fn introduced_on(stream: BoxedIo) -> Wire {
+        let mut wire = Wire { stream, correlation: 0 };
         let hello = ApiVersionsRequest::default()
             .with_client_software_name(text("a-test"))
             .with_client_software_version(text("1"));

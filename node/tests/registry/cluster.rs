@@ -3,6 +3,7 @@
 use super::*;
 use futures::future::join_all;
 use std::collections::BTreeSet;
+use strandline_testbed::block_on;
 
 /// Registers a schema, again while the cluster elects a leader or is too slow.
 async fn register(client: &Client, subject: &str, content: SchemaContent) -> Result<SchemaEntry, u32> {
@@ -19,10 +20,9 @@ async fn register(client: &Client, subject: &str, content: SchemaContent) -> Res
 fn all_nodes_agree_on_concurrent_registrations_and_a_lone_node_still_serves_known_ids() {
     let mut nodes = common::cluster(3, 42);
     nodes.iter_mut().for_each(Node::start);
-    let runtime = runtime();
-    let clients = runtime.block_on(join_all(nodes.iter().map(|node| Client::ready(node, 3))));
+    let clients = block_on(join_all(nodes.iter().map(|node| Client::ready(node, 3))));
     let at = |turn: usize| &clients[turn % 3];
-    let known = runtime.block_on(async {
+    let known = block_on(async {
         for turn in 0..15 {
             let entry = register(at(turn), "s", record(&format!("f{turn}?"))).await.unwrap();
             assert_eq!(at(turn + 1).find("", By::Id(entry.id)).await, Ok(entry.version));
@@ -49,7 +49,7 @@ fn all_nodes_agree_on_concurrent_registrations_and_a_lone_node_still_serves_know
     });
     nodes[1].kill();
     nodes[2].kill();
-    runtime.block_on(async {
+    block_on(async {
         let client = at(0);
         let (subject, by) = ("one".to_owned(), Some(By::Version(1)));
         let (id, guid, hinted, reference, unknown, latest) = tokio::join!(
@@ -68,7 +68,7 @@ fn all_nodes_agree_on_concurrent_registrations_and_a_lone_node_still_serves_know
     nodes[0].kill();
     nodes[1].start();
     nodes[2].start();
-    runtime.block_on(async {
+    block_on(async {
         let client = Client::ready(&nodes[1], 2).await;
         assert_eq!(register(&client, "later", record("new")).await.unwrap().id, known.id + 1);
         assert_eq!(client.get("", By::Id(known.id)).await, Ok(known));

@@ -1,18 +1,18 @@
 //! The schema registry through its gRPC service. Results have the registry's code as their error.
-#![allow(clippy::disallowed_methods, reason = "tests wait in real time")]
 
 mod cluster;
 mod requests;
 mod rights;
 
-use crate::common::{self, Node, runtime};
+use crate::common::{self, Node};
 use base64::Engine;
 use get_schema_request::By;
 use list_registry_request::Of;
 use registry_scope_request::Change;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_wire::v1::registry_client::RegistryClient;
 use strandline_wire::v1::*;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 /// Calls a method of the service, and returns its answer or the registry's code.
@@ -65,7 +65,7 @@ fn level(level: &str) -> Change {
 
 impl Client {
     fn of(node: &Node) -> Self {
-        let channel = Channel::from_shared(format!("http://{}", node.grpc())).unwrap().connect_lazy();
+        let channel = common::channel(&node.grpc());
         Client { channel, authorization: None, behind: None }
     }
 
@@ -89,14 +89,7 @@ impl Client {
     }
 
     async fn register_with(&self, request: RegisterSchemaRequest) -> Result<RegisterSchemaResponse, u32> {
-        let until = Instant::now() + Duration::from_secs(60);
-        loop {
-            match call!(self, register_schema, request.clone()) {
-                // A busy machine may not parse a large schema in time.
-                Err(50002) if Instant::now() < until => {}
-                other => return other,
-            }
-        }
+        call!(self, register_schema, request)
     }
 
     /// Returns the version.

@@ -1,12 +1,13 @@
 //! Semantics of the requests, on one node.
 
 use super::*;
+use strandline_testbed::block_on;
 
 fn on_a_node(test: impl AsyncFnOnce(&Client)) {
     let mut nodes = common::cluster(1, 41);
     nodes[0].config.registry_max_bytes = 1 << 20;
     nodes[0].start();
-    runtime().block_on(async { test(&Client::ready(&nodes[0], 1).await).await });
+    block_on(async { test(&Client::ready(&nodes[0], 1).await).await });
 }
 
 fn with_metadata(content: SchemaContent, properties: &str) -> SchemaContent {
