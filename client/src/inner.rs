@@ -452,7 +452,7 @@ mod tests {
         Ok(page.records.len())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn concurrent_callers_share_metadata_requests() {
         let (broker, _server, client) = Broker::start();
         broker.create("t", &[1]);
@@ -474,7 +474,7 @@ mod tests {
         assert!(asked <= 2, "{asked} times");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn looking_up_the_leader_counts_against_the_operation_timeout() {
         let (broker, _server, client) = Broker::start();
         broker.create("t", &[1]);
@@ -513,7 +513,7 @@ mod tests {
         assert_eq!(idle.block_on(read(&client)).unwrap(), 1, "its own connection still works");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn concurrent_callers_that_may_create_a_topic_look_it_up_once_and_in_time() {
         let (broker, _server, client) = Broker::start();
         broker.create("t", &[1]);

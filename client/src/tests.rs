@@ -136,7 +136,7 @@ fn number(code: ErrorCode) -> i32 {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_program_that_uses_the_old_names_compiles_and_runs() {
     let (broker, _server, builder): (_, _, ClientBuilder) = Broker::start();
     broker.create("orders", &[0]);

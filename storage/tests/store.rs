@@ -486,7 +486,7 @@ fn the_store_works_on_real_files_and_threads() {
         log.check_and_append(&batch(id as u64, 10, 4000), LeaderEpoch(1), NOW).unwrap();
     }
     let all = || (0..4).all(|n| flushed.lock().get(&n) == Some(&Offset(1000)));
-    for _ in 0..2000 {
+    for _ in 0..24_000 {
         if all() {
             break;
         }

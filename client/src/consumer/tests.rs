@@ -59,7 +59,7 @@ async fn next(consumer: &mut Consumer) -> i64 {
     record.unwrap().offset
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_record_counts_as_processed_when_the_next_is_asked_for() {
     let mut consumer = consumer();
     feed(&consumer, 0, &[2, 2]);
@@ -77,7 +77,7 @@ async fn a_record_counts_as_processed_when_the_next_is_asked_for() {
     assert_eq!(processed(&consumer), 7);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_processed_commits_only_what_the_application_processed() {
     let upto = |offset| BTreeMap::from([(tp(), OffsetAndMetadata::new(offset))]);
     // (offsets that the application names, expected position): none of the last call, a part of it, an older
@@ -101,7 +101,7 @@ async fn close_processed_commits_only_what_the_application_processed() {
     assert_eq!(processed(&handle), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_gate_closes_only_while_the_application_waits_for_a_record() {
     let mut consumer = consumer();
     let handle = consumer.handle();
@@ -123,7 +123,7 @@ async fn the_gate_closes_only_while_the_application_waits_for_a_record() {
     assert_eq!(offset, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_call_lets_the_gate_close_until_a_record_is_handed_out() {
     let mut consumer = consumer();
     assert!(consumer.shared.close_gate().now_or_never().is_none(), "nobody has asked");
@@ -136,7 +136,7 @@ async fn a_cancelled_call_lets_the_gate_close_until_a_record_is_handed_out() {
     assert!(consumer.shared.close_gate().now_or_never().is_none(), "a record is");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revoked_partition_hands_out_no_more_records_even_within_a_batch() {
     let mut consumer = consumer();
     feed(&consumer, 0, &[100]);
@@ -146,7 +146,7 @@ async fn a_revoked_partition_hands_out_no_more_records_even_within_a_batch() {
     assert_eq!(consumer.shared.state.lock().positions.buffered(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_seek_or_a_pause_takes_effect_at_the_next_record() {
     let mut consumer = consumer();
     feed(&consumer, 0, &[100]);
@@ -163,7 +163,7 @@ async fn a_seek_or_a_pause_takes_effect_at_the_next_record() {
     assert!(consumer.seek(&tp(), OffsetSpec::Offset(-5)).is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_error_is_returned_once_and_a_closed_consumer_returns_none() {
     let mut consumer = consumer();
     feed(&consumer, 0, &[1]);
@@ -176,7 +176,7 @@ async fn an_error_is_returned_once_and_a_closed_consumer_returns_none() {
 
 /// Runs the steps of a rebalance on the real state. Automatic commits cannot reach a broker here, but all
 /// other steps happen in order.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_listener_is_called_behind_the_gate_before_partitions_are_revoked() {
     struct Heard(Mutex<Vec<String>>, Notify);
     struct Listener(Arc<Heard>);
@@ -229,7 +229,7 @@ async fn the_listener_is_called_behind_the_gate_before_partitions_are_revoked() 
     assert!(handle.assignment().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn options_that_contradict_each_other_are_refused() {
     let client = nowhere();
     assert!(client.consumer().group("").build().is_err());
@@ -245,7 +245,7 @@ async fn options_that_contradict_each_other_are_refused() {
     assert!(member.assign([tp()]).is_err(), "it is subscribed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_counts_as_processed_past_a_record_that_is_not_acknowledged() {
     let mut consumer = nowhere().consumer().acknowledge_records(true).build().unwrap();
     consumer.assign([tp()]).unwrap();
@@ -260,7 +260,7 @@ async fn nothing_counts_as_processed_past_a_record_that_is_not_acknowledged() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn position_and_processed_offset_pass_markers_and_aborted_records_while_the_application_waits() {
     let mut consumer = consumer();
     let (batches, aborted) = interleaved();

@@ -38,7 +38,7 @@ fn with_topic(producer: &Producer) {
     });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_topic_that_cannot_be_looked_up_is_a_definite_failure() {
     let producer = nowhere().producer().build().unwrap();
     let error = producer.send(Record::to("t").value("v")).await.unwrap_err();
@@ -46,7 +46,7 @@ async fn a_topic_that_cannot_be_looked_up_is_a_definite_failure() {
     assert!(error.to_string().contains("no network here"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unsent_records_fail_definitely_at_the_delivery_timeout_and_free_their_memory() {
     let producer = nowhere().producer().delivery_timeout(Duration::from_millis(300)).build().unwrap();
     with_topic(&producer);
@@ -88,7 +88,7 @@ impl tracing::Subscriber for Warnings {
     fn exit(&self, _: &tracing::span::Id) {}
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failures_that_no_handle_can_tell_are_logged() {
     let warnings = Warnings::default();
     let _guard = tracing::subscriber::set_default(warnings.clone());
@@ -106,7 +106,7 @@ async fn failures_that_no_handle_can_tell_are_logged() {
     assert!(warning.contains("records=3 unknown=0") && warning.contains("not written within"), "{warning}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn closing_settles_everything_and_refuses_more() {
     let producer = nowhere().producer().delivery_timeout(Duration::from_millis(200)).build().unwrap();
     with_topic(&producer);
@@ -118,7 +118,7 @@ async fn closing_settles_everything_and_refuses_more() {
     assert_eq!(error.kind(), &ErrorKind::Closed);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_buffer_makes_send_wait_and_then_fail_definitely() {
     let builder = nowhere().producer().buffer_bytes(1000).batch_bytes(500).idempotent(true);
     let producer = builder.delivery_timeout(Duration::from_millis(200)).build().unwrap();
@@ -136,7 +136,7 @@ async fn a_full_buffer_makes_send_wait_and_then_fail_definitely() {
     assert_eq!(error.kind(), &ErrorKind::RecordTooLarge);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_compressed_size_decides_whether_a_record_is_too_large_to_send() {
     let builder = |compression| {
         let builder = nowhere().producer().acks(Acks::Leader).compression(compression);
@@ -159,7 +159,7 @@ async fn only_the_compressed_size_decides_whether_a_record_is_too_large_to_send(
     assert_eq!(error.kind(), &ErrorKind::RecordTooLarge, "nobody could decompress it: {error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_record_that_waited_for_a_producer_id_says_why_there_was_none() {
     let producer = nowhere().producer().delivery_timeout(Duration::from_millis(600)).build().unwrap();
     with_topic(&producer);
@@ -169,7 +169,7 @@ async fn a_record_that_waited_for_a_producer_id_says_why_there_was_none() {
     assert!(message.contains("get a producer id") && message.contains("no network here"), "{message}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn options_that_contradict_each_other_are_refused() {
     let client = nowhere();
     assert!(client.producer().acks(Acks::Leader).idempotent(true).build().is_err());
@@ -183,7 +183,7 @@ async fn options_that_contradict_each_other_are_refused() {
     assert!("sometimes".parse::<Acks>().is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_topic_created_again_with_fewer_partitions_is_followed() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[0; 8]);
@@ -203,7 +203,7 @@ async fn a_topic_created_again_with_fewer_partitions_is_followed() {
     producer.close().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn results_are_available_before_a_flush_on_another_thread_returns() {
     /// Checks the accumulator when the result arrives, on the sender's thread.
     struct Looks(Arc<Shared>, AtomicBool);
@@ -265,7 +265,7 @@ async fn requests_that_a_quota_holds_back_are_not_given_up_and_sent_again() {
     assert_eq!(broker.end("t", 0), 10, "this broker appends repeated batches again");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_within_gives_up_unacknowledged_records_and_reports_it() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[0]);
@@ -278,7 +278,7 @@ async fn close_within_gives_up_unacknowledged_records_and_reports_it() {
     assert!(handle.try_result().unwrap().unwrap_err().may_have_happened());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_stay_within_the_limits_of_a_broker() {
     let (broker, _server, client) = Broker::start();
     broker.create("many", &[0; 5000]);
@@ -300,7 +300,7 @@ async fn requests_stay_within_the_limits_of_a_broker() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn durations_without_a_limit_are_accepted() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[0]);
@@ -332,7 +332,7 @@ async fn durations_without_a_limit_are_accepted() {
 }
 
 /// On this runtime with one thread, the batches leave only when the application's task yields.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_loop_that_only_sends_does_not_keep_its_records_from_leaving() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[0]);

@@ -94,7 +94,7 @@ fn trusting(authority: &Authority) -> Tls {
     Tls::new().ca_pem(authority.pem())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_valid_certificate_is_accepted_and_every_other_one_named() {
     let authority = Authority::new();
     let valid = authority.issue("node-1", |_| ());
@@ -121,7 +121,7 @@ async fn a_valid_certificate_is_accepted_and_every_other_one_named() {
     assert_eq!(greet(server(&other), Some(named)).await.unwrap(), "hello");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_listener_of_the_other_kind_is_named() {
     let authority = Authority::new();
     let error = greet(None, Some(trusting(&authority))).await.unwrap_err();
@@ -131,7 +131,7 @@ async fn a_listener_of_the_other_kind_is_named() {
     assert!(error.contains("requires TLS"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_client_certificate_is_named_although_the_handshake_had_ended() {
     let authority = Authority::new();
     let server = authority.server(&authority.issue("node-1", |_| ()), Some(&authority));
@@ -214,7 +214,7 @@ async fn other_listener(answer: &'static [u8]) -> Error {
     client.connect().await.expect_err("it is no gRPC listener")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_port_of_another_protocol_is_named_at_once() {
     let begun = tokio::time::Instant::now();
     let kafka = other_listener(b"\0\0\0\x0astrl\0\0\0\0\0\0").await;

@@ -47,7 +47,7 @@ fn commits(broker: &Broker) -> Vec<i64> {
     offsets.map(|offset| offset.parse().unwrap()).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_older_commit_never_overwrites_a_newer_one() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[100]);
@@ -79,7 +79,7 @@ async fn an_older_commit_never_overwrites_a_newer_one() {
     assert!(commits(&broker).is_sorted(), "{:?}", commits(&broker));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pending_background_commits_are_sent_before_the_consumer_closes() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[100]);
@@ -118,7 +118,7 @@ impl RebalanceListener for Heard {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partitions_are_lost_if_the_group_removed_the_member_before_a_rebalance() {
     for assignor in [Assignor::CooperativeSticky, Assignor::Range] {
         let (broker, _server, client) = Broker::start();
@@ -139,7 +139,7 @@ async fn partitions_are_lost_if_the_group_removed_the_member_before_a_rebalance(
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deleted_topic_does_not_block_reads_and_commits_of_others() {
     let (broker, _server, client) = Broker::start();
     broker.create("a", &[10]);
@@ -169,7 +169,7 @@ async fn a_deleted_topic_does_not_block_reads_and_commits_of_others() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_topic_created_again_is_read_from_its_own_start_and_has_no_commits_of_the_old_one() {
     for reset in [AutoOffsetReset::Earliest, AutoOffsetReset::Latest] {
         let (broker, _server, client) = Broker::start();
@@ -191,7 +191,7 @@ async fn a_topic_created_again_is_read_from_its_own_start_and_has_no_commits_of_
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_member_gets_the_error_and_then_the_end_of_the_stream() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[1]);
@@ -212,7 +212,7 @@ async fn a_refused_member_gets_the_error_and_then_the_end_of_the_stream() {
     consumer.close().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_listener_that_panics_ends_the_stream_and_the_membership() {
     struct Panics;
     #[async_trait]
@@ -232,7 +232,7 @@ async fn a_listener_that_panics_ends_the_stream_and_the_membership() {
     assert!(timeout(PATIENCE, consumer.close()).await.unwrap().is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commits_go_on_while_a_cooperative_join_waits_for_others() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[100]);
@@ -255,7 +255,7 @@ async fn commits_go_on_while_a_cooperative_join_waits_for_others() {
     assert_eq!(broker.committed("t", 0), Some(40));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_static_leader_that_comes_back_finds_partitions_that_were_added() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[1]);
@@ -278,7 +278,7 @@ async fn a_static_leader_that_comes_back_finds_partitions_that_were_added() {
     assert_eq!(read(&mut after, 1).await, [("t-2".to_owned(), 0)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_consumer_that_is_polled_without_waiting_gets_its_partitions() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[1]);
@@ -296,7 +296,7 @@ async fn a_consumer_that_is_polled_without_waiting_gets_its_partitions() {
 }
 
 /// The policy `Latest` does not apply to partitions that were created after the group subscribed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_partition_created_after_the_subscription_is_read_from_its_start() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[100]);
@@ -314,7 +314,7 @@ async fn a_partition_created_after_the_subscription_is_read_from_its_start() {
     assert_eq!(read(&mut consumer, 1).await, [("t-0".to_owned(), 100)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn more_partitions_than_fit_into_a_fetch_are_read() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[1; 10_100]);
@@ -334,7 +334,7 @@ async fn more_partitions_than_fit_into_a_fetch_are_read() {
 }
 
 /// A member that began at the end of its topic is absent while a partition is added.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_partition_added_while_the_group_was_away_is_read_from_its_start() {
     const DAY_MS: i64 = 86_400_000;
     let (broker, _server, client) = Broker::start();
@@ -373,7 +373,7 @@ async fn a_partition_added_while_the_group_was_away_is_read_from_its_start() {
 }
 
 /// With the default `metadata_max_age`, because only that hides a member that does not look.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_reads_a_topic_soon_after_it_was_created_or_created_again() {
     let (broker, _server, client) = Broker::start();
     let mut consumer = member(client.metadata_max_age(Duration::from_secs(60))).build().unwrap();
@@ -392,7 +392,7 @@ async fn a_group_reads_a_topic_soon_after_it_was_created_or_created_again() {
     assert_eq!(read(&mut consumer, 5).await.len(), 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_gave_up_its_call_and_never_asks_again_leaves_the_group() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[1]);
@@ -410,7 +410,7 @@ async fn a_member_that_gave_up_its_call_and_never_asks_again_leaves_the_group() 
 }
 
 /// On this runtime with one thread, other tasks run only when the application's task yields.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn buffered_records_do_not_keep_other_tasks_from_running() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[10_000]);
@@ -426,7 +426,7 @@ async fn buffered_records_do_not_keep_other_tasks_from_running() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_commit_does_not_discard_an_earlier_one_in_the_background() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[100]);
@@ -441,7 +441,7 @@ async fn a_failed_commit_does_not_discard_an_earlier_one_in_the_background() {
     broker.until("it is committed", |state| state.calls.iter().any(|call| call == "commit 0 10")).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dropped_consumer_leaves_its_group() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[1]);
@@ -453,7 +453,7 @@ async fn a_dropped_consumer_leaves_its_group() {
 }
 
 /// A stream adapter such as `take(n).for_each(…)` drops the consumer before the program commits.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_handle_can_commit_after_its_consumer_was_dropped() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[10]);

@@ -37,7 +37,7 @@ fn calls(broker: &Broker) -> Vec<String> {
     state.calls.iter().filter(|call| *call == "begin" || call.starts_with("end")).cloned().collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_does_not_linger_and_each_transaction_has_its_own_epoch() {
     let (broker, _server, client) = start();
     let producer = producer(&client);
@@ -52,7 +52,7 @@ async fn a_commit_does_not_linger_and_each_transaction_has_its_own_epoch() {
     assert_eq!(calls(&broker), ["begin", "end committed", "end committed"], "empty ones need no request");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dropped_transaction_is_aborted_and_leaves_nothing_to_the_next() {
     let (broker, _server, client) = start();
     let producer = producer(&client);
@@ -67,7 +67,7 @@ async fn a_dropped_transaction_is_aborted_and_leaves_nothing_to_the_next() {
     assert_eq!(broker.state.lock().transactions.batches, [(2, 0, 1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_abort_does_not_send_the_records_that_linger() {
     let (broker, _server, client) = start();
     let producer = producer(&client);
@@ -78,7 +78,7 @@ async fn an_abort_does_not_send_the_records_that_linger() {
     assert_eq!(broker.state.lock().transactions.batches, [(1, 0, 1), (3, 0, 1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_abort_does_not_wait_for_batches_in_flight() {
     let (broker, _server, client) = start();
     let producer = client.producer().transactional_id("p").linger(Duration::ZERO).build().unwrap();
@@ -94,7 +94,7 @@ async fn an_abort_does_not_wait_for_batches_in_flight() {
     assert_eq!(broker.end("out", 0), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_fails_if_a_record_did() {
     let (broker, _server, client) = start();
     let producer = producer(&client);
@@ -108,7 +108,7 @@ async fn a_commit_fails_if_a_record_did() {
     assert_eq!(calls(&broker), ["begin", "end aborted"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_that_timed_out_is_aborted_and_never_continued_under_a_new_epoch() {
     let (broker, _server, client) = start();
     let producer = producer(&client);
@@ -153,7 +153,7 @@ async fn a_commit_whose_future_is_dropped_is_finished_in_the_background() {
     assert_eq!(producer.last_outcome().await.unwrap(), Some(TransactionOutcome::Committed));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fenced_producer_says_so_and_does_not_take_the_id_back() {
     let (broker, _server, client) = start();
     let old = producer(&client);
@@ -165,7 +165,7 @@ async fn a_fenced_producer_says_so_and_does_not_take_the_id_back() {
     assert_eq!(calls(&broker), ["begin", "begin"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fence_after_a_lost_answer_leaves_the_commit_in_doubt() {
     let (broker, _server, client) = start();
     let old = producer(&client);
@@ -177,7 +177,7 @@ async fn a_fence_after_a_lost_answer_leaves_the_commit_in_doubt() {
     assert_eq!((error.kind(), error.may_have_happened()), (&ErrorKind::Fenced, true), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn misuse_and_older_nodes_get_clear_errors() {
     let (_broker, _server, client) = start();
     let invalid = |error: Error| assert_eq!(error.kind(), &ErrorKind::Invalid, "{error}");
@@ -197,7 +197,7 @@ async fn misuse_and_older_nodes_get_clear_errors() {
     assert!(error.to_string().contains("the cluster has no transactions"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offsets_count_with_the_commit_and_a_rewind_returns_to_them() {
     let (broker, _server, client) = start();
     let (producer, mut consumer) = (producer(&client), consumer(&client, AutoOffsetReset::Earliest));
@@ -218,7 +218,7 @@ async fn offsets_count_with_the_commit_and_a_rewind_returns_to_them() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rewind_before_the_first_commit_does_not_skip_to_the_latest_record() {
     let (broker, _server, client) = start();
     let (mut consumer, tp) = (consumer(&client, AutoOffsetReset::Latest), TopicPartition::new("in", 0));
@@ -231,7 +231,7 @@ async fn a_rewind_before_the_first_commit_does_not_skip_to_the_latest_record() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_with_records_of_a_partition_that_the_consumer_lost_is_aborted() {
     let (broker, _server, client) = start();
     let (producer, mut consumer) = (producer(&client), consumer(&client, AutoOffsetReset::Earliest));
@@ -247,7 +247,7 @@ async fn a_transaction_with_records_of_a_partition_that_the_consumer_lost_is_abo
     assert_eq!(calls(&broker), ["begin", "end aborted"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_offsets_of_a_member_that_the_group_has_removed_abort_the_transaction() {
     let (broker, _server, client) = start();
     let (producer, mut consumer) = (producer(&client), consumer(&client, AutoOffsetReset::Earliest));
