@@ -11,10 +11,11 @@ use crate::state_machine::StateMachine;
 use crate::tasks::Tasks;
 use crate::types::TypeConfig;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::storage::RaftLogReader;
 use openraft::{Raft, ServerState};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,6 +35,9 @@ pub struct RaftConfig {
     /// two values.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
+    /// Whether the node starts with [`RaftHandle::hold_elections`] in effect. A later call is too late for a
+    /// single voter, which campaigns at once.
+    pub elections_held: bool,
     /// Number of entries after which a snapshot is taken. One of 1 MiB or more also waits until these entries have twice
     /// its size, or more than its size and `snapshot_bytes`.
     pub snapshot_entries: u64,
@@ -63,6 +67,7 @@ impl RaftConfig {
             heartbeat_ms: 100,
             election_min_ms: 300,
             election_max_ms: 600,
+            elections_held: false,
             snapshot_entries: 5000,
             snapshot_bytes: 64 << 20,
             keep_entries: 1000,
@@ -116,8 +121,12 @@ pub struct Leadership {
 /// Handle to this node's Raft instance. Clones share it; it runs until [`RaftHandle::shutdown`].
 #[derive(Clone)]
 pub struct RaftHandle {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: OpaqueInner,
 }
+
+/// [`Inner`] for public types. The trait object spares other crates the proof that all of openraft's types
+/// are `Send` and `Sync`, which they would repeat for many of their futures.
+pub type OpaqueInner = Arc<dyn Deref<Target = Inner> + Send + Sync>;
 
 /// The state shared by all handles and tasks.
 pub struct Inner {
@@ -138,7 +147,7 @@ pub struct Inner {
 }
 
 impl RaftHandle {
-    pub(crate) fn inner(&self) -> &Arc<Inner> {
+    pub(crate) fn inner(&self) -> &OpaqueInner {
         &self.inner
     }
 
@@ -169,34 +178,42 @@ impl RaftHandle {
         self.propose_to(command, deadline, true).await
     }
 
-    async fn propose_to(
+    #[inline(never)]
+    fn propose_to(
         &self,
         command: Command,
         deadline: Duration,
         only_here: bool,
-    ) -> Result<Response, ProposeError> {
-        let (commands, batch) = match command {
-            Command::Batch(commands) => (commands, true),
-            command => (vec![command], false),
-        };
-        if commands.is_empty() {
-            return Ok(Response::Batch(Vec::new()));
-        }
-        let deadline = Instant::now() + deadline;
-        self.inner.wait_for_version(&commands, deadline).await.map_err(ProposeError::NotSent)?;
-        let commands: Vec<Command> =
-            commands.into_iter().map(|command| self.inner.with_order(command)).collect();
-        let count = commands.len() as u32;
-        let encoded = proposal_queue::encode_commands(&commands);
-        if encoded.len() > proposal_queue::MAX_PROPOSAL_BYTES {
-            return Err(ProposeError::NotSent(format!("a proposal of {} bytes is too large", encoded.len())));
-        }
-        match self.inner.enqueue(count, encoded, deadline, only_here).await {
-            Outcome::Applied(responses) if batch => Ok(Response::Batch(responses)),
-            Outcome::Applied(mut responses) => Ok(responses.pop().expect("one response for each command")),
-            Outcome::NotProposed(why) => Err(ProposeError::NotSent(why)),
-            Outcome::Unknown(why) => Err(ProposeError::Unknown(why)),
-        }
+    ) -> BoxFuture<'_, Result<Response, ProposeError>> {
+        Box::pin(async move {
+            let (commands, batch) = match command {
+                Command::Batch(commands) => (commands, true),
+                command => (vec![command], false),
+            };
+            if commands.is_empty() {
+                return Ok(Response::Batch(Vec::new()));
+            }
+            let deadline = Instant::now() + deadline;
+            self.inner.wait_for_version(&commands, deadline).await.map_err(ProposeError::NotSent)?;
+            let commands: Vec<Command> =
+                commands.into_iter().map(|command| self.inner.with_order(command)).collect();
+            let count = commands.len() as u32;
+            let encoded = proposal_queue::encode_commands(&commands);
+            if encoded.len() > proposal_queue::MAX_PROPOSAL_BYTES {
+                return Err(ProposeError::NotSent(format!(
+                    "a proposal of {} bytes is too large",
+                    encoded.len()
+                )));
+            }
+            match self.inner.enqueue(count, encoded, deadline, only_here).await {
+                Outcome::Applied(responses) if batch => Ok(Response::Batch(responses)),
+                Outcome::Applied(mut responses) => {
+                    Ok(responses.pop().expect("one response for each command"))
+                }
+                Outcome::NotProposed(why) => Err(ProposeError::NotSent(why)),
+                Outcome::Unknown(why) => Err(ProposeError::Unknown(why)),
+            }
+        })
     }
 
     /// A receiver of new images; see [`ImageReceiver::changed`].
@@ -238,9 +255,7 @@ impl RaftHandle {
 
     /// The newest term in which this node has voted or followed a leader.
     pub async fn term(&self) -> u64 {
-        // The log is readable whenever it is open.
-        let vote = self.inner.log.clone().read_vote().await.ok().flatten();
-        vote.map_or(0, |vote| vote.leader_id.term)
+        self.inner.log.vote().map_or(0, |vote| vote.leader_id.term)
     }
 
     /// Completes when a leader offered metadata that was recovered from an older copy than this node's: with
@@ -275,29 +290,42 @@ impl RaftHandle {
 
     /// Waits until Raft has stopped on its own or a task has panicked, and returns the reason. The node must stop then.
     ///
-    /// This watches the server metrics only. The full metrics change with each heartbeat and would wake the
-    /// caller seventy times a second, a quarter of an idle node's work. Both end with Raft's task, and the
-    /// reason is available only then.
+    /// This watches the vote, because the metrics change with each heartbeat and would wake the caller of an
+    /// idle node. Both end with Raft's task, and the reason is available only then.
     pub async fn failed(&self) -> String {
-        let mut server = self.inner.raft.server_metrics();
-        tokio::select! {
-            biased;
-            name = self.inner.tasks.panicked() => return format!("the task '{name}' panicked"),
-            () = async { while server.changed().await.is_ok() {} } => {}
-        }
-        let metrics = self.inner.raft.metrics();
-        match &metrics.borrow_watched().running_state {
-            Err(fatal) => fatal.to_string(),
-            Ok(()) => "raft has stopped".to_owned(),
-        }
+        self.failed_boxed().await
+    }
+
+    #[inline(never)]
+    fn failed_boxed(&self) -> BoxFuture<'_, String> {
+        Box::pin(async move {
+            let mut vote = self.inner.raft.watch_vote_progress();
+            tokio::select! {
+                biased;
+                name = self.inner.tasks.panicked() => return format!("the task '{name}' panicked"),
+                () = async { while vote.changed().await.is_ok() {} } => {}
+            }
+            let metrics = self.inner.raft.metrics();
+            match &metrics.borrow_watched().running_state {
+                Err(fatal) => fatal.to_string(),
+                Ok(()) => "raft has stopped".to_owned(),
+            }
+        })
     }
 
     /// Stops Raft on this node. Written data stays; the workers end with their host.
     pub async fn shutdown(&self) {
-        // Raft may be waiting for space on a full disk.
-        self.inner.log.fail_without_space();
-        let _ = self.inner.raft.shutdown().await;
-        self.inner.tasks.abort_all();
+        self.shutdown_boxed().await
+    }
+
+    #[inline(never)]
+    fn shutdown_boxed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // Raft may be waiting for space on a full disk.
+            self.inner.log.fail_without_space();
+            let _ = self.inner.raft.shutdown().await;
+            self.inner.tasks.abort_all();
+        })
     }
 }
 

@@ -81,7 +81,7 @@ mod tests {
         std::future::ready(Err(ConnectionRefused.into())).boxed()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_address_that_drops_packets_costs_a_head_start_and_not_the_deadline() {
         let silent = || std::future::pending::<io::Result<u8>>().boxed();
         let began = Instant::now();
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(first_connected(vec![slow.boxed(), silent()]).await.unwrap(), 1);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn refused_means_that_every_address_has_refused() {
         let unreachable = || std::future::ready(Err(HostUnreachable.into())).boxed();
         for (attempts, kind) in [

@@ -56,7 +56,7 @@ pub async fn hand_over_if_delayed(inner: &Arc<Inner>) -> bool {
     if inner.log.queue_load() < HAND_OVER_LOAD {
         return false;
     }
-    let handle = RaftHandle { inner: inner.clone() };
+    let handle = RaftHandle { inner: Arc::new(inner.clone()) };
     let ends = handle.log_ends();
     let others = handle.membership().voters.into_iter().filter(|id| *id != inner.id);
     // The one with the most entries certainly runs.
@@ -150,14 +150,7 @@ pub fn leadership_of(raft: &Raft<TypeConfig, StateMachine>, delayed: Option<Vote
 pub async fn watch_leadership(inner: Arc<Inner>, publish: watch::Sender<Leadership>) {
     let mut metrics = inner.raft.server_metrics();
     let mut delayed_vote = inner.log.delayed_vote();
-    let mut is_stalled = inner.log.is_stalled();
     loop {
-        {
-            let metrics = metrics.borrow_watched();
-            inner.peers.set_addresses(metrics.membership_config.nodes().map(|(id, node)| (*id, &*node.addr)));
-        }
-        // Raft handles nothing while it waits for the disk, which may take days. Its ticks would fill the memory.
-        inner.raft.runtime_config().tick(!*is_stalled.borrow_and_update());
         let now = leadership_of(&inner.raft, *delayed_vote.borrow_and_update());
         publish.send_if_modified(|known| {
             let changed = *known != now;
@@ -168,7 +161,6 @@ pub async fn watch_leadership(inner: Arc<Inner>, publish: watch::Sender<Leadersh
             biased;
             changed = metrics.changed() => changed.is_ok(),
             changed = delayed_vote.changed() => changed.is_ok(),
-            changed = is_stalled.changed() => changed.is_ok(),
         };
         if !changed {
             // Raft has stopped: this node no longer knows a leader.

@@ -11,9 +11,13 @@
 //! * `state_machine`: applies entries to images;
 //! * `state_store`, `snapshots`: shorten starts and bound the log;
 //! * `network`, `service`: the two ends of a call between nodes;
+//! * `messages`: the bodies of these calls that openraft has changed since the first release;
 //! * `join_barrier`: protects a joining node from votes and leaders of the past;
 //! * `recover`: a new membership after a majority was lost for good;
 //! * `version`: agreement on the metadata version that all members support.
+//!
+//! The body of an `async fn` is compiled in each crate that awaits it. Public ones therefore await a boxed
+//! future, which keeps openraft's code in this crate.
 
 mod feed;
 mod handle;
@@ -22,6 +26,7 @@ mod join_barrier;
 mod leadership;
 mod log;
 mod membership;
+mod messages;
 mod network;
 mod progress;
 mod proposal_queue;

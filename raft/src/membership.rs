@@ -1,8 +1,9 @@
 //! Raft's members: voters, and learners, which receive all entries but have no vote. The leader changes the
-//! membership, one change at a time, through joint consensus.
+//! membership, one change at a time, through joint consensus unless every old majority overlaps every new one.
 
 use crate::handle::RaftHandle;
 use crate::types::{LogId, StoredMembership, TypeConfig};
+use futures::future::BoxFuture;
 use openraft::Instant;
 use openraft::alias::SerdeInstantOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -60,50 +61,83 @@ impl RaftHandle {
     /// Forms a cluster of these voters (id and peer address). May be called on one or all of them, with the
     /// same list; refused once initialized.
     pub async fn initialize(&self, members: BTreeMap<u64, String>) -> Result<(), MembershipError> {
-        let members: BTreeMap<u64, BasicNode> =
-            members.into_iter().map(|(id, address)| (id, BasicNode::new(address))).collect();
-        match self.inner().raft.initialize(members).await {
-            Ok(()) => Ok(()),
-            Err(RaftError::Fatal(fatal)) => Err(MembershipError::Unknown(fatal.to_string())),
-            Err(RaftError::APIError(error)) => Err(MembershipError::Refused(error.to_string())),
-        }
+        self.initialize_boxed(members).await
+    }
+
+    #[inline(never)]
+    fn initialize_boxed(&self, members: BTreeMap<u64, String>) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move {
+            let members: BTreeMap<u64, BasicNode> =
+                members.into_iter().map(|(id, address)| (id, BasicNode::new(address))).collect();
+            match self.inner().raft.initialize(members).await {
+                Ok(()) => Ok(()),
+                Err(RaftError::Fatal(fatal)) => Err(MembershipError::Unknown(fatal.to_string())),
+                Err(RaftError::APIError(error)) => Err(MembershipError::Refused(error.to_string())),
+            }
+        })
     }
 
     /// Whether this node has a vote or a log, because it was initialized or added to a cluster before.
     pub async fn is_initialized(&self) -> bool {
-        // If Raft has stopped, it had been initialized.
-        self.inner().raft.is_initialized().await.unwrap_or(true)
+        self.is_initialized_boxed().await
+    }
+
+    #[inline(never)]
+    fn is_initialized_boxed(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            // If Raft has stopped, it had been initialized.
+            self.inner().raft.is_initialized().await.unwrap_or(true)
+        })
     }
 
     /// Adds a learner, or changes the address of a member. Does not wait until the learner has caught up.
     /// Leader only.
     pub async fn add_learner(&self, id: u64, address: String) -> Result<(), MembershipError> {
-        let nodes = BTreeMap::from([(id, BasicNode::new(&address))]);
-        let change = match self.inner().address(id) {
-            Some(known) if known == address => return Ok(()),
-            Some(_) => ChangeMembers::SetNodes(nodes),
-            None => ChangeMembers::AddNodes(nodes),
-        };
-        self.change_membership(change, true).await
+        self.add_learner_boxed(id, address).await
+    }
+
+    #[inline(never)]
+    fn add_learner_boxed(&self, id: u64, address: String) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move {
+            let nodes = BTreeMap::from([(id, BasicNode::new(&address))]);
+            let change = match self.inner().address(id) {
+                Some(known) if known == address => return Ok(()),
+                Some(_) => ChangeMembers::SetNodes(nodes),
+                None => ChangeMembers::AddNodes(nodes),
+            };
+            self.change_membership(change, true).await
+        })
     }
 
     /// Replaces the voters; former ones stay as learners. Leader only.
     pub async fn change_voters(&self, ids: BTreeSet<u64>) -> Result<(), MembershipError> {
-        self.change_membership(ChangeMembers::ReplaceAllVoters(ids), true).await
+        self.change_voters_boxed(ids).await
+    }
+
+    #[inline(never)]
+    fn change_voters_boxed(&self, ids: BTreeSet<u64>) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move { self.change_membership(ChangeMembers::ReplaceAllVoters(ids), true).await })
     }
 
     /// Removes a member altogether; does nothing if there is no such member. Leader only; a leader that
     /// removes itself steps down.
     pub async fn remove(&self, id: u64) -> Result<(), MembershipError> {
-        let ids = BTreeSet::from([id]);
-        let Membership { voters, learners, .. } = self.membership();
-        if voters.contains(&id) {
-            self.change_membership(ChangeMembers::RemoveVoters(ids), false).await
-        } else if learners.contains(&id) {
-            self.change_membership(ChangeMembers::RemoveNodes(ids), false).await
-        } else {
-            Ok(())
-        }
+        self.remove_boxed(id).await
+    }
+
+    #[inline(never)]
+    fn remove_boxed(&self, id: u64) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move {
+            let ids = BTreeSet::from([id]);
+            let Membership { voters, learners, .. } = self.membership();
+            if voters.contains(&id) {
+                self.change_membership(ChangeMembers::RemoveVoters(ids), false).await
+            } else if learners.contains(&id) {
+                self.change_membership(ChangeMembers::RemoveNodes(ids), false).await
+            } else {
+                Ok(())
+            }
+        })
     }
 
     /// Voters and their peer addresses in the latest configuration known here, committed or not.
@@ -152,7 +186,7 @@ impl RaftHandle {
         }
         Membership {
             voters: effective.voter_ids().collect(),
-            learners: effective.membership().learner_ids().collect(),
+            learners: effective.membership().non_write_voter_ids().collect(),
             caught_up,
             reached,
             addresses: effective.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
@@ -163,25 +197,32 @@ impl RaftHandle {
 
     /// Transfers leadership to a voter and waits until this node no longer leads. Leader only.
     pub async fn transfer_leader(&self, to: u64) -> Result<(), MembershipError> {
-        let inner = self.inner();
-        if !inner.is_leader() {
-            return Err(MembershipError::NotLeader(inner.leader().map(|(id, _)| id)));
-        }
-        if to == inner.id {
-            return Ok(());
-        }
-        if !self.membership().voters.contains(&to) {
-            return Err(MembershipError::Refused(format!("node {to} is not a voter")));
-        }
-        let mut leadership = inner.leadership.clone();
-        let stopped = |e: openraft::errors::Fatal<_>| MembershipError::Unknown(e.to_string());
-        inner.raft.trigger().transfer_leader(to).await.map_err(stopped)?;
-        let patience = Duration::from_millis(inner.config.election_max_ms * 2);
-        let handed_over = leadership.wait_for(|now| !now.is_leader);
-        match tokio::time::timeout(patience, handed_over).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(MembershipError::Unknown(format!("node {to} has not taken over yet"))),
-        }
+        self.transfer_leader_boxed(to).await
+    }
+
+    #[inline(never)]
+    fn transfer_leader_boxed(&self, to: u64) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move {
+            let inner = self.inner();
+            if !inner.is_leader() {
+                return Err(MembershipError::NotLeader(inner.leader().map(|(id, _)| id)));
+            }
+            if to == inner.id {
+                return Ok(());
+            }
+            if !self.membership().voters.contains(&to) {
+                return Err(MembershipError::Refused(format!("node {to} is not a voter")));
+            }
+            let mut leadership = inner.leadership.clone();
+            let stopped = |e: openraft::errors::Fatal<_>| MembershipError::Unknown(e.to_string());
+            inner.raft.trigger().transfer_leader(to).await.map_err(stopped)?;
+            let patience = Duration::from_millis(inner.config.election_max_ms * 2);
+            let handed_over = leadership.wait_for(|now| !now.is_leader);
+            match tokio::time::timeout(patience, handed_over).await {
+                Ok(_) => Ok(()),
+                Err(_) => Err(MembershipError::Unknown(format!("node {to} has not taken over yet"))),
+            }
+        })
     }
 
     async fn change_membership(
@@ -195,9 +236,10 @@ impl RaftHandle {
             Err(RaftError::APIError(error)) => Err(match error {
                 ClientWriteError::ForwardToLeader(to) => MembershipError::NotLeader(to.leader_id),
                 ClientWriteError::LogEntryDiscarded(_) => MembershipError::Unknown(error.to_string()),
-                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
-                    MembershipError::InProgress
-                }
+                // Until a leader has committed an entry, a change by its predecessor may still take effect.
+                ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+                ) => MembershipError::InProgress,
                 error => MembershipError::Refused(error.to_string()),
             }),
         }

@@ -6,10 +6,10 @@
 //! abandoned.
 
 use crate::io::{BoxedIo, Connect, first_connected};
-use crate::log::LogStore;
+use crate::messages::{AppendReply, VoteCall};
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{Message, SnapshotChunk};
-use crate::types::{Snapshot, StreamAppendResult, TypeConfig, Vote};
+use crate::types::{AppendResult, Snapshot, StreamAppendResult, TypeConfig, Vote};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::errors::{
@@ -18,8 +18,8 @@ use openraft::errors::{
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes};
 use parking_lot::Mutex;
@@ -66,8 +66,6 @@ pub struct Peers {
     pub id: u64,
     connect: Connect,
     channels: Mutex<BTreeMap<(u64, TrafficClass), (String, Channel)>>,
-    /// Current addresses of the members. openraft keeps using a client that it created before a member moved.
-    members: Mutex<BTreeMap<u64, String>>,
     /// Alternative addresses, by which members find each other if all of them have moved: from the
     /// configuration, and those at which a member was found.
     fallback_addresses: Arc<Mutex<BTreeMap<u64, String>>>,
@@ -76,25 +74,11 @@ pub struct Peers {
 impl Peers {
     pub fn new(id: u64, connect: Connect, fallback_addresses: BTreeMap<u64, String>) -> Self {
         let fallback_addresses = Arc::new(Mutex::new(fallback_addresses));
-        Peers { id, connect, channels: Mutex::default(), members: Mutex::default(), fallback_addresses }
+        Peers { id, connect, channels: Mutex::default(), fallback_addresses }
     }
 
-    /// Takes the members' addresses from the membership.
-    pub fn set_addresses<'a>(&self, members: impl Iterator<Item = (u64, &'a str)>) {
-        let mut known = self.members.lock();
-        for (id, address) in members {
-            match known.get_mut(&id) {
-                Some(same) if *same == *address => {}
-                Some(moved) => address.clone_into(moved),
-                None => drop(known.insert(id, address.to_owned())),
-            }
-        }
-    }
-
-    /// Returns a client for `target` at the address in the membership, or at `address` if it has none.
+    /// Returns a client for `target` at `address`.
     pub fn client(&self, target: u64, address: &str, class: TrafficClass) -> RaftClient<Channel> {
-        let moved = self.members.lock().get(&target).cloned();
-        let address = moved.as_deref().unwrap_or(address);
         let mut channels = self.channels.lock();
         let entry = channels.entry((target, class));
         let (known, channel) = entry.or_insert_with(|| (address.to_owned(), self.channel(target, address)));
@@ -179,15 +163,13 @@ pub fn was_not_sent(status: &tonic::Status) -> bool {
 
 pub struct Network {
     pub peers: Arc<Peers>,
-    pub log: LogStore,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        let (peers, log) = (self.peers.clone(), self.log.clone());
-        Peer { peers, log, target, address: node.addr.clone(), class: TrafficClass::Bulk }
+        Peer { peers: self.peers.clone(), target, address: node.addr.clone(), class: TrafficClass::Bulk }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
@@ -198,7 +180,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Client for one other node.
 pub struct Peer {
     peers: Arc<Peers>,
-    log: LogStore,
     target: u64,
     address: String,
     /// Connection for entries; votes and leadership transfers always use the urgent one.
@@ -257,17 +238,18 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Rpc> {
+    ) -> Result<AppendResult, Rpc> {
         let mut client = self.client(self.class);
         let call = async |message| client.append(message).await;
-        self.call(RPCTypes::AppendEntries, &request, &option, call).await
+        let reply: AppendReply = self.call(RPCTypes::AppendEntries, &request, &option, call).await?;
+        reply.into_result(&request).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult, Rpc>>, Rpc>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, Rpc>>, Rpc>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -276,19 +258,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft pauses after a failure by delaying the first request. So the connection is opened only
-            // after that request has come; otherwise it would be refused again and again without a pause.
-            //
-            // While the peer receives a snapshot, a stream opened before keeps asking for purged entries. It
-            // would send empty requests forever and never look at the entries after the snapshot. So the
-            // stream ends here, and openraft opens a new one.
-            let log = self.log.clone();
-            let is_alive = move |request: &AppendEntriesRequest<TypeConfig>| {
-                let is_over =
-                    request.entries.is_empty() && log.has_purged_after(request.prev_log_id.as_ref());
-                std::future::ready(!is_over)
-            };
-            let mut input = input.take_while(is_alive);
+            // The stream is opened only once there is a request, so that an idle leader does not keep trying.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
@@ -321,7 +291,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                                 Err(RPCError::Network(NetworkError::new(&unanswered)))
                             }
                             Ok(None) => return None,
-                            Ok(Some(message)) => decode::<StreamAppendResult>(&message.body),
+                            Ok(Some(message)) => decode::<StreamAppendResult>(&message.body)
+                                .map(|result| result.map_err(Into::into)),
                             Err(status) => Err(this.failure(&status)),
                         },
                         () = sent_requests.overdue(received) => {
@@ -343,7 +314,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let mut client = self.client(TrafficClass::Urgent);
         let call = async |message| client.vote(message).await;
-        self.call(RPCTypes::Vote, &request, &option, call).await
+        self.call(RPCTypes::Vote, &VoteCall::from(request), &option, call).await
     }
 
     async fn pre_vote(
@@ -353,7 +324,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let mut client = self.client(TrafficClass::Urgent);
         let call = async |message| client.pre_vote(message).await;
-        self.call(RPCTypes::Vote, &request, &option, call).await
+        self.call(RPCTypes::PreVote, &VoteCall::from(request), &option, call).await
     }
 
     async fn transfer_leader(

@@ -4,6 +4,7 @@ use crate::feed::ImageFeed;
 use crate::handle::{Inner, Leadership, ProposeError, RaftHandle};
 use crate::network::TrafficClass;
 use crate::proto::ReadIndexRequest;
+use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +21,20 @@ impl RaftHandle {
     /// Waits until this node has applied everything that was committed anywhere when the call was made, and
     /// returns that image. A follower asks the leader for the index.
     pub async fn ensure_linearizable(&self, deadline: Duration) -> Result<Arc<Image>, ProposeError> {
-        let inner = self.inner();
-        let reading = wait_until_current(&inner.feed, inner.leadership.clone(), || inner.read_index());
-        let late = |_| ProposeError::NotSent("no leader confirmed within the deadline".to_owned());
-        tokio::time::timeout(deadline, reading).await.map_err(late)
+        self.ensure_linearizable_boxed(deadline).await
+    }
+
+    #[inline(never)]
+    fn ensure_linearizable_boxed(
+        &self,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Image>, ProposeError>> {
+        Box::pin(async move {
+            let inner = self.inner();
+            let reading = wait_until_current(&inner.feed, inner.leadership.clone(), || inner.read_index());
+            let late = |_| ProposeError::NotSent("no leader confirmed within the deadline".to_owned());
+            tokio::time::timeout(deadline, reading).await.map_err(late)
+        })
     }
 }
 
@@ -93,7 +104,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
     use strandline_metadata::Delta;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_read_outlives_the_leader_that_answered_it() {
         let feed = ImageFeed::default();
         feed.publish(Arc::new(Image { index: 7, ..Image::default() }), Delta::default());

@@ -1,6 +1,7 @@
 //! Receiving side of `network`: a tonic service for the node's peer listener.
 
-use crate::handle::Inner;
+use crate::handle::OpaqueInner;
+use crate::messages::{AppendReply, VoteCall};
 use crate::network::{MAX_MESSAGE_BYTES, WRONG_NODE, encode};
 use crate::proposal_queue::Outcome;
 use crate::proto::raft_server::{Raft, RaftServer};
@@ -9,18 +10,24 @@ use crate::proto::{
     ReadIndexRequest, SnapshotChunk, proposal_reply,
 };
 use crate::snapshots::check_size;
-use crate::types::{Snapshot, SnapshotMeta, TypeConfig, Vote, scope};
+use crate::types::{Snapshot, SnapshotMeta, StreamAppendResult, TypeConfig, Vote, scope};
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::RaftLogStorage;
 use serde::{Serialize, de::DeserializeOwned};
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use strandline_metadata::snapshot;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Most answers to a stream of entries that wait to be sent; further requests wait for them.
@@ -28,17 +35,40 @@ const STREAM_ANSWERS: usize = 16;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-pub type RaftService = RaftServer<Service>;
+/// The gRPC service for other members. It wraps the generated server, which is generic and would be compiled
+/// in the crate that mounts it.
+#[derive(Clone)]
+pub struct RaftService(RaftServer<Service>);
 
-pub fn service(inner: Arc<Inner>) -> RaftService {
-    RaftServer::new(Service { inner })
+pub fn service(inner: OpaqueInner) -> RaftService {
+    let server = RaftServer::new(Service { inner })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    RaftService(server)
+}
+
+impl NamedService for RaftService {
+    const NAME: &'static str = <RaftServer<Service> as NamedService>::NAME;
+}
+
+impl tower::Service<http::Request<Body>> for RaftService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        tower::Service::<http::Request<Body>>::poll_ready(&mut self.0, context)
+    }
+
+    #[inline(never)]
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        tower::Service::call(&mut self.0, request)
+    }
 }
 
 /// Handles requests of other nodes.
 pub struct Service {
-    inner: Arc<Inner>,
+    inner: OpaqueInner,
 }
 
 impl Service {
@@ -77,7 +107,7 @@ impl Service {
     }
 
     fn open_vote_request(&self, message: &Message) -> Result<VoteRequest<TypeConfig>, Status> {
-        let request: VoteRequest<TypeConfig> = self.open(message)?;
+        let request = self.open::<VoteCall>(message)?.into_request(self.inner.log.vote());
         let barrier = &self.inner.join_barrier;
         barrier
             .check_candidate(self.inner.log.end())
@@ -101,7 +131,7 @@ impl Raft for Service {
     async fn append(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
         let answer = self.inner.raft.append_entries(self.open_append(&message)?).await;
-        self.answer(message.from, answer)
+        self.answer(message.from, answer.map(AppendReply::from))
     }
 
     type StreamAppendStream = Pin<Box<dyn Stream<Item = Result<Message, Status>> + Send>>;
@@ -127,7 +157,10 @@ impl Raft for Service {
             let mut answers = std::pin::pin!(inner.raft.stream_append(requests));
             while let Some(answer) = answers.next().await {
                 let message = match answer {
-                    Ok(result) => Ok(Message { from: id, to: 0, body: encode(&result) }),
+                    Ok(result) => {
+                        let result: StreamAppendResult = result.map_err(Into::into);
+                        Ok(Message { from: id, to: 0, body: encode(&result) })
+                    }
                     Err(fatal) => Err(Status::unavailable(fatal.to_string())),
                 };
                 if send.send(message).await.is_err() {
@@ -206,9 +239,6 @@ impl Raft for Service {
         if answer.is_ok() {
             self.inner.join_barrier.note_log(last);
         }
-        // openraft skips a snapshot whose entries are committed here, and answers at once. The leader
-        // concludes that they are durable here, but they may still be on their way to the disk.
-        self.inner.log.flushed().await.map_err(|e| Status::unavailable(e.to_string()))?;
         self.answer(first.from, answer)
     }
 

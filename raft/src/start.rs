@@ -14,6 +14,7 @@ use crate::state_store::StateStore;
 use crate::tasks::Tasks;
 use crate::types::scope;
 use crate::{proposal_queue, proposals, recover, version};
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, Raft, SnapshotPolicy};
@@ -48,52 +49,66 @@ impl RaftHandle {
         state_store: Box<dyn StateStore>,
         connect: Connect,
     ) -> Result<RaftHandle, StartError> {
-        recover::finish(&*disk, &config.dir)?;
-        let log = LogStore::open(disk.clone(), &*host, &config.dir.join("log"), &config.log, config.seed)?;
-        let snapshots = SnapshotStore::open(disk, &config.dir.join("snapshots"))?;
-        let feed = ImageFeed::default();
-        let machine = StateMachine::open(
-            state_store,
-            snapshots.clone(),
-            &log,
-            config.snapshot_bytes,
-            &*host,
-            feed.clone(),
-        )?;
-        let peers = Arc::new(Peers::new(config.id, connect, config.fallback_addresses.clone()));
-        let options = Arc::new(openraft_config(&config)?);
-        let network = Network { peers: peers.clone(), log: log.clone() };
-        let starting = Raft::new(config.id, options, network, log.clone(), machine);
-        let raft = scope(config.seed, starting).await.map_err(|e| StartError::Raft(e.to_string()))?;
+        Self::start_boxed(config, disk, host, state_store, connect).await
+    }
 
-        let join_barrier = JoinBarrier::default();
-        join_barrier.note_log(log.clone().get_log_state().await?.last_log_id);
-        let (queue, incoming) = mpsc::channel(proposal_queue::QUEUE);
-        let (publish, leadership) = watch::channel(leadership_of(&raft, None));
-        let seeds = AtomicU64::new(config.seed.rotate_left(32));
-        let inner = Inner {
-            id: config.id,
-            raft,
-            peers,
-            leadership,
-            feed,
-            log,
-            snapshots,
-            config,
-            queue,
-            seeds,
-            ordered: AtomicU64::new(0),
-            join_barrier,
-            tasks: Tasks::new(),
-        };
-        let inner = Arc::new(inner);
-        inner.tasks.spawn("proposals", proposals::run(inner.clone(), incoming));
-        inner.tasks.spawn("leadership", watch_leadership(inner.clone(), publish));
-        inner.tasks.spawn("log size", limit_log_bytes(inner.clone()));
-        if inner.config.upgrade_automatic {
-            inner.tasks.spawn("upgrade", version::upgrade_automatically(inner.clone()));
-        }
-        Ok(RaftHandle { inner })
+    #[inline(never)]
+    fn start_boxed(
+        config: RaftConfig,
+        disk: Arc<dyn Disk>,
+        host: Arc<dyn WorkerHost>,
+        state_store: Box<dyn StateStore>,
+        connect: Connect,
+    ) -> BoxFuture<'static, Result<RaftHandle, StartError>> {
+        Box::pin(async move {
+            recover::finish(&*disk, &config.dir)?;
+            let log =
+                LogStore::open(disk.clone(), &*host, &config.dir.join("log"), &config.log, config.seed)?;
+            let snapshots = SnapshotStore::open(disk, &config.dir.join("snapshots"))?;
+            let feed = ImageFeed::default();
+            let machine = StateMachine::open(
+                state_store,
+                snapshots.clone(),
+                &log,
+                config.snapshot_bytes,
+                &*host,
+                feed.clone(),
+            )?;
+            let peers = Arc::new(Peers::new(config.id, connect, config.fallback_addresses.clone()));
+            let options = Arc::new(openraft_config(&config)?);
+            let network = Network { peers: peers.clone() };
+            let starting = Raft::new(config.id, options, network, log.clone(), machine);
+            let raft = scope(config.seed, starting).await.map_err(|e| StartError::Raft(e.to_string()))?;
+
+            let join_barrier = JoinBarrier::default();
+            join_barrier.note_log(log.clone().get_log_state().await?.last_log_id);
+            let (queue, incoming) = mpsc::channel(proposal_queue::QUEUE);
+            let (publish, leadership) = watch::channel(leadership_of(&raft, None));
+            let seeds = AtomicU64::new(config.seed.rotate_left(32));
+            let inner = Inner {
+                id: config.id,
+                raft,
+                peers,
+                leadership,
+                feed,
+                log,
+                snapshots,
+                config,
+                queue,
+                seeds,
+                ordered: AtomicU64::new(0),
+                join_barrier,
+                tasks: Tasks::new(),
+            };
+            let inner = Arc::new(inner);
+            inner.tasks.spawn("proposals", proposals::run(inner.clone(), incoming));
+            inner.tasks.spawn("leadership", watch_leadership(inner.clone(), publish));
+            inner.tasks.spawn("log size", limit_log_bytes(inner.clone()));
+            if inner.config.upgrade_automatic {
+                inner.tasks.spawn("upgrade", version::upgrade_automatically(inner.clone()));
+            }
+            Ok(RaftHandle { inner: Arc::new(inner) })
+        })
     }
 
     /// The gRPC service for other members, to be mounted on the node's peer listener.
@@ -123,11 +138,6 @@ async fn limit_log_bytes(inner: Arc<Inner>) {
     }
 }
 
-/// Bound of openraft's queue of notifications. It must never be reached: Raft's task is the only reader and also sends to
-/// the queue, so it would wait for itself forever. The queue grows while that task waits for the disk, and takes memory
-/// only for what it holds.
-const NOTIFICATIONS_MAX: u64 = 1 << 24;
-
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     let config = Config {
         cluster_name: "strandline".to_owned(),
@@ -135,6 +145,7 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         heartbeat_min_interval: Some(config.heartbeat_ms / 2),
         election_timeout_min: config.election_min_ms,
         election_timeout_max: config.election_max_ms,
+        enable_elect: !config.elections_held,
         install_snapshot_timeout: 60_000,
         max_payload_entries: 300,
         replication_lag_threshold: config.snapshot_entries.saturating_mul(2),
@@ -142,13 +153,13 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         max_in_snapshot_log_to_keep: config.keep_entries,
         purge_batch_size: 64,
         api_channel_size: Some(1024),
-        notification_channel_size: Some(NOTIFICATIONS_MAX),
+        notification_channel_size: Some(1024),
         state_machine_channel_size: Some(64),
         enable_pre_vote: Some(true),
-        // Raft does not allow a restarted leader to continue without an election.
+        // A restarted leader would campaign without a pre-vote, even while elections are held.
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
-        backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+        backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         ..Config::default()
     };
     config.validate().map_err(|e| StartError::Config(e.to_string()))

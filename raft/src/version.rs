@@ -8,6 +8,7 @@ use crate::handle::{Inner, RaftHandle};
 use crate::network::TrafficClass;
 use crate::proposal_queue::{Outcome, encode_commands};
 use crate::proto::MetadataVersionRequest;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,25 +90,28 @@ impl RaftHandle {
 
 /// Returns the newest version that every member supports. The error names the member that does not answer or
 /// must be upgraded.
-async fn common_version(inner: &Inner) -> Result<MetadataVersion, String> {
-    let mut common = inner.config.metadata_version_max;
-    for (member, address) in inner.members() {
-        if member == inner.id {
-            continue;
+#[inline(never)]
+fn common_version(inner: &Inner) -> BoxFuture<'_, Result<MetadataVersion, String>> {
+    Box::pin(async move {
+        let mut common = inner.config.metadata_version_max;
+        for (member, address) in inner.members() {
+            if member == inner.id {
+                continue;
+            }
+            let mut client = inner.peers.client(member, &address, TrafficClass::Urgent);
+            let asking = client.metadata_version(MetadataVersionRequest { to: member });
+            let known = match tokio::time::timeout(ANSWER_DEADLINE, asking).await {
+                Ok(Ok(reply)) => MetadataVersion(reply.into_inner().latest),
+                Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => MetadataVersion::V1,
+                Ok(Err(_)) | Err(_) => return Err(format!("node {member} does not answer")),
+            };
+            common = common.min(known);
+            if common <= inner.feed.image().metadata_version {
+                return Err(format!("node {member} knows metadata version {known}; upgrade it"));
+            }
         }
-        let mut client = inner.peers.client(member, &address, TrafficClass::Urgent);
-        let asking = client.metadata_version(MetadataVersionRequest { to: member });
-        let known = match tokio::time::timeout(ANSWER_DEADLINE, asking).await {
-            Ok(Ok(reply)) => MetadataVersion(reply.into_inner().latest),
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => MetadataVersion::V1,
-            Ok(Err(_)) | Err(_) => return Err(format!("node {member} does not answer")),
-        };
-        common = common.min(known);
-        if common <= inner.feed.image().metadata_version {
-            return Err(format!("node {member} knows metadata version {known}; upgrade it"));
-        }
-    }
-    Ok(common)
+        Ok(common)
+    })
 }
 
 impl Inner {

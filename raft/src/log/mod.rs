@@ -16,6 +16,8 @@ mod recovery;
 mod state;
 mod worker;
 
+#[cfg(test)]
+pub use frame::Record as LogRecord;
 pub use frame::crc32c;
 pub use recovery::LogError;
 
@@ -66,7 +68,6 @@ pub struct LogStore {
     waker: Waker,
     queue_bytes_max: usize,
     delayed_vote: watch::Sender<Option<Vote>>,
-    is_stalled: watch::Sender<bool>,
 }
 
 impl Debug for LogStore {
@@ -108,7 +109,6 @@ impl LogStore {
             waker: host.spawn(Box::new(worker)),
             queue_bytes_max: config.queue_bytes,
             delayed_vote: watch::Sender::default(),
-            is_stalled: watch::Sender::default(),
         })
     }
 
@@ -116,6 +116,11 @@ impl LogStore {
     pub fn is_blank(&self) -> bool {
         let shared = self.shared.lock();
         shared.state.vote.is_none() && shared.state.last_log_id().is_none()
+    }
+
+    /// The newest vote, durable or not.
+    pub fn vote(&self) -> Option<Vote> {
+        self.shared.lock().state.vote
     }
 
     /// Whether the entry after `previous` has been purged.
@@ -174,11 +179,6 @@ impl LogStore {
         self.delayed_vote.subscribe()
     }
 
-    /// Whether Raft has been waiting for a vote, a truncation or a purge for longer than usual.
-    pub fn is_stalled(&self) -> watch::Receiver<bool> {
-        self.is_stalled.subscribe()
-    }
-
     /// From now on, a write that finds no space fails, with everything after it. Otherwise it is repeated until
     /// there is space.
     pub fn fail_without_space(&self) {
@@ -205,7 +205,7 @@ impl LogStore {
         purge: Option<LogId>,
         change: impl FnOnce(&mut Shared),
     ) -> io::Result<()> {
-        let (waiter, mut done) = oneshot::channel();
+        let (waiter, done) = oneshot::channel();
         let record = frame::encode_record(&record);
         self.enqueue(|shared| {
             change(shared);
@@ -213,16 +213,7 @@ impl LogStore {
             shared.push(Op { record, entry: None, purge, done });
             Ok(())
         })?;
-        let written = match tokio::time::timeout(VOTE_PATIENCE, &mut done).await {
-            Ok(written) => written,
-            Err(_) => {
-                self.is_stalled.send_replace(true);
-                let written = done.await;
-                self.is_stalled.send_replace(false);
-                written
-            }
-        };
-        written.map_err(|_| io::Error::other("the raft log's writer has stopped"))?
+        done.await.map_err(|_| io::Error::other("the raft log's writer has stopped"))?
     }
 
     /// Waits until everything that was appended before this call is durable.
@@ -308,18 +299,18 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared.lock().state.vote)
+        Ok(self.vote())
     }
 
-    /// Reads entries for replication. A stream may still ask for entries that have been purged. It gets none
-    /// then, and ends (see `network`): the remaining entries would be sent as if they followed `start - 1`.
+    /// Reads entries for replication. Returns none if the first one has been purged: the remaining entries
+    /// would be sent as if they followed `start - 1`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, READ_BYTES)?;
         let follow = entries.first().is_some_and(|entry| entry.log_id.index == start);
         Ok(if follow { entries } else { Vec::new() })
     }
 
-    /// Reads further entries while the stream is consumed, so that applying a long log needs little memory.
+    /// Reads further entries while the stream is consumed, so that the log is not locked for long.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,

@@ -40,6 +40,7 @@ use crate::log::{LogConfig, LogStore};
 use crate::snapshots::{MAX_FILE_BYTES, SnapshotStore};
 use crate::start::StartError;
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote};
+use futures::future::BoxFuture;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use openraft::{BasicNode, EntryPayload, Membership};
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,15 +114,26 @@ pub struct MetadataCopy {
 /// # Errors
 /// There is no copy, or it is damaged.
 pub async fn read(disk: &Arc<dyn Disk>, dir: &Path, scratch: &Path) -> Result<MetadataCopy, StartError> {
-    for part in ["log", "snapshots"] {
-        copy_files(&**disk, &dir.join(part), &scratch.join(part))?;
-    }
-    let host = host();
-    let log = LogStore::open(disk.clone(), &host, &scratch.join("log"), &LogConfig::default(), 0)?;
-    let snapshots = SnapshotStore::open(disk.clone(), &scratch.join("snapshots"))?;
-    let copy = read_state(log, &snapshots).await;
-    host.stop();
-    copy
+    read_boxed(disk, dir, scratch).await
+}
+
+#[inline(never)]
+fn read_boxed<'a>(
+    disk: &'a Arc<dyn Disk>,
+    dir: &'a Path,
+    scratch: &'a Path,
+) -> BoxFuture<'a, Result<MetadataCopy, StartError>> {
+    Box::pin(async move {
+        for part in ["log", "snapshots"] {
+            copy_files(&**disk, &dir.join(part), &scratch.join(part))?;
+        }
+        let host = host();
+        let log = LogStore::open(disk.clone(), &host, &scratch.join("log"), &LogConfig::default(), 0)?;
+        let snapshots = SnapshotStore::open(disk.clone(), &scratch.join("snapshots"))?;
+        let copy = read_state(log, &snapshots).await;
+        host.stop();
+        copy
+    })
 }
 
 async fn read_state(mut log: LogStore, snapshots: &SnapshotStore) -> Result<MetadataCopy, StartError> {
@@ -182,55 +194,69 @@ pub async fn become_only_voter(
     address: &str,
     copy: &MetadataCopy,
 ) -> Result<PathBuf, StartError> {
-    let (building, built) = (with_suffix(dir, "recovering"), with_suffix(dir, "recovered"));
-    for left_over in [&building, &built] {
-        if disk.exists(left_over)? {
-            disk.remove_dir_all(left_over)?;
-        }
-    }
-    let next = |value: u64| (value / GAP + 1) * GAP;
-    // A term of the old cluster may have begun after the last entry of this copy.
-    let (term, index) = (next(copy.term), next(copy.position.index));
-    let last = LogId::new(term.into(), index);
-    let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
-    let membership = Membership::new(vec![BTreeSet::from([id])], nodes)
-        .map_err(|error| StartError::Config(error.to_string()))?;
-    let meta = SnapshotMeta {
-        last_log_id: Some(last),
-        last_membership: StoredMembership::new(Some(last), membership),
-    };
-    let image = take_over(copy.image.clone(), copy.position, index)
-        .map_err(|why| StartError::Raft(format!("cannot fence the transactional producers: {why}")))?;
-    image
-        .check()
-        .map_err(|broken| StartError::Raft(format!("the recovered metadata is inconsistent: {broken}")))?;
+    become_only_voter_boxed(disk, dir, id, address, copy).await
+}
 
-    create_dir_durably(&**disk, &building)?;
-    SnapshotStore::open(disk.clone(), &building.join("snapshots"))?.save(&meta, &snapshot::encode(&image))?;
-    let host = host();
-    let mut log =
-        LogStore::open(disk.clone(), &host, &building.join("log"), &LogConfig::default(), term ^ index)?;
-    log.fail_without_space();
-    let voted = log.save_vote(&Vote::new(term, id)).await;
-    let purged = log.purge(last).await;
-    host.stop();
-    voted.and(purged)?;
-
-    let parent = dir.parent().unwrap_or(Path::new("."));
-    disk.rename(&building, &built)?;
-    disk.sync_dir(parent)?;
-    let mut number = 1;
-    let backup = loop {
-        let backup = with_suffix(dir, &format!("before-recovery-{number}"));
-        if !disk.exists(&backup)? {
-            break backup;
+#[inline(never)]
+fn become_only_voter_boxed<'a>(
+    disk: &'a Arc<dyn Disk>,
+    dir: &'a Path,
+    id: u64,
+    address: &'a str,
+    copy: &'a MetadataCopy,
+) -> BoxFuture<'a, Result<PathBuf, StartError>> {
+    Box::pin(async move {
+        let (building, built) = (with_suffix(dir, "recovering"), with_suffix(dir, "recovered"));
+        for left_over in [&building, &built] {
+            if disk.exists(left_over)? {
+                disk.remove_dir_all(left_over)?;
+            }
         }
-        number += 1;
-    };
-    disk.rename(dir, &backup)?;
-    disk.sync_dir(parent)?;
-    finish(&**disk, dir)?;
-    Ok(backup)
+        let next = |value: u64| (value / GAP + 1) * GAP;
+        // A term of the old cluster may have begun after the last entry of this copy.
+        let (term, index) = (next(copy.term), next(copy.position.index));
+        let last = LogId::new(term.into(), index);
+        let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
+        let membership = Membership::new(vec![BTreeSet::from([id])], nodes)
+            .map_err(|error| StartError::Config(error.to_string()))?;
+        let meta = SnapshotMeta {
+            last_log_id: Some(last),
+            last_membership: StoredMembership::new(Some(last), membership),
+        };
+        let image = take_over(copy.image.clone(), copy.position, index)
+            .map_err(|why| StartError::Raft(format!("cannot fence the transactional producers: {why}")))?;
+        image.check().map_err(|broken| {
+            StartError::Raft(format!("the recovered metadata is inconsistent: {broken}"))
+        })?;
+
+        create_dir_durably(&**disk, &building)?;
+        SnapshotStore::open(disk.clone(), &building.join("snapshots"))?
+            .save(&meta, &snapshot::encode(&image))?;
+        let host = host();
+        let mut log =
+            LogStore::open(disk.clone(), &host, &building.join("log"), &LogConfig::default(), term ^ index)?;
+        log.fail_without_space();
+        let voted = log.save_vote(&Vote::new(term, id)).await;
+        let purged = log.purge(last).await;
+        host.stop();
+        voted.and(purged)?;
+
+        let parent = dir.parent().unwrap_or(Path::new("."));
+        disk.rename(&building, &built)?;
+        disk.sync_dir(parent)?;
+        let mut number = 1;
+        let backup = loop {
+            let backup = with_suffix(dir, &format!("before-recovery-{number}"));
+            if !disk.exists(&backup)? {
+                break backup;
+            }
+            number += 1;
+        };
+        disk.rename(dir, &backup)?;
+        disk.sync_dir(parent)?;
+        finish(&**disk, dir)?;
+        Ok(backup)
+    })
 }
 
 /// Completes a recovery that was interrupted between the two renames.
