@@ -1,7 +1,8 @@
 //! Integration tests of the crate in one program, because each program would link everything again.
-#![allow(clippy::disallowed_methods, reason = "these tests use real sockets and directories")]
+#![allow(clippy::disallowed_methods, reason = "some tests use real directories")]
 
 mod cluster;
 mod common;
 mod disks;
 mod recover;
+mod restarts;

@@ -1,12 +1,14 @@
-//! Three nodes and more, over real sockets: elections, proposals, failures, membership.
+//! Three nodes and more: elections, proposals, failures, membership.
 
 use crate::common::{self, Cluster, PATIENCE, brokers, eager_snapshots, registration};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use strandline_metadata::{Command, CommittedOffset, Delta, MetadataVersion, Rejection, Response};
 use strandline_raft::{MembershipError, ProposeError, RaftConfig};
 use strandline_record::{BrokerId, Offset};
+use strandline_testbed::{block_on, run_for, spawn};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 fn plain(_: &mut RaftConfig) {}
@@ -19,7 +21,7 @@ fn patient(config: &mut RaftConfig) {
 
 #[test]
 fn a_proposal_from_a_follower_is_applied_everywhere() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     let follower = cluster.follower();
     let Response::Registered { epoch } = cluster.propose(follower, registration(7)) else { panic!() };
     for id in cluster.running() {
@@ -41,7 +43,7 @@ fn a_proposal_from_a_follower_is_applied_everywhere() {
 
 #[test]
 fn a_linearizable_read_on_a_follower_sees_a_proposal_acknowledged_just_before() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     for number in 1..=20 {
         assert!(cluster.register(leader, number));
@@ -51,7 +53,7 @@ fn a_linearizable_read_on_a_follower_sees_a_proposal_acknowledged_just_before() 
 
 #[test]
 fn an_answered_proposal_is_in_the_proposers_own_image_on_the_leader() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     let leader = cluster.leader();
     for number in 1..=20 {
         assert!(cluster.register(leader, number));
@@ -61,14 +63,14 @@ fn an_answered_proposal_is_in_the_proposers_own_image_on_the_leader() {
 
 #[test]
 fn a_receiver_gets_the_merged_delta_since_the_image_it_saw() {
-    let cluster = Cluster::real(1, plain);
+    let cluster = Cluster::simulated(1, plain);
     let mut images = cluster.handle(1).images();
-    let (seen, delta) = cluster.runtime.block_on(images.changed());
+    let (seen, delta) = block_on(images.changed());
     assert!(delta.full);
     for number in 1..=5 {
         assert!(cluster.register(1, number));
     }
-    let (image, delta) = cluster.runtime.block_on(images.changed());
+    let (image, delta) = block_on(images.changed());
     assert!(image.index > seen.index);
     assert_eq!(brokers(&image), [1, 2, 3, 4, 5]);
     let expected: BTreeSet<BrokerId> = (1..=5).map(BrokerId).collect();
@@ -94,7 +96,7 @@ fn the_cluster_continues_without_its_leader_which_catches_up_later() {
 
 #[test]
 fn a_lost_leader_is_replaced_before_any_election_timeout_when_the_loss_is_noticed() {
-    let mut cluster = Cluster::real(3, plain);
+    let mut cluster = Cluster::simulated(3, plain);
     let lost = cluster.leader();
     // From now on no election timeout expires.
     for id in cluster.running() {
@@ -117,7 +119,7 @@ fn a_lost_leader_is_replaced_before_any_election_timeout_when_the_loss_is_notice
         for id in &followers {
             cluster.handle(*id).peer_lost(lost);
         }
-        std::thread::sleep(Duration::from_millis(300));
+        run_for(Duration::from_millis(300));
         let led_by = |id: &u64| cluster.handle(*id).leader().is_some_and(|(leader, _)| leader != lost);
         if followers.iter().all(led_by) {
             break;
@@ -131,14 +133,14 @@ fn a_lost_leader_is_replaced_before_any_election_timeout_when_the_loss_is_notice
 
 #[test]
 fn a_false_alarm_about_the_leader_changes_nothing() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     assert!(cluster.register(1, 1));
     let leader = cluster.leader();
     let term = cluster.handle(leader).leader();
     for id in cluster.running() {
         cluster.handle(id).peer_lost(leader);
     }
-    std::thread::sleep(Duration::from_millis(100));
+    run_for(Duration::from_millis(100));
     assert_eq!(cluster.handle(leader).leader(), term);
     assert!(cluster.register(cluster.follower(), 2));
     for id in cluster.running() {
@@ -148,28 +150,28 @@ fn a_false_alarm_about_the_leader_changes_nothing() {
 
 #[test]
 fn without_a_majority_a_proposal_is_not_sent_or_unknown_and_later_ones_succeed() {
-    let mut cluster = Cluster::real(3, plain);
+    let mut cluster = Cluster::simulated(3, plain);
     let leader = cluster.leader();
     let others: Vec<u64> = cluster.running().into_iter().filter(|id| *id != leader).collect();
     others.iter().for_each(|id| cluster.node(*id).kill());
     let handle = cluster.handle(leader);
     let short = Duration::from_millis(300);
-    let stuck = cluster.runtime.block_on(handle.propose(registration(1), short));
+    let stuck = block_on(handle.propose(registration(1), short));
     assert!(matches!(stuck, Err(ProposeError::Unknown(_))), "{stuck:?}");
-    let behind_it = cluster.runtime.block_on(handle.propose(registration(2), short));
+    let behind_it = block_on(handle.propose(registration(2), short));
     assert!(behind_it.is_err());
-    assert!(cluster.runtime.block_on(handle.ensure_linearizable(short)).is_err());
+    assert!(block_on(handle.ensure_linearizable(short)).is_err());
     others.iter().for_each(|id| cluster.node(*id).start());
     assert!(matches!(cluster.propose(leader, registration(3)), Response::Registered { .. }));
 }
 
 #[test]
 fn a_node_that_knows_no_leader_answers_not_sent() {
-    let mut cluster = Cluster::real(1, plain);
+    let mut cluster = Cluster::simulated(1, plain);
     cluster.add_node(2, plain);
     let handle = cluster.handle(2);
-    assert!(!cluster.runtime.block_on(handle.is_initialized()));
-    let answer = cluster.runtime.block_on(handle.propose(registration(1), Duration::from_millis(200)));
+    assert!(!block_on(handle.is_initialized()));
+    let answer = block_on(handle.propose(registration(1), Duration::from_millis(200)));
     assert!(matches!(answer, Err(ProposeError::NotSent(_))), "{answer:?}");
 }
 
@@ -214,7 +216,7 @@ fn decisions_of_a_leader_are_not_sent_to_another_one() {
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let decide = |id: u64| {
         let handle = cluster.handle(id);
-        cluster.runtime.block_on(handle.propose_as_leader(registration(id), PATIENCE))
+        block_on(handle.propose_as_leader(registration(id), PATIENCE))
     };
     assert!(matches!(decide(leader), Ok(Response::Registered { .. })));
     assert!(matches!(decide(follower), Err(strandline_raft::ProposeError::NotSent(_))));
@@ -264,12 +266,12 @@ fn a_large_snapshot_waits_until_the_log_has_twice_its_size() {
 
 #[test]
 fn many_small_commits_cost_few_log_entries() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let before = cluster.handle(leader).metrics().last_index.unwrap();
     let handle = cluster.handle(follower);
     let commits = 1000_u64;
-    cluster.runtime.block_on(async {
+    block_on(async {
         let mut tasks = tokio::task::JoinSet::new();
         for number in 0..commits {
             let handle = handle.clone();
@@ -298,9 +300,9 @@ fn many_small_commits_cost_few_log_entries() {
 
 #[test]
 fn each_proposer_gets_its_own_answer_out_of_a_shared_entry() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     let follower = cluster.handle(cluster.follower());
-    cluster.runtime.block_on(async {
+    block_on(async {
         let mut tasks = tokio::task::JoinSet::new();
         for number in 0..200_u64 {
             let handle = follower.clone();
@@ -330,29 +332,29 @@ fn each_proposer_gets_its_own_answer_out_of_a_shared_entry() {
 
 #[test]
 fn leadership_is_handed_over_on_request() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let handle = cluster.handle(leader);
-    assert!(matches!(cluster.runtime.block_on(handle.transfer_leader(9)), Err(MembershipError::Refused(_))));
+    assert!(matches!(block_on(handle.transfer_leader(9)), Err(MembershipError::Refused(_))));
     assert_eq!(
-        cluster.runtime.block_on(cluster.handle(follower).transfer_leader(follower)),
+        block_on(cluster.handle(follower).transfer_leader(follower)),
         Err(MembershipError::NotLeader(Some(leader)))
     );
-    cluster.runtime.block_on(handle.transfer_leader(follower)).unwrap();
+    block_on(handle.transfer_leader(follower)).unwrap();
     assert_eq!(cluster.leader(), follower);
     assert!(cluster.register(leader, 1));
 }
 
 #[test]
 fn a_removed_voter_no_longer_counts() {
-    let mut cluster = Cluster::real(3, plain);
+    let mut cluster = Cluster::simulated(3, plain);
     let (leader, gone) = (cluster.leader(), cluster.follower());
     let handle = cluster.handle(leader);
-    cluster.runtime.block_on(handle.remove(gone)).unwrap();
+    block_on(handle.remove(gone)).unwrap();
     // The removed node does not know of its removal and still knows the leader, but its commands are not
     // proposed.
     let removed = cluster.handle(gone);
-    let late = cluster.runtime.block_on(removed.propose(registration(9), Duration::from_millis(300)));
+    let late = block_on(removed.propose(registration(9), Duration::from_millis(300)));
     // It may or may not get the refusal in time.
     assert!(late.is_err(), "{late:?}");
     cluster.node(gone).kill();
@@ -360,12 +362,12 @@ fn a_removed_voter_no_longer_counts() {
     assert!(cluster.register(leader, 1));
     assert_eq!(brokers(&cluster.up_to_date(leader)), [1], "what a removed node asked for was proposed");
     // Removing a node that is not a member changes nothing.
-    cluster.runtime.block_on(handle.remove(gone)).unwrap();
+    block_on(handle.remove(gone)).unwrap();
 }
 
 #[test]
 fn a_commit_carries_the_order_of_its_proposal() {
-    let cluster = Cluster::real(1, plain);
+    let cluster = Cluster::simulated(1, plain);
     let Response::Registered { epoch } = cluster.propose(1, registration(1)) else { panic!() };
     let seen = cluster.up_to_date(1).index;
     assert_eq!(cluster.propose(1, Command::UnfenceBroker { id: BrokerId(1), epoch }), Response::Done);
@@ -416,7 +418,7 @@ fn a_new_metadata_version_is_used_once_every_member_knows_it() {
     let command =
         Command::FormCluster { cluster_id: Uuid::nil(), now_ms: 0, metadata_version: MetadataVersion::V2 };
     assert_eq!(cluster.propose(1, command), Response::Rejected(Rejection::AlreadyFormed));
-    std::thread::sleep(Duration::from_millis(300));
+    run_for(Duration::from_millis(300));
     assert_eq!(cluster.up_to_date(1).metadata_version, MetadataVersion::V1, "node 3 would stop");
     upgrade(&mut cluster, 3);
     for id in 1..=3 {
@@ -428,24 +430,24 @@ fn a_new_metadata_version_is_used_once_every_member_knows_it() {
 
 #[test]
 fn forming_twice_is_refused() {
-    let cluster = Cluster::real(3, plain);
+    let cluster = Cluster::simulated(3, plain);
     for id in cluster.running() {
-        let members = cluster.nodes.iter().map(|(id, node)| (*id, node.address.to_string())).collect();
-        let again = cluster.runtime.block_on(cluster.handle(id).initialize(members));
+        let members = cluster.nodes.iter().map(|(id, node)| (*id, node.address.clone())).collect();
+        let again = block_on(cluster.handle(id).initialize(members));
         assert!(matches!(again, Err(MembershipError::Refused(_))), "{again:?}");
     }
 }
 
 #[test]
 fn concurrent_proposals_survive_changes_of_leadership() {
-    let mut cluster = Cluster::real(3, plain);
+    let mut cluster = Cluster::simulated(3, plain);
     let done = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let count = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let mut writers = Vec::new();
     for id in 1..=3_u64 {
         let handle = cluster.handle(id);
         let (done, count) = (done.clone(), count.clone());
-        writers.push(cluster.runtime.spawn(async move {
+        writers.push(spawn(async move {
             let mut answered = Vec::new();
             for number in (id * 1000)..(id * 1000 + 1000) {
                 if done.load(std::sync::atomic::Ordering::Relaxed) {
@@ -463,16 +465,16 @@ fn concurrent_proposals_survive_changes_of_leadership() {
     for _ in 0..4 {
         let leader = cluster.leader();
         let to = cluster.follower();
-        let _ = cluster.runtime.block_on(cluster.handle(leader).transfer_leader(to));
+        let _ = block_on(cluster.handle(leader).transfer_leader(to));
         // Each leader answers some proposals before it hands over; the speed does not matter.
         let (before, until) = (count.load(std::sync::atomic::Ordering::Relaxed), Instant::now() + PATIENCE);
         while count.load(std::sync::atomic::Ordering::Relaxed) < before + 10 {
             assert!(Instant::now() < until, "nothing is answered after a hand-over");
-            std::thread::sleep(Duration::from_millis(5));
+            run_for(Duration::from_millis(5));
         }
     }
     done.store(true, std::sync::atomic::Ordering::Relaxed);
-    let answered: Vec<u64> = writers.into_iter().flat_map(|w| cluster.runtime.block_on(w).unwrap()).collect();
+    let answered: Vec<u64> = writers.into_iter().flat_map(|w| block_on(w).unwrap()).collect();
     let leader = cluster.leader();
     cluster.node(leader).kill();
     for id in cluster.running() {

@@ -4,6 +4,7 @@ use crate::common::{self, Cluster, PATIENCE, Place, brokers, eager_snapshots};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use strandline_storage::disk::sim::{SimFault, SimOp};
+use strandline_testbed::{block_on, run_for, spawn};
 
 #[test]
 fn a_learner_added_after_the_log_was_purged_catches_up_by_snapshot() {
@@ -19,9 +20,9 @@ fn a_learner_added_after_the_log_was_purged_catches_up_by_snapshot() {
         cluster.eventually("a purged log", || cluster.handle(leader).metrics().purged.filter(|p| *p > 20));
         let leader = cluster.handle(leader);
         let address = cluster.add_node(4, eager_snapshots);
-        cluster.runtime.block_on(leader.add_learner(4, address.clone())).unwrap();
+        block_on(leader.add_learner(4, address.clone())).unwrap();
         assert_eq!(leader.learners().get(&4), Some(&address));
-        let image = cluster.runtime.block_on(async {
+        let image = block_on(async {
             let index = leader.image().index;
             tokio::time::timeout(PATIENCE, cluster.handle(4).images().wait_applied(index)).await.unwrap()
         });
@@ -33,7 +34,7 @@ fn a_learner_added_after_the_log_was_purged_catches_up_by_snapshot() {
         cluster.node(4).start();
         assert_eq!(brokers(&cluster.up_to_date(4)), (1..=100).collect::<Vec<_>>());
         let leader = cluster.handle(cluster.leader());
-        cluster.runtime.block_on(leader.change_voters(BTreeSet::from([1, 2, 3, 4]))).unwrap();
+        block_on(leader.change_voters(BTreeSet::from([1, 2, 3, 4]))).unwrap();
         assert_eq!(leader.membership().voters, BTreeSet::from([1, 2, 3, 4]));
     }
 }
@@ -50,10 +51,10 @@ fn a_node_without_space_for_a_snapshot_keeps_running_and_catches_up_once_there_i
     let Place::Sim(disk) = cluster.nodes[&4].place.clone() else { unreachable!("the cluster is simulated") };
     disk.set_capacity(Some(disk.used_bytes() + (1 << 20)));
     disk.inject(SimFault::enospc(SimOp::Write).on("snapshots").always());
-    cluster.runtime.block_on(cluster.handle(leader).add_learner(4, address)).unwrap();
+    block_on(cluster.handle(leader).add_learner(4, address)).unwrap();
     cluster.eventually("a leader on the new node", || cluster.handle(4).leader());
     // Time for several attempts.
-    std::thread::sleep(Duration::from_secs(1));
+    run_for(Duration::from_secs(1));
     assert!(!cluster.handle(4).metrics().failed);
     assert_eq!(cluster.handle(4).metrics().snapshot, None);
     disk.clear_faults();
@@ -63,12 +64,11 @@ fn a_node_without_space_for_a_snapshot_keeps_running_and_catches_up_once_there_i
 
 #[test]
 fn a_leader_purges_its_log_while_another_node_answers_at_a_lost_members_address() {
-    let mut cluster = Cluster::real(3, eager_snapshots);
+    let mut cluster = Cluster::simulated(3, eager_snapshots);
     let (leader, lost) = (cluster.leader(), cluster.follower());
     cluster.node(lost).kill();
-    let address = cluster.nodes[&lost].address;
     let other = cluster.handle(cluster.follower());
-    cluster.runtime.block_on(common::serve(other.service(), address));
+    spawn(common::serve(other.service(), &cluster.nodes[&lost].address));
     let before = cluster.handle(leader).metrics().last_index;
     for number in 1..=100 {
         assert!(cluster.register(leader, number));
@@ -80,11 +80,7 @@ fn a_leader_purges_its_log_while_another_node_answers_at_a_lost_members_address(
 
 #[test]
 fn a_leader_with_a_full_disk_works_through_the_others_and_hands_over_before_its_queue_is_full() {
-    let cluster = Cluster::simulated(3, |config| {
-        config.log.queue_bytes = 10_000;
-        // A stall of the machine must not cause an election.
-        (config.election_min_ms, config.election_max_ms) = (1500, 3000);
-    });
+    let cluster = Cluster::simulated(3, |config| config.log.queue_bytes = 10_000);
     let leader = cluster.leader();
     let Place::Sim(disk) = &cluster.nodes[&leader].place else { unreachable!("the cluster is simulated") };
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
@@ -104,7 +100,6 @@ fn a_leader_with_a_full_disk_works_through_the_others_and_hands_over_before_its_
 
 #[test]
 fn a_voter_goes_on_after_its_vote_has_long_waited_for_space() {
-    // Raft ticks every 5 ms, so that more than 1 024 ticks come while the vote waits.
     let cluster = Cluster::simulated(3, |config| config.heartbeat_ms = 25);
     let full = cluster.follower();
     let others: Vec<u64> = (1..=3).filter(|node| *node != full).collect();
@@ -112,16 +107,12 @@ fn a_voter_goes_on_after_its_vote_has_long_waited_for_space() {
     let term = |node| cluster.handle(node).leadership().borrow().term;
     let before = term(full);
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
-    cluster.eventually("a vote that waits", || {
-        // An attempt may fail on a busy machine; any election will do.
-        for (from, to) in [(others[0], others[1]), (others[1], others[0])] {
-            if cluster.handle(from).is_leader() {
-                let _ = cluster.runtime.block_on(cluster.handle(from).transfer_leader(to));
-            }
-        }
-        (term(full) > before).then_some(())
-    });
-    std::thread::sleep(Duration::from_secs(6));
+    let leader = cluster.leader();
+    let next = *others.iter().find(|node| **node != leader).unwrap();
+    block_on(cluster.handle(leader).transfer_leader(next)).unwrap();
+    cluster.eventually("a vote that waits", || (term(full) > before).then_some(()));
+    // More heartbeat intervals than Raft's queue of notifications has places (1 024).
+    run_for(Duration::from_secs(30));
     disk.clear_faults();
     cluster.eventually("a registration", || cluster.register(others[0], 1).then_some(()));
     assert_eq!(brokers(&cluster.up_to_date(full)), [1]);
@@ -186,13 +177,16 @@ fn a_state_store_ahead_of_the_log_never_has_the_only_copy_of_an_entry() {
         assert!(cluster.register(node, number));
     }
     cluster.up_to_date(node);
-    cluster.node(node).kill();
+    // Time to write the state.
+    run_for(Duration::from_millis(20));
+    // The leader must forget that this node has acknowledged the entries.
+    cluster.nodes.values_mut().for_each(common::TestNode::kill);
     // As if the node had stopped while its log waited for the disk.
     std::fs::remove_dir_all(&log).unwrap();
     std::fs::rename(&earlier, &log).unwrap();
     cluster.node(node).start();
     cluster.node(node).kill();
     std::fs::remove_dir_all(place.sled_dir()).unwrap();
-    cluster.node(node).start();
+    cluster.nodes.values_mut().for_each(common::TestNode::start);
     assert_eq!(brokers(&cluster.up_to_date(node)), (1..=30).collect::<Vec<_>>());
 }

@@ -4,14 +4,17 @@ use crate::common::{self, Cluster, brokers};
 use std::sync::Arc;
 use strandline_raft::recover;
 use strandline_storage::disk::{Disk, RealDisk};
+use strandline_testbed::block_on;
 
 /// Makes the stopped node `id` the only voter.
 fn recover_node(cluster: &Cluster, id: u64) {
     let node = &cluster.nodes[&id];
-    let (dir, address) = (node.place.dir(), node.address.to_string());
+    let (dir, address) = (node.place.dir(), node.address.clone());
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let scratch = tempfile::tempdir().unwrap();
-    cluster.runtime.block_on(async {
+    // A recovery waits for a thread, so it cannot run on simulated time. It has no deadline.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    runtime.block_on(async {
         let copy = recover::read(&disk, &dir, scratch.path()).await.unwrap();
         recover::become_only_voter(&disk, &dir, id, &address, &copy).await.unwrap();
     });
@@ -46,8 +49,8 @@ fn one_copy_continues_the_cluster_and_takes_in_the_old_majority() {
     }
     let leader = cluster.handle(3);
     for id in [1, 2] {
-        let address = cluster.nodes[&id].address.to_string();
-        cluster.runtime.block_on(leader.add_learner(id, address)).unwrap();
+        let address = cluster.nodes[&id].address.clone();
+        block_on(leader.add_learner(id, address)).unwrap();
     }
     let index = leader.image().index;
     for id in [1, 2] {
@@ -56,8 +59,8 @@ fn one_copy_continues_the_cluster_and_takes_in_the_old_majority() {
         assert_eq!(brokers(&cluster.handle(id).image()), [1, 2, 3, 4, 5, 6, 7, 8, 9, 11], "node {id}");
     }
     assert_eq!(cluster.leader(), 3);
-    cluster.runtime.block_on(leader.change_voters([1, 2, 3].into())).unwrap();
-    cluster.runtime.block_on(leader.transfer_leader(1)).unwrap();
+    block_on(leader.change_voters([1, 2, 3].into())).unwrap();
+    block_on(leader.transfer_leader(1)).unwrap();
     assert_eq!(cluster.leader(), 1);
     assert!(cluster.register(2, 12), "the old nodes are full members again");
 }
@@ -71,6 +74,7 @@ fn a_node_with_newer_metadata_than_the_recovered_copy_keeps_it() {
     }
     cluster.node(3).kill();
     assert!(cluster.register(1, 2));
+    cluster.up_to_date(1);
     for id in [1, 2] {
         cluster.node(id).kill();
     }
@@ -80,9 +84,10 @@ fn a_node_with_newer_metadata_than_the_recovered_copy_keeps_it() {
     }
     let (leader, newer) = (cluster.handle(3), cluster.handle(1));
     cluster.eventually("the recovered node to lead", || leader.is_leader().then_some(()));
-    let address = cluster.nodes[&1].address.to_string();
-    cluster.runtime.block_on(leader.add_learner(1, address)).unwrap();
-    let (own, recovered) = cluster.runtime.block_on(async {
+    cluster.up_to_date(3);
+    let address = cluster.nodes[&1].address.clone();
+    block_on(leader.add_learner(1, address)).unwrap();
+    let (own, recovered) = block_on(async {
         tokio::time::timeout(common::PATIENCE, newer.refused_recovery()).await.expect("it refuses")
     });
     assert!(own > recovered);

@@ -1,12 +1,9 @@
-//! Nodes in this process, each with its own runtime, so that a kill ends its tasks and closes its sockets at
-//! once.
+//! Nodes on simulated time and a simulated network. Those on real directories use them too, because their
+//! workers run on the test's thread.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use strandline_metadata::{BrokerEndpoints, Command, Image, Response};
 use strandline_raft::{
@@ -14,8 +11,7 @@ use strandline_raft::{
 };
 use strandline_record::BrokerId;
 use strandline_storage::disk::{Disk, RealDisk, SimDisk};
-use strandline_storage::worker::ThreadHost;
-use tokio::runtime::Runtime;
+use strandline_testbed::{Process, block_on, net, run_for};
 use uuid::Uuid;
 
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -67,22 +63,18 @@ impl Place {
 pub struct TestNode {
     pub id: u64,
     pub place: Place,
-    pub address: SocketAddr,
+    pub address: String,
     pub tune: fn(&mut RaftConfig),
-    running: Option<(Runtime, Arc<ThreadHost>, RaftHandle)>,
+    running: Option<(Process, RaftHandle)>,
 }
 
 impl TestNode {
     pub fn new(id: u64, place: Place, tune: fn(&mut RaftConfig)) -> Self {
-        // Each node has its own loopback address, so that nobody takes its port before it starts.
-        static NODES: AtomicU16 = AtomicU16::new(0);
-        let [high, low] = NODES.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-        let address = TcpListener::bind((Ipv4Addr::new(127, 1, high, low), 0)).unwrap().local_addr().unwrap();
-        TestNode { id, place, address, tune, running: None }
+        TestNode { id, place, address: format!("node-{id}"), tune, running: None }
     }
 
     pub fn handle(&self) -> &RaftHandle {
-        &self.running.as_ref().expect("the node runs").2
+        &self.running.as_ref().expect("the node runs").1
     }
 
     pub fn is_running(&self) -> bool {
@@ -95,63 +87,45 @@ impl TestNode {
 
     pub fn try_start(&mut self) -> Result<(), strandline_raft::StartError> {
         assert!(self.running.is_none());
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        // Failures here are caused by the test; a real node's host would end the process.
-        let host = Arc::new(ThreadHost::new(Arc::new(|_, _| {})));
+        let process = Process::with_test_clock();
         let mut config = RaftConfig::new(self.id, self.place.dir(), 7 + self.id);
         (self.tune)(&mut config);
-        let (disk, store, workers) = (self.place.disk(), self.place.state_store(), host.clone());
-        let handle =
-            runtime.block_on(async { RaftHandle::start(config, disk, workers, store, connect()).await })?;
-        let (service, address) = (handle.service(), self.address);
-        runtime.block_on(serve(service, address));
-        self.running = Some((runtime, host, handle));
+        let (disk, store, workers) = (self.place.disk(), self.place.state_store(), process.workers());
+        let starting = process.spawn(RaftHandle::start(config, disk, workers, store, connect()));
+        let handle = block_on(starting).unwrap()?;
+        process.spawn(serve(handle.service(), &self.address));
+        self.running = Some((process, handle));
         Ok(())
     }
 
-    /// Stops the node as abruptly as is possible within a process: all its tasks end, and its sockets close.
+    /// Stops the node at once: its tasks and workers end, and its connections close.
     pub fn kill(&mut self) {
-        let (runtime, host, handle) = self.running.take().expect("the node runs");
+        drop(self.running.take().expect("the node runs"));
         if let Place::Sim(disk) = &self.place {
             disk.crash();
         }
-        runtime.shutdown_timeout(Duration::from_secs(5));
-        drop(handle);
-        host.stop();
     }
 
     /// The machine loses power.
     pub fn power_loss(&mut self) {
         let Place::Sim(disk) = self.place.clone() else { unreachable!("only a simulated disk forgets") };
-        let (runtime, host, handle) = self.running.take().expect("the node runs");
+        drop(self.running.take().expect("the node runs"));
         disk.power_loss();
-        runtime.shutdown_timeout(Duration::from_secs(5));
-        drop(handle);
-        host.stop();
     }
 }
 
-/// Starts to serve other nodes at `address`.
-pub async fn serve(service: RaftService, address: SocketAddr) {
-    let listener = tokio::net::TcpListener::bind(address).await.unwrap();
-    let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(service, incoming));
+/// Listens at `address`, and returns the task that serves other nodes there.
+pub fn serve(service: RaftService, address: &str) -> impl Future<Output = ()> + use<> {
+    let incoming = net::listen(address).unwrap();
+    async { tonic::transport::Server::builder().serve_with_incoming(service, incoming).await.unwrap() }
 }
 
 pub fn connect() -> Connect {
-    Arc::new(|address: String| {
-        Box::pin(async move {
-            let stream = tokio::net::TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            Ok::<BoxedIo, io::Error>(Box::new(stream))
-        })
-    })
+    Arc::new(|address: String| Box::pin(async move { Ok(Box::new(net::connect(&address)?) as BoxedIo) }))
 }
 
 pub struct Cluster {
     pub nodes: BTreeMap<u64, TestNode>,
-    pub runtime: Runtime,
     _dir: Option<tempfile::TempDir>,
 }
 
@@ -171,17 +145,15 @@ impl Cluster {
     }
 
     fn form(places: BTreeMap<u64, Place>, tune: fn(&mut RaftConfig)) -> Cluster {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut nodes: BTreeMap<u64, TestNode> =
             places.into_iter().map(|(id, place)| (id, TestNode::new(id, place, tune))).collect();
         nodes.values_mut().for_each(TestNode::start);
-        let members = nodes.iter().map(|(id, node)| (*id, node.address.to_string())).collect();
-        let cluster = Cluster { nodes, runtime, _dir: None };
-        cluster.runtime.block_on(cluster.nodes[&1].handle().initialize(members)).unwrap();
+        let members = nodes.iter().map(|(id, node)| (*id, node.address.clone())).collect();
+        let cluster = Cluster { nodes, _dir: None };
+        block_on(cluster.nodes[&1].handle().initialize(members)).unwrap();
         cluster.leader();
         // As the node does it when it forms a cluster.
-        let metadata_version = cluster.runtime.block_on(cluster.handle(1).common_metadata_version());
+        let metadata_version = block_on(cluster.handle(1).common_metadata_version());
         let form = Command::FormCluster { cluster_id: Uuid::from_u128(9), now_ms: 1, metadata_version };
         assert_eq!(cluster.propose(1, form), Response::Done);
         cluster
@@ -195,7 +167,7 @@ impl Cluster {
         };
         let mut node = TestNode::new(id, place, tune);
         node.start();
-        let address = node.address.to_string();
+        let address = node.address.clone();
         self.nodes.insert(id, node);
         address
     }
@@ -234,7 +206,7 @@ impl Cluster {
             if let Some(found) = check() {
                 return found;
             }
-            std::thread::sleep(Duration::from_millis(10));
+            run_for(Duration::from_millis(10));
         }
         panic!("did not come about: {what}");
     }
@@ -242,7 +214,7 @@ impl Cluster {
     /// Proposes until the outcome is known.
     pub fn propose(&self, from: u64, command: Command) -> Response {
         let handle = self.handle(from);
-        self.runtime.block_on(async move {
+        block_on(async move {
             loop {
                 match handle.propose(command.clone(), PATIENCE).await {
                     Ok(response) => return response,
@@ -256,7 +228,7 @@ impl Cluster {
     /// Proposes the registration of a broker with this id. Returns whether it was answered.
     pub fn register(&self, from: u64, number: u64) -> bool {
         let handle = self.handle(from);
-        let answer = self.runtime.block_on(handle.propose(registration(number), PATIENCE));
+        let answer = block_on(handle.propose(registration(number), PATIENCE));
         match answer {
             Ok(Response::Registered { .. }) => true,
             Ok(other) => panic!("{other:?}"),
@@ -267,15 +239,7 @@ impl Cluster {
     /// Waits until `id` has applied everything that was committed when this was called.
     pub fn up_to_date(&self, id: u64) -> Arc<Image> {
         let handle = self.handle(id);
-        self.runtime.block_on(handle.ensure_linearizable(PATIENCE)).unwrap()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in self.nodes.values_mut().filter(|n| n.is_running()) {
-            node.kill();
-        }
+        block_on(handle.ensure_linearizable(PATIENCE)).unwrap()
     }
 }
 
