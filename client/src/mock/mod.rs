@@ -111,7 +111,8 @@ impl Broker {
         let transactions = has_operations.then(|| TransactionsServer::new(Service(broker.clone())));
         let (accept_refusing, incoming_refusing) = mpsc::channel::<std::io::Result<DuplexStream>>(16);
         let refuse = |_| Err(Status::unauthenticated("unknown user"));
-        let refusing = OperationsServer::with_interceptor(Service(broker.clone()), refuse);
+        let refusing =
+            tonic::codegen::InterceptedService::new(OperationsServer::new(Service(broker.clone())), refuse);
         let server = Task::spawn(async move {
             let server = tonic::transport::Server::builder().add_service(service);
             let server = server.add_optional_service(operations).add_optional_service(transactions);

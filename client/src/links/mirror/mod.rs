@@ -220,12 +220,12 @@ impl<'a> Clusters<'a> {
     }
 
     /// Returns the reason to wait, or `None` after a step.
-    fn carry_out<'a>(
-        &'a self,
+    fn carry_out<'b>(
+        &'b self,
         plan: Plan,
-        groups: &'a [v1::LinkGroupInfo],
-        progress: &'a mut Progress,
-    ) -> BoxFuture<'a, Result<Option<String>>> {
+        groups: &'b [v1::LinkGroupInfo],
+        progress: &'b mut Progress,
+    ) -> BoxFuture<'b, Result<Option<String>>> {
         Box::pin(async move {
             match plan {
                 Plan::Done(_) => {}
@@ -249,26 +249,21 @@ impl<'a> Clusters<'a> {
 
     /// Reads the topics of both clusters, and the groups here. Returns `None` if a topic here has changed while the
     /// other cluster was read: the states may never have existed together.
-    fn look(&self) -> BoxFuture<'_, Result<Option<(Vec<Pair>, Vec<v1::LinkGroupInfo>)>>> {
-        Box::pin(async move {
-            let by_name = |topics: Vec<v1::LinkTopicInfo>| -> BTreeMap<_, _> {
-                topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect()
-            };
-            let before = by_name(self.here.0.mirror(&self.here.1).await?.1.topics);
-            let mut there = by_name(self.there.0.mirror(&self.there.1).await.map_err(of_other)?.1.topics);
-            let v1::LinkInfo { topics, groups, .. } = self.here.0.mirror(&self.here.1).await?.1;
-            let mut here = by_name(topics);
-            let version = |topic: &v1::LinkTopicInfo| topic.version;
-            if self.topics.iter().any(|name| before.get(name).map(version) != here.get(name).map(version)) {
-                return Ok(None);
-            }
-            let pair = |name: &String| Pair {
-                name: name.clone(),
-                here: here.remove(name),
-                there: there.remove(name),
-            };
-            Ok(Some((self.topics.iter().map(pair).collect(), groups)))
-        })
+    async fn look(&self) -> Result<Option<(Vec<Pair>, Vec<v1::LinkGroupInfo>)>> {
+        let by_name = |topics: Vec<v1::LinkTopicInfo>| -> BTreeMap<_, _> {
+            topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect()
+        };
+        let before = by_name(self.here.0.mirror(&self.here.1).await?.1.topics);
+        let mut there = by_name(self.there.0.mirror(&self.there.1).await.map_err(of_other)?.1.topics);
+        let v1::LinkInfo { topics, groups, .. } = self.here.0.mirror(&self.here.1).await?.1;
+        let mut here = by_name(topics);
+        let version = |topic: &v1::LinkTopicInfo| topic.version;
+        if self.topics.iter().any(|name| before.get(name).map(version) != here.get(name).map(version)) {
+            return Ok(None);
+        }
+        let pair =
+            |name: &String| Pair { name: name.clone(), here: here.remove(name), there: there.remove(name) };
+        Ok(Some((self.topics.iter().map(pair).collect(), groups)))
     }
 }
 

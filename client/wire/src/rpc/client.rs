@@ -7,18 +7,30 @@ use prost::Message;
 use std::task::Poll;
 use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
-use tonic::codegen::BoxFuture;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream::Stream;
+use tonic::codegen::{Body as HttpBody, BoxFuture, StdError};
 use tonic::{Request, Response, Status, Streaming};
 
 /// A call that returns `T`. It does not borrow its client, and begins when it is first polled.
 pub type Call<T> = BoxFuture<Response<T>, Status>;
 
 /// A channel that carries calls, such as [`tonic::transport::Channel`].
-pub trait Transport: GrpcService<Body, ResponseBody = Body, Future: Send> + Clone + Send + 'static {}
+pub trait Transport:
+    GrpcService<Body, ResponseBody: Send + 'static + HttpBody<Error: Into<StdError>>, Future: Send>
+    + Clone
+    + Send
+    + 'static
+{
+}
 
-impl<T: GrpcService<Body, ResponseBody = Body, Future: Send> + Clone + Send + 'static> Transport for T {}
+impl<T> Transport for T where
+    T: GrpcService<Body, ResponseBody: Send + 'static + HttpBody<Error: Into<StdError>>, Future: Send>
+        + Clone
+        + Send
+        + 'static
+{
+}
 
 /// Waits until the channel accepts a request.
 async fn ready<T: Transport>(grpc: &mut Grpc<T>) -> Result<(), Status> {

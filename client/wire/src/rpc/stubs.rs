@@ -25,13 +25,36 @@ macro_rules! service {
         $($(#[$method_doc:meta])* $kind:ident $method:ident($request:ident) -> $response:ident, $stream:ident, $path:literal;)*
     ) => {
         pub mod $clients {
+            use tonic::codegen::{InterceptedService, StdError, http};
+            use tonic::transport::{Channel, Endpoint, Error};
+
             $(#[$doc])*
             #[derive(Clone, Debug)]
             pub struct $client<T>(tonic::client::Grpc<T>);
 
+            impl $client<Channel> {
+                /// Connects to an endpoint such as `http://127.0.0.1:7070`.
+                pub async fn connect(endpoint: impl TryInto<Endpoint, Error: Into<StdError>>) -> Result<Self, Error> {
+                    Ok(Self::new(Endpoint::new(endpoint)?.connect().await?))
+                }
+            }
+
             impl<T: $crate::rpc::Transport> $client<T> {
                 pub fn new(channel: T) -> Self {
                     Self(tonic::client::Grpc::new(channel))
+                }
+
+                /// Takes the scheme and authority of each request from `origin`.
+                pub fn with_origin(channel: T, origin: http::Uri) -> Self {
+                    Self(tonic::client::Grpc::with_origin(channel, origin))
+                }
+
+                /// Passes each request through `interceptor`, for example to add credentials.
+                pub fn with_interceptor<F: tonic::service::Interceptor>(
+                    channel: T,
+                    interceptor: F,
+                ) -> $client<InterceptedService<T, F>> {
+                    $client(tonic::client::Grpc::new(InterceptedService::new(channel, interceptor)))
                 }
 
                 /// Sets the maximum size of a response. The default is 4 MiB.
