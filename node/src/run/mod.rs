@@ -327,6 +327,8 @@ async fn start_raft(
         log: LogConfig { segment_bytes: config.raft_log_segment_bytes, ..LogConfig::default() },
         metadata_version_max: env.metadata_version_max(),
         upgrade_automatic: config.upgrade_automatic,
+        // Until `lifecycle::enter` knows that no other process runs as this node.
+        elections_held: true,
         ..RaftConfig::new(config.node_id.0, dir.clone(), env.fork_seed("raft"))
     };
     RaftHandle::start(raft, env.disk(), env.workers(), env.state_store(&dir.join("state")), connect)

@@ -134,9 +134,10 @@ pub async fn enter(context: &Arc<Context>, gate: &RaftGate, has_state: bool) -> 
         join: config.join.iter().map(ToString::to_string).collect(),
         joining: joining::joining(context)?,
     };
-    match start.entry() {
+    let entry = start.entry();
+    context.raft.hold_elections(matches!(entry, Entry::Member));
+    match entry {
         Entry::Member => {
-            context.raft.hold_elections(true);
             claim::claim(context, claim::PATIENCE).await?;
             gate.open();
             context.raft.hold_elections(false);
