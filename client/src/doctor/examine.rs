@@ -267,7 +267,7 @@ fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Findi
                  cannot write new segments",
                 report.open_files
             ),
-            "Raise the limit: LimitNOFILE=1048576 in the systemd unit, or `ulimit -n`; then restart the node",
+            "Raise the limit: LimitNOFILE=524288 in the systemd unit, or `ulimit -n`; then restart the node",
         );
     }
     for certificate in &report.certificates {
