@@ -257,7 +257,6 @@ figures_schemas() {
     strandline topic create plain --partitions 12 > /dev/null
     # The first schema of a cluster has the id 1.
     curl -fsS -d '{"schema":"\"string\""}' "127.0.0.1:$http/subjects/checked-value/versions" > /dev/null
-    "$bin/strandline-registry" --address "127.0.0.1:$http"
     python3 -c 'import sys; sys.stdout.buffer.write((b"\0\0\0\0\1" + b"x" * 95 + b"\n") * 500_000)' > "$work/ids.txt"
     # The first round warms up; the order alternates.
     for round in $(seq 0 16); do
