@@ -1,10 +1,12 @@
 """The systems, each as a cluster of three nodes on the loopback interface, with its defaults."""
 import shutil
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
 from comparison.install import home
+from harness import kafka
 from harness.cluster import Cluster
 from harness.server import Server
 
@@ -17,6 +19,7 @@ class System:
     def __init__(self, directory: Path, port: int) -> None:
         self.directory, self.port = directory, port
         self.servers: list[Server] = []
+        self.stack = ExitStack()
 
     @property
     def addresses(self) -> str:
@@ -42,6 +45,7 @@ class System:
     def __exit__(self, *_: object) -> None:
         for server in self.servers:
             server.stop()
+        self.stack.close()
         shutil.rmtree(self.directory, ignore_errors=True)
 
 
@@ -58,48 +62,27 @@ class Strandline(System):
         return f"127.0.0.1:{self.cluster.grpc_port}"
 
     def start(self) -> None:
-        self.cluster.__enter__()
+        self.stack.enter_context(self.cluster)
 
     def pids(self) -> list[int]:
         return [self.cluster.pid(node) for node in NODES]
 
-    def __exit__(self, *_: object) -> None:
-        if hasattr(self.cluster, "dev"):
-            self.cluster.__exit__()
-        super().__exit__()
-
 
 class Kafka(System):
     """Apache Kafka in KRaft mode; each node is broker and controller. Heap and collector are those of its start scripts."""
-    JAVA = ("java", "-server", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
-            "-XX:+ExplicitGCInvokesConcurrent", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
 
     def __init__(self, directory: Path, port: int, retention_check_ms: int | None = None) -> None:
         super().__init__(directory, port)
-        self.settings = f"log.retention.check.interval.ms={retention_check_ms}\n" if retention_check_ms else ""
+        settings = {"log.segment.delete.delay.ms": 1000}
+        if retention_check_ms:
+            settings["log.retention.check.interval.ms"] = retention_check_ms
+        self.cluster = kafka.Kafka(kafka.NEWEST, directory / "kafka", port + 1, len(NODES), settings=settings, full_speed=True, defaults=True)
 
     def start(self) -> None:
-        java = [*self.JAVA, "-cp", f"{home('kafka')}/target/jars/*"]
-        voters = ",".join(f"{node}@127.0.0.1:{self.port + 10 + node}" for node in NODES)
-        settings = {node: self.directory / f"node-{node}.properties" for node in NODES}
-        for node, file in settings.items():
-            file.write_text(f"""process.roles=broker,controller
-node.id={node}
-controller.quorum.voters={voters}
-controller.listener.names=CONTROLLER
-listeners=PLAINTEXT://127.0.0.1:{self.port + node},CONTROLLER://127.0.0.1:{self.port + 10 + node}
-advertised.listeners=PLAINTEXT://127.0.0.1:{self.port + node}
-listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
-log.dirs={self.directory}/node-{node}
-log.segment.delete.delay.ms=1000
-auto.create.topics.enable=false
-{self.settings}""")
-        formats = [Server([*java, "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAAAQ", "-c", file],
-                          self.directory / f"format-{node}.txt") for node, file in settings.items()]
-        for each in formats:
-            if each.process.wait(300):
-                each.check()
-        self.servers = [Server([*java, "kafka.Kafka", file], self.directory / f"node-{node}.txt") for node, file in settings.items()]
+        self.stack.enter_context(self.cluster)
+
+    def pids(self) -> list[int]:
+        return [self.cluster.pid(node) for node in NODES]
 
 
 class Krabka(System):

@@ -27,14 +27,15 @@ def home(ecosystem: str) -> Path:
 
 @dataclass
 class Ecosystem:
-    """Copies `folder` of `clients/` to the cache and runs `steps` there, when one of its files has changed."""
+    """Copies `folder` of `sources` to the cache and runs `steps` there, when one of its files has changed."""
     folder: str
     steps: list[list[str]] = field(default_factory=list)
     # The directory in the cache, if one folder has several installations.
     name: str | None = None
+    sources: Path = SOURCES
 
     def install(self, log: TextIO) -> None:
-        source, target = SOURCES / self.folder, home(self.name or self.folder)
+        source, target = self.sources / self.folder, home(self.name or self.folder)
         digest = hashlib.sha256(repr(self.steps).encode())
         for path in sorted(p for p in source.rglob("*") if p.is_file() and "__pycache__" not in p.parts):
             digest.update(str(path.relative_to(source)).encode() + b"\0" + path.read_bytes())

@@ -1,66 +1,118 @@
-"""A cluster of three nodes under test: `strandline dev` in its own directory, on its own ports."""
+"""A Strandline cluster under test, in its own directory and on its own ports of the loopback interface."""
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
+import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+from .script import environment, free_ports
+from .server import Server
+
 T = TypeVar("T")
 
 
 class Cluster:
-    """Runs while the context is entered. `kill` sends SIGKILL to a node; `dev` restarts it after 3 s."""
+    """Runs while the context is entered. Nodes are numbered from 1.
 
-    dev: subprocess.Popen[str]
+    By default `strandline dev` runs the nodes, and restarts a killed one after 3 s. With `dev=False` each node is a
+    `strandline serve`, which the script controls with `start` and `stop`.
+    """
 
-    def __init__(self, binary: str | Path, directory: str | Path, port: int = 19092, flags: Sequence[str] = (),
-                 secure: bool = False, spacing: int = 100) -> None:
-        """`secure`: with TLS, logins and access rules (`dev --secure`). `spacing`: between the first ports of two listeners."""
-        self.secure = secure
-        self.binary, self.directory, self.flags = str(binary), Path(directory), list(flags)
-        self.kafka_port, self.grpc_port, self.peer_port, self.http_port = (port + n * spacing for n in range(4))
-        self.bootstrap = ",".join(f"127.0.0.1:{port + n}" for n in range(3))
+    def __init__(self, binary: str | Path, directory: str | Path | None = None, port: int | None = None, flags: Sequence[str] = (),
+                 secure: bool = False, spacing: int = 100, size: int = 3, dev: bool = True) -> None:
+        """Without `directory` the cluster has a temporary one, and without `port` it takes free ports. `flags` are for the nodes.
+        `secure`: with TLS, logins and access rules (`dev --secure`). `spacing`: between the first ports of two listeners."""
+        assert dev or not secure, "only `strandline dev` secures a cluster"
+        self.binary, self.flags, self.secure, self.uses_dev = str(Path(binary).absolute()), list(flags), secure, dev
+        self.is_temporary = directory is None
+        self.directory = Path(directory or tempfile.mkdtemp(prefix="strandline-cluster-")).absolute()
+        if port is None:
+            port, spacing = free_ports(20), 5
+        self.ports = {name: port + n * spacing for n, name in enumerate(("kafka", "grpc", "peer", "http"))}
+        self.kafka_port, self.grpc_port, self.peer_port, self.http_port = self.ports.values()
+        # The nodes that form the cluster.
+        self.nodes = range(1, size + 1)
+        self.bootstrap = self.addresses("kafka")
+        self.dev: Server | None = None
+        self.servers: dict[int, Server] = {}
         # The process that was killed last, by node.
         self.killed: dict[int, int] = {}
 
     def __enter__(self) -> Self:
-        self.directory.mkdir(parents=True)
-        command = [self.binary, "dev", "--data-dir", str(self.directory / "data"), "--kafka-port", str(self.kafka_port),
-                   "--grpc-port", str(self.grpc_port), "--peer-port", str(self.peer_port),
-                   "--http-port", str(self.http_port), *(["--secure"] if self.secure else [])]
-        # A node refuses unknown variables with its prefix; this one is meant for the clients.
-        environment = {name: value for name, value in os.environ.items() if name != "STRANDLINE_COMPAT_CACHE"}
-        self.log = open(self.directory / "dev.txt", "w+")
-        self.dev = subprocess.Popen(command + (["--", *self.flags] if self.flags else []), stdout=self.log,
-                                    stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL, env=environment, text=True)
+        self.directory.mkdir(parents=True, exist_ok=self.is_temporary)
         try:
-            wait("the cluster to be ready", self._ready, 60)
-        except BaseException:
-            self.__exit__()
+            if self.uses_dev:
+                self._start_dev()
+            else:
+                for node in self.nodes:
+                    self.start(node)
+                self.heal()
+        except BaseException as error:
+            self.__exit__(type(error))
             raise
         return self
 
-    def __exit__(self, *_: object) -> None:
-        if self.dev.poll() is None:
-            self.dev.send_signal(signal.SIGTERM)
-            try:
-                self.dev.wait(30)
-            except subprocess.TimeoutExpired:
-                self.dev.kill()  # the nodes end with it
-                self.dev.wait()
+    def __exit__(self, failure: object = None, *_: object) -> None:
+        if failure:
+            for log in sorted([*self.directory.glob("node-*.txt"), *self.directory.glob("data/node-*/log.txt")]):
+                print(f"--- {log}", *log.read_text().splitlines()[-15:], sep="\n", file=sys.stderr)
+        if self.dev:
+            self.dev.process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.dev.process.wait(30)
+            self.dev.stop()  # the nodes end with it
+        for server in self.servers.values():
+            server.stop()
+        if self.is_temporary:
+            shutil.rmtree(self.directory, ignore_errors=True)
 
-    def _ready(self) -> bool:
-        if self.dev.poll() is not None:
-            raise RuntimeError(f"the cluster did not start: {(self.directory / 'dev.txt').read_text()}")
-        return "\nready" in (self.directory / "dev.txt").read_text()
+    def _start_dev(self) -> None:
+        command = [self.binary, "dev", f"--nodes={len(self.nodes)}", f"--data-dir={self.directory / 'data'}",
+                   *(f"--{name}-port={port}" for name, port in self.ports.items()), *(["--secure"] if self.secure else [])]
+        self.dev = dev = Server(command + (["--", *self.flags] if self.flags else []), self.directory / "dev.txt")
+
+        def is_ready() -> bool:
+            dev.check()
+            return "\nready" in dev.log.read_text()
+        wait("the cluster to be ready", is_ready, 180)
+
+    def start(self, node: int, binary: str | Path | None = None) -> None:
+        """Starts a node, by default with the cluster's program. A node beyond the cluster's `size` joins it."""
+        assert not self.uses_dev, "`strandline dev` starts its nodes itself"
+        members = ",".join(f"{each}={self.address('peer', each)}" for each in self.nodes)
+        command = [binary or self.binary, "serve", f"--node-id={node}", f"--data-dir={self.data(node)}",
+                   *(f"--listen-{name}={self.address(name, node)}" for name in self.ports),
+                   f"--form-cluster={members}" if node in self.nodes else f"--join={self.address('peer', 1)}", *self.flags]
+        self.data(node).parent.mkdir(exist_ok=True)
+        self.servers[node] = Server(command, self.directory / f"node-{node}.txt")
+
+    def stop(self, node: int, how: signal.Signals | None = signal.SIGTERM) -> int:
+        """Ends a node that `start` has started, and returns its exit code. Without a signal, waits until it ends by itself."""
+        process = self.servers[node].process
+        if how:
+            process.send_signal(how)
+        process.wait(60)
+        return self.servers.pop(node).process.returncode
+
+    def address(self, listener: str, node: int) -> str:
+        return f"127.0.0.1:{self.ports[listener] + node - 1}"
+
+    def addresses(self, listener: str) -> str:
+        return ",".join(self.address(listener, node) for node in self.nodes)
+
+    def data(self, node: int) -> Path:
+        return self.directory / "data" / f"node-{node}"
 
     def pid(self, node: int) -> int:
-        return int((self.directory / "data" / f"node-{node}" / "pid").read_text())
+        return int((self.data(node) / "pid").read_text()) if self.uses_dev else self.servers[node].pid
 
     def kill(self, node: int) -> None:
         self.killed[node] = self.pid(node)
@@ -79,13 +131,14 @@ class Cluster:
     @contextlib.contextmanager
     def down(self, *nodes: int) -> Iterator[None]:
         """Kills nodes, and lets `dev` restart them at the end only."""
-        self.dev.send_signal(signal.SIGSTOP)
+        assert self.dev
+        self.dev.process.send_signal(signal.SIGSTOP)
         try:
             for node in nodes:
                 self.kill(node)
             yield
         finally:
-            self.dev.send_signal(signal.SIGCONT)
+            self.dev.process.send_signal(signal.SIGCONT)
 
     @contextlib.contextmanager
     def without(self, node: int) -> Iterator[None]:
@@ -102,12 +155,15 @@ class Cluster:
             return []
         return [broker["id"] for broker in status["brokers"] if broker["fenced"]]
 
+    @property
+    def command(self) -> list[str]:
+        """The program with the options that reach this cluster."""
+        to = ["--client-config", str(self.clients / "env")] if self.secure else ["--bootstrap", self.addresses("grpc")]
+        return [self.binary, *to]
+
     def cli(self, *words: str, stdin: str | None = None) -> str:
         """The output of the project's command line, which reads the same data without Kafka's protocol."""
-        bootstrap = ",".join(f"127.0.0.1:{self.grpc_port + n}" for n in range(3))
-        to = ["--client-config", str(self.clients / "env")] if self.secure else ["--bootstrap", bootstrap]
-        done = subprocess.run([self.binary, *to, *words], input=stdin, capture_output=True, text=True,
-                              timeout=180)
+        done = subprocess.run([*self.command, *words], input=stdin, env=environment(), capture_output=True, text=True, timeout=180)
         if done.returncode:
             raise RuntimeError(f"strandline {' '.join(words)}: {done.stderr.strip()}")
         return done.stdout
@@ -134,8 +190,10 @@ class Cluster:
         return self.describe(topic)["partitions"][partition]["leader"]
 
     def heal(self, seconds: float = 60) -> None:
-        """Waits until all three nodes are up and every replica is in sync."""
+        """Waits until all nodes are up and every replica is in sync."""
         def whole() -> bool:
+            for server in self.servers.values():
+                server.check()
             # Right after a kill the cluster has not noticed it, and looks whole.
             if not all(self.has_returned(node) for node in self.killed):
                 return False
@@ -144,7 +202,7 @@ class Cluster:
             except RuntimeError:
                 return False
             up = [broker for broker in status["brokers"] if not broker["fenced"]]
-            return len(up) == 3 and not status["under_replicated"] and not status["leaderless"]
+            return len(up) == len(self.servers or self.nodes) and not status["under_replicated"] and not status["leaderless"]
         wait("the cluster to be whole again", whole, seconds, every=0.2)
 
 

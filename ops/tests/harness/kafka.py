@@ -1,6 +1,6 @@
-"""A cluster of Apache Kafka to move away from, in one of several versions, with the tools of that version.
+"""A cluster of Apache Kafka in one of several versions, with the tools of that version.
 
-    with OldKafka("2.8.2", directory, port=20092, brokers=3, security=Security(tls=True, mechanism="SCRAM-SHA-512")) as old:
+    with Kafka("2.8.2", directory, port=20092, brokers=3, security=Security(tls=True, mechanism="SCRAM-SHA-512")) as old:
         old.create("orders", partitions=6, configs={"cleanup.policy": "compact"})
         old.tool("consumer-groups", "--list")
         old.kill(2)
@@ -30,6 +30,7 @@ from .cluster import wait
 from .server import Server
 
 VERSIONS = ("2.0.1", "2.8.2", "3.9.1", "4.4.0")
+NEWEST = VERSIONS[-1]
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 # The number of ports that a cluster uses, beginning with its `port`.
 PORTS = 10
@@ -45,7 +46,8 @@ JVM = ("java", "-XX:-UsePerfData", "-Djava.net.preferIPv4Stack=true", "-Dorg.slf
 # A JVM that starts fast and stays small. Without the optimizing compiler, it encrypts only about 30 MB/s.
 LIGHT = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 # As in Kafka's start scripts.
-FULL = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35")
+FULL = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+        "-XX:+ExplicitGCInvokesConcurrent")
 START_SECONDS = 300
 
 
@@ -108,18 +110,19 @@ def jaas(mechanism: str, options: Mapping[str, str]) -> str:
     return f"org.apache.kafka.common.security.{module}LoginModule required{words};"
 
 
-class OldKafka:
+class Kafka:
     """Runs while the context is entered. Its directory stays, with the servers' logs. Brokers are numbered from 1."""
 
     def __init__(self, version: str, directory: str | Path, port: int = 20092, brokers: int = 1, security: Security | None = None,
-                 settings: Mapping[str, object] | None = None, full_speed: bool = False) -> None:
-        """`settings` add to the brokers' configuration, or replace it. Brokers with `full_speed` start slower, and suit measurements."""
+                 settings: Mapping[str, object] | None = None, full_speed: bool = False, defaults: bool = False) -> None:
+        """`settings` add to the brokers' configuration, or replace it. Brokers with `full_speed` start slower, and suit measurements.
+        With `defaults` they keep Kafka's own settings, for comparisons; otherwise they are tuned for short tests."""
         if not 1 <= brokers <= 3:
             raise ValueError(f"a cluster has one to three brokers, not {brokers}")
         self.version, self.directory, self.port = version, Path(directory).absolute(), port
         self._options = FULL if full_speed else light("384m")
         self.release = tuple(int(number) for number in version.split(".")[:2])
-        self.security, self.settings = security or Security(), dict(settings or {})
+        self.security, self.settings, self.defaults = security or Security(), dict(settings or {}), defaults
         self.nodes = list(range(1, brokers + 1))
         self.bootstrap = ",".join(f"127.0.0.1:{self._port(0, node)}" for node in self.nodes)
         self.internal = ",".join(f"127.0.0.1:{self._port(1, node)}" for node in self.nodes)
@@ -177,7 +180,10 @@ class OldKafka:
         settings: dict[str, object] = {
             "listeners": listeners, "advertised.listeners": listeners, "inter.broker.listener.name": "INTERNAL",
             "listener.security.protocol.map": f"CLIENT:{security.protocol},INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT",
-            "log.dirs": self.data(node), "auto.create.topics.enable": "false", "default.replication.factor": replicas,
+            "log.dirs": self.data(node), "auto.create.topics.enable": "false",
+        }
+        settings |= {} if self.defaults else {
+            "default.replication.factor": replicas,
             "offsets.topic.replication.factor": replicas, "offsets.topic.num.partitions": 3, "group.initial.rebalance.delay.ms": 0,
             "transaction.state.log.replication.factor": replicas, "transaction.state.log.num.partitions": 3,
             "transaction.state.log.min.isr": min(replicas, 2), "min.insync.replicas": min(replicas, 2),
@@ -258,7 +264,9 @@ class OldKafka:
         return [node for node, server in servers.items() if server and server.process.poll() is None]
 
     def pid(self, node: int) -> int:
-        return self._servers[f"broker-{node}"].pid
+        server = self._servers[f"broker-{node}"]
+        server.check()
+        return server.pid
 
     def kill(self, *nodes: int) -> None:
         """Sends SIGKILL to brokers. The others notice it after about 9 s."""

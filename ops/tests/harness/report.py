@@ -11,15 +11,15 @@ PAGE, CELLS = FOLDER / "RESULTS.md", FOLDER / "results.json"
 
 HEAD = """# Kafka clients against three nodes
 
-Written by `ops/tests/kafka-clients`, `failover` and `registry`; do not edit. Every cell is one step of one unmodified client against
-`strandline dev` with three nodes. `README.md` and `harness/steps.py` describe the steps and their expected results.
+Written by `ops/tests/kafka-clients`, `kafka-failover` and `registry-clients` with `--page`; do not edit.
+Every cell is one step of one unmodified client against `strandline dev` with three nodes.
+`README.md` and `harness/steps.py` describe the steps and their expected results.
 
 """
-LEGEND = """**ok** is followed by the seconds that the step took; **n/a** names the feature that the client lacks; **FAIL** is
-explained below the table. "Stall" is the longest wait for an acknowledgement while a node died. "Written again" counts duplicates
-of a producer without idempotence, which cannot know whether its first attempt succeeded. "Read again" counts records that a
-group read twice because partitions moved. A run of some clients or steps leaves the other cells as they were; an empty cell
-was not run. The seconds depend on the machine's load.
+LEGEND = """**n/a** names the feature that the client lacks; **FAIL** is explained below the table. "Stall" is the longest wait for
+an acknowledgement while a node died. "At least once" means that no record was lost, but some were repeated: "written again"
+by a producer without idempotence, which cannot know whether its first attempt succeeded, or "read again" by a group whose
+partitions moved. A run of some clients or steps leaves the other cells as they were.
 
 """
 
@@ -35,13 +35,15 @@ def save(results: dict[str, Any]) -> None:
 
 def cell(found: dict[str, Any] | None) -> str:
     if found is None:
-        return ""
-    kind, seconds, note = found["kind"], found["seconds"], found["note"]
+        return "not run"
+    kind, note = found["kind"], found["note"]
     if kind == "na":
         return f"n/a: {note}"
     if kind == "fail":
         return "**FAIL**"
-    return f"ok {seconds:.1f} s" + (f", {note}" if note else "")
+    if not note:
+        return "ok"
+    return f"at least once: {note}" if " again" in note else f"ok, {note}"
 
 
 def page(results: dict[str, Any]) -> str:

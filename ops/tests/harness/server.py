@@ -1,7 +1,9 @@
-"""A server of another system, as a child process."""
+"""A server as a child process."""
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
+
+from .script import environment
 
 
 class Server:
@@ -9,8 +11,8 @@ class Server:
 
     def __init__(self, command: Sequence[str | Path], log: Path) -> None:
         self.log = log
-        with open(log, "w") as out:
-            self.process = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *map(str, command)], cwd=log.parent,
+        with open(log, "a") as out:
+            self.process = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *map(str, command)], cwd=log.parent, env=environment(),
                                             stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT)
 
     @property

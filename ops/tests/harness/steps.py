@@ -263,6 +263,12 @@ class Run:
         check.require(answer["read"] == answer["produced"] == ends, f"{answer}, and the topic has {ends} records")
         return f"{ends} records"
 
+    def librdkafka(self, scenario: str) -> None:
+        """Runs a function of `clients/python/confluent_scenarios.py`, for calls that the drivers' protocol lacks."""
+        if self.client.name != "confluent-kafka-python":
+            raise NotAvailable("for confluent-kafka-python")
+        self.driver.ask("scenario", timeout=600, name=scenario, topic=self.topic_for(scenario))
+
     def kill(self, killer: Killer) -> str | None:
         """A node dies under a producer and a reader. No acknowledged record is lost, and the reader reads all of them."""
         topic, group = self.topic_for("kill"), f"{self.name}-kill"
@@ -378,18 +384,23 @@ FIRST += [
     ("cooperative", "… cooperative", lambda run: run.group("cooperative")),
     ("consumer", "… KIP-848", lambda run: run.group("consumer")),
     ("resume", "commit, restart, resume", Run.resume),
-    ("compacted", "read a compacted topic from its beginning", Run.compacted),
-    ("repeated", "wait behind repeated idempotency keys", Run.repeated),
-    ("overtaken", "resume after unread records were deleted", Run.overtaken),
     ("lookup", "offsets by timestamp", Run.lookup),
     ("configs", "describe and alter a configuration", Run.configs),
     ("groups", "list and describe a group, its offsets", Run.groups),
+    ("details", "refusals, headers, seeks, more partitions", lambda run: run.librdkafka("details")),
+]
+# These have topics of their own and mostly wait, so they run at the same time as FIRST.
+APART: list[Step] = [
+    ("compacted", "read a compacted topic from its beginning", Run.compacted),
+    ("repeated", "wait behind repeated idempotency keys", Run.repeated),
+    ("overtaken", "resume after unread records were deleted", Run.overtaken),
     ("programs", "the client's own test programs", Run.programs),
     ("transactions", "transactions: commit, abort, read committed", transactions.isolated),
     ("offsets", "… with a group's offsets", transactions.offsets),
     ("fenced", "… a successor fences the producer", transactions.fenced),
     ("expired", "… a time-out aborts", transactions.expired),
     ("scenarios", "… Kafka's TransactionsTest, restated", transactions.scenarios),
+    ("membership", "KIP-848: static members, patterns, a growing topic", lambda run: run.librdkafka("membership")),
 ]
 KILLS: list[tuple[str, str, Callable[[Run, Killer], str | None]]] = [
     ("kill", "kill -9 of a leader: produce and consume", Run.kill),
@@ -397,4 +408,4 @@ KILLS: list[tuple[str, str, Callable[[Run, Killer], str | None]]] = [
 ]
 ABSENT: list[Step] = [("absent", "create topics while a node is down", Run.absent)]
 LAST: list[Step] = [("many", "a group on many topics", Run.many), ("delete", "delete the topic and the group", Run.delete)]
-STEPS = [(name, title) for name, title, _ in [*FIRST, *KILLS, *ABSENT, *LAST]]
+STEPS = [(name, title) for name, title, _ in [*FIRST, *APART, *KILLS, *ABSENT, *LAST]]

@@ -61,7 +61,7 @@ serve({
     if (request.protocol === 'consumer') throw new NotAvailable('no KIP-848')
     rows = new Rows(request)
     consumer = kafka.consumer({ groupId: request.group, ...timeouts(request),
-      maxWaitTimeInMs: 500, retry: { retries: 50, maxRetryTime: 1000 } })
+      heartbeatInterval: 1000, maxWaitTimeInMs: 500, retry: { retries: 50, maxRetryTime: 1000 } })
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => { assigned = payload.memberAssignment[request.topic] ?? [] })
     consumer.on(consumer.events.REBALANCING, () => { assigned = [] })
     consumer.on(consumer.events.CRASH, ({ payload }) => { rows.failed = payload.restart ? null : String(payload.error) })

@@ -70,7 +70,7 @@ class Member:
     """`kcat -G`, which commits automatically every five seconds and when it ends."""
 
     def __init__(self, request):
-        words = ["-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=10000",
+        words = ["-X", "auto.offset.reset=earliest", "-X", "session.timeout.ms=10000", "-X", "heartbeat.interval.ms=1000",
                  "-X", "partition.assignment.strategy=" + STRATEGIES[request["protocol"]],
                  "-f", "%p %o %k %s\n", "-u"]
         if "limit" in request:

@@ -2,6 +2,7 @@
 import time
 
 import confluent_kafka
+import confluent_scenarios
 import driver
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
@@ -33,7 +34,8 @@ class Member(driver.Member):
         if self.protocol == "consumer":
             settings["group.protocol"] = "consumer"
         else:
-            settings |= {"partition.assignment.strategy": STRATEGIES[self.protocol], "session.timeout.ms": 10_000}
+            settings |= {"partition.assignment.strategy": STRATEGIES[self.protocol], "session.timeout.ms": 10_000,
+                         "heartbeat.interval.ms": 1000}
         self.consumer = Consumer(settings)
         def revoked(_, partitions):
             return self.give_up([p.partition for p in partitions])
@@ -153,6 +155,10 @@ class Driver(driver.Driver):
         offsets = result(self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)]))[group]
         return {"listed": group in listed, "state": described.state.name,
                 "committed": {p.partition: p.offset for p in offsets.topic_partitions}}
+
+    def scenario(self, request):
+        getattr(confluent_scenarios, request["name"])({**login(), "bootstrap.servers": self.bootstrap}, request["topic"])
+        return {}
 
     def delete(self, request):
         result(self.admin.delete_consumer_groups([request["group"]]))

@@ -4,7 +4,7 @@ import subprocess
 
 from .. import check
 from ..cluster import wait
-from ..kafka import OldKafka, install
+from ..kafka import Kafka, install
 from .site import LIBRDKAFKA, Site, produce
 
 # Its tools speak to all the other versions.
@@ -24,7 +24,7 @@ def dump_users(site: Site) -> str:
 def tools(site: Site) -> str:
     """Needs a new cluster with logins and access rules."""
     old, topic, group = site.old, f"{site.name}-orders", f"{site.name}-billing"
-    kafka = OldKafka(TOOLS_VERSION, site.directory)
+    kafka = Kafka(TOOLS_VERSION, site.directory)
     kafka.jars = install(TOOLS_VERSION)
     has_quotas = old.release >= (2, 6)
     old.create(topic, 3, configs={"retention.ms": 86_400_000, "max.message.bytes": 2_000_000, "compression.type": "lz4"})

@@ -16,7 +16,7 @@ from ..clients import CLIENTS
 from ..cluster import Cluster, wait
 from ..driver import Driver
 from ..history import same
-from ..kafka import OldKafka, write_properties
+from ..kafka import Kafka, write_properties
 
 LIBRDKAFKA, FRANZ, JAVA = "confluent-kafka-python", "franz-go", "kafka-clients"
 # Seconds after which something counts as hanging.
@@ -32,11 +32,11 @@ class Site:
     stack: contextlib.ExitStack
     say: Callable[[str], None]
     gigabytes: float
-    shared: OldKafka | None
+    shared: Kafka | None
     faults: Counter[str] = field(default_factory=Counter)
 
     @property
-    def old(self) -> OldKafka:
+    def old(self) -> Kafka:
         """The old cluster, which the parts of one version share."""
         assert self.shared, "this part has no old cluster"
         return self.shared
