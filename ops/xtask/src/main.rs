@@ -5,7 +5,7 @@
 //! failure, so that one run shows everything that is wrong. `.ci/run` runs the same commands; a test compares the two.
 
 use std::process::{Command, ExitCode};
-use strandline_xtask::{mutants, root};
+use strandline_xtask::{mutants, root, scripts};
 
 /// A command and its purpose.
 struct Step {
@@ -82,12 +82,12 @@ fn main() -> ExitCode {
                 ExitCode::from(2)
             }
         },
-        ["help" | "--help" | "-h"] => {
-            print!("{HELP}{}", mutants::HELP);
+        [] | ["help" | "--help" | "-h"] => {
+            print!("{HELP}{}{}", mutants::HELP, scripts::help());
             ExitCode::SUCCESS
         }
         _ => {
-            eprint!("{HELP}{}", mutants::HELP);
+            eprint!("{HELP}{}{}", mutants::HELP, scripts::help());
             ExitCode::from(2)
         }
     }
@@ -136,7 +136,7 @@ fn succeed(command: &mut Command) -> Result<(), String> {
 
 /// Returns the output of `strandline config ARGUMENTS`.
 fn generate(arguments: &[&str]) -> Result<String, String> {
-    let mut config = command(&["cargo", "run", "--quiet", "--package", "strandline-cli", "--", "config"]);
+    let mut config = command(&["cargo", "run", "--quiet", "--", "config"]);
     let output = config.args(arguments).output().map_err(|e| e.to_string())?;
     if !output.status.success() {
         return Err(format!("{}\n{}", output.status, String::from_utf8_lossy(&output.stderr)));

@@ -61,6 +61,9 @@ fn quoted(line: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn relative_links_lead_to_existing_files_and_headings() {
+    if crate::lacks_git() {
+        return;
+    }
     let mut dead = Vec::new();
     for page in pages() {
         let text = read(&root().join(&page));
@@ -81,6 +84,9 @@ fn relative_links_lead_to_existing_files_and_headings() {
 
 #[test]
 fn files_that_the_manual_names_exist() {
+    if crate::lacks_git() {
+        return;
+    }
     let mut missing = Vec::new();
     for page in pages().into_iter().filter(|page| page.starts_with("ops") || page.starts_with("README.md")) {
         let text = read(&root().join(&page));

@@ -17,6 +17,9 @@ fn patches() -> Vec<Patch> {
 
 #[test]
 fn every_mutant_applies_to_the_tree() {
+    if crate::lacks_git() {
+        return;
+    }
     let rotten: Vec<String> = patches()
         .iter()
         .filter_map(|patch| checkout::apply(root(), &patch.path, &["--check"]).err())

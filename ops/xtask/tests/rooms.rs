@@ -102,6 +102,9 @@ fn violations(file: &str, source: &str) -> Vec<String> {
 
 #[test]
 fn every_room_has_a_row_and_uses_only_earlier_rooms() {
+    if crate::lacks_git() {
+        return;
+    }
     let files = files("node/src/*.rs");
     let files: Vec<&str> =
         files.iter().map(|file| &file["node/src/".len()..]).filter(|file| *file != "lib.rs").collect();
@@ -144,6 +147,9 @@ fn the_manual_lists_the_same_rooms() {
 
 #[test]
 fn modules_with_several_files_have_mod_rs_and_tests_rs() {
+    if crate::lacks_git() {
+        return;
+    }
     for file in files("*.rs") {
         let name = file.trim_end_matches(".rs");
         assert!(!root().join(name).is_dir(), "move {file} to {name}/mod.rs");

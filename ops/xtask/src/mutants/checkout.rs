@@ -67,6 +67,9 @@ impl Checkout {
             .args(["--profile", &self.profile])
             .current_dir(&self.dir)
             .env("CARGO_TARGET_DIR", &self.target)
+            // Each build differs from the last one in a few lines.
+            .env("CARGO_INCREMENTAL", "1")
+            .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "4")
             .stdin(Stdio::null());
         let status = cargo.status()?;
         if !status.success() {

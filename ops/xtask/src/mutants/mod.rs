@@ -25,7 +25,6 @@ use simulator::{Failure, Runs, Simulator, Sweep, Sweeper};
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Instant;
 use table::{Row, Table};
 use weave::Weave;
 
@@ -149,7 +148,7 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
         checkout.revert()?;
         let row = row?;
         match &row.caught_by {
-            Some(by) => eprintln!("{by} ({}; {} runs, {} s)", row.run, row.runs, row.seconds),
+            Some(by) => eprintln!("{by} ({}; {} runs)", row.run, row.runs),
             None => {
                 eprintln!("SURVIVED {} runs", row.runs);
                 survivors.push(patch.name.clone());
@@ -215,7 +214,6 @@ impl MutantRunner {
     }
 
     fn try_one(&self, checkout: &Checkout, at: usize, patch: &Patch) -> io::Result<Row> {
-        let started = Instant::now();
         let mutant = self.mutated(checkout, at, patch)?;
         let (seeds, explorations) = match &patch.condition {
             Some(condition) => (CONDITION_SEEDS, vec![Runs::Condition(condition)]),
@@ -254,7 +252,6 @@ impl MutantRunner {
             caught_by,
             run,
             runs: spent.runs,
-            seconds: started.elapsed().as_secs(),
             hash: patch.hash.clone(),
         })
     }

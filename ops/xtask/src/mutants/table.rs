@@ -6,16 +6,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 const HEAD: &str = "\
-# Mutants
-
 Bugs planted on purpose ([sim/mutants](mutants/README.md)) and what caught each of them. `cargo xtask mutants` writes this page.
 
 *In* is the scenario, or \"free\" for exploration with `--dense`, and the seed that failed; the same seed passes without the mutant.
 \"exploring\" is the usual exploration from seed 0 on. For a mutant that names a condition, only the seeds that draw it were run.
 *Runs* is the number of runs until then, scenarios first. *Patch* is a hash of the diff.
 
-| Mutant | Hazard | Caught by | In | Runs | Seconds | Patch |
-|---|---|---|---|---:|---:|---|
+| Mutant | Hazard | Caught by | In | Runs | Patch |
+|---|---|---|---|---:|---|
 ";
 
 /// Shown instead of an invariant.
@@ -31,7 +29,6 @@ pub struct Row {
     /// Scenario and seed of that run.
     pub run: String,
     pub runs: u64,
-    pub seconds: u64,
     pub hash: String,
 }
 
@@ -43,13 +40,12 @@ impl Table {
     pub fn parse(text: &str) -> Table {
         let rows = text.lines().filter_map(|line| {
             let cells: Vec<&str> = line.strip_prefix("| ")?.strip_suffix(" |")?.split(" | ").collect();
-            let [name, hazard, caught_by, run, runs, seconds, hash] = cells[..] else { return None };
+            let [name, hazard, caught_by, run, runs, hash] = cells[..] else { return None };
             let row = Row {
                 hazard: hazard.to_owned(),
                 caught_by: (caught_by != SURVIVED).then(|| caught_by.to_owned()),
                 run: run.to_owned(),
                 runs: runs.parse().ok()?,
-                seconds: seconds.parse().ok()?,
                 hash: hash.to_owned(),
             };
             Some((name.to_owned(), row))
@@ -73,11 +69,12 @@ impl Table {
     }
 
     pub fn render(&self) -> String {
-        let mut text = HEAD.to_owned();
+        let caught = self.0.values().filter(|row| row.caught_by.is_some()).count();
+        let mut text = format!("# Mutants\n\n**{caught} of {} caught.**\n\n{HEAD}", self.0.len());
         for (name, row) in &self.0 {
-            let Row { hazard, caught_by, run, runs, seconds, hash } = row;
+            let Row { hazard, caught_by, run, runs, hash } = row;
             let caught_by = caught_by.as_deref().unwrap_or(SURVIVED);
-            writeln!(text, "| {name} | {hazard} | {caught_by} | {run} | {runs} | {seconds} | {hash} |")
+            writeln!(text, "| {name} | {hazard} | {caught_by} | {run} | {runs} | {hash} |")
                 .expect("a String takes it");
         }
         text
@@ -95,7 +92,6 @@ mod tests {
             caught_by: caught_by.map(str::to_owned),
             run: "free, seed 7".to_owned(),
             runs: 12,
-            seconds: 90,
             hash: "0123456789abcdef".to_owned(),
         }
     }
@@ -120,6 +116,7 @@ mod tests {
         table.insert("37-a", row(Some("I1-durability")));
         let text = table.render();
         assert_eq!(Table::parse(&text), table);
+        assert!(text.contains("1 of 2 caught"), "{text}");
         assert!(text.find("| 37-a |") < text.find("| 37-b |"), "{text}");
     }
 

@@ -1,0 +1,50 @@
+//! The scripts of the repository, each with its job. `cargo xtask` prints them.
+
+/// The scripts that pass or fail. `.ci/run` or `.ci/full` calls each.
+pub const CHECKS: &[(&str, &str)] = &[
+    (".ci/api", "the SDK's API against that of each release"),
+    (".ci/dashboard", "builds the dashboard, and compares it with the committed files"),
+    (".ci/lint", "lints of shell, Python and JavaScript"),
+    ("ops/deploy/check", "alerts and the Grafana dashboard, with a real Prometheus"),
+    ("ops/docs/check", "the commands of the README and the manual"),
+    ("ops/package/check", "the Debian package and the container image"),
+    ("ops/tests/browser/run", "the dashboard in Chromium"),
+    ("ops/tests/compare-with-kafka", "the same requests to Apache Kafka, and the responses compared"),
+    ("ops/tests/fuzz", "the decoders of untrusted input"),
+    ("ops/tests/fuzz-http", "requests generated from the OpenAPI document"),
+    ("ops/tests/ingest-faults", "a million events while nodes, gateways and the store fail"),
+    ("ops/tests/kafka-clients", "real Kafka clients, each through the same steps"),
+    ("ops/tests/kafka-failover", "each node is killed under idempotent producers"),
+    ("ops/tests/kafka-logins", "each Kafka client with each mechanism of authentication"),
+    ("ops/tests/kafka-overload", "many connections, garbage and 10 000 partitions"),
+    ("ops/tests/migrate", "migrations from four versions of Kafka, and mirrors"),
+    ("ops/tests/operate", "an operator's work on a cluster under load"),
+    ("ops/tests/registry-clients", "real clients of the schema registry"),
+    ("ops/tests/released-names", "the flags, keys and routes of the releases and the manual exist"),
+    ("ops/tests/rotate", "certificates, users and ACLs change under load"),
+    ("ops/tests/sdk-examples", "the SDK's examples"),
+    ("ops/tests/transactions", "exactly-once applications while nodes are killed"),
+    ("ops/tests/upgrade", "a rolling upgrade under load"),
+];
+
+/// The other scripts that a developer starts.
+pub const TOOLS: &[(&str, &str)] = &[
+    (".ci/run", "the checks for each change"),
+    (".ci/full", "all other checks; --list names its steps"),
+    ("ops/bench/compare", "throughput and latency, compared with other brokers"),
+    ("ops/bench/figures.sh", "start time, memory, catching up, HTTP"),
+    ("ops/bench/profile", "throughput, latency and processor time of several programs in turns"),
+    ("ops/bench/transactions", "the speed of transactions, compared with Kafka"),
+    ("ops/package/build", "builds the program for packages"),
+    ("ops/package/deb", "builds the Debian package"),
+    ("ops/package/image", "builds the container image"),
+    ("ops/tests/start-kafka", "runs a cluster of Apache Kafka, to try a migration"),
+];
+
+/// Returns both lists as a help text.
+pub fn help() -> String {
+    let lines = |scripts: &[(&str, &str)]| {
+        scripts.iter().map(|(path, job)| format!("  {path:30}{job}")).collect::<Vec<_>>().join("\n")
+    };
+    format!("\nScripts:\n{}\n\nSingle checks:\n{}\n", lines(TOOLS), lines(CHECKS))
+}
