@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use strandline_xtask::root;
 
-/// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too.
+/// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too. The tests
+/// of `node` and `raft` may also use `testbed`.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("record", &[]),
@@ -37,8 +38,13 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("walks", &["core", "metadata", "record"]),
     (
         "sim",
-        &["backup", "client", "gateway", "kafka", "metadata", "node", "raft", "record", "storage", "walks"],
+        &[
+            "backup", "client", "gateway", "kafka", "metadata", "node", "raft", "record", "storage",
+            "testbed", "walks",
+        ],
     ),
+    ("sim-runner", &["sim"]),
+    ("testbed", &["storage"]),
     ("model", &[]),
     ("xtask", &[]),
 ];
@@ -62,7 +68,7 @@ const ONLY: &[(&str, &str)] = &[
     ("rusqlite", "ingest"),
     // The tests of `cli` look into the database.
     ("tokio-postgres", "ingest cli"),
-    ("clap", "cli bench sim"),
+    ("clap", "cli bench sim-runner"),
     ("stateright", "model"),
     ("turmoil", "sim"),
     ("turmoil-net", "sim"),
@@ -96,7 +102,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             "raft/src/state_store/sled_store.rs",
             "node/ingest/src/store/sqlite/mod.rs",
             // Certificates, tokens and settings of the client.
-            "client/src/settings.rs",
+            "client/src/files.rs",
         ],
     ),
     ("tokio::fs", &[]),
@@ -104,11 +110,7 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("std::net::Udp", &[]),
     (
         "tokio::net",
-        &[
-            "node/src/env/mod.rs",
-            "client/src/connection.rs",
-            "node/ingest/src/webhooks/sender/mod.rs",
-        ],
+        &["node/src/env/mod.rs", "client/src/connection.rs", "node/ingest/src/webhooks/sender/mod.rs"],
     ),
     ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client.rs"]),
     // Measures syncs. No decision depends on it.
@@ -201,6 +203,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
         };
         for (dependency, only_tests) in &package.dependencies {
             match ours(dependency) {
+                Some("testbed") if *only_tests && ["node", "raft"].contains(&name) => {}
                 Some(inner) if !may.contains(&inner) => {
                     found.push(format!("{name} must not depend on {inner}"))
                 }
@@ -242,6 +245,7 @@ fn a_wrong_direction_would_be_found() {
         package("client", &[("strandline-node", true), ("tokio", false)]),
         package("core", &[("tokio", false), ("rand", true)]),
         package("node", &[("stateright", true), ("strandline-core", false)]),
+        package("raft", &[("strandline-testbed", false), ("strandline-testbed", true)]),
         package("novel", &[]),
     ];
     assert_eq!(
@@ -250,6 +254,7 @@ fn a_wrong_direction_would_be_found() {
             "client must not depend on node",
             "core is pure and must not use tokio",
             "node must not name stateright: only model may",
+            "raft must not depend on testbed",
             "novel has no row in MAY_DEPEND_ON",
         ]
     );
