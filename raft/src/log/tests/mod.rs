@@ -491,7 +491,7 @@ fn a_frame_that_could_not_be_synced_is_made_durable_before_another_follows() {
 #[test]
 fn concurrent_appends_share_a_sync() {
     let disk = SimDisk::new(1);
-    let host = ThreadHost::new(Arc::new(|name, error| panic!("{name}: {error}")));
+    let host = HeldHost::default();
     let mut log =
         LogStore::open(Arc::new(disk.clone()), &host, Path::new(DIR), &LogConfig::default(), 1).unwrap();
     block_on(async {
@@ -501,6 +501,7 @@ fn concurrent_appends_share_a_sync() {
             log.append([entry(1, index, 10)], openraft::storage::IOFlushed::signal(done)).await.unwrap();
             flushed.push(wait);
         }
+        host.0.lock().as_mut().unwrap().run().unwrap();
         for wait in flushed {
             wait.await.unwrap().unwrap();
         }
@@ -508,7 +509,6 @@ fn concurrent_appends_share_a_sync() {
         assert!(frames < 400, "500 appends took {frames} syncs");
         assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 500);
     });
-    host.stop();
 }
 
 struct Stores;
@@ -527,7 +527,11 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Stores {
 
 #[test]
 fn openrafts_own_storage_suite_passes() {
-    block_on(Suite::test_all(Stores)).unwrap();
+    block_on(async {
+        // The suite sleeps for a second after each purge.
+        tokio::time::pause();
+        Suite::test_all(Stores).await.unwrap();
+    });
 }
 
 #[test]
