@@ -1,6 +1,7 @@
 //! Receiving side of `network`: a tonic service for the node's peer listener.
 
 use crate::handle::OpaqueInner;
+use crate::log::LogStore;
 use crate::messages::{AppendReply, VoteCall};
 use crate::network::{MAX_MESSAGE_BYTES, WRONG_NODE, encode};
 use crate::proposal_queue::Outcome;
@@ -126,11 +127,23 @@ impl Service {
     }
 }
 
+/// Waits until all entries are durable. openraft acknowledges a heartbeat while later entries wait, so the
+/// leader would count a member with a full or hung disk as reached, and might choose it as its successor.
+async fn wait_for_disk(log: &LogStore) -> Result<(), Status> {
+    if log.queue_load() > 0.0 {
+        log.flushed().await.map_err(|e| Status::unavailable(e.to_string()))?;
+    }
+    Ok(())
+}
+
 #[tonic::async_trait]
 impl Raft for Service {
     async fn append(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
         let answer = self.inner.raft.append_entries(self.open_append(&message)?).await;
+        if matches!(answer, Ok(Ok(_))) {
+            wait_for_disk(&self.inner.log).await?;
+        }
         self.answer(message.from, answer.map(AppendReply::from))
     }
 
@@ -155,6 +168,11 @@ impl Raft for Service {
         // are no longer read.
         tokio::spawn(scope(inner.next_seed(), async move {
             let mut answers = std::pin::pin!(inner.raft.stream_append(requests));
+            // Entries of an abandoned stream may still be waiting.
+            if let Err(status) = wait_for_disk(&inner.log).await {
+                let _ = send.send(Err(status)).await;
+                return;
+            }
             while let Some(answer) = answers.next().await {
                 let message = match answer {
                     Ok(result) => {

@@ -99,6 +99,25 @@ fn a_leader_with_a_full_disk_works_through_the_others_and_hands_over_before_its_
 }
 
 #[test]
+fn a_follower_whose_entries_wait_for_its_disk_does_not_count_as_reached() {
+    let cluster = Cluster::simulated(3, |_| {});
+    let (leader, full) = (cluster.handle(cluster.leader()), cluster.follower());
+    let term = leader.leader();
+    let Place::Sim(disk) = &cluster.nodes[&full].place else { unreachable!("the cluster is simulated") };
+    disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
+    assert!(cluster.register(leader.id(), 1));
+    run_for(Duration::from_secs(2));
+    for number in 2..10 {
+        assert!(cluster.register(leader.id(), number));
+        run_for(Duration::from_secs(1));
+        assert!(!leader.membership().reached.contains(&full));
+    }
+    disk.clear_faults();
+    cluster.eventually("a response", || leader.membership().reached.contains(&full).then_some(()));
+    assert_eq!(leader.leader(), term);
+}
+
+#[test]
 fn a_voter_goes_on_after_its_vote_has_long_waited_for_space() {
     let cluster = Cluster::simulated(3, |config| config.heartbeat_ms = 25);
     let full = cluster.follower();

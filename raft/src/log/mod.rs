@@ -220,6 +220,9 @@ impl LogStore {
     pub async fn flushed(&self) -> io::Result<()> {
         let (waiter, done) = oneshot::channel();
         self.enqueue(|shared| {
+            // Calls that have timed out must not pile up while the disk is full.
+            let is_abandoned = |op: &Op| matches!(&op.done, Some(Completion::Waiter(w)) if w.is_closed());
+            shared.queue.retain(|op| !(op.record.is_empty() && is_abandoned(op)));
             let done = Some(Completion::Waiter(waiter));
             shared.push(Op { record: Vec::new(), entry: None, purge: None, done });
             Ok(())
