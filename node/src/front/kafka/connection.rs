@@ -207,7 +207,7 @@ async fn read(
         let Some((frame, held)) = frames.take() else { continue };
         unsent.has_room().await;
         if login.is_raw() {
-            let answer = login.handle_raw(frame).await?;
+            let answer = Box::pin(login.handle_raw(frame)).await?;
             unsent.bytes.fetch_add(answer.len(), Ordering::AcqRel);
             if queue.send(Pending::Ready(answer)).await.is_err() {
                 return Ok(());
