@@ -198,18 +198,20 @@ fn scattered_records_in_many_partitions_are_read_without_delay() {
         let mut consumer = client.consumer().auto_offset_reset(AutoOffsetReset::Earliest).build().unwrap();
         consumer.assign((0..PARTITIONS).map(|partition| TopicPartition::new("wide", partition))).unwrap();
         let producer = client.producer().build().unwrap();
+        let written_at = std::cell::Cell::new(None::<Instant>);
         let writing = async {
             for n in 0..RECORDS {
                 let record = Record::to("wide").partition(n * n % 37 * 7 % PARTITIONS).value(n.to_string());
                 producer.send_and_wait(record).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(15)).await;
             }
+            written_at.set(Some(Instant::now()));
         };
         let reading = async {
             let mut missing: BTreeSet<String> = (0..RECORDS).map(|n| n.to_string()).collect();
-            let until = Instant::now() + Duration::from_secs(20);
             while !missing.is_empty() {
-                assert!(Instant::now() < until, "written, and not read: {missing:?}");
+                let is_late = written_at.get().is_some_and(|at| at.elapsed() > Duration::from_secs(15));
+                assert!(!is_late, "written, and not read: {missing:?}");
                 for record in consumer.poll(100, Duration::from_millis(200)).await.unwrap() {
                     missing.remove(&*String::from_utf8_lossy(&record.value.unwrap()));
                 }

@@ -86,9 +86,10 @@ impl Dev {
             .arg(dir.path().join("data"))
             .args(flags)
             .stdout(Stdio::piped())
-            .stderr(Stdio::inherit())
+            .stderr(Stdio::piped())
             .spawn()
             .expect("strandline dev starts");
+        capture_errors(&mut child);
         let mut lines = BufReader::new(child.stdout.take().expect("piped"));
         let mut line = String::new();
         loop {
@@ -290,6 +291,12 @@ pub fn run_with_input(mut command: Command, input: &str) -> Output {
     child.wait_with_output().expect("it ends")
 }
 
+/// Adds a process's standard error to the output of the test, which shows only if it fails.
+fn capture_errors(child: &mut Child) {
+    let lines = BufReader::new(child.stderr.take().expect("piped")).lines();
+    std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| eprintln!("{line}")));
+}
+
 /// A process that is killed when dropped.
 pub struct Process(pub Child);
 
@@ -447,13 +454,15 @@ impl Gateway {
     pub fn start_with(bootstrap: &str, flags: &[&str]) -> Gateway {
         let address = format!("127.0.0.1:{}", free_ports(1));
         let directory = tempfile::tempdir().expect("a directory");
-        let child = Command::new(BIN)
+        let mut child = Command::new(BIN)
             .envs(time::STEADY.iter().copied())
             .current_dir(directory.path())
             .args(["gateway", "--bootstrap", bootstrap, "--listen-http", &address])
             .args(flags)
+            .stderr(Stdio::piped())
             .spawn()
             .expect("strandline gateway starts");
+        capture_errors(&mut child);
         let gateway = Gateway { process: Process(child), _directory: directory, address };
         wait_for("the gateway to answer", || {
             http::try_request(&gateway.address, "GET", "/healthz", &[], "").is_ok()
