@@ -120,14 +120,15 @@ impl Driver {
             }
             let refreshed = async {
                 tokio::time::sleep_until(next_look).await;
-                period = (period * 2).min(longest);
-                next_look = Instant::now() + period;
                 // Only the group's topics: the client may know many more.
                 let topics = self.known.keys().cloned().collect();
                 let request = v1::MetadataRequest { topics, ..Default::default() };
                 if let Err(error) = inner.fetch_metadata(&request).await {
                     tracing::debug!(%error, "metadata refresh failed");
                 }
+                // Only now: another refresh may cancel this one, and does not ask for missing topics.
+                period = (period * 2).min(longest);
+                next_look = Instant::now() + period;
             };
             tokio::select! {
                 biased;
