@@ -8,6 +8,7 @@ use crate::backoff::Backoff;
 use crate::connection::{Channel, Connection, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::inner::{Inner, METADATA_TIMEOUT};
+use crate::resolve::Need;
 use crate::types::{TopicId, millis};
 use futures::future::BoxFuture;
 use std::any::Any;
@@ -114,9 +115,16 @@ fn restore<T: Answer>(answer: AnyAnswer) -> T {
     *(answer.0 as Box<dyn Any>).downcast().expect("an answer has the type of its call")
 }
 
-fn attempt(address: &str, timeout: Duration, call: AnyCall) -> BoxFuture<'_, Result<AnyAnswer>> {
+fn attempt<'a>(
+    inner: &'a Inner,
+    address: &'a str,
+    timeout: Duration,
+    call: AnyCall,
+) -> BoxFuture<'a, Result<AnyAnswer>> {
     Box::pin(async move {
-        match tokio::time::timeout(timeout, call).await {
+        let outcome = tokio::time::timeout(timeout, call).await;
+        inner.observe(address, outcome.as_ref().ok());
+        match outcome {
             Ok(Ok(answer)) => match Error::from_wire(answer.0.error()) {
                 None => Ok(answer),
                 Some(error) => Err(error.with_registry_code(answer.0.registry_code())),
@@ -211,7 +219,7 @@ impl Inner {
         timeout: Duration,
         call: impl FnOnce(Connection) -> CallFuture<T>,
     ) -> Result<T> {
-        attempt(address, timeout, erase(call(self.connection(address)?))).await.map(restore)
+        attempt(self, address, timeout, erase(call(self.connection(address)?))).await.map(restore)
     }
 
     /// Makes a call with retries until the operation time-out, following leaders and coordinators. `call`
@@ -223,8 +231,7 @@ impl Inner {
         effect: Effect,
         call: impl Fn(Wire, i32) -> CallFuture<T> + Sync,
     ) -> Result<T> {
-        let deadline = Instant::now() + self.options.operation_timeout;
-        self.call_until(deadline, via, effect, call).await.map_err(|error| error.context(what))
+        self.call_until(self.deadline(), via, effect, call).await.map_err(|error| error.context(what))
     }
 
     /// Like [`call`](Self::call) for a service that only newer releases have, and that any broker answers.
@@ -245,7 +252,8 @@ impl Inner {
         effect: Effect,
         call: impl Fn(Channel) -> CallFuture<T> + Sync,
     ) -> Result<T> {
-        let done = self.call_service_within(self.options.operation_timeout, first, effect, call).await;
+        let left = self.deadline().saturating_duration_since(Instant::now());
+        let done = self.call_service_within(left, first, effect, call).await;
         done.map_err(|error| error.context(what))
     }
 
@@ -309,7 +317,7 @@ impl Inner {
                         let left = deadline.saturating_duration_since(Instant::now());
                         let timeout = self.options.request_timeout.min(left.max(Duration::from_millis(1)));
                         match self.connection(&address) {
-                            Ok(connection) => attempt(&address, timeout, call(connection, epoch)).await,
+                            Ok(connection) => attempt(self, &address, timeout, call(connection, epoch)).await,
                             Err(error) => Err(error),
                         }
                     }
@@ -390,13 +398,7 @@ impl Inner {
                 Ok((address, -1, None))
             }
             Via::Leader(name, partition) => {
-                let topic = self.topic(name, false).await?;
-                if usize::try_from(partition).ok().is_none_or(|p| p >= topic.partitions.len()) {
-                    return Err(Error::invalid(format!(
-                        "topic {name} has partitions 0 to {}, and no partition {partition}",
-                        topic.partitions.len() - 1
-                    )));
-                }
+                let topic = self.resolve(name, Need::partition(partition)).await?;
                 let routed = self.route(name, partition);
                 let address = routed.as_ref().and_then(|r| self.broker_address(r.broker));
                 match (address, routed) {

@@ -7,6 +7,7 @@ use crate::inner::{Clock, Inner, Options};
 use crate::isolation::Isolation;
 use crate::login::{Credentials, Login};
 use crate::metadata::TopicDescription;
+use crate::resolve::Need;
 use crate::tls::{Tls, TlsClient};
 use crate::types::bounded;
 use rand::RngExt;
@@ -270,13 +271,22 @@ impl Client {
         }
     }
 
-    /// Returns the partitions and leaders of a topic, from the cache if possible.
+    /// Returns the partitions and leaders of a topic. They come from the cache if they are younger than
+    /// [`metadata_max_age`](ClientBuilder::metadata_max_age), or if no broker responds.
     ///
     /// # Errors
     /// Returns `UNKNOWN_TOPIC_OR_PARTITION` if the topic does not exist (after 2 s, as it may have been
     /// created a moment ago), and the last error if no broker answers within the operation time-out.
     pub async fn topic(&self, name: &str) -> Result<Arc<TopicDescription>> {
         self.inner.topic(name, false).await
+    }
+
+    /// Like [`topic`](Self::topic), but asks the cluster again if the cached topic lacks the partition.
+    ///
+    /// # Errors
+    /// In addition to the errors of `topic`, returns one with [`Reason::UnknownPartition`](crate::Reason).
+    pub async fn topic_with_partition(&self, name: &str, partition: i32) -> Result<Arc<TopicDescription>> {
+        self.inner.resolve(name, Need::partition(partition)).await
     }
 
     /// Returns a topic from the cache, without asking a broker.

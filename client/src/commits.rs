@@ -1,7 +1,9 @@
 //! Reads and commits the offsets of a group, for consumers and administrators.
 
 use crate::call::{Effect, Via};
+use crate::deadline;
 use crate::error::{Error, ErrorCode, Result};
+use crate::resolve::Need;
 use crate::types::{OffsetAndMetadata, TopicId, TopicPartition, id_bytes, id_from};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -52,9 +54,17 @@ pub(crate) fn commit_partition(
 
 impl crate::inner::Inner {
     /// Groups partitions by topic id, which is the form that requests need.
-    pub(crate) fn by_topic_id<'a>(
+    pub(crate) async fn by_topic_id(
+        &self,
+        partitions: &[TopicPartition],
+    ) -> Result<Vec<v1::TopicPartitions>> {
+        self.resolve_all(partitions, Need::CURRENT).await
+    }
+
+    fn resolve_all<'a>(
         &'a self,
         partitions: &'a [TopicPartition],
+        need: Need,
     ) -> BoxFuture<'a, Result<Vec<v1::TopicPartitions>>> {
         Box::pin(async move {
             let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
@@ -63,7 +73,7 @@ impl crate::inner::Inner {
             }
             let mut topics = Vec::with_capacity(by_topic.len());
             for (name, partitions) in by_topic {
-                let topic = self.topic(name, false).await?;
+                let topic = self.resolve(name, need).await?;
                 topics.push(v1::TopicPartitions { topic_id: id_bytes(topic.id), partitions });
             }
             Ok(topics)
@@ -77,7 +87,12 @@ impl crate::inner::Inner {
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, OffsetAndMetadata>> {
-        let commits = self.fetch_commits(group, partitions, false).await?.offsets;
+        let steps = async {
+            // For the id of a deleted topic, the coordinator would report no offsets instead of an error.
+            self.by_topic_id(partitions).await?;
+            self.fetch_commits(group, partitions, false).await
+        };
+        let commits = self.operation(steps).await?.offsets;
         Ok(commits.into_iter().map(|(tp, commit)| (tp, commit.position)).collect())
     }
 
@@ -90,7 +105,7 @@ impl crate::inner::Inner {
         require_stable: bool,
     ) -> BoxFuture<'a, Result<FetchedCommits>> {
         Box::pin(async move {
-            let topics = self.by_topic_id(partitions).await?;
+            let topics = self.resolve_all(partitions, Need::default()).await?;
             let answer = self
                 .call(
                     format!("offsets of group {group}"),
@@ -138,11 +153,17 @@ impl crate::inner::Inner {
         let mut refused = Vec::new();
         let mut partitions = Vec::new();
         let mut asked = BTreeMap::new();
+        let mut resolved: BTreeMap<&str, Result<TopicId>> = BTreeMap::new();
+        let end = self.deadline();
         for (tp, topic, offset) in offsets {
+            if topic.is_none() && !resolved.contains_key(&*tp.topic) {
+                let found = deadline::until(end, self.resolve(&tp.topic, Need::CURRENT)).await;
+                resolved.insert(&tp.topic, found.map(|topic| topic.id));
+            }
             let topic = match topic {
                 Some(id) => id,
-                None => match self.topic(&tp.topic, false).await {
-                    Ok(topic) => topic.id,
+                None => match resolved[&*tp.topic].clone() {
+                    Ok(id) => id,
                     Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
                         refused.push((tp.clone(), error.context(format_args!("commit {tp}"))));
                         continue;
@@ -165,13 +186,11 @@ impl crate::inner::Inner {
             sequence: self.next_commit_sequence(),
         };
         let answer = self
-            .call(
-                format!("commit for group {group}"),
-                Via::Coordinator(group),
-                Effect::Idempotent,
-                |mut wire, _| wire.offset_commit(request.clone()),
-            )
-            .await?;
+            .call_until(end, Via::Coordinator(group), Effect::Idempotent, |mut wire, _| {
+                wire.offset_commit(request.clone())
+            })
+            .await
+            .map_err(|error| error.context(format_args!("commit for group {group}")))?;
         for partition in &answer.partitions {
             let Some(error) = Error::from_wire(partition.error.as_ref()) else { continue };
             let tp = id_from(&partition.topic_id).and_then(|id| asked.get(&(id, partition.partition)));

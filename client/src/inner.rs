@@ -4,6 +4,7 @@
 use crate::backoff::{Backoff, BackoffPolicy, fork};
 use crate::connection::{Connection, Pool, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
+use crate::health::Health;
 use crate::metadata::{Metadata, Route, TopicDescription};
 use crate::types::TopicId;
 use futures::future::BoxFuture;
@@ -21,8 +22,6 @@ use tokio::time::Instant;
 /// A function that returns the time in milliseconds since the Unix epoch.
 pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
-/// Time to wait for a topic that no broker knows. It may have been created a moment ago.
-const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(2);
 /// Time-out for one broker during a metadata refresh, after which the next broker is asked.
 pub(crate) const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,28 +46,15 @@ pub(crate) struct Inner {
     /// Incremented at every change of `metadata`.
     version: watch::Sender<u64>,
     /// Held during a refresh.
-    refreshing: tokio::sync::Mutex<()>,
+    pub(crate) refreshing: tokio::sync::Mutex<()>,
     refreshes: Mutex<Refreshes>,
     rng: Mutex<StdRng>,
     forks: AtomicU64,
     pub(crate) coordinators: Mutex<BTreeMap<String, Arc<str>>>,
     /// Number of commits so far. Copies for other runtimes share it, because they commit for the same members.
     commits: Arc<AtomicU64>,
-    retries: Mutex<Option<Retries>>,
+    pub(crate) health: Health,
 }
-
-/// Something that is tried again and again.
-struct Retries {
-    since: Instant,
-    last: Instant,
-    error: Error,
-}
-
-/// Time without a retry after which the next one has nothing to do with the last one. Connecting to a machine that
-/// is gone takes up to 3 seconds.
-const RETRIES_GAP: Duration = Duration::from_secs(5);
-/// Time after a retry for which it counts as in progress.
-const RETRIES_RECENT: Duration = Duration::from_secs(1);
 
 /// Lets concurrent callers share a refresh.
 #[derive(Default)]
@@ -79,8 +65,6 @@ struct Refreshes {
     begun: u64,
     /// Number and result of the last refresh that ended.
     last: Option<(u64, Result<Arc<v1::MetadataResponse>>)>,
-    /// Address of the broker that the next refresh asks last.
-    doubted: Option<String>,
 }
 
 impl Inner {
@@ -97,23 +81,8 @@ impl Inner {
             refreshes: Mutex::default(),
             coordinators: Mutex::default(),
             commits: Arc::default(),
-            retries: Mutex::default(),
+            health: Health::default(),
         }
-    }
-
-    /// Notes that something will be tried again because of `error`.
-    pub(crate) fn note_retry(&self, error: &Error) {
-        let now = Instant::now();
-        let mut retries = self.retries.lock();
-        let since = retries.as_ref().filter(|retries| now - retries.last < RETRIES_GAP).map(|r| r.since);
-        *retries = Some(Retries { since: since.unwrap_or(now), last: now, error: error.clone() });
-    }
-
-    /// Returns what is being tried again now, with the time since the first attempt failed.
-    pub(crate) fn retry_cause(&self) -> Option<(Duration, Error)> {
-        let retries = self.retries.lock();
-        let retries = retries.as_ref().filter(|retries| retries.last.elapsed() < RETRIES_RECENT)?;
-        Some((retries.since.elapsed(), retries.error.clone()))
     }
 
     /// Returns a copy without connections for use in another runtime, or `None` if the connector may not work
@@ -189,30 +158,36 @@ impl Inner {
     }
 
     /// Returns the addresses to try when any broker will do: known brokers in random order, then the
-    /// bootstrap list in random order.
+    /// bootstrap list in random order. Brokers that have just failed come last.
     pub(crate) fn candidates(&self) -> Vec<Arc<str>> {
-        let mut known: Vec<Arc<str>> = {
-            let metadata = self.metadata.lock();
-            metadata
-                .brokers()
-                .filter(|b| !b.fenced && !b.grpc.is_empty())
-                .map(|b| b.grpc.as_str().into())
-                .collect()
-        };
+        let mut known = self.known_addresses();
         let mut bootstrap: Vec<_> =
             self.options.bootstrap.iter().filter(|address| !known.contains(address)).cloned().collect();
         let mut rng = self.rng.lock();
         known.shuffle(&mut *rng);
         bootstrap.shuffle(&mut *rng);
         known.append(&mut bootstrap);
+        self.put_doubted_last(&mut known);
         known
     }
 
-    /// Makes the next refresh ask the partition's leader last. A leader that is cut off from the other nodes still names
-    /// itself, and each such answer would cost another request's time-out.
+    /// Returns the addresses of the brokers that are in service.
+    pub(crate) fn known_addresses(&self) -> Vec<Arc<str>> {
+        let metadata = self.metadata.lock();
+        metadata
+            .brokers()
+            .filter(|b| !b.fenced && !b.grpc.is_empty())
+            .map(|b| b.grpc.as_str().into())
+            .collect()
+    }
+
+    /// [Doubts](Self::doubt) the leader of a partition.
     pub(crate) fn doubt_leader(&self, topic: &str, partition: i32) {
-        let address = self.route(topic, partition).and_then(|route| self.broker_address(route.broker));
-        self.refreshes.lock().doubted = address.map(|address| address.to_string());
+        if let Some(address) =
+            self.route(topic, partition).and_then(|route| self.broker_address(route.broker))
+        {
+            self.doubt(&address);
+        }
     }
 
     /// Asks one broker after another until one returns metadata that is at least as new as the known one.
@@ -222,14 +197,13 @@ impl Inner {
     ) -> BoxFuture<'a, Result<v1::MetadataResponse>> {
         Box::pin(async move {
             let mut last = Error::connection("no broker is known");
-            let doubted = self.refreshes.lock().doubted.take();
-            let mut candidates = self.candidates();
-            candidates.sort_by_key(|address| doubted.as_deref() == Some(&**address));
-            for (asked_before, address) in candidates.into_iter().enumerate() {
+            for (asked_before, address) in self.candidates().into_iter().enumerate() {
                 let call = async {
                     let mut wire = self.wire(&address)?;
                     let timeout = METADATA_TIMEOUT.min(self.options.request_timeout);
-                    match tokio::time::timeout(timeout, wire.metadata(request.clone())).await {
+                    let outcome = tokio::time::timeout(timeout, wire.metadata(request.clone())).await;
+                    self.observe(&address, outcome.as_ref().ok());
+                    match outcome {
                         Ok(Ok(answer)) => Ok(answer.into_inner()),
                         Ok(Err(status)) => Err(Error::from_status(&status, &address)),
                         Err(_) => {
@@ -248,6 +222,8 @@ impl Inner {
                         }
                         let newer = self.metadata.lock().update(&answer)?;
                         if newer {
+                            self.metadata.lock().note_time(&answer, Instant::now());
+                            self.pool.expect_cluster(&answer.cluster_id);
                             self.forget_old_channels();
                             self.version.send_modify(|version| *version += 1);
                             return Ok(answer);
@@ -291,7 +267,10 @@ impl Inner {
         self.refreshed(more).await.map(drop)
     }
 
-    fn refreshed<'a>(&'a self, more: &'a [String]) -> BoxFuture<'a, Result<Arc<v1::MetadataResponse>>> {
+    pub(crate) fn refreshed<'a>(
+        &'a self,
+        more: &'a [String],
+    ) -> BoxFuture<'a, Result<Arc<v1::MetadataResponse>>> {
         Box::pin(async move {
             // A refresh with a higher number begins later, so it includes these topics and everything that has
             // happened until now.
@@ -318,81 +297,6 @@ impl Inner {
             let result = self.fetch_metadata(&request).await.map(Arc::new);
             self.refreshes.lock().last = Some((number, result.clone()));
             result
-        })
-    }
-
-    /// Returns a topic from the cache, or looks it up.
-    pub(crate) async fn topic(&self, name: &str, allow_auto_create: bool) -> Result<Arc<TopicDescription>> {
-        if let Some(topic) = self.metadata.lock().topic(name) {
-            return Ok(topic);
-        }
-        self.look_up_topic(name, allow_auto_create).await
-    }
-
-    fn look_up_topic<'a>(
-        &'a self,
-        name: &'a str,
-        allow_auto_create: bool,
-    ) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
-        Box::pin(async move {
-            let start = Instant::now();
-            let deadline = start + self.options.operation_timeout;
-            let mut backoff = Backoff::new(self.options.retry);
-            let mut last: Option<Error> = None;
-            loop {
-                if let Some(topic) = self.metadata.lock().topic(name) {
-                    return Ok(topic);
-                }
-                let ask = async {
-                    if !allow_auto_create {
-                        return self.refreshed(&[name.to_owned()]).await.map(Some);
-                    }
-                    let _one_at_a_time = self.refreshing.lock().await;
-                    if self.metadata.lock().topic(name).is_some() {
-                        // Another caller has looked it up in the meantime.
-                        return Ok(None);
-                    }
-                    let mut topics = self.metadata.lock().topic_names();
-                    topics.push(name.to_owned());
-                    let request = v1::MetadataRequest { topics, allow_auto_create, ..Default::default() };
-                    self.fetch_metadata(&request).await.map(|answer| Some(Arc::new(answer)))
-                };
-                let answer = match tokio::time::timeout_at(deadline, ask).await {
-                    Ok(Ok(None)) => continue,
-                    Ok(Ok(Some(answer))) => Ok(answer),
-                    Ok(Err(error)) => Err(error),
-                    Err(_) => {
-                        return Err(match last {
-                            Some(error) => error.give_up("gave up at the time-out"),
-                            None => Error::timed_out(format!("no broker described topic {name} in time")),
-                        });
-                    }
-                };
-                let error = match answer {
-                    Ok(answer) => match answer.topics.iter().find(|t| t.name == name) {
-                        Some(info) => match TopicDescription::parse(info) {
-                            Ok(_) if self.metadata.lock().topic(name).is_some() => continue,
-                            // The topic existed when the shared answer was given, but a later answer removed it.
-                            Ok(_) => Error::new(
-                                ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
-                                format!("topic {name} was deleted"),
-                            ),
-                            Err(error) => error,
-                        },
-                        None => Error::new(
-                            ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition),
-                            format!("topic {name} does not exist; create it first"),
-                        ),
-                    },
-                    Err(error) => error,
-                };
-                let unknown = error.code() == Some(ErrorCode::UnknownTopicOrPartition);
-                if unknown && start.elapsed() >= UNKNOWN_TOPIC_WAIT {
-                    return Err(error);
-                }
-                last = Some(error.clone());
-                self.pause(&mut backoff, deadline, error).await?;
-            }
         })
     }
 

@@ -9,9 +9,11 @@ mod client;
 mod commits;
 mod connection;
 mod consumer;
+mod deadline;
 mod doctor;
 mod error;
 mod files;
+mod health;
 mod inner;
 mod isolation;
 pub mod links;
@@ -22,6 +24,8 @@ mod mock;
 mod offsets;
 mod producer;
 mod read;
+mod record_ref;
+mod resolve;
 pub mod schemas;
 #[doc(hidden)]
 pub mod scram;
@@ -34,8 +38,8 @@ mod types;
 
 pub use admin::Admin;
 pub use admin::access::{
-    AccessAnswer, AccessQuestion, AclFilter, AclOperation, AclResource, AclRule, CallerCheck, NameMatching,
-    SubjectRule, SubjectRuleFilter, User, WhoAmI,
+    AccessAnswer, AccessFilter, AccessQuestion, AccessRule, AclFilter, AclOperation, AclResource, AclRule,
+    CallerCheck, NameMatching, ResourceType, SubjectRule, SubjectRuleFilter, User, WhoAmI,
 };
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
 pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalProgress};
@@ -55,20 +59,26 @@ pub use client::{Client, ClientBuilder};
 pub use commits::CommittedOffset;
 pub use connection::{Connector, Io, tcp_connector};
 pub use consumer::{
-    Assignor, AutoOffsetReset, Consumer, ConsumerBuilder, ConsumerHandle, Lag, RebalanceListener,
+    Assignor, AutoOffsetReset, Consumer, ConsumerBuilder, ConsumerHandle, ConsumerStatistics, Lag,
+    PartitionStream, RebalanceListener,
 };
 pub use doctor::{Diagnosis, FINDING_KINDS, Finding, FindingKind, Urgency};
-pub use error::{Error, ErrorCode, ErrorKind, LeaderHint, Result};
+pub use error::{Error, ErrorCode, ErrorKind, LeaderHint, Reason, Result};
+pub use health::ConnectionState;
 pub use inner::Clock;
 pub use isolation::Isolation;
 pub use login::{Credentials, Token};
 pub use metadata::{Broker, PartitionDescription, TopicDescription};
 pub use offsets::ListedOffset;
 pub use producer::{
-    Acks, Compression, DeliveryHandle, Producer, ProducerBuilder, Transaction, TransactionOutcome,
+    Acks, Compression, DeliveryHandle, Producer, ProducerBuilder, ProducerStatistics, Transaction,
+    TransactionOutcome, TrySendError,
 };
 pub use read::{Page, ReadOptions};
+pub use record_ref::RecordRef;
 pub use settings::{SETTINGS, Settings};
+#[doc(hidden)]
+pub use strandline_wire::shell;
 pub use tls::Tls;
 pub use types::{
     ConsumerRecord, Delivery, Header, OffsetAndMetadata, OffsetSpec, Record, TopicId, TopicPartition,
@@ -83,3 +93,8 @@ struct Manual;
 #[cfg(doctest)]
 #[doc = include_str!("../../ops/docs/transactions.md")]
 struct TransactionsManual;
+
+/// Compiles the examples of the manual's page for users of rust-rdkafka.
+#[cfg(doctest)]
+#[doc = include_str!("../../ops/docs/rust-rdkafka.md")]
+struct RdkafkaManual;

@@ -9,6 +9,7 @@ use crate::types::{TopicId, id_from};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_wire::v1;
+use tokio::time::Instant;
 
 /// A broker of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +151,8 @@ pub(crate) struct Metadata {
     names: BTreeMap<TopicId, Arc<str>>,
     /// Maximum batch sizes. They are not part of [`TopicDescription`], because programs build that type.
     max_message_bytes: BTreeMap<TopicId, usize>,
+    /// Time of the last answer about each topic.
+    described_at: BTreeMap<Arc<str>, Instant>,
 }
 
 impl Metadata {
@@ -207,7 +210,27 @@ impl Metadata {
         self.topics.insert(topic.name.clone(), Arc::new(topic));
     }
 
+    /// Notes the time of an answer that was applied.
+    pub(crate) fn note_time(&mut self, answer: &v1::MetadataResponse, now: Instant) {
+        for info in answer.topics.iter().filter(|info| !info.partitions.is_empty()) {
+            if let Some(topic) = self.topics.get(info.name.as_str()) {
+                self.described_at.insert(topic.name.clone(), now);
+            }
+        }
+    }
+
+    /// Returns when a broker last described a topic, unless the description has expired.
+    pub(crate) fn described_at(&self, name: &str) -> Option<Instant> {
+        self.described_at.get(name).copied()
+    }
+
+    /// Makes the next lookup of a topic ask a broker.
+    pub(crate) fn expire(&mut self, name: &str) {
+        self.described_at.remove(name);
+    }
+
     fn forget(&mut self, name: &str) {
+        self.expire(name);
         if let Some(topic) = self.topics.remove(name) {
             self.names.remove(&topic.id);
             self.max_message_bytes.remove(&topic.id);
@@ -250,6 +273,11 @@ impl Metadata {
         let p = self.topics.get(topic)?.partitions.get(usize::try_from(partition).ok()?)?;
         let broker = p.leader?;
         self.addresses.contains_key(&broker).then_some(Route { broker, leader_epoch: p.leader_epoch })
+    }
+
+    /// Whether a broker leads any known partition.
+    pub(crate) fn is_leader(&self, id: u64) -> bool {
+        self.topics.values().flat_map(|topic| &topic.partitions).any(|p| p.leader == Some(id))
     }
 
     pub(crate) fn address(&self, id: u64) -> Option<Arc<str>> {

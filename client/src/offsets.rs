@@ -2,6 +2,7 @@
 
 use crate::call::{Effect, Via};
 use crate::error::{Error, Result};
+use crate::isolation::Isolation;
 use crate::types::{OffsetSpec, TopicPartition, id_bytes};
 use futures::future::BoxFuture;
 use strandline_wire::v1;
@@ -22,7 +23,20 @@ impl crate::Client {
     pub(crate) async fn offset_or_end(&self, tp: &TopicPartition, spec: OffsetSpec) -> Result<i64> {
         match self.list_offset(tp, spec).await?.offset {
             Some(offset) => Ok(offset),
-            None => Ok(self.list_offset(tp, OffsetSpec::Latest).await?.offset.unwrap_or(0)),
+            None => {
+                let client = self.with_isolation(self.isolation_for(spec));
+                Ok(client.list_offset(tp, OffsetSpec::Latest).await?.offset.unwrap_or(0))
+            }
+        }
+    }
+
+    /// The isolation that decides where the log ends for `spec`. An offset or a time may lie behind an open transaction.
+    pub(crate) fn isolation_for(&self, spec: OffsetSpec) -> Isolation {
+        match spec {
+            OffsetSpec::Earliest | OffsetSpec::Latest => self.isolation,
+            OffsetSpec::Offset(_) | OffsetSpec::Timestamp(_) | OffsetSpec::MaxTimestamp => {
+                Isolation::Uncommitted
+            }
         }
     }
 
@@ -36,7 +50,7 @@ impl crate::Client {
             if let OffsetSpec::Offset(offset) = spec {
                 return Ok(ListedOffset { offset: Some(offset), timestamp_ms: None, leader_epoch: None });
             }
-            let isolation = self.isolation.wire();
+            let isolation = self.isolation_for(spec).wire();
             let answer = self
                 .inner
                 .call(

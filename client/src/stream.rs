@@ -9,11 +9,15 @@
 //! Invariants: requests are sent only on an open stream. When the stream ends, each outstanding request is
 //! reported as lost, once. An overdue answer ends the stream, because later requests must not overtake an
 //! earlier one whose outcome is unknown.
+//!
+//! A frozen broker breaks no connection. While a stream is silent, it asks other brokers about its own. It ends once
+//! that one is fenced and a partition of an outstanding request has another leader.
 
-use crate::backoff::{Backoff, BackoffPolicy};
+use crate::backoff::Backoff;
 use crate::connection::Connection;
 use crate::error::{Error, Result};
 use crate::inner::Inner;
+use crate::types::TopicId;
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -21,6 +25,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use strandline_wire::v1;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::Stream;
@@ -29,6 +34,9 @@ use tonic::{Response, Status, Streaming};
 
 /// Longest time that a broker may ask for because of a quota. A dead stream is noticed that much later.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
+/// Time without an expected response after which a stream probes its broker, and the interval between probes.
+const SILENCE: Duration = Duration::from_millis(400);
+const PROBE_PERIOD: Duration = Duration::from_millis(200);
 
 /// The messages of one kind of stream.
 pub(crate) trait Kind: 'static {
@@ -43,6 +51,8 @@ pub(crate) trait Kind: 'static {
     ) -> BoxFuture<'static, Result<Response<Streaming<Self::Response>>, Status>>;
     fn request_id(request: &Self::Request) -> u64;
     fn response_id(response: &Self::Response) -> u64;
+    /// Returns the partitions of the request of this ticket.
+    fn partitions(ticket: &Self::Ticket) -> impl Iterator<Item = (TopicId, i32)>;
     /// Whether the answer belongs to the request of this ticket.
     fn fits(ticket: &Self::Ticket, response: &Self::Response) -> bool;
     /// Time for which the broker holds back the next request, because this client exceeds its quota.
@@ -82,6 +92,7 @@ enum State<K: Kind> {
 }
 
 pub(crate) struct BrokerStream<K: Kind> {
+    inner: Arc<Inner>,
     address: Arc<str>,
     state: State<K>,
     backoff: Backoff,
@@ -90,15 +101,24 @@ pub(crate) struct BrokerStream<K: Kind> {
     requests_max: usize,
     /// Indexed by request id. Ids grow with time, so the first entry is the oldest.
     outstanding: BTreeMap<u64, Flight<K>>,
+    /// Time for which a healthy broker may hold a request.
+    hold: Duration,
+    /// Time of the next probe, if the stream is still busy and silent then.
+    probe_at: Instant,
+    probe: Option<BoxFuture<'static, Option<u64>>>,
 }
 
 impl<K: Kind> BrokerStream<K> {
-    pub(crate) fn new(address: Arc<str>, requests_max: usize, retry: BackoffPolicy, rng: StdRng) -> Self {
+    pub(crate) fn new(inner: &Arc<Inner>, address: Arc<str>, requests_max: usize, hold: Duration) -> Self {
         BrokerStream {
             address,
             state: State::Closed { until: None },
-            backoff: Backoff::new(retry),
-            rng,
+            backoff: Backoff::new(inner.options.retry),
+            rng: inner.fork_rng(),
+            inner: inner.clone(),
+            hold,
+            probe_at: Instant::now(),
+            probe: None,
             requests_max,
             outstanding: BTreeMap::new(),
         }
@@ -126,7 +146,7 @@ impl<K: Kind> BrokerStream<K> {
 
     /// Starts to open the stream if it is closed and its delay is over. If the broker's address has changed,
     /// the stream follows once no request is outstanding at the old one.
-    pub(crate) fn open(&mut self, inner: &Arc<Inner>, address: &Arc<str>, now: Instant) {
+    pub(crate) fn open(&mut self, address: &Arc<str>, now: Instant) {
         if self.address != *address && self.outstanding.is_empty() {
             self.address = address.clone();
             self.state = State::Closed { until: None };
@@ -136,11 +156,13 @@ impl<K: Kind> BrokerStream<K> {
             return;
         }
         let (requests, receiver) = mpsc::channel(self.requests_max);
-        let (inner, address) = (inner.clone(), self.address.clone());
+        let (inner, address) = (self.inner.clone(), self.address.clone());
         let opening = Box::pin(async move {
             let timeout = inner.options.request_timeout;
             let call = K::open(inner.connection(&address)?, ReceiverStream::new(receiver));
-            match tokio::time::timeout(timeout, call).await {
+            let outcome = tokio::time::timeout(timeout, call).await;
+            inner.observe(&address, outcome.as_ref().ok());
+            match outcome {
                 Ok(Ok(response)) => Ok(response.into_inner()),
                 Ok(Err(status)) => Err(Error::from_status(&status, &address)),
                 Err(_) => {
@@ -149,6 +171,7 @@ impl<K: Kind> BrokerStream<K> {
             }
         });
         self.state = State::Opening { opening, requests };
+        self.probe_at = now + SILENCE;
     }
 
     /// Sends a request.
@@ -162,6 +185,9 @@ impl<K: Kind> BrokerStream<K> {
         // The channel has room for all requests that may be outstanding, so this fails only if the stream has
         // ended. Then `poll` reports the loss.
         let _ = requests.try_send(request);
+        if self.outstanding.is_empty() {
+            self.probe_at = Instant::now() + self.hold + SILENCE;
+        }
         self.outstanding.insert(id, Flight { deadline, ticket });
     }
 
@@ -169,7 +195,10 @@ impl<K: Kind> BrokerStream<K> {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Closed { until } => *until,
-            _ => self.outstanding.values().next().map(|flight| flight.deadline),
+            _ => {
+                let probe = (self.is_busy() && self.probe.is_none()).then_some(self.probe_at);
+                self.outstanding.values().take(1).map(|flight| flight.deadline).chain(probe).min()
+            }
         }
     }
 
@@ -230,15 +259,47 @@ impl<K: Kind> BrokerStream<K> {
             // There may be more events, so the task is polled again at once.
             cx.waker().wake_by_ref();
         }
+        changed |= self.poll_probe(cx, now, events);
         changed || events.len() > before
+    }
+
+    /// Probes a silent broker, and ends the stream if it was replaced. Returns whether a probe has ended.
+    fn poll_probe(&mut self, cx: &mut Context<'_>, now: Instant, events: &mut Vec<Event<K>>) -> bool {
+        if !self.is_busy() || now < self.probe_at {
+            self.probe = None;
+            return false;
+        }
+        let running = self.probe.get_or_insert_with(|| {
+            Box::pin(probe(self.inner.clone(), self.address.clone(), !self.outstanding.is_empty()))
+        });
+        let Poll::Ready(fenced) = running.as_mut().poll(cx) else { return false };
+        (self.probe, self.probe_at) = (None, now + PROBE_PERIOD);
+        if fenced.is_some_and(|broker| self.is_replaced(broker)) {
+            let message = format!("{} does not respond, and another broker leads now", self.address);
+            self.lost(Error::indeterminate(message), now, events);
+        }
+        true
+    }
+
+    /// Whether a partition of an outstanding request has another leader than `broker`.
+    fn is_replaced(&self, broker: u64) -> bool {
+        let metadata = self.inner.metadata.lock();
+        let asked = self.outstanding.values().flat_map(|flight| K::partitions(&flight.ticket));
+        asked
+            .filter_map(|(topic, partition)| {
+                metadata.topic_by_id(topic)?.partitions.get(partition as usize)?.leader
+            })
+            .any(|leader| leader != broker)
     }
 
     fn answered(&mut self, response: K::Response, now: Instant, events: &mut Vec<Event<K>>) {
         self.backoff.reset();
+        self.inner.note_response();
         let id = K::response_id(&response);
         match self.outstanding.remove(&id) {
             Some(flight) if K::fits(&flight.ticket, &response) => {
                 let throttled = K::throttled(&response).min(THROTTLE_MAX);
+                self.probe_at = now + throttled + self.hold + SILENCE;
                 if !throttled.is_zero() {
                     self.outstanding.values_mut().for_each(|flight| flight.deadline += throttled);
                 }
@@ -259,6 +320,7 @@ impl<K: Kind> BrokerStream<K> {
 
     fn lost(&mut self, error: Error, now: Instant, events: &mut Vec<Event<K>>) {
         tracing::debug!(address = %self.address, %error, outstanding = self.outstanding.len(), "stream lost");
+        self.inner.doubt(&self.address);
         self.close(now);
         let tickets =
             std::mem::take(&mut self.outstanding).into_values().map(|flight| flight.ticket).collect();
@@ -273,4 +335,18 @@ impl<K: Kind> BrokerStream<K> {
     fn close(&mut self, now: Instant) {
         self.state = State::Closed { until: Some(now + self.backoff.next(&mut self.rng)) };
     }
+}
+
+/// Returns the id of the broker at `address` if the cluster has fenced it, and refreshes the leaders then.
+async fn probe(inner: Arc<Inner>, address: Arc<str>, has_requests: bool) -> Option<u64> {
+    inner.doubt(&address);
+    // A request without topics adds next to no load to a cluster that is only slow.
+    let answer = inner.fetch_metadata(&v1::MetadataRequest::default()).await;
+    let answer = answer.inspect_err(|error| inner.note_retry(error)).ok()?;
+    let broker = answer.brokers.iter().find(|broker| broker.fenced && *broker.grpc == *address)?.id;
+    let leads = inner.metadata.lock().is_leader(broker);
+    if has_requests || leads {
+        inner.refresh(&[]).await.ok()?;
+    }
+    Some(broker)
 }

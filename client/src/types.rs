@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use std::fmt;
+use std::str::Utf8Error;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_record::DecodeLimits;
@@ -43,8 +44,7 @@ impl<T: Into<Arc<str>>> From<(T, i32)> for TopicPartition {
 
 /// A record to produce. Cloning shares the bytes.
 ///
-/// Performance-critical code should keep the topic name as an `Arc<str>` and the payload as `Bytes`, so
-/// that nothing is copied before the record is encoded into its batch.
+/// A record owns its parts. For borrowed keys and values, use a [`RecordRef`](crate::RecordRef).
 ///
 /// ```
 /// use strandline_client::Record;
@@ -114,14 +114,6 @@ impl Record {
     pub fn topic(&self) -> &str {
         &self.topic
     }
-
-    /// Returns how much of the producer's `buffer_bytes` the record occupies: payload, key, headers and their
-    /// framing.
-    pub(crate) fn weight(&self) -> usize {
-        let headers: usize =
-            self.headers.iter().map(|h| h.key.len() + h.value.as_ref().map_or(0, Bytes::len) + 10).sum();
-        self.key.as_ref().map_or(0, Bytes::len) + self.value.as_ref().map_or(0, Bytes::len) + headers + 32
-    }
 }
 
 /// The position of an acknowledged record in its log.
@@ -163,7 +155,8 @@ impl Delivery {
     }
 }
 
-/// A record that was read. Its key, value and headers share memory with the fetched batch.
+/// A record that was read. Its key, value and headers share memory with the whole response to a fetch, which
+/// stays allocated as long as any of them is kept. [`detached`](Self::detached) copies them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRecord {
     /// Topic name.
@@ -196,6 +189,30 @@ impl ConsumerRecord {
             value: record.value,
             headers: record.headers,
         }
+    }
+
+    /// Returns a copy that shares no memory with other records, for records and keys that are kept for long.
+    #[must_use]
+    pub fn detached(&self) -> ConsumerRecord {
+        let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+        let header = |header: &Header| Header::new(copy(&header.key), header.value.as_ref().map(copy));
+        ConsumerRecord {
+            topic: self.topic.clone(),
+            key: self.key.as_ref().map(copy),
+            value: self.value.as_ref().map(copy),
+            headers: self.headers.iter().map(header).collect(),
+            ..*self
+        }
+    }
+
+    /// Returns the key as text, or `None` if the record has no key.
+    pub fn key_str(&self) -> Option<Result<&str, Utf8Error>> {
+        self.key.as_deref().map(std::str::from_utf8)
+    }
+
+    /// Returns the payload as text, or `None` for a tombstone.
+    pub fn value_str(&self) -> Option<Result<&str, Utf8Error>> {
+        self.value.as_deref().map(std::str::from_utf8)
     }
 
     /// Returns the partition from which the record was read.

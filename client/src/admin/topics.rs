@@ -5,6 +5,7 @@ use crate::call::{Effect, Via};
 use crate::error::{Error, Result};
 use crate::metadata::TopicDescription;
 use crate::offsets::ListedOffset;
+use crate::resolve::Need;
 use crate::types::{OffsetSpec, TopicId, TopicPartition, id_bytes, id_from, millis};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -130,6 +131,7 @@ impl Admin {
                 wire.create_topic(request.clone())
             })
             .await?;
+        self.changed(&topic.name);
         Ok(CreatedTopic {
             id: id_from(&answer.topic_id).unwrap_or_default(),
             partitions: answer.partitions,
@@ -174,13 +176,16 @@ impl Admin {
     ) -> BoxFuture<'_, Result<v1::MetadataResponse>> {
         Box::pin(async move {
             let inner = &self.client.inner;
-            let deadline = tokio::time::Instant::now() + inner.options.operation_timeout;
+            let deadline = inner.deadline();
             let mut backoff = crate::backoff::Backoff::new(inner.options.retry);
+            let mut last = Error::timed_out("no broker returned the cluster's metadata in time");
             loop {
-                match inner.fetch_metadata(&request).await {
-                    Ok(answer) => return Ok(answer),
-                    Err(error) => inner.pause(&mut backoff, deadline, error).await?,
+                match tokio::time::timeout_at(deadline, inner.fetch_metadata(&request)).await {
+                    Ok(Ok(answer)) => return Ok(answer),
+                    Ok(Err(error)) => last = error,
+                    Err(_) => {}
                 }
+                inner.pause(&mut backoff, deadline, last.clone()).await?;
             }
         })
     }
@@ -229,7 +234,7 @@ impl Admin {
                 wire.alter_topic(request.clone())
             })
             .await
-            .map(drop)
+            .map(|_| self.changed(name))
     }
 
     /// Deletes a topic and its records.
@@ -243,7 +248,7 @@ impl Admin {
                 wire.delete_topic(v1::DeleteTopicRequest { name: name.to_owned() })
             })
             .await
-            .map(drop)
+            .map(|_| self.changed(name))
     }
 
     /// Increases the number of partitions to `total`. Records with the same key may go to another partition
@@ -258,11 +263,12 @@ impl Admin {
                 wire.add_partitions(v1::AddPartitionsRequest { name: name.to_owned(), total })
             })
             .await
-            .map(drop)
+            .map(|_| self.changed(name))
     }
 
     /// Looks up the offset that each [`OffsetSpec`] refers to, by asking the leaders of the partitions. The
-    /// [isolation](crate::Client::with_isolation) decides where a partition ends.
+    /// [isolation](crate::Client::with_isolation) decides what [`OffsetSpec::Latest`] is. A time is also found behind an
+    /// open transaction.
     ///
     /// # Errors
     /// Returns the first error. There is no partial result.
@@ -290,22 +296,25 @@ impl Admin {
     /// `OFFSET_OUT_OF_RANGE` if `before` is past the high watermark; `UNKNOWN_TOPIC_OR_PARTITION`.
     pub async fn delete_records(&self, partition: &TopicPartition, before: Option<i64>) -> Result<i64> {
         let (inner, tp) = (&self.client.inner, partition);
-        let topic = inner.topic(&tp.topic, false).await?;
-        let answer = inner
-            .call(
-                format!("delete records of {tp}"),
-                Via::Leader(&tp.topic, tp.partition),
-                if before.is_some() { Effect::Idempotent } else { Effect::NotIdempotent },
-                |mut wire, _| {
-                    wire.delete_records(v1::DeleteRecordsRequest {
-                        topic_id: id_bytes(topic.id),
-                        partition: tp.partition,
-                        before_offset: before.unwrap_or(-1),
-                    })
-                },
-            )
-            .await?;
-        Ok(answer.log_start_offset)
+        let steps = async {
+            let topic = self.known(tp).await?;
+            let answer = inner
+                .call(
+                    format!("delete records of {tp}"),
+                    Via::Leader(&tp.topic, tp.partition),
+                    if before.is_some() { Effect::Idempotent } else { Effect::NotIdempotent },
+                    |mut wire, _| {
+                        wire.delete_records(v1::DeleteRecordsRequest {
+                            topic_id: id_bytes(topic.id),
+                            partition: tp.partition,
+                            before_offset: before.unwrap_or(-1),
+                        })
+                    },
+                )
+                .await?;
+            Ok(answer.log_start_offset)
+        };
+        inner.operation(steps).await
     }
 
     /// Makes the preferred replica of a partition its leader. With `unclean`, any live replica may lead if no
@@ -313,15 +322,21 @@ impl Admin {
     /// records may be lost then.**
     pub async fn elect_leader(&self, partition: &TopicPartition, unclean: bool) -> Result<()> {
         let (inner, tp) = (&self.client.inner, partition);
-        let topic = self.known(tp).await?;
-        inner
-            .call(format!("elect a leader of {tp}"), Via::Any, Effect::NotIdempotent, |mut wire, _| {
-                let request =
-                    v1::ElectLeaderRequest { topic_id: id_bytes(topic.id), partition: tp.partition, unclean };
-                wire.elect_leader(request)
-            })
-            .await
-            .map(drop)
+        let steps = async {
+            let topic = self.known(tp).await?;
+            inner
+                .call(format!("elect a leader of {tp}"), Via::Any, Effect::NotIdempotent, |mut wire, _| {
+                    let request = v1::ElectLeaderRequest {
+                        topic_id: id_bytes(topic.id),
+                        partition: tp.partition,
+                        unclean,
+                    };
+                    wire.elect_leader(request)
+                })
+                .await
+                .map(drop)
+        };
+        inner.operation(steps).await
     }
 
     /// Moves a partition to the brokers `replicas`, of which the first is the preferred leader. Returns once
@@ -342,7 +357,7 @@ impl Admin {
         replicas: Vec<u64>,
         cancel: bool,
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
+        Box::pin(self.client.inner.operation(async move {
             let topic = self.known(tp).await?;
             self.client
                 .inner
@@ -356,22 +371,17 @@ impl Admin {
                 })
                 .await
                 .map(drop)
-        })
+        }))
     }
 
+    /// Returns the topic that has the name now. A change keeps its id, so no retry reaches a later topic of that name.
     fn known<'a>(&'a self, tp: &'a TopicPartition) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
-        Box::pin(async move {
-            let topic = self.client.inner.topic(&tp.topic, false).await?;
-            if usize::try_from(tp.partition).ok().is_none_or(|p| p >= topic.partitions.len()) {
-                return Err(Error::invalid(format!(
-                    "topic {} has {} partitions, and no partition {}",
-                    tp.topic,
-                    topic.partitions.len(),
-                    tp.partition
-                )));
-            }
-            Ok(topic)
-        })
+        self.client.inner.resolve(&tp.topic, Need { current: true, ..Need::partition(tp.partition) })
+    }
+
+    /// Expires the cached description of a topic that this client has changed.
+    fn changed(&self, name: &str) {
+        self.client.inner.metadata.lock().expire(name);
     }
 }
 

@@ -13,6 +13,7 @@ use super::group_state::{GroupState, Member, Mode};
 use super::handle::ConsumerHandle;
 use super::progress::Commits;
 use super::shared::{Shared, State};
+use crate::deadline;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use futures::future::BoxFuture;
@@ -26,7 +27,8 @@ type Refused = Vec<(TopicPartition, Error)>;
 
 impl ConsumerHandle {
     /// Commits the positions of all partitions. All records handed out so far count as processed then. Topics
-    /// that were deleted are skipped. Retried until the client's operation time-out.
+    /// that were deleted are skipped. Retried until the client's operation time-out. After a seek, this waits for the
+    /// lookup of the new position.
     ///
     /// # Errors
     /// * [`ErrorKind::Rebalanced`]: the group removed this member or assigned its partitions anew; they may
@@ -34,18 +36,35 @@ impl ConsumerHandle {
     /// * `REBALANCE_IN_PROGRESS`: the group is rebalancing. Ask for a record, which lets the rebalance
     ///   continue, and commit again.
     /// * [`ErrorKind::Invalid`]: the consumer has no group.
+    /// * [`ErrorKind::TimedOut`]: the position after a seek is not known. The other partitions are committed.
     pub async fn commit(&self) -> Result<()> {
+        self.group_name()?;
+        self.shared.client.inner.operation(self.commit_positions()).await
+    }
+
+    /// Gives the lookups of seeks half of the operation timeout, which leaves time for a commit.
+    pub(super) async fn await_seeks(&self) {
+        let found =
+            self.shared.until(|state| state.closed || state.session_expired || !state.positions.is_seeking());
+        let _ = tokio::time::timeout(self.shared.client.inner.options.operation_timeout / 2, found).await;
+    }
+
+    async fn commit_positions(&self) -> Result<()> {
+        self.await_seeks().await;
         let _in_order = self.shared.group.committing.lock().await;
         let member = self.shared.group.member();
-        let (commits, replaced) = {
+        let (commits, replaced, skipped) = {
             let state = self.shared.state.lock();
             let commits = self.everything(&state);
             let replaced = self.shared.group.take_deferred(&member, |tp| commits.contains_key(tp));
-            (commits, replaced)
+            (commits, replaced, state.positions.unresolved_seek())
         };
         let result = self.commit_as(&member, &commits).await.and_then(without_deleted);
         replaced.settle(&result);
-        result
+        result?;
+        let Some(tp) = skipped else { return Ok(()) };
+        let error = Error::timed_out(format!("{tp} was not committed: the offset of its seek is not known"));
+        Err(if commits.is_empty() { error } else { error.with_possible_effect() })
     }
 
     /// Commits these offsets. Each is the next offset to read, which is one past the last processed record.
@@ -57,6 +76,7 @@ impl ConsumerHandle {
         if let Some((tp, offset)) = offsets.iter().find(|(_, offset)| offset.offset < 0) {
             return Err(Error::invalid(format!("cannot commit offset {} of {tp}", offset.offset)));
         }
+        let end = self.shared.client.inner.deadline();
         let _in_order = self.shared.group.committing.lock().await;
         let member = self.shared.group.member();
         let (commits, replaced) = {
@@ -66,7 +86,7 @@ impl ConsumerHandle {
             let replaced = self.shared.group.take_deferred(&member, |tp| commits.contains_key(tp));
             (commits, replaced)
         };
-        let result = self.commit_as(&member, &commits).await;
+        let result = deadline::until(end, self.commit_as(&member, &commits)).await;
         replaced.settle(&result);
         match result?.into_iter().next() {
             None => Ok(()),
@@ -75,7 +95,8 @@ impl ConsumerHandle {
     }
 
     /// Commits the positions of all partitions in the background, before the partitions are released at the
-    /// latest. Failures are logged, and the next commit includes the same offsets.
+    /// latest. Failures are logged, and the next commit includes the same offsets. A partition whose seek is still
+    /// being looked up is left out.
     ///
     /// # Errors
     /// Returns [`ErrorKind::Invalid`] if the consumer has no group.

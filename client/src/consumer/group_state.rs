@@ -3,9 +3,11 @@
 use super::membership::Cause;
 use super::progress::Commits;
 use crate::error::{Error, Result};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 /// The identity of the consumer in its group.
 #[derive(Clone, Debug)]
@@ -16,6 +18,12 @@ pub(crate) struct Member {
     pub(crate) generation: i32,
     /// Whether the member has joined and synced, and so sends heartbeats.
     pub(super) stable: bool,
+}
+
+impl Default for Member {
+    fn default() -> Self {
+        Member::none()
+    }
 }
 
 impl Member {
@@ -33,17 +41,29 @@ pub(super) enum Mode {
     Assigned,
 }
 
+/// Selects topics by their names.
+pub(super) type Pattern = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+#[derive(Default)]
 pub(super) struct State {
     pub(super) mode: Mode,
     pub(super) member: Member,
     pub(super) rejoin: Option<Cause>,
     /// The error with which the group refuses this consumer for good.
     pub(super) refused: Option<Error>,
+    pattern: Option<Pattern>,
+    /// Topics that match the pattern and were created after the subscription.
+    pub(super) new_topics: BTreeSet<String>,
+    /// Time from which the session timeout runs.
+    pub(super) renewed: Option<Instant>,
+    pub(super) rebalances: u64,
 }
 
 pub(crate) struct GroupState {
     pub(super) state: Mutex<State>,
     pub(super) changed: Notify,
+    /// Notified when the application changes its subscription.
+    pub(super) resubscribed: Notify,
     pub(super) closing: watch::Sender<bool>,
     pub(super) closed: watch::Sender<Option<Result<()>>>,
     /// Held during each commit, so that an older commit never overwrites a newer one.
@@ -57,12 +77,8 @@ pub(crate) struct GroupState {
 impl Default for GroupState {
     fn default() -> Self {
         GroupState {
-            state: Mutex::new(State {
-                mode: Mode::None,
-                member: Member::none(),
-                rejoin: None,
-                refused: None,
-            }),
+            state: Mutex::default(),
+            resubscribed: Notify::new(),
             changed: Notify::new(),
             closing: watch::channel(false).0,
             closed: watch::channel(None).0,
@@ -75,24 +91,85 @@ impl Default for GroupState {
 
 impl GroupState {
     pub(crate) fn subscribe(&self, topics: Vec<String>) -> Result<()> {
-        let mut state = self.state.lock();
-        if matches!(state.mode, Mode::Assigned) {
-            return Err(Error::invalid("subscribe is not possible after assign; use another consumer"));
-        }
+        let mut state = self.begin_subscription(None)?;
         state.mode = Mode::Subscribed(topics.into_iter().collect());
-        state.rejoin = state.rejoin.max(Some(Cause::Rebalance));
         drop(state);
-        self.changed.notify_one();
+        self.rejoin(Cause::Rebalance);
         Ok(())
     }
 
-    pub(crate) fn assign(&self) -> Result<()> {
+    /// Subscribes to a pattern. The topics stay as they are until [`matched`](Self::matched) is called.
+    pub(super) fn subscribe_matching(&self, pattern: Pattern) -> Result<()> {
+        let mut state = self.begin_subscription(Some(pattern))?;
+        if matches!(state.mode, Mode::None) {
+            state.mode = Mode::Subscribed(BTreeSet::new());
+        }
+        Ok(())
+    }
+
+    fn begin_subscription(&self, pattern: Option<Pattern>) -> Result<MutexGuard<'_, State>> {
+        let mut state = self.lock_unless_leaving()?;
+        if matches!(state.mode, Mode::Assigned) {
+            return Err(Error::invalid("subscribe is not possible after assign; call unsubscribe first"));
+        }
+        (state.pattern, state.new_topics) = (pattern, BTreeSet::new());
+        self.resubscribed.notify_one();
+        Ok(state)
+    }
+
+    fn lock_unless_leaving(&self) -> Result<MutexGuard<'_, State>> {
+        if *self.closing.borrow() {
+            return Err(Error::invalid("the consumer is closed, or its unsubscribe has not finished"));
+        }
+        Ok(self.state.lock())
+    }
+
+    /// Sets the topics that match a pattern, of which `new` were created after the subscription. Ignored if the
+    /// pattern was replaced.
+    pub(super) fn matched(&self, pattern: &Pattern, new: BTreeSet<String>, topics: BTreeSet<String>) {
         let mut state = self.state.lock();
+        let is_current = state.pattern.as_ref().is_some_and(|current| Arc::ptr_eq(current, pattern));
+        if is_current && !matches!(&state.mode, Mode::Subscribed(old) if *old == topics) {
+            (state.mode, state.new_topics) = (Mode::Subscribed(topics), new);
+            drop(state);
+            self.rejoin(Cause::Rebalance);
+        }
+    }
+
+    pub(super) fn pattern(&self) -> Option<Pattern> {
+        self.state.lock().pattern.clone()
+    }
+
+    pub(super) fn subscription(&self) -> BTreeSet<String> {
+        match &self.state.lock().mode {
+            Mode::Subscribed(topics) => topics.clone(),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn assign(&self) -> Result<()> {
+        let mut state = self.lock_unless_leaving()?;
         if matches!(state.mode, Mode::Subscribed(_)) {
-            return Err(Error::invalid("assign is not possible after subscribe; use another consumer"));
+            return Err(Error::invalid("assign is not possible after subscribe; call unsubscribe first"));
         }
         state.mode = Mode::Assigned;
         Ok(())
+    }
+
+    /// Forgets the subscription or assignment, and the membership.
+    pub(super) fn reset(&self) {
+        self.deferred.lock().clear();
+        let mut state = self.state.lock();
+        *state = State { refused: state.refused.take(), rebalances: state.rebalances, ..State::default() };
+        drop(state);
+        self.closing.send_replace(false);
+        self.resubscribed.notify_one();
+    }
+
+    /// Notes that the coordinator has renewed the session at this time or later.
+    pub(super) fn renew(&self, at: Instant) {
+        let mut state = self.state.lock();
+        state.renewed = state.renewed.max(Some(at));
     }
 
     /// Whether the application chose the partitions, without membership.

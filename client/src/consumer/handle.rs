@@ -20,6 +20,20 @@ pub struct ConsumerHandle {
     pub(super) presence: Option<Arc<Presence>>,
 }
 
+/// Counters of a consumer since it was built. Returned by [`ConsumerHandle::statistics`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumerStatistics {
+    /// Size of the fetched batches before decompression.
+    pub bytes_fetched: u64,
+    /// Part of [`prefetch_bytes`](super::ConsumerBuilder::prefetch_bytes) that is in use now.
+    pub buffered_bytes: usize,
+    /// Assignments that the consumer has received from its group.
+    pub rebalances: u64,
+    /// The [`lag`](ConsumerHandle::lag) of each partition that has been fetched.
+    pub partitions: BTreeMap<TopicPartition, Lag>,
+}
+
 impl fmt::Debug for ConsumerHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer").field("group", &self.shared.options.group).finish_non_exhaustive()
@@ -42,11 +56,46 @@ impl ConsumerHandle {
         let topics: Vec<String> = topics.into_iter().map(Into::into).collect();
         if topics.is_empty() {
             return Err(Error::invalid(
-                "subscribe needs at least one topic; close the consumer to leave its group",
+                "subscribe needs at least one topic; call unsubscribe to leave the group",
             ));
         }
-        self.shared.group.subscribe(topics)?;
-        Ok(())
+        self.shared.group.subscribe(topics)
+    }
+
+    /// Subscribes to all topics that the user may see and whose names `matches` accepts. Replaces an earlier
+    /// subscription. A topic that is created later is found within 5 seconds, and is read from its start even with
+    /// [`AutoOffsetReset::Latest`](super::AutoOffsetReset::Latest). A deleted topic is dropped without an error.
+    ///
+    /// For a regular expression, pass `move |topic| regex.is_match(topic)`.
+    ///
+    /// # Errors
+    /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the consumer has no group, or after
+    /// [`assign`](Self::assign).
+    pub fn subscribe_matching(&self, matches: impl Fn(&str) -> bool + Send + Sync + 'static) -> Result<()> {
+        if self.shared.options.group.is_none() {
+            return Err(Error::invalid(
+                "subscribe_matching needs a group; set one with ConsumerBuilder::group",
+            ));
+        }
+        self.shared.group.subscribe_matching(Arc::new(matches))
+    }
+
+    /// Returns the subscribed topics, ordered by name.
+    pub fn subscription(&self) -> Vec<String> {
+        self.shared.group.subscription().into_iter().collect()
+    }
+
+    /// Returns the consumer's counters, and its progress in all partitions.
+    pub fn statistics(&self) -> ConsumerStatistics {
+        let rebalances = self.shared.group.state.lock().rebalances;
+        let positions = &self.shared.state.lock().positions;
+        let lag = |tp| positions.lag(&tp).map(|lag| (tp, lag));
+        ConsumerStatistics {
+            bytes_fetched: positions.bytes_fetched,
+            buffered_bytes: positions.buffered(),
+            rebalances,
+            partitions: positions.assignment().into_iter().filter_map(lag).collect(),
+        }
     }
 
     /// Reads exactly these partitions, without becoming a member of a group. Replaces an earlier assignment;
@@ -82,7 +131,9 @@ impl ConsumerHandle {
     /// application that stores its progress outside of the cluster keeps this value and passes it to
     /// [`seek_to`](Self::seek_to) later.
     pub fn position_with_epoch(&self, partition: &TopicPartition) -> Option<OffsetAndMetadata> {
-        let mut offsets = self.shared.state.lock().positions.offsets(false, |tp| tp == partition);
+        let positions = &self.shared.state.lock().positions;
+        positions.position(partition)?;
+        let mut offsets = positions.offsets(false, |tp| tp == partition);
         offsets.remove(partition).map(|commit| commit.position)
     }
 

@@ -67,7 +67,9 @@ pub(super) async fn heartbeat(shared: Arc<Shared>) {
     let mut backoff = Backoff::new(inner.options.retry);
     let mut pause = options.heartbeat_interval;
     loop {
-        tokio::time::sleep(pause).await;
+        let next = Instant::now() + pause;
+        let end = session_end(&shared).filter(|_| shared.group.member().stable);
+        tokio::time::sleep_until(end.map_or(next, |end| end.min(next))).await;
         pause = options.heartbeat_interval;
         let member = shared.group.member();
         let now_polls = shared.polls.load(Ordering::Relaxed);
@@ -89,18 +91,24 @@ pub(super) async fn heartbeat(shared: Arc<Shared>) {
             shared.group.lost(&member.id, member.generation, options.instance_id.is_none());
             continue;
         }
-        if !member.stable {
+        // The coordinator keeps a member that is joining. If the join fails, it checks the session itself.
+        if !member.stable || expire_session(&shared, &member) {
             continue;
         }
-        match beat(&shared, &group, &member).await {
+        let Some(end) = session_end(&shared) else { continue };
+        let Ok(result) = tokio::time::timeout_at(end, beat(&shared, &group, &member)).await else {
+            inner.coordinators.lock().remove(&group);
+            continue;
+        };
+        match result {
             Ok(()) => backoff.reset(),
             Err(error) => match error.code() {
                 Some(ErrorCode::RebalanceInProgress) => shared.group.rebalancing(&member),
                 Some(ErrorCode::IllegalGeneration) => shared.group.lost(&member.id, member.generation, false),
                 Some(ErrorCode::UnknownMemberId) => shared.group.lost(&member.id, member.generation, true),
                 _ if error.is_retriable() || error.may_have_happened() => {
-                    tracing::debug!(group, %error, "heartbeat failed");
                     inner.coordinator_failed(&group, &error);
+                    shared.report(error.context(format_args!("heartbeat of group {group}")));
                     pause = inner.delay(&mut backoff).min(options.heartbeat_interval);
                 }
                 _ => {
@@ -110,6 +118,25 @@ pub(super) async fn heartbeat(shared: Arc<Shared>) {
             },
         }
     }
+}
+
+/// Returns the earliest time at which the coordinator may give this member's partitions to others.
+fn session_end(shared: &Shared) -> Option<Instant> {
+    shared.group.state.lock().renewed.map(|at| at + shared.options.session_timeout)
+}
+
+/// Stops handing out records and gives up the partitions, if the session of `member` has timed out. A member that is
+/// cut off would never hear of that from its coordinator. Returns whether it has timed out.
+pub(super) fn expire_session(shared: &Shared, member: &Member) -> bool {
+    if member.generation < 0 || session_end(shared).is_none_or(|end| Instant::now() < end) {
+        return false;
+    }
+    tracing::warn!(group = ?shared.options.group, "the coordinator has not responded for session_timeout");
+    shared.change(|state| {
+        shared.group.lost(&member.id, member.generation, false);
+        state.session_expired |= shared.group.is_lost();
+    });
+    true
 }
 
 async fn beat(shared: &Arc<Shared>, group: &str, member: &Member) -> Result<()> {
@@ -124,5 +151,10 @@ async fn beat(shared: &Arc<Shared>, group: &str, member: &Member) -> Result<()> 
     // If a heartbeat is lost, there must be time for another one within the session.
     let timeout =
         inner.options.request_timeout.min(shared.options.session_timeout / 3).max(Duration::from_millis(1));
-    inner.call_once(&address, timeout, |mut wire| wire.heartbeat(request)).await.map(drop)
+    let sent = Instant::now();
+    let result = inner.call_once(&address, timeout, |mut wire| wire.heartbeat(request)).await.map(drop);
+    if result.as_ref().err().is_none_or(|error| error.code() == Some(ErrorCode::RebalanceInProgress)) {
+        shared.group.renew(sent);
+    }
+    result
 }

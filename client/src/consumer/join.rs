@@ -1,6 +1,7 @@
 //! One attempt to join a group: JoinGroup, the assignment if this member leads, and SyncGroup.
 
 use super::group_state::Member;
+use super::heartbeat::expire_session;
 use super::membership::{Cause, Partitions};
 use super::progress::AutoOffsetReset;
 use super::shared::Shared;
@@ -11,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_wire::assign;
 use strandline_wire::v1;
+use tokio::time::Instant;
 
 const PROTOCOL_TYPE: &str = "consumer";
 
@@ -101,6 +103,7 @@ pub(super) async fn join_and_sync(
         let mut state = shared.group.state.lock();
         state.member.id.clone_from(&joined.member_id);
         state.member.generation = joined.generation;
+        state.renewed = Some(Instant::now());
     }
     tracing::info!(
         group,
@@ -137,6 +140,7 @@ pub(super) async fn join_and_sync(
         synced
     };
     let synced = synced.map_err(|error| join_failure(shared, group, &error))?;
+    shared.group.renew(Instant::now());
     if leads && !assigns {
         known = assigned_partitions(shared, group, &joined).await;
     }
@@ -249,9 +253,11 @@ fn join_failure(shared: &Shared, group: &str, error: &Error) -> JoinFailure {
         Some(ErrorCode::RebalanceInProgress) => JoinFailure::Retry { cause: Cause::Rebalance, at_once: true },
         Some(ErrorCode::MemberIdRequired) => JoinFailure::Retry { cause: Cause::Rebalance, at_once: false },
         _ if error.is_retriable() || error.may_have_happened() => {
-            shared.client.inner.note_retry(&error.clone().context(format_args!("join group {group}")));
+            shared.report(error.clone().context(format_args!("join group {group}")));
             shared.client.inner.coordinator_failed(group, error);
-            JoinFailure::Retry { cause: Cause::Rebalance, at_once: false }
+            let cause =
+                if expire_session(shared, &shared.group.member()) { Cause::Lost } else { Cause::Rebalance };
+            JoinFailure::Retry { cause, at_once: false }
         }
         _ => JoinFailure::Refused(error.clone().context(format_args!("join group {group}"))),
     }

@@ -8,9 +8,11 @@ use async_trait::async_trait;
 /// [`ConsumerBuilder::rebalance_listener`](super::ConsumerBuilder::rebalance_listener). All methods have
 /// default implementations.
 ///
-/// The consumer's background task makes these calls only while the application waits for a record, never
-/// while it processes one. The rebalance continues when the call returns. If a call panics, the consumer
-/// leaves its group and its stream ends with an error.
+/// A rebalance begins only while the application waits for a record, never while it processes one, and continues when
+/// the listener returns. If the listener panics, the consumer leaves its group and its stream ends with an error.
+///
+/// `recv` and `poll` do not return while the listener runs. The application runs beside it only if it drops such a
+/// future, as `select!` does, or uses [`acknowledge_records`](super::ConsumerBuilder::acknowledge_records).
 ///
 /// ```
 /// use strandline_client::{ConsumerHandle, RebalanceListener, TopicPartition, async_trait};
@@ -42,8 +44,9 @@ pub trait RebalanceListener: Send + Sync + 'static {
         let _ = (consumer, partitions);
     }
 
-    /// Called when the group has removed this member. Its partitions may belong to others already, so their
-    /// offsets can no longer be committed. Calls [`on_revoked`](Self::on_revoked) by default.
+    /// Called when the group has removed this member, or has answered no heartbeat for the session timeout. Its
+    /// partitions may belong to others already, so their offsets can no longer be committed. Calls
+    /// [`on_revoked`](Self::on_revoked) by default.
     async fn on_lost(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {
         self.on_revoked(consumer, partitions).await;
     }

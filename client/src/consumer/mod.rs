@@ -17,6 +17,7 @@ mod builder;
 mod commits;
 mod cursor;
 mod fetcher;
+mod gate;
 mod group;
 mod group_state;
 mod handle;
@@ -25,9 +26,12 @@ mod join;
 mod listener;
 mod membership;
 mod options;
+mod partition_stream;
 mod positions;
 mod progress;
+mod reader;
 mod shared;
+mod subscription;
 mod transactions;
 
 use crate::client::Client;
@@ -35,16 +39,17 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::inner::Task;
 use crate::types::{ConsumerRecord, OffsetAndMetadata, TopicPartition};
 pub use builder::ConsumerBuilder;
-use cursor::{Cursor, Next};
 use futures::{FutureExt, Stream};
-pub use handle::ConsumerHandle;
+use gate::Gate;
+pub use handle::{ConsumerHandle, ConsumerStatistics};
 pub use listener::RebalanceListener;
 pub use options::Assignor;
 use options::Options;
+pub use partition_stream::PartitionStream;
 use positions::Positions;
 pub use progress::{AutoOffsetReset, Lag};
-use progress::{Progress, UNACKNOWLEDGED_MAX};
-use shared::Shared;
+use reader::Reader;
+use shared::{Leaving, Shared};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -86,11 +91,7 @@ pub(crate) use transactions::GroupOffsets;
 /// ```
 pub struct Consumer {
     handle: ConsumerHandle,
-    cursor: Option<Cursor>,
-    /// Progress of the partitions whose records were handed out since the application last asked for one.
-    handed_out: Vec<Arc<Progress>>,
-    /// Value of `Shared::control` when this side last read the shared state.
-    seen: u64,
+    reader: Reader,
     /// The last call found no record, and `State::waiting` has its waker.
     pending: bool,
     tasks: Vec<Task>,
@@ -119,15 +120,14 @@ impl Consumer {
             tasks.push(Task::spawn(guard(shared.clone(), commits::commit_periodically(shared.clone()))));
             tasks.push(Task::spawn(guard(shared.clone(), group::run(shared.clone()))));
             tasks.push(Task::spawn(guard(shared.clone(), heartbeat::heartbeat(shared.clone()))));
+            tasks.push(Task::spawn(guard(shared.clone(), subscription::watch(shared.clone()))));
         }
         Consumer {
             handle: ConsumerHandle {
                 presence: Some(heartbeat::Presence::new(shared.clone(), runtime)),
                 shared,
             },
-            cursor: None,
-            handed_out: Vec::new(),
-            seen: 0,
+            reader: Reader::default(),
             pending: false,
             tasks,
         }
@@ -147,6 +147,7 @@ impl Consumer {
 
     /// Returns up to `max` records. Waits up to `timeout` for the first one and then adds those that are
     /// available at once; the result is empty after a time-out. The next call marks all of them as processed.
+    /// If a [`RebalanceListener`] is running at the timeout, the call waits for it.
     ///
     /// # Errors
     /// Returns the errors of the stream. Records that precede an error are returned first.
@@ -154,7 +155,12 @@ impl Consumer {
         let mut records = Vec::new();
         let first = {
             let call = PollGuard(self);
-            tokio::time::timeout(timeout, std::future::poll_fn(|cx| call.0.poll_one(cx))).await
+            let first = tokio::time::timeout(timeout, std::future::poll_fn(|cx| call.0.poll_one(cx))).await;
+            if first.is_err() {
+                call.0.pending = true;
+                call.0.handle.shared.await_listener().await;
+            }
+            first
         };
         match first {
             Err(_) => return Ok(records),
@@ -163,10 +169,16 @@ impl Consumer {
             Ok(None) => return self.handle.shared.state.lock().ended.clone().map_or(Ok(records), Err),
             Ok(Some(record)) => records.push(record?),
         }
+        let shared = &self.handle.shared;
+        // The fetcher may add chunks as fast as they are taken.
+        let bytes_max = self.reader.bytes_taken.saturating_add(shared.options.prefetch_bytes as u64);
         while records.len() < max {
-            match self.next_at_hand() {
-                Some(record) => records.push(record),
-                None => break,
+            if let Some(record) = self.reader.next_buffered(shared) {
+                records.push(record);
+            } else if self.reader.bytes_taken >= bytes_max
+                || !self.reader.refill(shared, &mut shared.state.lock(), None)
+            {
+                break;
             }
         }
         Ok(records)
@@ -174,18 +186,18 @@ impl Consumer {
 
     /// Marks everything handed out before as processed, and returns the next record.
     fn poll_one(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecord>>> {
-        self.consume_handed_out();
+        self.reader.consume();
         self.handle.shared.polls.fetch_add(1, Ordering::Relaxed);
         // Buffered records must not keep the task from yielding: on a runtime with one thread, heartbeats and
         // commits need that thread, too.
         let budget = ready!(coop::poll_proceed(cx));
         let answer = loop {
-            if let Some(record) = self.next_at_hand() {
+            if let Some(record) = self.reader.next_buffered(&self.handle.shared) {
                 break Some(Ok(record));
             }
             // The position may have passed markers or aborted records. Commits must follow it now, because the next
             // record may never come.
-            self.consume_handed_out();
+            self.reader.consume();
             match self.look(cx) {
                 Availability::Error(error) => break Some(Err(error)),
                 Availability::Closed => break None,
@@ -197,103 +209,39 @@ impl Consumer {
         Poll::Ready(answer)
     }
 
-    fn consume_handed_out(&mut self) {
-        for progress in self.handed_out.drain(..) {
-            progress.consume();
-        }
-    }
-
-    /// Returns the next record of the current chunk, unless the shared state has changed since it was last
-    /// read. Takes no lock.
-    fn next_at_hand(&mut self) -> Option<ConsumerRecord> {
-        let shared = &self.handle.shared;
-        if self.pending || shared.control.load(Ordering::Acquire) != self.seen {
-            return None;
-        }
-        let cursor = self.cursor.as_mut()?;
-        match cursor.next() {
-            Next::Record(record) => {
-                let forgotten = cursor.progress().hand_out_record(record.offset, record.leader_epoch);
-                if !self.handed_out.last().is_some_and(|last| Arc::ptr_eq(last, cursor.progress())) {
-                    self.handed_out.push(cursor.progress().clone());
-                }
-                if forgotten {
-                    let (tp, incarnation) = (cursor.partition.clone(), cursor.incarnation);
-                    let error = Error::invalid(format!(
-                        "more than {UNACKNOWLEDGED_MAX} records of {tp} are not acknowledged: call acknowledge for each \
-                         that is processed, then seek to continue"
-                    ));
-                    shared.change(|state| state.positions.stop_current(&tp, incarnation, error));
-                }
-                Some(record)
-            }
-            Next::End { offset, epoch } => {
-                // The offsets at the end of the chunk may belong to control batches, to aborted records or to
-                // records that compaction removed.
-                cursor.progress().hand_out(offset, epoch);
-                self.handed_out.push(cursor.progress().clone());
-                self.cursor_done();
-                None
-            }
-            Next::Damaged(error) => {
-                let cursor = self.cursor_done();
-                let delay = shared_delay(&self.handle.shared);
-                self.handle.shared.change(|state| {
-                    state.positions.push_error(error);
-                    state.positions.refetch(&cursor.partition, cursor.incarnation, delay);
-                });
-                None
-            }
-        }
-    }
-
-    fn cursor_done(&mut self) -> Cursor {
-        let cursor = self.cursor.take().expect("the caller has it");
-        self.handle.shared.state.lock().positions.release(cursor.bytes);
-        self.handle.shared.signal_fetcher();
-        cursor
-    }
-
     /// Reads the shared state: whether there is something to hand out, and whether it may be handed out.
     fn look(&mut self, cx: &mut Context<'_>) -> Availability {
-        let shared = self.handle.shared.clone();
+        let shared = &self.handle.shared;
         let mut state = shared.state.lock();
-        self.seen = shared.control.load(Ordering::Acquire);
         self.pending = false;
         state.waiting = None;
-        if let Some(cursor) = &self.cursor
-            && !state.positions.may_hand_out(&cursor.partition, cursor.incarnation)
-        {
-            state.positions.release(cursor.bytes);
-            self.cursor = None;
+        if self.reader.refill(shared, &mut state, None) {
+            state.idle = false;
+            return Availability::Records;
         }
-        if !state.gate || state.ended.is_some() {
+        if state.gate == Gate::Open || state.ended.is_some() {
             if state.closed {
                 return Availability::Closed;
             }
             if let Some(error) = state.positions.take_error() {
                 state.idle = false;
+                drop(state);
+                // Partition streams have waited for this.
+                shared.change(|_| ());
                 return Availability::Error(error);
             }
             if let Some(error) = state.ended.clone() {
                 let reported = std::mem::replace(&mut state.end_reported, true);
                 return if reported { Availability::Closed } else { Availability::Error(error) };
             }
-            if self.cursor.is_some() {
-                state.idle = false;
-                return Availability::Records;
-            }
-            if let Some((partition, incarnation, progress, chunk)) = state.positions.take_chunk() {
-                self.cursor = Some(Cursor::new(partition, incarnation, progress, chunk));
-                state.idle = false;
-                return Availability::Records;
-            }
         }
         self.pending = true;
         state.idle = true;
         state.waiting = Some(cx.waker().clone());
-        drop(state);
-        shared.entered_poll.notify_waiters();
+        if state.pass_gate() {
+            drop(state);
+            shared.changed.notify_waiters();
+        }
         Availability::Wait
     }
 
@@ -301,11 +249,24 @@ impl Consumer {
     fn leave_poll(&mut self) {
         if self.pending {
             self.pending = false;
-            // Forces a look at the shared state before the next record: the gate may have closed in the
-            // meantime.
-            self.seen = 0;
             self.handle.shared.state.lock().waiting = None;
         }
+    }
+
+    /// Ends the subscription or the assignment, and keeps the consumer for a later `subscribe` or `assign`. Like
+    /// [`close`](Self::close), this commits the records handed out (if commits are automatic), calls the listener and
+    /// leaves the group. If the future is dropped, that continues in the background.
+    ///
+    /// # Errors
+    /// Returns the error of the last commit. The subscription has ended nevertheless.
+    pub async fn unsubscribe(&mut self) -> Result<()> {
+        self.leave_poll();
+        self.reader.consume();
+        let shared = &self.handle.shared;
+        if shared.options.group.is_none() {
+            shared.change(|state| shared.forget_subscription(state));
+        }
+        group::close(shared, Leaving::Unsubscribe).await
     }
 
     /// Closes the consumer: commits the offsets of all records handed out (if commits are automatic),
@@ -320,7 +281,7 @@ impl Consumer {
     /// Returns the error of the last commit. The consumer is closed nevertheless.
     pub async fn close(mut self) -> Result<()> {
         self.leave_poll();
-        self.consume_handed_out();
+        self.reader.consume();
         self.end().await
     }
 
@@ -333,7 +294,6 @@ impl Consumer {
         processed: &BTreeMap<TopicPartition, OffsetAndMetadata>,
     ) -> Result<()> {
         self.leave_poll();
-        self.handed_out.clear();
         {
             let state = self.handle.shared.state.lock();
             processed.iter().for_each(|(tp, next)| state.positions.consume_to(tp, next));
@@ -356,9 +316,8 @@ impl Consumer {
     }
 
     async fn end(mut self) -> Result<()> {
-        self.cursor = None;
         let shared = self.handle.shared.clone();
-        let result = group::close(&shared).await;
+        let result = group::close(&shared, Leaving::Close).await;
         shared.change(|state| state.closed = true);
         self.tasks.clear();
         result
@@ -404,10 +363,6 @@ async fn guard(shared: Arc<Shared>, task: impl Future<Output = ()>) {
     heartbeat::leave(&shared, "its background task panicked").await;
     shared.group.give_up(&error);
     shared.group.closed.send_replace(Some(Err(error)));
-}
-
-fn shared_delay(shared: &Shared) -> tokio::time::Instant {
-    tokio::time::Instant::now() + shared.client.inner.options.retry.max
 }
 
 impl Stream for Consumer {

@@ -72,6 +72,16 @@ impl Progress {
         })
     }
 
+    /// Returns a copy in which only the processed records count as handed out.
+    pub(super) fn at_consumed(&self) -> Arc<Self> {
+        let (offset, epoch) = self.consumed();
+        let copy = Progress::new(self.start, epoch, self.unacknowledged.is_some());
+        copy.hand_out(offset, epoch);
+        copy.consume();
+        copy.committed_to(self.committed());
+        copy
+    }
+
     pub(crate) fn position(&self) -> i64 {
         self.position.load(Ordering::Acquire)
     }
@@ -122,7 +132,10 @@ impl Progress {
     /// Marks the records before `next` as processed, as far as they were handed out.
     pub(super) fn consume_to(&self, next: i64, epoch: i32) {
         let next = next.min(self.position());
-        self.consumed_epoch.fetch_max(epoch, Ordering::Relaxed);
+        // This runs for each record, and the epoch rarely changes.
+        if self.consumed_epoch.load(Ordering::Relaxed) < epoch {
+            self.consumed_epoch.fetch_max(epoch, Ordering::Relaxed);
+        }
         self.consumed.fetch_max(next, Ordering::Release);
     }
 

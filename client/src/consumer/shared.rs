@@ -1,5 +1,6 @@
 //! State that the application's side of a consumer shares with its background tasks.
 
+use super::gate::Gate;
 use super::group_state::GroupState;
 use super::options::Options;
 use super::positions::Positions;
@@ -7,15 +8,40 @@ use crate::client::Client;
 use crate::error::Error;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
+use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// Interval at which the stream repeats a lasting error of a background task.
+const REPORT_PERIOD: Duration = Duration::from_secs(30);
+
+/// The call with which the application gives up its partitions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leaving {
+    Close,
+    Unsubscribe,
+}
+
+pub(super) struct StreamState {
+    /// Whether the stream has returned a record, and has not waited for one since.
+    pub(super) is_processing: bool,
+    pub(super) waiting: Option<Waker>,
+}
 
 pub(crate) struct State {
     pub(crate) positions: Positions,
-    /// Whether records are held back, because a rebalance waits for the application or is in progress.
-    pub(super) gate: bool,
+    pub(super) gate: Gate,
+    /// Whether the session has timed out, and the partitions are not given up yet.
+    pub(super) session_expired: bool,
+    pub(super) leaving: Option<Leaving>,
+    /// The partition streams that have asked for a record, by id.
+    pub(super) streams: BTreeMap<u64, StreamState>,
+    /// Time at which [`Shared::report`] last gave an error to the stream.
+    pub(super) reported: Option<Instant>,
     /// Whether the application has asked for a record since it was given the last one. If so, all records
     /// handed out are processed.
     pub(super) idle: bool,
@@ -39,7 +65,8 @@ pub(crate) struct Shared {
     /// Incremented by every call for a record. The heartbeat task uses it to detect an application that
     /// stopped asking.
     pub(super) polls: AtomicU64,
-    pub(super) entered_poll: Notify,
+    /// Wakes the callers of [`until`](Self::until).
+    pub(super) changed: Notify,
     pub(crate) fetcher: AtomicWaker,
     pub(crate) fetch_signalled: AtomicBool,
     pub(crate) group: GroupState,
@@ -52,7 +79,11 @@ impl Shared {
             options,
             state: Mutex::new(State {
                 positions,
-                gate: false,
+                gate: Gate::Open,
+                session_expired: false,
+                leaving: None,
+                streams: BTreeMap::new(),
+                reported: None,
                 idle: false,
                 waiting: None,
                 closed: false,
@@ -61,7 +92,7 @@ impl Shared {
             }),
             control: AtomicU64::new(1),
             polls: AtomicU64::new(0),
-            entered_poll: Notify::new(),
+            changed: Notify::new(),
             fetcher: AtomicWaker::new(),
             fetch_signalled: AtomicBool::new(true),
             group: GroupState::default(),
@@ -70,15 +101,16 @@ impl Shared {
 
     /// Changes the state, and makes the application's side read it before it hands out another record.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let (result, waker) = {
+        let (result, waker, streams) = {
             let mut state = self.state.lock();
             let result = change(&mut state);
             self.control.fetch_add(1, Ordering::AcqRel);
-            (result, state.waiting.take())
+            let streams: Vec<_> =
+                state.streams.values_mut().filter_map(|stream| stream.waiting.take()).collect();
+            (result, state.waiting.take(), streams)
         };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        waker.into_iter().chain(streams).for_each(Waker::wake);
+        self.changed.notify_waiters();
         self.signal_fetcher();
         result
     }
@@ -98,21 +130,39 @@ impl Shared {
         });
     }
 
-    /// Holds records back. Returns once the application has asked for a record and was not given one.
-    pub(crate) async fn close_gate(&self) {
-        self.change(|state| state.gate = true);
+    /// Reports an error of a background task that will try again. It becomes the client's retry cause. If it will not
+    /// pass by itself, the stream returns it, too.
+    pub(super) fn report(&self, error: Error) {
+        self.client.inner.note_retry(&error);
+        if error.is_retriable() || error.may_have_happened() {
+            return;
+        }
+        self.change(|state| {
+            let is_due = state.reported.is_none_or(|at| at.elapsed() >= REPORT_PERIOD);
+            if is_due && !state.positions.has_errors() && state.ended.is_none() {
+                state.reported = Some(Instant::now());
+                state.positions.push_error(error);
+            }
+        });
+    }
+
+    /// Waits until the state meets a condition.
+    pub(super) async fn until(&self, holds: fn(&State) -> bool) {
         loop {
-            let entered = self.entered_poll.notified();
-            tokio::pin!(entered);
-            entered.as_mut().enable();
-            if self.state.lock().idle {
+            let changed = self.changed.notified();
+            if holds(&self.state.lock()) {
                 return;
             }
-            entered.await;
+            changed.await;
         }
     }
 
-    pub(crate) fn open_gate(&self) {
-        self.change(|state| state.gate = false);
+    /// Returns to the state before `subscribe` or `assign`.
+    pub(super) fn forget_subscription(&self, state: &mut State) {
+        let all = state.positions.assignment();
+        state.positions.unassign(&all);
+        while state.positions.take_error().is_some() {}
+        (state.gate, state.idle, state.session_expired, state.leaving) = (Gate::Open, false, false, None);
+        self.group.reset();
     }
 }

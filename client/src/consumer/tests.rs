@@ -68,13 +68,13 @@ async fn a_record_counts_as_processed_when_the_next_is_asked_for() {
     // These come from one call, and none of them is processed before the next call.
     feed(&consumer, 4, &[5]);
     let records = consumer.poll(3, Duration::from_secs(5)).await.unwrap();
-    assert_eq!(records.iter().map(|r| r.offset).collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(records.iter().map(|r| r.offset).collect::<Vec<_>>(), [2, 3, 4]);
     assert_eq!(processed(&consumer), 2);
     let records = consumer.poll(3, Duration::from_secs(5)).await.unwrap();
-    assert_eq!(records.iter().map(|r| r.offset).collect::<Vec<_>>(), [4, 5, 6]);
-    assert_eq!(processed(&consumer), 4);
-    assert_eq!(consumer.next().await.unwrap().unwrap().offset, 7);
-    assert_eq!(processed(&consumer), 7);
+    assert_eq!(records.iter().map(|r| r.offset).collect::<Vec<_>>(), [5, 6, 7]);
+    assert_eq!(processed(&consumer), 5);
+    assert_eq!(consumer.next().await.unwrap().unwrap().offset, 8);
+    assert_eq!(processed(&consumer), 8);
 }
 
 #[tokio::test(start_paused = true)]

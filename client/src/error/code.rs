@@ -1,7 +1,7 @@
 //! The error codes of brokers, as programs match them.
 //!
-//! Programs match all variants of this enum, so it gets no more of them. A later cause takes the place of a code that no
-//! broker has ever sent, under a constant with its own name.
+//! Programs match all variants of [`ErrorCode`], so it gets no more of them. A new cause is a variant of [`Reason`], and
+//! travels with the nearest existing code.
 
 use prost::UnknownEnumValue;
 use std::fmt;
@@ -54,10 +54,48 @@ macro_rules! codes {
     };
 }
 
-codes! {
-    /// Success.
-    #[default]
-    None = 0, "NONE";
+/// Defines the codes, and a reason for each.
+macro_rules! reasons {
+    ($($(#[$documentation:meta])* $variant:ident = $number:literal, $name:literal;)*) => {
+        codes! {
+            /// Success.
+            #[default]
+            None = 0, "NONE";
+            $($(#[$documentation])* $variant = $number, $name;)*
+            /// The user may not do this: see [`AccessDenied`](ErrorCode::AccessDenied). No broker has ever sent the code that
+            /// gave this variant its name.
+            InvalidProducerEpoch = 44, "ACCESS_DENIED";
+        }
+
+        /// The reason why the cluster refused a call. Returned by [`Error::reason`](crate::Error::reason). Unlike
+        /// [`ErrorCode`], it gets further variants.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[non_exhaustive]
+        pub enum Reason {
+            $($(#[$documentation])* $variant,)*
+            /// The user may not do this. The message names the operation and the resource.
+            AccessDenied,
+            /// The topic is a read-only copy of another cluster's.
+            CopiedTopic,
+            /// The topic exists, and has no partition of this number.
+            UnknownPartition,
+            /// The broker runs a release without this operation.
+            Unsupported,
+        }
+
+        impl ErrorCode {
+            pub(super) fn reason(self) -> Option<Reason> {
+                match self {
+                    ErrorCode::None => None,
+                    ErrorCode::AccessDenied => Some(Reason::AccessDenied),
+                    $(ErrorCode::$variant => Some(Reason::$variant),)*
+                }
+            }
+        }
+    };
+}
+
+reasons! {
     /// The broker failed unexpectedly. The operation may have taken effect.
     Unknown = 1, "UNKNOWN";
     /// The topic or partition does not exist. Retriable after a metadata refresh, as it may have been
@@ -147,9 +185,6 @@ codes! {
     Throttled = 42, "THROTTLED";
     /// A transaction on these offsets is not finished. Retriable.
     UnstableOffsets = 43, "UNSTABLE_OFFSETS";
-    /// The user may not do this: see [`AccessDenied`](ErrorCode::AccessDenied). No broker has ever sent the code that
-    /// gave this variant its name.
-    InvalidProducerEpoch = 44, "ACCESS_DENIED";
 }
 
 /// Number of [`ErrorCode::AccessDenied`] in the protocol.

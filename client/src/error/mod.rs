@@ -5,7 +5,7 @@ pub(crate) mod login;
 mod transactions;
 
 use crate::types::TopicPartition;
-pub use code::ErrorCode;
+pub use code::{ErrorCode, Reason};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -34,9 +34,8 @@ struct Inner {
     retriable: bool,
     leader: Option<LeaderHint>,
     last_broker_error: Option<ErrorCode>,
-    /// The broker does not have the called operation.
-    unsupported: bool,
-    copied_topic: bool,
+    /// A reason that is more exact than the code.
+    reason: Option<Reason>,
     /// 0 for none.
     registry_code: u32,
     source: Option<Source>,
@@ -113,6 +112,8 @@ pub enum ErrorKind {
     TransactionAborted,
     /// Another producer has taken over the transactional id. This one can only be closed.
     Fenced,
+    /// [`Producer::try_send`](crate::Producer::try_send) would have had to wait. Nothing was done.
+    WouldBlock,
 }
 
 impl Error {
@@ -120,7 +121,7 @@ impl Error {
         let (retriable, may_have_happened) = match &kind {
             ErrorKind::Broker(code) => (code_is_retriable(*code), code_may_have_happened(*code)),
             ErrorKind::Indeterminate => (false, true),
-            ErrorKind::Connection | ErrorKind::TimedOut => (true, false),
+            ErrorKind::Connection | ErrorKind::TimedOut | ErrorKind::WouldBlock => (true, false),
             _ => (false, false),
         };
         Error(Arc::new(Inner {
@@ -130,8 +131,7 @@ impl Error {
             retriable,
             leader: None,
             last_broker_error: None,
-            unsupported: false,
-            copied_topic: false,
+            reason: None,
             registry_code: 0,
             source: None,
             abort_cause: None,
@@ -177,7 +177,7 @@ impl Error {
         };
         let mut result = Self::new(ErrorKind::Broker(code), describe(code, &error.message));
         if error.copied_topic {
-            result = result.modify(|inner| inner.copied_topic = true);
+            result = result.with_reason(Reason::CopiedTopic);
         }
         if let Some(id) = error.leader_id {
             let endpoint = (!error.leader_endpoint.is_empty()).then(|| error.leader_endpoint.clone());
@@ -209,7 +209,7 @@ impl Error {
                 "{endpoint} does not have this operation: it runs an older release, or is not the gRPC address of a \
                  Strandline node; upgrade the node, or correct the address",
             ))
-            .modify(|inner| inner.unsupported = true),
+            .with_reason(Reason::Unsupported),
             code => {
                 Error::indeterminate(format!("the call to {endpoint} failed ({code}: {})", status.message()))
                     .modify(|inner| {
@@ -273,13 +273,17 @@ impl Error {
         })
     }
 
+    pub(crate) fn with_reason(self, reason: Reason) -> Error {
+        self.modify(|inner| inner.reason = Some(reason))
+    }
+
     pub(crate) fn with_registry_code(self, code: u32) -> Error {
         self.modify(|inner| inner.registry_code = code)
     }
 
     /// Names the feature that is missing, if no broker has the called operation.
     pub(crate) fn lacking(self, feature: &str) -> Error {
-        match self.0.unsupported {
+        match self.reason() == Some(Reason::Unsupported) {
             true => self.context(format_args!("the cluster has no {feature}")),
             false => self,
         }
@@ -311,8 +315,14 @@ impl Error {
     pub fn code(&self) -> Option<ErrorCode> {
         match self.0.kind {
             ErrorKind::Broker(code) => Some(code),
+            ErrorKind::OffsetOutOfRange { .. } => Some(ErrorCode::OffsetOutOfRange),
             _ => None,
         }
+    }
+
+    /// Returns why the cluster refused the call, if it did. This tells more causes apart than [`code`](Self::code).
+    pub fn reason(&self) -> Option<Reason> {
+        self.0.reason.or_else(|| self.code()?.reason())
     }
 
     /// Returns the schema registry's number for this error, which is one of [`schemas::code`](crate::schemas::code).
@@ -322,12 +332,12 @@ impl Error {
 
     /// Whether the cluster refused this because of its access rules. The message has the command that allows it.
     pub fn is_access_denied(&self) -> bool {
-        self.code() == Some(ErrorCode::AccessDenied)
+        self.reason() == Some(Reason::AccessDenied)
     }
 
     /// Whether the cluster refused a write because the topic is a read-only copy of another cluster's.
     pub fn is_copied_topic(&self) -> bool {
-        self.0.copied_topic
+        self.reason() == Some(Reason::CopiedTopic)
     }
 
     /// Whether the same call may succeed later without any change. The client has already retried until its
@@ -350,12 +360,12 @@ impl Error {
 
     /// Whether another broker may serve the call that this one refused, because of a certificate or its release.
     pub(crate) fn is_of_one_broker(&self) -> bool {
-        self.0.unsupported || self.0.kind == ErrorKind::Authentication
+        self.reason() == Some(Reason::Unsupported) || self.0.kind == ErrorKind::Authentication
     }
 
     /// Turns the failure of an operation that no broker has into a refusal by the cluster.
     pub(crate) fn reject_unsupported(self) -> Error {
-        match self.0.unsupported {
+        match self.reason() == Some(Reason::Unsupported) {
             true => self.modify(|inner| inner.kind = ErrorKind::Broker(ErrorCode::Rejected)),
             false => self,
         }
@@ -515,78 +525,4 @@ fn describe(code: ErrorCode, message: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_codes_with_an_unknown_outcome_may_have_happened() {
-        for number in 1..=45 {
-            let code = ErrorCode::try_from(number).expect("codes are dense");
-            let error = Error::from_wire(Some(&v1::Error { code: number, ..Default::default() }))
-                .expect("not success");
-            let open =
-                matches!(code, ErrorCode::Unknown | ErrorCode::RequestTimedOut | ErrorCode::OutcomeUnknown);
-            assert_eq!(error.may_have_happened(), open, "{code:?}");
-            assert_eq!(error.code(), Some(code));
-            assert!(!error.to_string().is_empty());
-        }
-        assert!(Error::from_wire(Some(&v1::Error::default())).is_none());
-        assert!(Error::from_wire(None).is_none());
-    }
-
-    #[test]
-    fn an_unknown_code_is_an_unexpected_error_that_may_have_happened() {
-        let error = Error::from_wire(Some(&v1::Error { code: 9999, ..Default::default() })).unwrap();
-        assert_eq!(error.code(), Some(ErrorCode::Unknown));
-        assert!(error.may_have_happened() && !error.is_retriable());
-    }
-
-    #[test]
-    fn a_refusal_by_access_rules_is_told_from_others() {
-        let refused = |code, message: &str| {
-            Error::from_wire(Some(&v1::Error { code, message: message.into(), ..Default::default() }))
-                .unwrap()
-        };
-        let denied = refused(v1::ErrorCode::AccessDenied as i32, "ann may not write to orders");
-        assert!(denied.is_access_denied() && denied.is_denied() && !denied.is_retriable());
-        assert_eq!(
-            (denied.code(), denied.message()),
-            (Some(ErrorCode::AccessDenied), "ann may not write to orders")
-        );
-        assert!(refused(v1::ErrorCode::AccessDenied as i32, "").to_string().contains("strandline acl add"));
-        let other = refused(v1::ErrorCode::Rejected as i32, "");
-        assert!(!other.is_access_denied() && other.to_string().contains("precondition"));
-    }
-
-    #[test]
-    fn the_first_cause_of_a_failed_connection_is_its_source() {
-        let refused = std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "no listener");
-        let status = tonic::Status::from_error(Box::new(tonic::ConnectError(refused.into())));
-        let error = Error::from_status(&status, "n:1");
-        fn passes_unwinding<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>(_: &T) {}
-        passes_unwinding(&error);
-        let source =
-            std::error::Error::source(&error).and_then(|source| source.downcast_ref::<std::io::Error>());
-        assert_eq!(
-            source.map(std::io::Error::kind),
-            Some(std::io::ErrorKind::ConnectionRefused),
-            "{error:?}"
-        );
-    }
-
-    #[test]
-    fn the_brokers_message_is_kept() {
-        let error = Error::from_wire(Some(&v1::Error {
-            code: ErrorCode::RecordTooLarge as i32,
-            message: "batch of 2000000 bytes; max.message.bytes is 1048588".into(),
-            ..Default::default()
-        }))
-        .unwrap()
-        .context("produce to logs-3");
-        assert_eq!(
-            error.to_string(),
-            "produce to logs-3: batch of 2000000 bytes; max.message.bytes is 1048588"
-        );
-        assert!(!error.is_retriable() && !error.may_have_happened());
-    }
-}
+mod tests;

@@ -18,6 +18,8 @@ use tonic::{Response, Status, Streaming};
 /// A batch in a request that was sent.
 #[derive(Debug)]
 pub(super) struct SentBatch {
+    /// Number of the batch in its producer.
+    pub(super) number: u64,
     pub(super) slot: Slot,
     pub(super) ticket: Ticket,
     pub(super) topic_id: TopicId,
@@ -45,6 +47,10 @@ impl Kind for Produce {
 
     fn response_id(response: &v1::ProduceResponse) -> u64 {
         response.request_id
+    }
+
+    fn partitions(batches: &Vec<SentBatch>) -> impl Iterator<Item = (TopicId, i32)> {
+        batches.iter().map(|sent| (sent.topic_id, sent.partition))
     }
 
     fn throttled(response: &v1::ProduceResponse) -> Duration {

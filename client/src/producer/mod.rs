@@ -9,6 +9,7 @@ mod call;
 mod delivery;
 mod exchange;
 mod partitioner;
+mod send;
 mod sender;
 mod shared;
 mod transaction;
@@ -16,20 +17,23 @@ mod window;
 
 use crate::client::Client;
 use crate::connection::current_runtime;
-use crate::error::{Error, ErrorKind, Result};
+#[cfg(any(doc, test))]
+use crate::error::ErrorKind;
+use crate::error::{Error, Result};
 use crate::metadata::TopicDescription;
-use crate::types::{Delivery, MAX_DECOMPRESSED_BYTES, Record, bounded};
-use accumulator::{Accumulator, AppendResult, Limits};
+use crate::types::{Delivery, Record, bounded};
+use accumulator::{Accumulator, Limits};
 pub use delivery::DeliveryHandle;
+pub use send::TrySendError;
 use sender::{Sender, SenderOptions};
-use shared::{MemoryWaiter, Shared};
+pub use shared::ProducerStatistics;
+use shared::Shared;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 pub use strandline_record::Compression;
 use strandline_wire::produce::MESSAGE_BYTES_MAX;
-use tokio::time::Instant;
 use transaction::TransactionalId;
 pub use transaction::{Transaction, TransactionOutcome};
 
@@ -52,7 +56,8 @@ pub enum Acks {
     All,
     /// The leader alone, on disk. The record is lost if the leader fails before the others have it.
     Leader,
-    /// None. The producer does not wait for an answer, so records may be lost without notice.
+    /// None. A record counts as written when it is sent, so it may be lost without notice. `flush` and `close` wait
+    /// until the broker has received it, or its connection has failed.
     None,
 }
 
@@ -182,9 +187,9 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets how long a record may take to be acknowledged, including retries, counted from the start of its
-    /// batch. Default: 120 s. After that the record fails with [`ErrorKind::TimedOut`] if it is certainly not
-    /// in the log, and with [`ErrorKind::Indeterminate`] if it may be.
+    /// Sets how long a record may take from the start of `send` to its acknowledgement, including retries. Default:
+    /// 120 s. After that the record fails with [`ErrorKind::TimedOut`] if it is certainly not in the log, and with
+    /// [`ErrorKind::Indeterminate`] if it may be. The records of a batch expire together with its first one.
     pub fn delivery_timeout(mut self, timeout: Duration) -> Self {
         self.delivery_timeout = bounded(timeout);
         self
@@ -250,6 +255,12 @@ impl ProducerBuilder {
                 "transactional_id must not be empty, and transaction_timeout not zero",
             ));
         }
+        if !self.compression.is_available() {
+            return Err(Error::invalid(format!(
+                "compression with {0} needs the Cargo feature `{0}` of strandline-client",
+                self.compression
+            )));
+        }
         let runtime = current_runtime()?;
         let inner = &self.client.inner;
         let limits = Limits {
@@ -287,7 +298,9 @@ impl ProducerBuilder {
                 client: self.client,
                 shared,
                 buffer_bytes: self.buffer_bytes,
-                max_block: self.delivery_timeout,
+                delivery_timeout: self.delivery_timeout,
+                lookups: Default::default(),
+                runtime,
                 auto_create_topics: self.auto_create_topics,
                 transactional,
             }),
@@ -332,7 +345,9 @@ struct Handle {
     client: Client,
     shared: Arc<Shared>,
     buffer_bytes: usize,
-    max_block: Duration,
+    delivery_timeout: Duration,
+    lookups: parking_lot::Mutex<send::Lookups>,
+    runtime: tokio::runtime::Handle,
     auto_create_topics: bool,
     transactional: Option<Arc<TransactionalId>>,
 }
@@ -359,110 +374,16 @@ impl Producer {
     /// Returns `UNKNOWN_TOPIC_OR_PARTITION` if the topic does not exist, and the last error if no broker
     /// answers within the client's operation time-out.
     pub async fn topic(&self, name: &str) -> Result<Arc<TopicDescription>> {
-        self.inner.client.inner.topic(name, self.inner.auto_create_topics).await
+        let topic = self.inner.client.inner.topic(name, self.inner.auto_create_topics).await?;
+        self.put_topic(&topic);
+        Ok(topic)
     }
 
-    /// Adds a record to a batch and returns a handle for its result. Waits only while the buffer is full or
-    /// the topic is being looked up. Records of one partition are written in the order in which their calls
-    /// returned.
-    ///
-    /// # Errors
-    /// An error means that the record was not written.
-    ///
-    /// * [`ErrorKind::RecordTooLarge`]: the record does not fit into the buffer, or is larger than consumers
-    ///   accept. If it exceeds the limit of the protocol or of the topic, the handle returns the error
-    ///   instead.
-    /// * [`ErrorKind::TimedOut`]: the buffer stayed full for the delivery time-out.
-    /// * [`ErrorKind::Invalid`]: the topic has no such partition, or the producer has a transactional id.
-    /// * [`ErrorKind::Closed`]: the producer was closed.
-    /// * The errors of [`topic`](Self::topic).
-    pub async fn send(&self, record: Record) -> Result<DeliveryHandle> {
-        if self.inner.transactional.is_some() {
-            return Err(Error::invalid(
-                "a producer with a transactional id writes only in transactions; call begin, and send there",
-            ));
-        }
-        self.append(record).await
-    }
-
-    async fn append(&self, record: Record) -> Result<DeliveryHandle> {
-        // A loop that only sends must yield now and then: on a runtime with one thread, the task that sends the
-        // batches needs that thread, too.
-        tokio::task::coop::consume_budget().await;
-        let Handle { client, shared, buffer_bytes, max_block, .. } = &*self.inner;
-        let weight = record.weight();
-        // Consumers refuse batches that decompress to more, however small the compressed batch is.
-        let most = (*buffer_bytes).min(MAX_DECOMPRESSED_BYTES);
-        if weight > most {
-            let what = if most < *buffer_bytes { "the most that consumers take" } else { "buffer_bytes" };
-            return Err(Error::new(
-                ErrorKind::RecordTooLarge,
-                format!("the record needs {weight} bytes, {what} is {most}"),
-            ));
-        }
-        if shared.closing.load(Ordering::Acquire) {
-            return Err(Error::closed("producer"));
-        }
-        let permits = match shared.memory.try_acquire_many(weight as u32) {
-            Ok(permits) => permits,
-            Err(_) => {
-                let _waiter = MemoryWaiter::new(shared);
-                match tokio::time::timeout(*max_block, shared.memory.acquire_many(weight as u32)).await {
-                    Ok(Ok(permits)) => permits,
-                    Ok(Err(_)) => return Err(Error::closed("producer")),
-                    Err(_) => {
-                        return Err(Error::timed_out(format!(
-                            "the producer's buffer of {buffer_bytes} bytes stayed full for {max_block:?}: \
-                             the cluster acknowledges too slowly, or not at all"
-                        )));
-                    }
-                }
-            }
-        };
-        let timestamp_ms = record.timestamp_ms.unwrap_or_else(|| (client.inner.clock)());
-        let mut refreshed = false;
-        loop {
-            let appended = {
-                let mut accumulator = shared.accumulator.lock();
-                if shared.closing.load(Ordering::Acquire) {
-                    return Err(Error::closed("producer"));
-                }
-                accumulator.append(&record, timestamp_ms, Instant::now)
-            };
-            match appended {
-                AppendResult::Done { handle, wake } => {
-                    // The memory is released when the batch is settled.
-                    permits.forget();
-                    if wake {
-                        shared.signal();
-                    }
-                    return Ok(handle);
-                }
-                AppendResult::UnknownTopic => {
-                    let topic = self.topic(&record.topic).await?;
-                    self.put_topic(&topic);
-                }
-                AppendResult::NoSuchPartition(_) if !refreshed => {
-                    // The topic may have been extended since the last refresh.
-                    refreshed = true;
-                    client.inner.refresh(&[]).await?;
-                    let topic = client.inner.topic(&record.topic, false).await?;
-                    self.put_topic(&topic);
-                }
-                AppendResult::NoSuchPartition(partitions) => {
-                    return Err(Error::invalid(format!(
-                        "topic {} has {partitions} partitions, and no partition {}",
-                        record.topic,
-                        record.partition.unwrap_or(-1)
-                    )));
-                }
-            }
-        }
-    }
-
-    fn put_topic(&self, topic: &TopicDescription) {
-        let max_message_bytes = self.inner.client.inner.metadata.lock().max_message_bytes(topic.id);
-        self.inner.shared.accumulator.lock().put_topic(topic, max_message_bytes);
+    /// Returns the counters of this producer and its clones.
+    pub fn statistics(&self) -> ProducerStatistics {
+        let shared = &self.inner.shared;
+        let buffered_bytes = self.inner.buffer_bytes - shared.memory.available_permits();
+        ProducerStatistics { buffered_bytes, ..*shared.statistics.lock() }
     }
 
     /// Sends a record and waits until it is acknowledged, as [`ProducerBuilder::acks`] defines it.
@@ -492,6 +413,7 @@ impl Producer {
     /// custom [`connector`](crate::ClientBuilder::connector) the program does not wait, and only reports.
     ///
     /// # Errors
+    /// If records have failed after their handles were dropped, returns the error of the first one, with their number.
     /// Returns [`ErrorKind::Closed`] if the background task has ended already.
     pub async fn close(self) -> Result<()> {
         {
@@ -501,14 +423,15 @@ impl Producer {
         if let Some(transactional) = &self.inner.transactional {
             transactional.finish().await;
         }
-        self.flush().await
+        self.flush().await?;
+        self.inner.shared.unseen_failures()
     }
 
     /// Like [`close`](Self::close), but gives up the records that are not settled within `limit`. Their
     /// handles tell what is known of each.
     ///
     /// # Errors
-    /// Returns [`ErrorKind::Indeterminate`] if records were given up.
+    /// Returns [`ErrorKind::Indeterminate`] if records were given up, and otherwise the errors of `close`.
     pub async fn close_within(self, limit: Duration) -> Result<()> {
         let shared = self.inner.shared.clone();
         if let Ok(closed) = tokio::time::timeout(limit, self.close()).await {

@@ -8,6 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::{Notify, Semaphore};
 
+/// Counters of a producer since it was built. Returned by [`Producer::statistics`](super::Producer::statistics).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProducerStatistics {
+    /// Records that were acknowledged.
+    pub records_acknowledged: u64,
+    /// Batches that were acknowledged.
+    pub batches_acknowledged: u64,
+    /// Size of these batches after compression.
+    pub bytes_acknowledged: u64,
+    /// Records that ended with an error, including those that may be in the log.
+    pub records_failed: u64,
+    /// Attempts to send a batch that were refused or got no response. Most are retried.
+    pub attempts_failed: u64,
+    /// Part of [`buffer_bytes`](super::ProducerBuilder::buffer_bytes) that is in use now.
+    pub buffered_bytes: usize,
+}
+
 pub(crate) struct Shared {
     pub(super) accumulator: Mutex<Accumulator>,
     /// One permit for each byte of `buffer_bytes`.
@@ -23,6 +41,9 @@ pub(crate) struct Shared {
     /// Whether unsettled batches should be given up.
     pub(super) abandoned: AtomicBool,
     pub(super) ended: AtomicBool,
+    pub(super) statistics: Mutex<ProducerStatistics>,
+    /// Number of records that failed without a handle, and the first of their errors.
+    unseen: Mutex<Option<(u64, Error)>>,
 }
 
 impl Shared {
@@ -37,6 +58,8 @@ impl Shared {
             closing: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             ended: AtomicBool::new(false),
+            statistics: Mutex::default(),
+            unseen: Mutex::default(),
         })
     }
 
@@ -56,6 +79,21 @@ impl Shared {
             }
             settled.await;
         }
+    }
+
+    /// Counts records that failed without a handle.
+    pub(super) fn count_unseen(&self, records: u64, error: &Error) {
+        let mut unseen = self.unseen.lock();
+        let (before, first) = unseen.take().unwrap_or_else(|| (0, error.clone()));
+        let first = if error.may_have_happened() { first.with_possible_effect() } else { first };
+        *unseen = Some((before + records, first));
+    }
+
+    /// Returns an error if any record has failed without a handle.
+    pub(super) fn unseen_failures(&self) -> Result<()> {
+        let Some((records, first)) = self.unseen.lock().clone() else { return Ok(()) };
+        Err(first
+            .context(format_args!("{records} of the records whose handles were dropped failed; first error")))
     }
 
     pub(super) fn signal(&self) {

@@ -9,6 +9,7 @@ use std::io;
 use std::sync::atomic::AtomicBool;
 use strandline_record::TopicId;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 fn nowhere() -> Client {
     let connector: crate::Connector = Arc::new(|_| {
@@ -89,7 +90,7 @@ impl tracing::Subscriber for Warnings {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_that_no_handle_can_tell_are_logged() {
+async fn failures_that_no_handle_can_tell_are_logged_and_returned_by_close() {
     let warnings = Warnings::default();
     let _guard = tracing::subscriber::set_default(warnings.clone());
     let producer = nowhere().producer().delivery_timeout(Duration::from_millis(100)).build().unwrap();
@@ -99,7 +100,8 @@ async fn failures_that_no_handle_can_tell_are_logged() {
         drop(producer.send(Record::to("t").value("v")).await.unwrap());
     }
     assert!(kept.await.is_err());
-    producer.close().await.unwrap();
+    let error = producer.close().await.unwrap_err();
+    assert!(error.message().starts_with("3 of the records") && !error.may_have_happened(), "{error}");
     let mut warnings = std::mem::take(&mut *warnings.0.lock());
     warnings.retain(|warning| warning.contains("delivery handles"));
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
@@ -342,4 +344,25 @@ async fn a_loop_that_only_sends_does_not_keep_its_records_from_leaving() {
         drop(producer.send(Record::to("t").value("v")).await.unwrap());
     }
     assert!(broker.end("t", 0) > 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lookup_and_the_wait_for_memory_count_against_the_delivery_timeout() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[0]);
+    let builder = client.build().unwrap().producer().buffer_bytes(1000).batch_bytes(1000);
+    let producer = builder.delivery_timeout(Duration::from_secs(3)).build().unwrap();
+    let stall = |call| broker.inject(call, Fault::Wait(Arc::new(Notify::new())));
+    let fails_in_time = async |topic: &str, bytes: usize, after_ms: u64| {
+        tokio::time::sleep(Duration::from_millis(after_ms)).await;
+        let start = Instant::now();
+        producer.send_and_wait(Record::to(topic).value(vec![0; bytes])).await.unwrap_err();
+        assert!((2900..3200).contains(&start.elapsed().as_millis()), "{after_ms}: {:?}", start.elapsed());
+    };
+    stall("metadata");
+    stall("produce");
+    // The first record waits for its topic, the second for memory, and the third must not expire with the second.
+    tokio::join!(fails_in_time("t", 600, 0), fails_in_time("t", 600, 1000), fails_in_time("t", 1, 3150));
+    (0..10).for_each(|_| stall("metadata"));
+    fails_in_time("other", 1, 0).await;
 }

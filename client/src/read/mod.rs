@@ -6,6 +6,7 @@
 
 use crate::call::{Answer, Effect, Via};
 use crate::client::Client;
+use crate::deadline;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::isolation::{Aborted, readable_end};
 use crate::types::{ConsumerRecord, DECODE_LIMITS, OffsetSpec, TopicPartition, bounded, id_bytes, millis};
@@ -80,17 +81,19 @@ impl Client {
         options: ReadOptions,
     ) -> Result<Page> {
         let end = Instant::now() + bounded(options.max_wait);
-        let mut offset = self.offset_or_end(partition, from).await?;
+        let timeout = self.inner.options.operation_timeout;
+        let mut offset = self.inner.operation(self.offset_or_end(partition, from)).await?;
         loop {
             // The broker must answer before the client's own time-out.
             let left = end.saturating_duration_since(Instant::now());
             let wait = left.min(self.inner.options.request_timeout / 2);
-            let page = self.fetch_once(partition, offset, options, wait).await?;
+            let page =
+                deadline::until(end + timeout, self.fetch_once(partition, offset, options, wait)).await?;
             let progress = page.next_offset > offset;
             offset = page.next_offset;
-            // A producer may add aborted records as fast as they are skipped.
-            let is_over = wait == left && !progress
-                || Instant::now().saturating_duration_since(end) >= self.inner.options.operation_timeout;
+            // A producer may add aborted records as fast as they are skipped. The last fetch needs time, too.
+            let is_over =
+                wait == left && !progress || Instant::now().saturating_duration_since(end) >= timeout / 2;
             if !page.records.is_empty() || is_over || options.max_records == 0 {
                 return Ok(page);
             }

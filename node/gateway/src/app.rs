@@ -16,7 +16,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strandline_client::{AclOperation, AclResource, Client, ErrorCode, NewTopic, Producer, TopicDescription};
+use strandline_client::{
+    AclOperation, AclResource, Client, ErrorCode, NewTopic, Producer, Reason, TopicDescription,
+};
 use strandline_metrics::Source;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -83,6 +85,9 @@ pub trait OwnNode: Debug + Send + Sync {
     fn metadata_index(&self) -> Option<u64> {
         None
     }
+
+    /// Reports that the response for an `Idempotency-Key` was dropped within its window.
+    fn response_evicted(&self) {}
 }
 
 /// The state of every route.
@@ -114,10 +119,10 @@ impl App {
             transactional_producers: PrivateProducers::new(builder, config.request_timeout),
             admission: Admission::new(&config),
             access: Access::new(config.access),
-            idempotency: Arc::new(IdempotencyCache::new(
-                config.idempotency_window,
-                config.idempotency_max_keys,
-            )),
+            idempotency: Arc::new(
+                IdempotencyCache::new(config.idempotency_window, config.idempotency_max_keys)
+                    .reporting_to(host.node.clone()),
+            ),
             instances: Instances::new(config.max_consumers, config.consumer_idle),
             readiness: Readiness::default(),
             live: Live::new(client.clone(), meters.clone(), host.extensions.clone()),
@@ -167,6 +172,21 @@ impl App {
         match self.client.admin().describe_topic(name).await {
             Ok(topic) => Ok(Arc::new(topic)),
             Err(error) => Err(Problem::from(error)),
+        }
+    }
+
+    /// Checks that a topic has a partition, which may have been added since the gateway looked the topic up.
+    ///
+    /// # Errors
+    /// Those of [`topic`](Self::topic), and 404 for an unknown partition.
+    pub(crate) async fn check_partition(&self, name: &str, partition: i32) -> Result<(), Problem> {
+        self.topic(name).await?;
+        match self.client.topic_with_partition(name, partition).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.reason() == Some(Reason::UnknownPartition) => {
+                Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "unknown-partition", error.to_string()))
+            }
+            Err(error) => Err(error.into()),
         }
     }
 

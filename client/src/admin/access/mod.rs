@@ -1,9 +1,11 @@
 //! Administration of users and access rules.
 
 mod callers;
+mod rules;
 mod subjects;
 
 pub use callers::{AccessAnswer, AccessQuestion, CallerCheck};
+pub use rules::{AccessFilter, AccessRule};
 pub use subjects::{SubjectRule, SubjectRuleFilter};
 
 use crate::admin::Admin;
@@ -112,7 +114,7 @@ named! {
 }
 
 named! {
-    /// The kind of thing that a rule protects. Subjects of the schema registry have a [`SubjectRule`] instead.
+    /// The kind of thing that a rule protects. It gets no more variants; [`ResourceType`] has all kinds.
     AclResource of AclResource {
         /// A topic.
         Topic = "topic",
@@ -127,7 +129,32 @@ named! {
     }
 }
 
-/// An access rule. Rules that deny win over rules that allow, and without a rule nothing is allowed.
+named! {
+    /// The kind of thing that an [`AccessRule`] protects.
+    #[non_exhaustive]
+    ResourceType of AclResource {
+        /// A topic.
+        Topic = "topic",
+        /// A consumer group.
+        Group = "group",
+        /// The cluster as a whole.
+        Cluster = "cluster",
+        /// A transactional id.
+        TransactionalId = "transactional-id",
+        /// A user.
+        User = "user",
+        /// A subject of the schema registry, named with its context unless that is the default one.
+        Subject = "subject",
+    }
+}
+
+impl From<AclResource> for ResourceType {
+    fn from(resource: AclResource) -> Self {
+        ResourceType::parse(resource.wire()).expect("it has all kinds")
+    }
+}
+
+/// An [`AccessRule`] for one of the resources of [`AclResource`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AclRule {
     /// Kind of the protected thing.
@@ -150,16 +177,7 @@ impl AclRule {
     /// Creates a rule that allows `user` an operation from every host. A `*` at the end of `name` makes it a
     /// prefix: `orders.*` stands for all names that begin with `orders.`.
     pub fn allow(user: &str, operation: AclOperation, resource: AclResource, name: &str) -> Self {
-        let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
-        AclRule {
-            resource,
-            name: prefix.unwrap_or(name).to_owned(),
-            prefixed: prefix.is_some(),
-            principal: format!("User:{user}"),
-            host: "*".to_owned(),
-            operation,
-            allow: true,
-        }
+        Self::of(AccessRule::allow(user, operation, resource.into(), name)).expect("it has the same resource")
     }
 
     /// Creates a rule for the cluster as a whole.
@@ -172,31 +190,11 @@ impl AclRule {
         format!("{}{}", self.name, if self.prefixed { "*" } else { "" })
     }
 
-    fn wire(&self) -> v1::AclRule {
-        let pattern = if self.prefixed { v1::AclPattern::Prefixed } else { v1::AclPattern::Literal };
-        let permission = if self.allow { v1::AclPermission::Allow } else { v1::AclPermission::Deny };
-        v1::AclRule {
-            resource: self.resource.wire(),
-            pattern: pattern as i32,
-            name: Some(self.name.clone()),
-            principal: Some(self.principal.clone()),
-            host: Some(self.host.clone()),
-            operation: self.operation.wire(),
-            permission: permission as i32,
-        }
-    }
-
-    /// Returns `None` for a rule of a newer version.
-    fn parse(wire: v1::AclRule) -> Option<Self> {
-        Some(AclRule {
-            resource: AclResource::parse(wire.resource)?,
-            prefixed: wire.pattern() == v1::AclPattern::Prefixed,
-            operation: AclOperation::parse(wire.operation)?,
-            allow: wire.permission() == v1::AclPermission::Allow,
-            name: wire.name.unwrap_or_default(),
-            principal: wire.principal.unwrap_or_default(),
-            host: wire.host.unwrap_or_default(),
-        })
+    /// Returns `None` for a resource that [`AclResource`] lacks.
+    fn of(rule: AccessRule) -> Option<Self> {
+        let AccessRule { resource, name, prefixed, principal, host, operation, allow } = rule;
+        let resource = AclResource::parse(resource.wire())?;
+        Some(AclRule { resource, name, prefixed, principal, host, operation, allow })
     }
 }
 
@@ -229,31 +227,6 @@ pub enum NameMatching {
     Literal,
     /// Rules that were written with exactly this prefix.
     Prefixed,
-}
-
-impl AclFilter {
-    fn wire(&self) -> v1::AclRule {
-        let pattern = match (&self.name, self.matching) {
-            (None, NameMatching::Applying) => v1::AclPattern::Any,
-            (Some(_), NameMatching::Applying) => v1::AclPattern::Match,
-            (_, NameMatching::Literal) => v1::AclPattern::Literal,
-            (_, NameMatching::Prefixed) => v1::AclPattern::Prefixed,
-        };
-        let permission = match self.allow {
-            None => v1::AclPermission::Any,
-            Some(true) => v1::AclPermission::Allow,
-            Some(false) => v1::AclPermission::Deny,
-        };
-        v1::AclRule {
-            resource: self.resource.map_or(0, AclResource::wire),
-            pattern: pattern as i32,
-            name: self.name.clone(),
-            principal: self.principal.clone(),
-            host: self.host.clone(),
-            operation: self.operation.map_or(0, AclOperation::wire),
-            permission: permission as i32,
-        }
-    }
 }
 
 impl From<&AclRule> for AclFilter {
@@ -403,35 +376,22 @@ impl Admin {
         Ok(answer.rules_removed)
     }
 
-    /// Returns the access rules that a filter selects, in a stable order.
+    /// Like [`list_access_rules`](Self::list_access_rules), for the resources of [`AclResource`].
     pub async fn list_acls(&self, filter: &AclFilter) -> Result<Vec<AclRule>> {
-        let answer = self
-            .access("list access rules".to_owned(), Effect::ReadOnly, |mut wire| {
-                wire.list_acls(v1::ListAclsRequest { filter: Some(filter.wire()) })
-            })
-            .await?;
-        Ok(answer.rules.into_iter().filter_map(AclRule::parse).collect())
+        let rules = self.list_rules(AccessFilter::of(filter).wire()).await?;
+        Ok(rules.into_iter().filter_map(AclRule::of).collect())
     }
 
     /// Adds access rules. Rules that exist already have no effect.
     pub async fn add_acls(&self, rules: &[AclRule]) -> Result<()> {
-        self.access("add access rules".to_owned(), Effect::Idempotent, |mut wire| {
-            wire.add_acls(v1::AddAclsRequest { rules: rules.iter().map(AclRule::wire).collect() })
-        })
-        .await
-        .map(drop)
+        let rules: Vec<_> = rules.iter().cloned().map(AccessRule::from).collect();
+        self.add_access_rules(&rules).await
     }
 
-    /// Removes the access rules that any of the filters selects, and returns them. With `dry_run` they stay.
+    /// Like [`remove_access_rules`](Self::remove_access_rules), for the resources of [`AclResource`].
     pub async fn remove_acls(&self, filters: &[AclFilter], dry_run: bool) -> Result<Vec<AclRule>> {
-        let answer = self
-            .access("remove access rules".to_owned(), Effect::Idempotent, |mut wire| {
-                let filters = filters.iter().map(AclFilter::wire).collect();
-                let request = v1::RemoveAclsRequest { filters, dry_run };
-                wire.remove_acls(request)
-            })
-            .await?;
-        Ok(answer.removed.into_iter().filter_map(AclRule::parse).collect())
+        let filters = filters.iter().map(|filter| AccessFilter::of(filter).wire()).collect();
+        Ok(self.remove_rules(filters, dry_run).await?.into_iter().filter_map(AclRule::of).collect())
     }
 }
 
@@ -455,6 +415,9 @@ mod tests {
         assert_eq!((&*rule("*").name, rule("*").prefixed), ("*", false));
         assert_eq!(rule("orders.*").pattern(), "orders.*");
         let sent = rule("orders.*");
-        assert_eq!(AclRule::parse(sent.wire()), Some(sent));
+        assert_eq!(
+            AccessRule::parse(AccessRule::from(sent.clone()).wire()).and_then(AclRule::of),
+            Some(sent)
+        );
     }
 }

@@ -5,6 +5,7 @@ use crate::commits::FetchedCommits;
 use crate::consumer::progress::AutoOffsetReset;
 use crate::error::Result;
 use crate::inner::Inner;
+use crate::resolve::Need;
 use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ pub(super) async fn committed(
     let mut topics = BTreeMap::new();
     for (tp, _) in wanted {
         if !topics.contains_key(&tp.topic) {
-            topics.insert(tp.topic.clone(), inner.topic(&tp.topic, false).await?.id);
+            topics.insert(tp.topic.clone(), inner.resolve(&tp.topic, Need::CURRENT).await?.id);
         }
     }
     let partitions: Vec<_> = wanted.iter().map(|(tp, _)| tp.clone()).collect();
@@ -89,6 +90,12 @@ pub(super) async fn look_up(
     tp: &TopicPartition,
     spec: OffsetSpec,
 ) -> Result<(TopicId, i64)> {
-    let topic = client.inner.topic(&tp.topic, false).await?.id;
-    Ok((topic, client.offset_or_end(tp, spec).await?))
+    loop {
+        let topic = client.inner.topic(&tp.topic, false).await?.id;
+        let offset = client.offset_or_end(tp, spec).await?;
+        // The lookup follows the name, and may have found that the cached topic was replaced.
+        if client.known_topic(&tp.topic).is_some_and(|known| known.id == topic) {
+            return Ok((topic, offset));
+        }
+    }
 }

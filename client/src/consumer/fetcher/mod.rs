@@ -11,7 +11,7 @@ use super::progress::{Fetched, PlannedFetch};
 use super::shared::Shared;
 use crate::backoff::Backoff;
 use crate::connection::Connection;
-use crate::error::{Error, ErrorCode, ErrorKind, Result};
+use crate::error::{Error, ErrorCode, ErrorKind, Reason, Result};
 use crate::isolation::{Aborted, readable_end};
 use crate::stream::{self, BrokerStream, Kind};
 use crate::types::{TopicId, TopicPartition, id_bytes, id_from, millis};
@@ -38,8 +38,8 @@ const PARTITIONS_MAX: usize = 10_000;
 /// Maximum number of concurrent offset lookups.
 const LOOKUPS_MAX: usize = 32;
 const EVENTS_MAX: usize = 16;
-/// Number of consecutive failures of a partition after which a missing topic is reported to the application,
-/// and other errors are logged as warnings. The delay between them grows.
+/// Number of consecutive failures of a partition after which a missing topic is reported to the application.
+/// The delay between them grows.
 const FAILURES_BEFORE_ERROR: u32 = 8;
 /// Interval between checks whether a missing topic exists again.
 const LOOK_FOR_TOPIC_PERIOD: Duration = Duration::from_secs(1);
@@ -75,6 +75,10 @@ impl Kind for Fetch {
         response.request_id
     }
 
+    fn partitions(ticket: &Vec<RequestedPartition>) -> impl Iterator<Item = (TopicId, i32)> {
+        ticket.iter().map(|asked| (asked.topic_id, asked.partition.partition))
+    }
+
     /// An answer may leave out partitions that have no new records.
     fn fits(_: &Vec<RequestedPartition>, _: &v1::FetchResponse) -> bool {
         true
@@ -84,7 +88,8 @@ impl Kind for Fetch {
 /// A fetch with the topic's id and the leader epoch.
 type RoutedFetch = (PlannedFetch, TopicId, i32);
 type CommittedAnswer = (Vec<(TopicPartition, u64)>, Result<Committed>);
-type LookupAnswer = (TopicPartition, u64, Result<(TopicId, i64)>);
+/// Holds no offset if only the partition was looked up.
+type LookupAnswer = (TopicPartition, u64, Result<Option<(TopicId, i64)>>);
 type Refreshed = (Vec<String>, Result<()>);
 
 /// Splits fetches into groups that fit into a request.
@@ -159,7 +164,8 @@ impl Fetcher {
         while let Poll::Ready(Some((tp, incarnation, result))) = self.lookups.poll_next_unpin(cx) {
             woken = true;
             match result {
-                Ok((topic, offset)) => self.shared.change(|state| {
+                Ok(None) => self.shared.state.lock().positions.cancelled(&tp, incarnation),
+                Ok(Some((topic, offset))) => self.shared.change(|state| {
                     state.positions.read_from(&tp, incarnation, topic);
                     state.positions.looked_up(&tp, incarnation, offset);
                 }),
@@ -172,7 +178,7 @@ impl Fetcher {
             (self.refreshing, woken) = (None, true);
             match result {
                 Ok(()) => self.look_for_topics(&topics, now),
-                Err(error) => tracing::debug!(%error, "metadata refresh failed"),
+                Err(error) => self.shared.report(error),
             }
             self.refresh_at = Some(now + self.shared.client.inner.delay(&mut self.refresh_backoff));
         }
@@ -236,7 +242,19 @@ impl Fetcher {
             let client = self.shared.client.clone();
             self.lookups.push(Box::pin(async move {
                 let found = look_up(&client, &tp, spec).await;
-                (tp, incarnation, found)
+                (tp, incarnation, found.map(Some))
+            }));
+        }
+    }
+
+    /// Looks for a partition that the cached topic lacks.
+    fn resolve(&mut self, PlannedFetch { partition: tp, incarnation, .. }: PlannedFetch) {
+        if self.lookups.len() < LOOKUPS_MAX {
+            self.shared.state.lock().positions.resolving(&tp, incarnation);
+            let client = self.shared.client.clone();
+            self.lookups.push(Box::pin(async move {
+                let found = client.topic_with_partition(&tp.topic, tp.partition).await;
+                (tp, incarnation, found.map(|_| None))
             }));
         }
     }
@@ -295,26 +313,17 @@ impl Fetcher {
                     let hot = usize::from(want.hot);
                     due.entry(route.broker).or_default()[hot].push((want, topic.id, route.leader_epoch));
                 }
+                (Some(topic), None) if want.partition.partition as usize >= topic.partitions.len() => {
+                    self.resolve(want);
+                }
                 (topic, _) => {
                     let tp = &want.partition;
-                    if let Some(topic) = &topic
-                        && tp.partition as usize >= topic.partitions.len()
-                    {
-                        let error = Error::invalid(format!(
-                            "topic {} has {} partitions, and no partition {}",
-                            tp.topic,
-                            topic.partitions.len(),
-                            tp.partition
-                        ));
-                        self.shared.change(|state| state.positions.stop_current(tp, want.incarnation, error));
-                        continue;
-                    }
                     let (code, why) = match topic {
                         Some(_) => (ErrorCode::LeaderNotAvailable, "it has no leader now"),
                         None => (ErrorCode::UnknownTopicOrPartition, "the topic is not known"),
                     };
                     let error = Error::new(ErrorKind::Broker(code), format!("cannot read {tp}: {why}"));
-                    inner.note_retry(&error);
+                    self.shared.report(error);
                     self.refresh_wanted.insert(tp.topic.to_string());
                     let at = now + inner.options.retry.max;
                     self.shared.state.lock().positions.delay(tp, want.incarnation, at);
@@ -324,9 +333,9 @@ impl Fetcher {
         for (broker, [mut cold, hot]) in due {
             let Some(address) = inner.broker_address(broker) else { continue };
             let stream = self.streams.entry(broker).or_insert_with(|| {
-                BrokerStream::new(address.clone(), REQUESTS_MAX, inner.options.retry, inner.fork_rng())
+                BrokerStream::new(&inner, address.clone(), REQUESTS_MAX, self.shared.options.fetch_max_wait)
             });
-            stream.open(&inner, &address, now);
+            stream.open(&address, now);
             // A fetch of quiet partitions waits at the broker for records, and would delay busy ones in the
             // same request; so they are separate. If the stream has room for only one request, it carries
             // both groups. Otherwise the group left out might find no room the next time either, for as long
@@ -404,7 +413,10 @@ impl Fetcher {
         match event {
             Event::Answered { ticket, response } => self.answered(ticket, response, now),
             Event::Lost { tickets, error } => {
-                tracing::debug!(%error, "fetches lost");
+                // No such error is final: a stream that ends with its token opens again with a new one.
+                if !tickets.is_empty() {
+                    self.shared.client.inner.note_retry(&error);
+                }
                 let mut state = self.shared.state.lock();
                 for asked in tickets.iter().flatten() {
                     self.refresh_wanted.insert(asked.partition.topic.to_string());
@@ -413,10 +425,11 @@ impl Fetcher {
                 }
             }
             Event::Unreachable { address, error } => {
-                tracing::debug!(%address, %error, "broker not reachable");
                 let assigned = self.shared.state.lock().positions.assignment();
                 if error.is_denied() {
                     self.stop_reading_from(&address, &error, &assigned);
+                } else {
+                    self.shared.report(error);
                 }
                 self.refresh_wanted.extend(assigned.iter().map(|tp| tp.topic.to_string()));
             }
@@ -513,22 +526,23 @@ impl Fetcher {
     fn failed(&mut self, tp: &TopicPartition, incarnation: u64, error: Error, now: Instant) {
         let inner = &self.shared.client.inner;
         tracing::debug!(partition = %tp, %error, "fetch failed");
-        if !error.is_retriable() && !error.may_have_happened() {
+        // After a topic was created again with fewer partitions, the group takes the others back.
+        let is_passing =
+            error.reason() == Some(Reason::UnknownPartition) && self.shared.group.is_subscribed();
+        if !error.is_retriable() && !error.may_have_happened() && !is_passing {
             let error = error.context(format_args!("read {tp}"));
             self.shared.change(|state| state.positions.stop_current(tp, incarnation, error));
             return;
         }
         let failures = self.shared.state.lock().positions.failures(tp);
         if error.code() == Some(ErrorCode::UnknownTopicOrPartition) && failures + 1 >= FAILURES_BEFORE_ERROR {
-            // A topic that was just created would have been found by now.
-            let error = error.context(format_args!("read {tp}"));
+            // A topic that was just created would have been found by now. A pattern only loses a match.
+            let error =
+                self.shared.group.pattern().is_none().then(|| error.context(format_args!("read {tp}")));
             self.shared.change(|state| state.positions.stop_without_topic(tp, incarnation, error));
             return;
         }
-        inner.note_retry(&error.clone().context(format_args!("read {tp}")));
+        inner.note_retry(&error.context(format_args!("read {tp}")));
         self.shared.state.lock().positions.failed(tp, incarnation, now + self.retry_delay(failures));
-        if failures + 1 == FAILURES_BEFORE_ERROR {
-            tracing::warn!(partition = %tp, %error, "partition cannot be read now; still trying");
-        }
     }
 }

@@ -12,11 +12,11 @@ use super::heartbeat::leave;
 use super::join::{JoinFailure, Joined, join_and_sync};
 use super::membership::{Cause, Membership, Partitions, Step};
 use super::progress::AutoOffsetReset;
-use super::shared::Shared;
+use super::shared::{Leaving, Shared};
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorCode, Result};
 use crate::types::{OffsetAndMetadata, TopicPartition};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_wire::assign::RebalanceProtocol;
@@ -30,16 +30,18 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 const LOOK_PERIOD_MAX: Duration = Duration::from_secs(5);
 
 /// Asks the task to close, and waits until the consumer has left its group.
-pub(super) async fn close(shared: &Arc<Shared>) -> Result<()> {
+pub(super) async fn close(shared: &Arc<Shared>, leaving: Leaving) -> Result<()> {
     if shared.options.group.is_none() {
         return Ok(());
     }
-    // An application that closes the consumer has processed all its records, so a rebalance that waits for
-    // the gate may continue.
-    shared.change(|state| state.idle = true);
-    shared.entered_poll.notify_waiters();
     let mut closed = shared.group.closed.subscribe();
-    shared.group.closing.send_replace(true);
+    shared.change(|state| {
+        if state.leaving.replace(leaving).is_none() && state.ended.is_none() {
+            // This would be the result of an earlier `unsubscribe`.
+            shared.group.closed.send_replace(None);
+        }
+        shared.group.closing.send_replace(true);
+    });
     // The steps of closing have their own deadlines. This limit is for a rebalance listener that does not
     // return.
     let limit = shared.client.inner.options.operation_timeout * 3;
@@ -59,7 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     } else {
         RebalanceProtocol::Eager
     };
-    let mut driver = Driver::new(shared, protocol);
+    let mut driver = Driver::new(shared.clone(), protocol);
     let mut closing = driver.shared.group.closing.subscribe();
     loop {
         let cause = driver.wait(&mut closing).await;
@@ -67,8 +69,18 @@ pub(super) async fn run(shared: Arc<Shared>) {
             Some(cause) => driver.rebalance(cause, &mut closing).await,
             None => {
                 let result = driver.close().await;
-                driver.shared.group.closed.send_replace(Some(result));
-                return;
+                let continues = shared.change(|state| {
+                    let continues = state.leaving == Some(Leaving::Unsubscribe);
+                    if continues {
+                        shared.forget_subscription(state);
+                    }
+                    shared.group.closed.send_replace(Some(result));
+                    continues
+                });
+                if !continues {
+                    return;
+                }
+                driver = Driver::new(shared.clone(), protocol);
             }
         }
     }
@@ -124,7 +136,7 @@ impl Driver {
                 let topics = self.known.keys().cloned().collect();
                 let request = v1::MetadataRequest { topics, ..Default::default() };
                 if let Err(error) = inner.fetch_metadata(&request).await {
-                    tracing::debug!(%error, "metadata refresh failed");
+                    self.shared.report(error);
                 }
                 // Only now: another refresh may cancel this one, and does not ask for missing topics.
                 period = (period * 2).min(longest);
@@ -206,10 +218,7 @@ impl Driver {
                     return;
                 }
             } else {
-                let subscribed = match &self.shared.group.state.lock().mode {
-                    Mode::Subscribed(topics) => topics.clone(),
-                    _ => BTreeSet::new(),
-                };
+                let subscribed = self.shared.group.subscription();
                 let steps = self.membership.prepare(cause, |topic| subscribed.contains(topic));
                 self.execute(steps).await;
             }
@@ -286,7 +295,10 @@ impl Driver {
                 Step::Assigned(partitions) => {
                     let list: Vec<_> = partitions.iter().cloned().collect();
                     tracing::info!(group = ?self.shared.options.group, new = ?list, "partitions assigned");
-                    self.shared.change(|state| state.positions.assign(partitions, true));
+                    self.shared.change(|state| {
+                        state.positions.assign(partitions, true);
+                        state.positions.mark_new(&self.shared.group.state.lock().new_topics);
+                    });
                     if let Some(listener) = &self.shared.options.listener {
                         listener.on_assigned(&self.handle(), &list).await;
                     }
@@ -337,6 +349,7 @@ impl Driver {
             }
         }
         self.stop_reading(&lost);
+        self.shared.state.lock().session_expired = false;
         self.shared.open_gate();
     }
 
@@ -362,11 +375,16 @@ impl Driver {
             joined = joining => joined?,
         };
         (self.leads, self.known) = (leads, known);
-        self.shared.group.state.lock().member.stable = true;
+        let mut state = self.shared.group.state.lock();
+        state.member.stable = true;
+        state.rebalances += 1;
         Ok(assignment)
     }
 
     async fn close(&mut self) -> Result<()> {
+        if self.shared.options.auto_commit.is_some() {
+            self.handle().await_seeks().await;
+        }
         let mut result = Ok(());
         let subscribed = matches!(self.shared.group.state.lock().mode, Mode::Subscribed(_));
         if subscribed {

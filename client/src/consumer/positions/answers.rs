@@ -39,6 +39,13 @@ impl Positions {
         }
     }
 
+    /// Holds back the next fetch until a lookup of the partition has ended.
+    pub(crate) fn resolving(&mut self, tp: &TopicPartition, incarnation: u64) {
+        if let Some(slot) = self.current(tp, incarnation) {
+            slot.busy = true;
+        }
+    }
+
     /// Delays the next fetch until `retry_at`, without counting a failure.
     pub(crate) fn delay(&mut self, tp: &TopicPartition, incarnation: u64, retry_at: Instant) {
         if let Some(slot) = self.current(tp, incarnation) {
@@ -126,8 +133,9 @@ impl Positions {
         if let Some(from) = from {
             let bytes = answer.batches.slice(from..covered);
             self.buffered += bytes.len();
+            self.bytes_fetched += bytes.len() as u64;
             let slot = self.slots.get_mut(tp).expect("found above");
-            if slot.chunks.is_empty() {
+            if slot.chunks.is_empty() && slot.stream.is_none() {
                 self.ready.push_back(tp.clone());
             }
             slot.chunks.push_back(Chunk { bytes, end, epoch, aborted: answer.aborted.clone() });

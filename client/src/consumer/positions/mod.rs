@@ -20,12 +20,14 @@
 //!   partitions start anew, because the old offsets mean nothing in the new topic.
 
 mod answers;
+mod commits;
+mod streams;
 mod transactions;
 
-use super::progress::{AutoOffsetReset, Chunk, Commit, Commits, Lag, Progress};
+use super::progress::{AutoOffsetReset, Chunk, Commit, Lag, Progress};
 use crate::error::{Error, ErrorKind};
 use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -53,6 +55,10 @@ struct Slot {
     /// Whether the topic was created after this partition was assigned, so that all its records are new to
     /// the consumer.
     is_new: bool,
+    /// Whether the application has sought an offset that is not known yet.
+    is_seeking: bool,
+    /// Id of the stream that hands out its records instead of the consumer.
+    stream: Option<u64>,
     /// Whether a lookup or a fetch is in progress.
     busy: bool,
     progress: Arc<Progress>,
@@ -114,11 +120,13 @@ pub(crate) struct Positions {
     /// Whether records count as processed when they are acknowledged one by one.
     acknowledged_singly: bool,
     slots: BTreeMap<TopicPartition, Slot>,
-    /// Partitions with chunks, in the order in which they are served.
+    /// Partitions with chunks and without a stream, in the order in which they are served.
     ready: VecDeque<TopicPartition>,
     errors: VecDeque<Error>,
     next_incarnation: u64,
     buffered: usize,
+    /// Size of all chunks so far.
+    pub(super) bytes_fetched: u64,
     /// See [`has_released_uncommitted`](Self::has_released_uncommitted).
     released_uncommitted: bool,
 }
@@ -133,6 +141,7 @@ impl Positions {
             errors: VecDeque::new(),
             next_incarnation: 0,
             buffered: 0,
+            bytes_fetched: 0,
             released_uncommitted: false,
         }
     }
@@ -164,6 +173,8 @@ impl Positions {
                     topic: None,
                     in_group: committed,
                     is_new: false,
+                    is_seeking: false,
+                    stream: None,
                     busy: false,
                     progress: Progress::new(-1, -1, self.acknowledged_singly),
                     fetch_offset: -1,
@@ -182,6 +193,11 @@ impl Positions {
                 self.no_offset(&tp);
             }
         }
+    }
+
+    /// Notes that these topics were created after the subscription, so that all their records are new.
+    pub(crate) fn mark_new(&mut self, topics: &BTreeSet<String>) {
+        self.slots.iter_mut().for_each(|(tp, slot)| slot.is_new |= topics.contains(&*tp.topic));
     }
 
     pub(crate) fn unassign<'a>(&mut self, partitions: impl IntoIterator<Item = &'a TopicPartition>) {
@@ -252,6 +268,7 @@ impl Positions {
             // The seek refers to the topic that has the name now, whichever it is.
             slot.topic = None;
         }
+        slot.is_seeking = true;
         match to {
             OffsetSpec::Offset(offset) => self.start_at(tp, offset, -1),
             spec => self.unresolve(tp, spec),
@@ -279,6 +296,7 @@ impl Positions {
         slot.busy = false;
         slot.retry_at = None;
         slot.failures = 0;
+        slot.is_seeking = false;
         slot.progress = Progress::new(offset, epoch, acknowledged_singly);
         (slot.fetch_offset, slot.fetch_epoch) = (offset, epoch);
         slot.epochs.retain(|(_, from)| *from < offset);
@@ -333,43 +351,6 @@ impl Positions {
         })
     }
 
-    /// Returns the offsets to commit: of everything handed out, or with `only_consumed` of what is processed.
-    /// If records are acknowledged one by one, always the latter.
-    pub(crate) fn offsets(&self, only_consumed: bool, of: impl Fn(&TopicPartition) -> bool) -> Commits {
-        let only_consumed = only_consumed || self.acknowledged_singly;
-        let commit = |slot: &Slot| {
-            let (offset, epoch) =
-                if only_consumed { slot.progress.consumed() } else { slot.progress.handed_out() };
-            let leader_epoch = (epoch >= 0).then_some(epoch);
-            slot.commit(OffsetAndMetadata { offset, leader_epoch, metadata: String::new() })
-        };
-        self.slots
-            .iter()
-            .filter(|(tp, slot)| matches!(slot.state, ReadState::Reading) && of(tp))
-            .map(|(tp, slot)| (tp.clone(), commit(slot)))
-            .collect()
-    }
-
-    /// Returns the processed offsets that the group does not have yet, for an automatic commit. With
-    /// `renew`, including those that it has.
-    pub(crate) fn uncommitted(&self, renew: bool, of: impl Fn(&TopicPartition) -> bool) -> Commits {
-        let mut offsets = self.offsets(true, of);
-        offsets.retain(|_, commit| {
-            let committed = commit.progress.as_ref().map_or(-1, |progress| progress.committed());
-            commit.position.offset > committed || renew && commit.position.offset == committed
-        });
-        offsets
-    }
-
-    /// Prepares offsets that the application chose for a commit.
-    pub(crate) fn chosen(&self, offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>) -> Commits {
-        let commit = |tp: &TopicPartition, position: &OffsetAndMetadata| match self.slots.get(tp) {
-            Some(slot) => slot.commit(position.clone()),
-            None => Commit { position: position.clone(), topic: None, progress: None },
-        };
-        offsets.iter().map(|(tp, position)| (tp.clone(), commit(tp, position))).collect()
-    }
-
     /// Marks the record at this offset as processed.
     pub(crate) fn acknowledge(&self, tp: &TopicPartition, offset: i64) {
         if let Some(slot) = self.slots.get(tp) {
@@ -389,6 +370,10 @@ impl Positions {
 
     pub(crate) fn take_error(&mut self) -> Option<Error> {
         self.errors.pop_front()
+    }
+
+    pub(crate) fn has_errors(&self) -> bool {
+        !self.errors.is_empty()
     }
 
     pub(crate) fn push_error(&mut self, error: Error) {
@@ -466,10 +451,11 @@ impl Positions {
         self.slots.get_mut(tp).filter(|slot| slot.incarnation == incarnation)
     }
 
-    /// Notes the id of the topic that an answer is about.
+    /// Notes the id of the topic that an answer is about. If it has changed, only a seek keeps its meaning.
     pub(crate) fn read_from(&mut self, tp: &TopicPartition, incarnation: u64, topic: TopicId) {
-        if let Some(slot) = self.current(tp, incarnation) {
-            slot.topic = Some(topic);
+        let Some(slot) = self.current(tp, incarnation) else { return };
+        if slot.topic.replace(topic).is_some_and(|read| read != topic) && !slot.is_seeking {
+            self.restart_on_new_topic(tp, incarnation);
         }
     }
 
@@ -543,13 +529,17 @@ impl Positions {
 
     /// Reports an error and waits for a seek.
     pub(crate) fn stop(&mut self, tp: &TopicPartition, error: Error) {
+        self.halt(tp, ReadState::Stopped);
+        self.errors.push_back(error);
+    }
+
+    fn halt(&mut self, tp: &TopicPartition, state: ReadState) {
         self.drop_chunks(tp);
         let incarnation = self.incarnation();
         let slot = self.slots.get_mut(tp).expect("the caller checked");
         slot.incarnation = incarnation;
-        slot.state = ReadState::Stopped;
+        slot.state = state;
         slot.busy = false;
-        self.errors.push_back(error);
     }
 
     pub(crate) fn stop_current(&mut self, tp: &TopicPartition, incarnation: u64, error: Error) {
@@ -558,11 +548,11 @@ impl Positions {
         }
     }
 
-    /// Reports that the topic does not exist, and waits for a seek or for a new topic of this name.
-    pub(crate) fn stop_without_topic(&mut self, tp: &TopicPartition, incarnation: u64, error: Error) {
+    /// Waits for a seek or for a new topic of this name, after the topic was found missing.
+    pub(crate) fn stop_without_topic(&mut self, tp: &TopicPartition, incarnation: u64, error: Option<Error>) {
         if self.current(tp, incarnation).is_some() {
-            self.stop(tp, error);
-            self.slots.get_mut(tp).expect("found above").state = ReadState::TopicMissing;
+            self.halt(tp, ReadState::TopicMissing);
+            self.errors.extend(error);
         }
     }
 

@@ -15,13 +15,16 @@
 use super::delivery::{BatchDelivery, DeliveryHandle};
 use super::partitioner::Sticky;
 use crate::metadata::TopicDescription;
-use crate::types::Record;
+use crate::record_ref::RecordRef;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_record::{BatchBuilder, Compression, partition_for_key};
 use tokio::time::Instant;
+
+/// A shorter wait before a record is appended does not count against its delivery timeout.
+const NEGLIGIBLE_WAIT: Duration = Duration::from_millis(100);
 
 /// Index of a partition in this producer's table of partitions.
 pub(crate) type Slot = usize;
@@ -34,6 +37,8 @@ pub(crate) struct PendingBatch {
     pub(crate) builder: BatchBuilder,
     pub(crate) delivery: Arc<BatchDelivery>,
     pub(crate) begun: Instant,
+    /// Start of its delivery timeout. It is before `begun` if a record has waited for memory or for its topic.
+    pub(crate) since: Instant,
     /// Bytes of `buffer_bytes` that its records occupy.
     pub(crate) weight: usize,
 }
@@ -91,8 +96,8 @@ pub(crate) enum AppendResult {
     },
     /// The caller has to look up the topic and call [`Accumulator::put_topic`].
     UnknownTopic,
-    /// The topic has only this many partitions.
-    NoSuchPartition(usize),
+    /// The same for a partition, which may have been added since.
+    NoSuchPartition,
 }
 
 #[derive(Debug)]
@@ -106,6 +111,8 @@ pub(crate) struct Accumulator {
     next_number: u64,
     /// Numbers of the batches that were started and are not settled.
     unsettled: BTreeSet<u64>,
+    /// Numbers of the batches that need no acknowledgement and may not have reached their broker yet.
+    in_transit: BTreeSet<u64>,
     /// Bytes that the records of unsettled batches occupy.
     unsettled_bytes: usize,
     /// Batches with lower numbers are sent without lingering.
@@ -123,6 +130,7 @@ impl Accumulator {
             lingering: VecDeque::new(),
             next_number: 0,
             unsettled: BTreeSet::new(),
+            in_transit: BTreeSet::new(),
             unsettled_bytes: 0,
             flush_below: 0,
             rng,
@@ -179,21 +187,22 @@ impl Accumulator {
         (self.partitions[slot].topic.clone(), self.partitions[slot].partition)
     }
 
-    /// Encodes a record into its batch. Calls `now` only to start a batch.
+    /// Encodes a record into its batch. Calls `now` only to start a batch, or if records had to wait.
     pub(crate) fn append(
         &mut self,
-        record: &Record,
+        record: &RecordRef<'_>,
         timestamp_ms: i64,
-        now: impl FnOnce() -> Instant,
+        waiting_since: Option<Instant>,
+        now: impl Fn() -> Instant,
     ) -> AppendResult {
-        let Some(topic) = self.topics.get_mut(&record.topic).filter(|topic| topic.partitions > 0) else {
+        let Some(topic) = self.topics.get_mut(record.topic).filter(|topic| topic.partitions > 0) else {
             return AppendResult::UnknownTopic;
         };
         let weight = record.weight();
         let max_bytes = self.limits.batch_bytes_max.min(topic.max_message_bytes);
         let is_busy = self.unsettled_bytes >= self.limits.busy_bytes;
         let due_bytes = if is_busy { max_bytes } else { self.limits.batch_bytes.min(max_bytes) };
-        let partition = match (record.partition, &record.key) {
+        let partition = match (record.partition, record.key) {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_for_key(key, topic.partitions as i32).get(),
             (None, None) => {
@@ -204,14 +213,20 @@ impl Accumulator {
         };
         let number = usize::try_from(partition).ok().filter(|number| *number < topic.partitions);
         let Some(slot) = number.map(|number| topic.slots[number]) else {
-            return AppendResult::NoSuchPartition(topic.partitions);
+            return AppendResult::NoSuchPartition;
         };
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let (key, value) = (record.key, record.value);
         let target = &mut self.partitions[slot];
         let mut wake = false;
+        let max_open = self.limits.max_open;
+        let waiting_since = waiting_since.filter(|since| now() - *since > NEGLIGIBLE_WAIT.min(max_open));
         if let Some(open) = &target.open {
-            let size = open.builder.size_if_appended(timestamp_ms, key, value, &record.headers);
-            if size > max_bytes {
+            let size = open.builder.size_if_appended(timestamp_ms, key, value, record.headers);
+            // The records of a batch expire together, so their calls must have begun at about the same time.
+            let since = waiting_since.or_else(|| (open.since < open.begun).then(&now));
+            let is_apart =
+                since.is_some_and(|since| since.max(open.since) - since.min(open.since) > max_open);
+            if size > max_bytes || is_apart {
                 target.close();
                 wake = self.ready.insert(slot);
             }
@@ -232,11 +247,15 @@ impl Accumulator {
                     .compress_only_if_smaller(),
                 delivery: BatchDelivery::new(target.topic.clone(), target.partition),
                 begun,
+                since: begun,
                 weight: 0,
             });
         }
         let open = target.open.as_mut().expect("opened above");
-        let index = open.builder.append(timestamp_ms, key, value, &record.headers);
+        let index = open.builder.append(timestamp_ms, key, value, record.headers);
+        // A record that has waited for long does not linger as well.
+        let is_late = waiting_since.is_some_and(|since| now() - since > max_open);
+        open.since = waiting_since.map_or(open.since, |since| since.min(open.since));
         open.weight += weight;
         target.queued_bytes += weight;
         self.unsettled_bytes += weight;
@@ -244,10 +263,10 @@ impl Accumulator {
         let size = open.builder.estimated_bytes();
         if size >= max_bytes {
             target.close();
-        } else if size >= due_bytes {
+        } else if size >= due_bytes || is_late {
             target.open_is_due = true;
         }
-        if size >= due_bytes {
+        if size >= due_bytes || is_late {
             wake |= self.ready.insert(slot);
         }
         AppendResult::Done { handle, wake }
@@ -305,7 +324,7 @@ impl Accumulator {
     pub(crate) fn take_begun_before(&mut self, slot: Slot, limit: Instant) -> Option<PendingBatch> {
         let target = &self.partitions[slot];
         let due = target.open.as_ref().filter(|_| target.open_is_due);
-        if target.closed.front().or(due).is_some_and(|batch| batch.begun < limit) {
+        if target.closed.front().or(due).is_some_and(|batch| batch.since < limit) {
             self.take(slot)
         } else {
             None
@@ -325,13 +344,23 @@ impl Accumulator {
         self.unsettled_bytes -= weight;
     }
 
+    /// Notes that a batch is settled before its broker has it. A flush waits until it has [`arrived`](Self::arrived).
+    pub(crate) fn departed(&mut self, number: u64) {
+        self.in_transit.insert(number);
+    }
+
+    /// Notes that the request with such a batch got its response, or was lost.
+    pub(crate) fn arrived(&mut self, number: u64) {
+        self.in_transit.remove(&number);
+    }
+
     /// Whether all batches with numbers below `number` are settled.
     pub(crate) fn is_settled_below(&self, number: u64) -> bool {
-        self.unsettled.first().is_none_or(|first| *first >= number)
+        self.unsettled.first().into_iter().chain(self.in_transit.first()).all(|first| *first >= number)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.unsettled.is_empty()
+        self.unsettled.is_empty() && self.in_transit.is_empty()
     }
 
     /// Takes all batches out, when the producer ends.

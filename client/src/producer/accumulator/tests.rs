@@ -1,6 +1,7 @@
 use super::*;
 use crate::backoff::fork;
 use crate::metadata::PartitionDescription;
+use crate::types::Record;
 use proptest::prelude::*;
 use rand::RngExt;
 use strandline_record::{DecodeLimits, TopicId, decode_batch};
@@ -42,7 +43,7 @@ fn accumulator(batch_bytes: usize, linger_ms: u64) -> Accumulator {
 }
 
 fn append(accumulator: &mut Accumulator, record: Record, now: Instant) -> (DeliveryHandle, bool) {
-    match accumulator.append(&record, 7, || now) {
+    match accumulator.append(&RecordRef::from(&record), 7, None, || now) {
         AppendResult::Done { handle, wake } => (handle, wake),
         _ => panic!("{record:?} was not appended"),
     }
@@ -225,14 +226,23 @@ async fn keyless_records_avoid_partitions_without_a_leader() {
 async fn added_partitions_are_used_and_missing_ones_refused() {
     let mut accumulator = accumulator(100, 5);
     let record = in_partition(4, "v");
-    assert!(matches!(accumulator.append(&record, 0, Instant::now), AppendResult::NoSuchPartition(3)));
-    accumulator.put_topic(&topic("t", &[Some(1); 5]), MAX_MESSAGE_BYTES);
-    assert!(matches!(accumulator.append(&record, 0, Instant::now), AppendResult::Done { .. }));
     assert!(matches!(
-        accumulator.append(&in_partition(-1, "v"), 0, Instant::now),
-        AppendResult::NoSuchPartition(5)
+        accumulator.append(&RecordRef::from(&record), 0, None, Instant::now),
+        AppendResult::NoSuchPartition
     ));
-    assert!(matches!(accumulator.append(&Record::to("other"), 0, Instant::now), AppendResult::UnknownTopic));
+    accumulator.put_topic(&topic("t", &[Some(1); 5]), MAX_MESSAGE_BYTES);
+    assert!(matches!(
+        accumulator.append(&RecordRef::from(&record), 0, None, Instant::now),
+        AppendResult::Done { .. }
+    ));
+    assert!(matches!(
+        accumulator.append(&RecordRef::from(&in_partition(-1, "v")), 0, None, Instant::now),
+        AppendResult::NoSuchPartition
+    ));
+    assert!(matches!(
+        accumulator.append(&RecordRef::from(&Record::to("other")), 0, None, Instant::now),
+        AppendResult::UnknownTopic
+    ));
 }
 
 proptest! {
@@ -287,10 +297,16 @@ async fn a_topic_created_again_with_fewer_partitions_gets_records_for_those_only
         assert_eq!(handle.partition(), partition_for_key(key.as_bytes(), 2).get());
         assert!(append(&mut accumulator, Record::to("t"), now).0.partition() < 2);
     }
-    assert!(matches!(accumulator.append(&in_partition(2, "x"), 7, || now), AppendResult::NoSuchPartition(2)));
+    assert!(matches!(
+        accumulator.append(&RecordRef::from(&in_partition(2, "x")), 7, None, || now),
+        AppendResult::NoSuchPartition
+    ));
 
     accumulator.forget_topic("t");
-    assert!(matches!(accumulator.append(&in_partition(0, "x"), 7, || now), AppendResult::UnknownTopic));
+    assert!(matches!(
+        accumulator.append(&RecordRef::from(&in_partition(0, "x")), 7, None, || now),
+        AppendResult::UnknownTopic
+    ));
     accumulator.put_topic(&topic("t", &[Some(1), Some(2), Some(3)]), MAX_MESSAGE_BYTES);
     assert_eq!(accumulator.slots(), 3, "a partition keeps its slot, and so the order of its batches");
 }

@@ -281,7 +281,7 @@ impl Sender {
                 bytes: Bytes::new(),
                 stamp: None,
                 delivery: pending.delivery,
-                deadline: pending.begun + self.options.delivery_timeout,
+                deadline: pending.since + self.options.delivery_timeout,
                 weight: pending.weight,
             };
             let window = &mut self.queues[slot].window;
@@ -386,8 +386,17 @@ impl Sender {
         for (batch, result) in self.ended.drain(..) {
             // The commit reports the failures of a transaction.
             if let (Err(error), None) = (&result, &self.options.transaction) {
-                self.unseen.count(&batch, error);
+                self.unseen.count(&batch, error, &self.shared);
             }
+            let mut statistics = self.shared.statistics.lock();
+            if result.is_ok() {
+                statistics.records_acknowledged += u64::from(batch.records);
+                statistics.batches_acknowledged += 1;
+                statistics.bytes_acknowledged += batch.bytes.len() as u64;
+            } else {
+                statistics.records_failed += u64::from(batch.records);
+            }
+            drop(statistics);
             batch.delivery.settle(result);
             settled.push((batch.number, batch.weight));
             weight += batch.weight;

@@ -70,7 +70,7 @@ impl MetadataRefresh {
         let Poll::Ready(result) = running.as_mut().poll(cx) else { return false };
         self.running = None;
         if let Err(error) = result {
-            tracing::debug!(%error, "metadata refresh failed");
+            inner.note_retry(&error);
             self.wanted = true;
         }
         // A successful refresh may still name the old leader. The delay grows so that repeated refreshes slow

@@ -11,6 +11,7 @@ use crate::stream::BrokerStream;
 use crate::types::{id_bytes, millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use strandline_record::restamp_producer;
 use strandline_wire::v1;
 use tokio::time::Instant;
@@ -106,10 +107,11 @@ impl Sender {
     fn transmit_to(&mut self, broker: u64, mut due: Vec<(Slot, i32)>, now: Instant) {
         let inner = &self.client.inner;
         let Some(address) = inner.broker_address(broker) else { return };
-        let stream = self.streams.entry(broker).or_insert_with(|| {
-            BrokerStream::new(address.clone(), REQUESTS_MAX, inner.options.retry, inner.fork_rng())
-        });
-        stream.open(inner, &address, now);
+        let stream = self
+            .streams
+            .entry(broker)
+            .or_insert_with(|| BrokerStream::new(inner, address.clone(), REQUESTS_MAX, Duration::ZERO));
+        stream.open(&address, now);
         while !due.is_empty() && stream.accepts() {
             // Each request carries at most one batch of a partition, and takes batches until it is large
             // enough.
@@ -155,8 +157,8 @@ impl Sender {
                     leader_epoch,
                     batches: batch.bytes.clone(),
                 });
-                let ticket = outgoing.ticket;
-                batches.push(SentBatch { slot, ticket, topic_id, partition: queue.partition });
+                let (number, ticket) = (batch.number, outgoing.ticket);
+                batches.push(SentBatch { number, slot, ticket, topic_id, partition: queue.partition });
                 if queue.window.has_waiting() {
                     rest.push((slot, leader_epoch));
                 }
@@ -168,6 +170,7 @@ impl Sender {
             self.next_request += 1;
             if self.options.acks == Acks::None {
                 for sent in &batches {
+                    self.shared.accumulator.lock().departed(sent.number);
                     let settled = self.queues[sent.slot].window.settle(sent.ticket, Outcome::Appended);
                     if let Some((batch, _)) = settled {
                         self.ended.push((batch, Ok(BatchReceipt::default())));
@@ -232,10 +235,15 @@ impl Sender {
 
     /// Applies the outcome of one attempt to send a batch, and decides when its partition sends again.
     pub(super) fn settle(&mut self, sent: &SentBatch, answer: Answer<'_>, now: Instant) {
+        if self.options.acks == Acks::None {
+            self.shared.accumulator.lock().arrived(sent.number);
+            self.shared.settled.notify_waiters();
+        }
         let queue = &mut self.queues[sent.slot];
         let (outcome, receipt, error) = interpret(&answer);
         if let Some(error) = &error {
             tracing::debug!(topic = %queue.topic, partition = queue.partition, %error, "batch not acknowledged");
+            self.shared.statistics.lock().attempts_failed += 1;
             let has_new_leader = self.client.inner.hint(sent.topic_id, sent.partition, error);
             if has_new_leader {
                 queue.retry_at = None;
@@ -244,7 +252,8 @@ impl Sender {
                     error.code(),
                     Some(ErrorCode::NotEnoughReplicas | ErrorCode::StorageFull | ErrorCode::Throttled)
                 );
-                if outcome == Outcome::Unknown {
+                // A lost stream has doubted its own broker, which may no longer be the leader.
+                if outcome == Outcome::Unknown && matches!(answer, Answer::Result(_)) {
                     self.client.inner.doubt_leader(&queue.topic, queue.partition);
                 }
                 if another_leader_may_help {

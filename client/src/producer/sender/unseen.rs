@@ -1,7 +1,8 @@
-//! Failures of records whose handles were dropped. A log message is the only way to learn of them.
+//! Failures of records whose handles were dropped. They are logged, and `close` returns them.
 
 use super::Batch;
 use crate::error::Error;
+use crate::producer::shared::Shared;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -22,11 +23,12 @@ pub(super) struct UnseenFailures {
 
 impl UnseenFailures {
     /// Counts the records of a failed batch that no longer have a handle.
-    pub(super) fn count(&mut self, batch: &Batch, error: &Error) {
+    pub(super) fn count(&mut self, batch: &Batch, error: &Error, shared: &Shared) {
         // The batch has one reference, and each handle has another.
         let handles = Arc::strong_count(&batch.delivery) - 1;
         let unseen = u64::from(batch.records).saturating_sub(handles as u64);
         if unseen > 0 {
+            shared.count_unseen(unseen, error);
             self.records += unseen;
             self.unknown += if error.may_have_happened() { unseen } else { 0 };
             self.first.get_or_insert_with(|| error.clone());

@@ -15,6 +15,7 @@ use super::window::Identity;
 use super::{DeliveryHandle, Producer};
 use crate::consumer::{ConsumerHandle, GroupOffsets};
 use crate::error::{Error, ErrorKind, Result};
+use crate::record_ref::RecordRef;
 use crate::types::{OffsetAndMetadata, Record, TopicPartition};
 use parking_lot::Mutex;
 pub(super) use session::TransactionalId;
@@ -132,6 +133,15 @@ impl Transaction {
     /// Like [`send`](Self::send), and returns a handle for the record's partition and offset. An acknowledged
     /// record counts only if the transaction is committed.
     pub async fn send_with_handle(&self, record: Record) -> Result<DeliveryHandle> {
+        self.append(RecordRef::from(&record)).await
+    }
+
+    /// Like [`send`](Self::send), for a record that borrows its parts.
+    pub async fn send_ref(&self, record: RecordRef<'_>) -> Result<()> {
+        self.append(record).await.map(drop)
+    }
+
+    async fn append(&self, record: RecordRef<'_>) -> Result<DeliveryHandle> {
         if let Some(cause) = self.turn.id.failure() {
             return Err(Error::aborted(&self.turn.id.link.transactional_id, &cause));
         }
@@ -158,7 +168,8 @@ impl Transaction {
     }
 
     /// Like [`commit_offsets`](Self::commit_offsets), for an application that has processed only some of the
-    /// records. Each offset is the next one to read in a partition that is assigned to the consumer.
+    /// records, or reads [partition streams](crate::PartitionStream).
+    /// Each offset is the next one to read in a partition that is assigned to the consumer.
     pub fn commit_chosen_offsets(
         &self,
         consumer: &ConsumerHandle,

@@ -191,12 +191,7 @@ async fn read(
         max_bytes: PAGE_BYTES,
         max_wait: wait(params.wait_ms)?,
     };
-    let described = app.topic(&topic).await?;
-    if usize::try_from(params.partition).ok().is_none_or(|number| number >= described.partitions.len()) {
-        let detail =
-            format!("topic {topic} has partitions 0 to {}", described.partitions.len().saturating_sub(1));
-        return Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "unknown-partition", detail));
-    }
+    app.check_partition(&topic, params.partition).await?;
     let partition = TopicPartition { topic, partition: params.partition };
     let mut page = app.client.with_isolation(params.isolation.into()).read(&partition, from, options).await?;
     let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };

@@ -4,6 +4,7 @@
 use super::access;
 use super::consume::{IsolationLevel, Records, guarded_json, max_records, wait};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
+use super::instances::Instance;
 use super::problem::Problem;
 use super::typed::{DecodedRecord, Decoder};
 use crate::app::{AppState, check_topic_name};
@@ -281,11 +282,7 @@ pub(crate) async fn set_offsets(
     check_group(&group)?;
     let offsets = request.json::<Offsets>()?.checked()?;
     for tp in offsets.keys() {
-        let topic = app.topic(&tp.topic).await?;
-        if tp.partition as usize >= topic.partitions.len() {
-            let detail = format!("topic {} has no partition {}", tp.topic, tp.partition);
-            return Err(Problem::new(StatusCode::NOT_FOUND, "unknown-partition", detail));
-        }
+        app.check_partition(&tp.topic, tp.partition).await?;
     }
     let answer = Offsets::of(offsets.iter().map(|(tp, position)| (tp, position.offset)));
     if !offsets.is_empty() {
@@ -366,18 +363,22 @@ pub(crate) async fn poll(
     access::topics(instance.topics()).await?;
     let decoder = params.decode.then(|| Decoder::new(&app));
     let (records, decoded) =
-        instance.with(async |consumer| gather(consumer, max, wait, decoder).await).await?;
+        instance.with(async |consumer| gather(&instance, consumer, max, wait, decoder).await).await?;
     let events = Records { records: &records, decoded: &decoded, place: true };
     Ok(guarded_json(&PollResponse { events }, permit))
 }
 
 /// Takes the records of one answer from a consumer, and decodes them if there is a decoder.
 async fn gather(
+    instance: &Instance,
     consumer: &mut Consumer,
     max: usize,
     wait: Duration,
     mut decoder: Option<Decoder>,
 ) -> Result<(Vec<ConsumerRecord>, Vec<DecodedRecord>), Problem> {
+    if let Some(error) = instance.next_error.lock().take() {
+        return Err(error.into());
+    }
     let deadline = Instant::now() + wait;
     let (mut records, mut decoded, mut bytes) = (Vec::new(), Vec::new(), 0);
     while records.len() < max && bytes < POLL_BYTES && !decoder.as_ref().is_some_and(Decoder::is_full) {
@@ -386,9 +387,17 @@ async fn gather(
             true => deadline.saturating_duration_since(Instant::now()),
             false => Duration::ZERO,
         };
-        match next(consumer, left, decoder.as_mut()).await {
+        let record = match consumer.poll(1, left).await.map(|mut polled| polled.pop()) {
+            Ok(Some(record)) => record,
             Ok(None) => break,
-            Ok(Some((record, parts))) => {
+            Err(error) if records.is_empty() => return Err(error.into()),
+            Err(error) => {
+                *instance.next_error.lock() = Some(error);
+                break;
+            }
+        };
+        match decode_record(consumer, &record, decoder.as_mut()).await {
+            Ok(parts) => {
                 let size = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
                 bytes += size(&record.key) + size(&record.value) + 64;
                 records.push(record);
@@ -405,16 +414,15 @@ async fn gather(
     Ok((records, decoded))
 }
 
-/// Takes one record. If its schema cannot be looked up, the consumer goes back to it.
-async fn next(
+/// Decodes a record if there is a decoder. If its schema cannot be looked up, the consumer goes back to it.
+async fn decode_record(
     consumer: &mut Consumer,
-    wait: Duration,
+    record: &ConsumerRecord,
     decoder: Option<&mut Decoder>,
-) -> Result<Option<(ConsumerRecord, Option<DecodedRecord>)>, Problem> {
-    let Some(record) = consumer.poll(1, wait).await?.pop() else { return Ok(None) };
-    let Some(decoder) = decoder else { return Ok(Some((record, None))) };
-    match decoder.record(&record).await {
-        Ok(decoded) => Ok(Some((record, Some(decoded)))),
+) -> Result<Option<DecodedRecord>, Problem> {
+    let Some(decoder) = decoder else { return Ok(None) };
+    match decoder.record(record).await {
+        Ok(decoded) => Ok(Some(decoded)),
         Err(problem) => {
             // This fails only for a partition that was revoked, whose next owner starts at the committed offset.
             let _ = consumer.seek(&record.topic_partition(), OffsetSpec::Offset(record.offset));

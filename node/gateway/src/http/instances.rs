@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strandline_client::Consumer;
+use strandline_client::{Consumer, Error};
 use tokio::time::Instant;
 
 /// Timeout for leaving a group. After it, the member's session expires on its own.
@@ -43,6 +43,8 @@ pub(crate) struct Instance {
     /// Topics that it reads.
     topics: Vec<String>,
     used: Mutex<Instant>,
+    /// An error that followed the records of the last poll. The consumer returns each error only once.
+    pub(super) next_error: Mutex<Option<Error>>,
 }
 
 impl Instances {
@@ -72,7 +74,7 @@ impl Instances {
         let id = format!("{now_ms:x}-{}", self.next.fetch_add(1, Ordering::Relaxed));
         let consumer = tokio::sync::Mutex::new(Some(consumer));
         let (owner, used) = (access::principal(), Mutex::new(Instant::now()));
-        let instance = Arc::new(Instance { consumer, owner, topics, used });
+        let instance = Arc::new(Instance { consumer, owner, topics, used, next_error: Mutex::default() });
         kept.insert((group.to_owned(), id.clone()), instance);
         Ok(id)
     }

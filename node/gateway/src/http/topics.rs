@@ -213,7 +213,9 @@ pub(crate) async fn offsets(
     if params.timestamp.is_some_and(|timestamp| timestamp < 0) {
         return Err(Problem::invalid("timestamp must not be negative"));
     }
-    let topic = app.topic(&name).await?;
+    app.topic(&name).await?;
+    // The cached topic may lack partitions.
+    let topic = app.client.admin().describe_topic(&name).await?;
     let all = |spec| -> Vec<_> {
         let place = |p: &PartitionDescription| (TopicPartition::new(topic.name.clone(), p.partition), spec);
         topic.partitions.iter().map(place).collect()

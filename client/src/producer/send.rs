@@ -1,0 +1,264 @@
+//! The ways to add a record to a batch. The usual case neither waits nor allocates.
+
+use super::accumulator::AppendResult;
+use super::shared::MemoryWaiter;
+use super::{DeliveryHandle, Producer};
+use crate::deadline;
+use crate::error::{Error, ErrorKind, Result};
+use crate::metadata::TopicDescription;
+use crate::record_ref::RecordRef;
+use crate::resolve::Need;
+use crate::types::{MAX_DECOMPRESSED_BYTES, Record};
+use futures::future::BoxFuture;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
+
+/// Maximum number of [`Lookups`].
+const LOOKUPS_MAX: usize = 1024;
+
+/// The lookups that `try_send` has started, by topic and partition, with the error of those that failed.
+pub(super) type Lookups = BTreeMap<(String, Option<i32>), Option<Error>>;
+
+/// A record that [`Producer::try_send`] did not accept, and the reason.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+pub struct TrySendError {
+    error: Error,
+    record: Box<Record>,
+}
+
+impl TrySendError {
+    /// Returns the reason. Its kind is [`ErrorKind::WouldBlock`] if [`Producer::send`] would have waited.
+    pub fn error(&self) -> &Error {
+        &self.error
+    }
+
+    /// Returns the record, which was not written.
+    pub fn into_record(self) -> Record {
+        *self.record
+    }
+
+    /// Returns the reason, and drops the record.
+    pub fn into_error(self) -> Error {
+        self.error
+    }
+}
+
+/// The outcome of an attempt to append without waiting.
+enum Attempt {
+    Appended(DeliveryHandle),
+    BufferFull,
+    NeedsLookup,
+}
+
+impl Producer {
+    /// Adds a record to a batch and returns a handle for its result. Waits only while the buffer is full or
+    /// the topic is being looked up. Records of one partition are written in the order in which their calls
+    /// returned.
+    ///
+    /// # Errors
+    /// An error means that the record was not written.
+    ///
+    /// * [`ErrorKind::RecordTooLarge`]: the record does not fit into the buffer, or is larger than consumers
+    ///   accept. If it exceeds the limit of the protocol or of the topic, the handle returns the error
+    ///   instead.
+    /// * [`ErrorKind::TimedOut`]: the buffer stayed full for the delivery time-out.
+    /// * [`ErrorKind::Invalid`]: the topic has no such partition, or the producer has a transactional id.
+    /// * [`ErrorKind::Closed`]: the producer was closed.
+    /// * The errors of [`topic`](Self::topic).
+    pub async fn send(&self, record: Record) -> Result<DeliveryHandle> {
+        self.check_not_transactional()?;
+        self.append(RecordRef::from(&record)).await
+    }
+
+    /// Like [`send`](Self::send), for a [`RecordRef`] or a `&Record`. The caller keeps the data, also if the call fails
+    /// or is cancelled.
+    ///
+    /// # Errors
+    /// Returns the errors of [`send`](Self::send).
+    pub fn send_ref<'a>(
+        &'a self,
+        record: impl Into<RecordRef<'a>>,
+    ) -> impl Future<Output = Result<DeliveryHandle>> + Send {
+        let record = record.into();
+        async move {
+            self.check_not_transactional()?;
+            self.append(record).await
+        }
+    }
+
+    /// Like [`send`](Self::send), but never waits, so it also works outside of async code.
+    ///
+    /// # Errors
+    /// The error holds the record. Its kind is [`ErrorKind::WouldBlock`] while the buffer is full or the topic is being
+    /// looked up. The first record of a topic starts that lookup, unless [`topic`](Self::topic) was awaited before. If
+    /// the lookup fails, the next call returns its error. The other errors are those of `send`.
+    pub fn try_send(&self, record: Record) -> Result<DeliveryHandle, TrySendError> {
+        self.try_send_ref(&record).map_err(|error| TrySendError { error, record: Box::new(record) })
+    }
+
+    /// Like [`try_send`](Self::try_send), for a [`RecordRef`] or a `&Record`.
+    ///
+    /// # Errors
+    /// Fails when `try_send` does.
+    pub fn try_send_ref<'a>(&self, record: impl Into<RecordRef<'a>>) -> Result<DeliveryHandle> {
+        self.check_not_transactional()?;
+        let record = record.into();
+        loop {
+            match self.attempt(&record)? {
+                Attempt::Appended(handle) => return Ok(handle),
+                Attempt::BufferFull => return Err(self.make_room()),
+                Attempt::NeedsLookup => self.look_up_in_background(&record)?,
+            }
+        }
+    }
+
+    fn check_not_transactional(&self) -> Result<()> {
+        if self.inner.transactional.is_some() {
+            return Err(Error::invalid(
+                "a producer with a transactional id writes only in transactions; call begin, and send there",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn append(&self, record: RecordRef<'_>) -> Result<DeliveryHandle> {
+        // A loop that only sends must yield now and then: on a runtime with one thread, the task that sends the
+        // batches needs that thread, too.
+        tokio::task::coop::consume_budget().await;
+        if let Attempt::Appended(handle) = self.attempt(&record)? {
+            return Ok(handle);
+        }
+        self.wait_and_append(record).await
+    }
+
+    fn attempt(&self, record: &RecordRef<'_>) -> Result<Attempt> {
+        let (shared, buffer_bytes) = (&self.inner.shared, self.inner.buffer_bytes);
+        let weight = record.weight();
+        // Consumers refuse batches that decompress to more, however small the compressed batch is.
+        let most = buffer_bytes.min(MAX_DECOMPRESSED_BYTES);
+        if weight > most {
+            let what = if most < buffer_bytes { "the most that consumers take" } else { "buffer_bytes" };
+            return Err(Error::new(
+                ErrorKind::RecordTooLarge,
+                format!("the record needs {weight} bytes, {what} is {most}"),
+            ));
+        }
+        if shared.closing.load(Ordering::Acquire) {
+            return Err(Error::closed("producer"));
+        }
+        let Ok(memory) = shared.memory.try_acquire_many(weight as u32) else {
+            return Ok(Attempt::BufferFull);
+        };
+        let Some(handle) = self.encode(record, None)? else { return Ok(Attempt::NeedsLookup) };
+        // The memory is released when the batch is settled.
+        memory.forget();
+        Ok(Attempt::Appended(handle))
+    }
+
+    /// Encodes a record into its batch. Returns `None` if the producer does not know its topic or partition.
+    fn encode(
+        &self,
+        record: &RecordRef<'_>,
+        waiting_since: Option<Instant>,
+    ) -> Result<Option<DeliveryHandle>> {
+        let shared = &self.inner.shared;
+        let timestamp_ms = record.timestamp_ms.unwrap_or_else(|| self.inner.client.now_ms());
+        let appended = {
+            let mut accumulator = shared.accumulator.lock();
+            if shared.closing.load(Ordering::Acquire) {
+                return Err(Error::closed("producer"));
+            }
+            accumulator.append(record, timestamp_ms, waiting_since, Instant::now)
+        };
+        let AppendResult::Done { handle, wake } = appended else { return Ok(None) };
+        if wake {
+            shared.signal();
+        }
+        Ok(Some(handle))
+    }
+
+    /// Waits for memory and for the topic. The time counts against the record's delivery timeout.
+    fn wait_and_append<'a>(&'a self, record: RecordRef<'a>) -> BoxFuture<'a, Result<DeliveryHandle>> {
+        Box::pin(async move {
+            let start = Instant::now();
+            let end = start + self.inner.delivery_timeout;
+            let memory = self.reserve(record.weight() as u32, end).await?;
+            loop {
+                if let Some(handle) = self.encode(&record, Some(start))? {
+                    memory.forget();
+                    return Ok(handle);
+                }
+                let lookup = self.inner.client.inner.resolve(record.topic, self.need(&record));
+                let topic = deadline::until(end, lookup).await?;
+                self.put_topic(&topic);
+            }
+        })
+    }
+
+    async fn reserve(&self, bytes: u32, end: Instant) -> Result<SemaphorePermit<'_>> {
+        let shared = &self.inner.shared;
+        if let Ok(memory) = shared.memory.try_acquire_many(bytes) {
+            return Ok(memory);
+        }
+        let _waiter = MemoryWaiter::new(shared);
+        match tokio::time::timeout_at(end, shared.memory.acquire_many(bytes)).await {
+            Ok(memory) => memory.map_err(|_| Error::closed("producer")),
+            Err(_) => Err(Error::timed_out(format!(
+                "the producer's buffer of {} bytes stayed full for {:?}: the cluster acknowledges too slowly, or not \
+                 at all",
+                self.inner.buffer_bytes, self.inner.delivery_timeout
+            ))),
+        }
+    }
+
+    /// Lets the batches of a full buffer leave without lingering. Returns the error for the record that did not fit.
+    fn make_room(&self) -> Error {
+        self.inner.shared.accumulator.lock().flush();
+        self.inner.shared.signal();
+        Error::new(ErrorKind::WouldBlock, "the producer's buffer is full; send the record again later")
+    }
+
+    /// Takes the record's topic from the client's cache, or else starts its lookup and returns an error.
+    fn look_up_in_background(&self, record: &RecordRef<'_>) -> Result<()> {
+        let (inner, need) = (self.inner.client.inner.clone(), self.need(record));
+        if let Some(topic) = inner.cached(record.topic, need) {
+            self.put_topic(&topic);
+            return Ok(());
+        }
+        let key = (record.topic.to_owned(), record.partition);
+        let mut lookups = self.inner.lookups.lock();
+        if let Some(error) = lookups.get(&key).cloned().flatten() {
+            lookups.remove(&key);
+            return Err(error);
+        }
+        if lookups.len() >= LOOKUPS_MAX {
+            lookups.retain(|_, error| error.is_none());
+        }
+        if lookups.len() < LOOKUPS_MAX && lookups.insert(key.clone(), None).is_none() {
+            let producer = Arc::downgrade(&self.inner);
+            self.inner.runtime.spawn(async move {
+                let found = inner.resolve(&key.0, need).await;
+                let Some(producer) = producer.upgrade().map(|inner| Producer { inner }) else { return };
+                match found.map(|topic| producer.put_topic(&topic)) {
+                    Ok(()) => producer.inner.lookups.lock().remove(&key),
+                    Err(error) => producer.inner.lookups.lock().insert(key, Some(error)),
+                };
+            });
+        }
+        let message = format!("topic {} is being looked up; send the record again later", record.topic);
+        Err(Error::new(ErrorKind::WouldBlock, message))
+    }
+
+    fn need(&self, record: &RecordRef<'_>) -> Need {
+        Need { partition: record.partition, create: self.inner.auto_create_topics, current: false }
+    }
+
+    pub(super) fn put_topic(&self, topic: &TopicDescription) {
+        let max_message_bytes = self.inner.client.inner.metadata.lock().max_message_bytes(topic.id);
+        self.inner.shared.accumulator.lock().put_topic(topic, max_message_bytes);
+    }
+}

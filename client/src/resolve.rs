@@ -1,0 +1,136 @@
+//! Resolves the name of a topic to its id, partitions and leaders.
+//!
+//! The cache only saves requests. It never refuses a call: a broker is asked before a topic counts as missing, and a
+//! majority before a partition does.
+
+use crate::backoff::Backoff;
+use crate::error::{Error, ErrorCode, ErrorKind, Reason, Result};
+use crate::inner::Inner;
+use crate::metadata::TopicDescription;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_wire::v1;
+use tokio::time::Instant;
+
+/// Time to wait for a topic that no broker knows. It may have been created a moment ago.
+const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(2);
+
+/// The requirements of a caller of [`Inner::resolve`].
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Need {
+    /// A partition that the topic must have.
+    pub(crate) partition: Option<i32>,
+    /// Checks a cached entry with the cluster. For calls that keep one topic id through all their attempts.
+    pub(crate) current: bool,
+    /// Lets the broker create the topic.
+    pub(crate) create: bool,
+}
+
+impl Need {
+    pub(crate) const CURRENT: Need = Need { partition: None, current: true, create: false };
+
+    pub(crate) fn partition(partition: i32) -> Need {
+        Need { partition: Some(partition), ..Need::default() }
+    }
+
+    pub(crate) fn is_met_by(self, topic: &TopicDescription) -> bool {
+        self.partition.is_none_or(|p| usize::try_from(p).is_ok_and(|p| p < topic.partitions.len()))
+    }
+}
+
+impl Inner {
+    /// Returns a topic from the cache, or looks it up.
+    pub(crate) async fn topic(&self, name: &str, create: bool) -> Result<Arc<TopicDescription>> {
+        self.resolve(name, Need { create, ..Need::default() }).await
+    }
+
+    /// Returns a cached topic that meets the need and is younger than `metadata_max_age`.
+    pub(crate) fn cached(&self, name: &str, need: Need) -> Option<Arc<TopicDescription>> {
+        let metadata = self.metadata.lock();
+        let topic = metadata.topic(name).filter(|topic| !need.current && need.is_met_by(topic))?;
+        (metadata.described_at(name)?.elapsed() < self.options.metadata_max_age).then_some(topic)
+    }
+
+    /// Returns a topic that meets the need, with retries until the call's deadline.
+    pub(crate) fn resolve<'a>(
+        &'a self,
+        name: &'a str,
+        need: Need,
+    ) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
+        Box::pin(async move {
+            let (start, deadline) = (Instant::now(), self.deadline());
+            let mut backoff = Backoff::new(self.options.retry);
+            let mut last: Option<Error> = None;
+            loop {
+                if let Some(topic) = self.cached(name, need) {
+                    return Ok(topic);
+                }
+                let known = self.metadata.lock().topic(name);
+                let confirmed = known.as_ref().is_some_and(|topic| need.current || !need.is_met_by(topic));
+                let asked = tokio::time::timeout_at(deadline, self.ask(name, need, confirmed)).await;
+                let error = match asked {
+                    Ok(Ok(topic)) if need.is_met_by(&topic) => return Ok(topic),
+                    Ok(Ok(topic)) if confirmed => return Err(no_partition(&topic, need)),
+                    // This broker may lag. The topic is cached now, so the next answer is a confirmed one.
+                    Ok(Ok(_)) => continue,
+                    Ok(Err(error)) => error,
+                    Err(_) => {
+                        return Err(match last {
+                            Some(error) => error.give_up("gave up at the time-out"),
+                            None => Error::timed_out(format!("no broker described topic {name} in time")),
+                        });
+                    }
+                };
+                if error.code() == Some(ErrorCode::UnknownTopicOrPartition) {
+                    if start.elapsed() >= UNKNOWN_TOPIC_WAIT {
+                        return Err(error);
+                    }
+                } else if let Some(topic) =
+                    known.filter(|topic| error.is_retriable() && need.is_met_by(topic))
+                {
+                    // The old entry is worth an attempt: brokers refuse an id or a leader epoch that is out of date.
+                    return Ok(topic);
+                }
+                last = Some(error.clone());
+                self.pause(&mut backoff, deadline, error).await?;
+            }
+        })
+    }
+
+    /// Asks the brokers once.
+    async fn ask(&self, name: &str, need: Need, confirmed: bool) -> Result<Arc<TopicDescription>> {
+        let topics = vec![name.to_owned()];
+        let answer = if need.create || confirmed {
+            let _one_at_a_time = if confirmed { None } else { Some(self.refreshing.lock().await) };
+            if let Some(topic) = self.cached(name, need) {
+                // Another caller has looked it up in the meantime.
+                return Ok(topic);
+            }
+            // The flags apply to all topics of a request, so it names no others.
+            let request = v1::MetadataRequest {
+                topics,
+                allow_auto_create: need.create,
+                confirmed,
+                ..Default::default()
+            };
+            Arc::new(self.fetch_metadata(&request).await?)
+        } else {
+            self.refreshed(&topics).await?
+        };
+        if let Some(info) = answer.topics.iter().find(|topic| topic.name == name) {
+            TopicDescription::parse(info)?;
+        }
+        // A later answer may have replaced the topic, or removed it.
+        self.metadata.lock().topic(name).ok_or_else(|| {
+            let message = format!("topic {name} does not exist; create it first");
+            Error::new(ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition), message)
+        })
+    }
+}
+
+fn no_partition(topic: &TopicDescription, need: Need) -> Error {
+    let (count, wanted) = (topic.partitions.len(), need.partition.unwrap_or(-1));
+    Error::invalid(format!("topic {} has {count} partitions, and no partition {wanted}", topic.name))
+        .with_reason(Reason::UnknownPartition)
+}
