@@ -36,6 +36,9 @@ pub enum BatchError {
     /// The compressed bytes are not valid output of their codec.
     #[error("{codec} data is damaged: {reason}")]
     Decompression { codec: crate::Compression, reason: String },
+    /// The program was built without the codec.
+    #[error("the records are compressed with {codec}; build this program with the Cargo feature `{codec}`")]
+    CodecUnavailable { codec: crate::Compression },
     /// The records would decompress to more than the limit.
     #[error("the records decompress to more than {limit} bytes")]
     DecompressedTooLarge { limit: usize },

@@ -207,9 +207,7 @@ impl Rewriter {
 
 /// The checksum of a message: CRC-32 (IEEE).
 pub(crate) fn legacy_crc(bytes: &[u8]) -> u32 {
-    let mut crc = flate2::Crc::new();
-    crc.update(bytes);
-    crc.sum()
+    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
 }
 
 /// Corrects the checksum of an LZ4 frame's descriptor. In format 0, Kafka computed it over the frame's magic number too
