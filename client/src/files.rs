@@ -1,5 +1,6 @@
 //! Settings, certificates and tokens in files. Only this module of the SDK reads files.
 
+#[cfg(feature = "tls")]
 use crate::error::{Error, Result};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ pub(crate) enum Pem {
     File(PathBuf),
 }
 
+#[cfg(feature = "tls")]
 impl Pem {
     pub(crate) fn read(&self) -> Result<Vec<u8>> {
         match self {

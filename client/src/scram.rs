@@ -2,18 +2,21 @@
 //! of the stable interface.
 
 use crate::error::{Error, Result};
-use bytes::Bytes;
-use std::num::NonZeroU32;
+#[cfg(feature = "tls")]
 pub use strandline_wire::scram::Keys;
 use strandline_wire::v1;
 pub use strandline_wire::v1::ScramMechanism;
+#[cfg(feature = "tls")]
+use {bytes::Bytes, std::num::NonZeroU32};
 
 /// Iterations of the hash function, as Kafka's tools choose by default. Each login of a new client costs that
 /// many, too.
+#[cfg(feature = "tls")]
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 pub(crate) const SALT_BYTES: usize = 24;
 
 /// Returns credentials for both mechanisms, so that clients may log in with either.
+#[cfg(feature = "tls")]
 pub(crate) fn credentials(password: &str, salt: [u8; SALT_BYTES]) -> Result<Vec<v1::ScramCredential>> {
     if password.is_empty() {
         return Err(Error::invalid("the password is empty"));
@@ -23,6 +26,12 @@ pub(crate) fn credentials(password: &str, salt: [u8; SALT_BYTES]) -> Result<Vec<
     Ok(vec![sha256, sha512])
 }
 
+#[cfg(not(feature = "tls"))]
+pub(crate) fn credentials(_: &str, _: [u8; SALT_BYTES]) -> Result<Vec<v1::ScramCredential>> {
+    Err(Error::invalid("setting a password needs the Cargo feature `tls` of strandline-client"))
+}
+
+#[cfg(feature = "tls")]
 fn credential(
     mechanism: ScramMechanism,
     password: &str,

@@ -1,6 +1,7 @@
 //! The parts of `cargo xtask` that have tests.
 
 pub mod mutants;
+pub mod proto;
 pub mod scripts;
 
 use std::path::Path;

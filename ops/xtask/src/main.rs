@@ -5,7 +5,7 @@
 //! failure, so that one run shows everything that is wrong. `.ci/run` runs the same commands; a test compares the two.
 
 use std::process::{Command, ExitCode};
-use strandline_xtask::{mutants, root, scripts};
+use strandline_xtask::{mutants, proto, root, scripts};
 
 /// A command and its purpose.
 struct Step {
@@ -59,6 +59,7 @@ const FIX: &[Step] = &[
 const HELP: &str = "\
 cargo xtask check    formatting, lints and types of all languages, documentation, tests; as CI does before the simulation
 cargo xtask fix      formatting, lints that can be fixed automatically, generated pages
+cargo xtask proto    the Rust code of the .proto files
 ";
 
 fn main() -> ExitCode {
@@ -75,6 +76,13 @@ fn main() -> ExitCode {
                 (KAFKA_PAGE, write_kafka_tables),
             ],
         ),
+        ["proto"] => match proto::generate(&root().join(proto::GENERATED)) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("{error}");
+                ExitCode::FAILURE
+            }
+        },
         ["mutants", ref rest @ ..] => match mutants::Options::parse(rest) {
             Ok(options) => mutants::run(&options),
             Err(wrong) => {

@@ -31,6 +31,7 @@ pub const CHECKS: &[(&str, &str)] = &[
 pub const TOOLS: &[(&str, &str)] = &[
     (".ci/run", "the checks for each change"),
     (".ci/full", "all other checks; --list names its steps"),
+    ("ops/bench/clients", "the processor time of the SDK, compared with rust-rdkafka"),
     ("ops/bench/compare", "throughput and latency, compared with other brokers"),
     ("ops/bench/figures.sh", "start time, memory, catching up, HTTP"),
     ("ops/bench/profile", "throughput, latency and processor time of several programs in turns"),

@@ -5,6 +5,7 @@ mod manual;
 mod mutants;
 mod rooms;
 mod scripts;
+mod sdk_dependencies;
 mod shared_build;
 
 use std::io::Write;

@@ -5,11 +5,13 @@
 //! their types.
 
 mod client;
+#[cfg(feature = "server")]
 mod server;
 pub(crate) mod stubs;
 
 pub use client::{Call, Transport};
 pub(crate) use client::{call, open};
+#[cfg(feature = "server")]
 pub(crate) use server::{Limits, Once, decode, serve};
 
 use bytes::{Buf, Bytes};

@@ -1,4 +1,4 @@
-//! The macros that `build.rs` calls for each service of the .proto files.
+//! The macros that the generated code calls for each service of the .proto files.
 
 /// Implements [`Unary`](super::Unary) for a message.
 macro_rules! message {
@@ -73,6 +73,7 @@ macro_rules! service {
             }
         }
 
+        #[cfg(feature = "server")]
         pub mod $servers {
             use std::sync::Arc;
             use std::task::{Context, Poll};
@@ -174,6 +175,7 @@ macro_rules! caller {
 ///
 /// `async_trait` would add bounds on lifetimes. Under such bounds the compiler does not use its cache of trait proofs,
 /// and proves again for each handler that the whole state of a node is `Send`.
+#[cfg(feature = "server")]
 macro_rules! handler {
     (unary $(#[$doc:meta])* $method:ident, $request:ty, $response:ty, $stream:ident) => {
         $(#[$doc])*
@@ -192,6 +194,7 @@ macro_rules! handler {
 }
 
 /// Returns the future that serves an HTTP request with one handler.
+#[cfg(feature = "server")]
 macro_rules! dispatch {
     (unary $handlers:ident.$method:ident, $limits:ident, $request:ident) => {{
         let handler = $crate::rpc::Once::new(move |request| {
@@ -210,4 +213,6 @@ macro_rules! dispatch {
     }};
 }
 
-pub(crate) use {caller, dispatch, handler, message, service};
+pub(crate) use {caller, message, service};
+#[cfg(feature = "server")]
+pub(crate) use {dispatch, handler};

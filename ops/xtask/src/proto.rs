@@ -1,21 +1,31 @@
-//! Compiles the .proto files with protox, so that protoc is not needed.
+//! Generates the Rust code of the .proto files. The code is committed, so that applications build no compiler for them.
 
 use prost_build::{Comments, Config, Service, ServiceGenerator};
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 
-fn main() {
-    println!("cargo:rerun-if-changed=proto");
+/// The directory of the generated code, from the root of the workspace.
+pub const GENERATED: &str = "client/wire/src/generated";
+
+/// Writes one file for each package into `directory`.
+///
+/// # Errors
+/// If a .proto file is invalid, or the code cannot be written.
+pub fn generate(directory: &Path) -> io::Result<()> {
     let files = [
-        "proto/strandline.proto",
-        "proto/operations.proto",
-        "proto/access.proto",
-        "proto/registry.proto",
-        "proto/transactions.proto",
-        "proto/links.proto",
-        "proto/peer.proto",
+        "strandline.proto",
+        "operations.proto",
+        "access.proto",
+        "registry.proto",
+        "transactions.proto",
+        "links.proto",
+        "peer.proto",
     ];
-    let files = protox::compile(files, ["proto"]).expect("proto files compile");
+    let files = protox::compile(files, [crate::root().join("client/wire/proto")])
+        .map_err(|error| io::Error::other(format!("{error:?}")))?;
     Config::new()
+        .out_dir(directory)
         .bytes(["."])
         // A hash map has a different order in each process, and messages must not depend on it.
         .btree_map(["."])
@@ -23,10 +33,9 @@ fn main() {
         .skip_debug([".strandline.v1.LinkLogin", ".strandline.v1.LinkTls"])
         .service_generator(Box::<Stubs>::default())
         .compile_fds(files)
-        .expect("generated code");
 }
 
-/// Writes each service as calls of the macros in `src/rpc/stubs.rs`.
+/// Writes each service as calls of the macros in `client/wire/src/rpc/stubs.rs`.
 #[derive(Default)]
 struct Stubs {
     /// Full names of the messages that implement `rpc::Unary` so far.
