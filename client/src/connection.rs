@@ -1,7 +1,7 @@
 //! One HTTP/2 channel for each broker address, opened through the connector.
 
 use crate::error::{Error, Result};
-use crate::login::{Finding, Login};
+use crate::login::{ExpectedCluster, Finding, Login};
 use crate::tls::{self, TlsClient};
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
@@ -70,6 +70,7 @@ pub(crate) struct Pool {
     /// `None` for plain connections.
     tls: Option<Arc<TlsClient>>,
     login: Option<Arc<Login>>,
+    cluster: ExpectedCluster,
     /// Whether the first connection to another machine is worth a warning: it carries the login, and nothing
     /// encrypts it.
     exposes_login: AtomicBool,
@@ -140,6 +141,7 @@ impl Pool {
             exposes_login: AtomicBool::new(exposes_login),
             tls: tls.map(Arc::new),
             login: login.map(Arc::new),
+            cluster: ExpectedCluster::default(),
             connect_timeout,
             user_agent: format!("strandline/{} {printable}", env!("CARGO_PKG_VERSION")),
             channels: Mutex::default(),
@@ -188,7 +190,7 @@ impl Pool {
             }
         });
         let channel = endpoint.connect_with_connector_lazy(service);
-        let channel = Channel::new(channel, self.login.clone(), finding);
+        let channel = Channel::new(channel, self.login.clone(), self.cluster.clone(), finding);
         let wire = StrandlineClient::new(channel.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -197,12 +199,22 @@ impl Pool {
         Ok(connection)
     }
 
+    /// Names this cluster in all further calls, so that a node of another one refuses them. The first id stays.
+    pub(crate) fn expect_cluster(&self, id: &str) {
+        if !id.is_empty()
+            && let Ok(id) = id.parse()
+        {
+            self.cluster.get_or_init(|| id);
+        }
+    }
+
     /// Returns a copy without channels.
     pub(crate) fn for_new_runtime(&self) -> Self {
         Pool {
             connector: self.connector.clone(),
             tls: self.tls.clone(),
             login: self.login.as_ref().map(|login| Arc::new(login.fresh())),
+            cluster: self.cluster.clone(),
             exposes_login: AtomicBool::new(self.exposes_login.load(Ordering::Relaxed)),
             connect_timeout: self.connect_timeout,
             user_agent: self.user_agent.clone(),

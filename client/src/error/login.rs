@@ -44,6 +44,10 @@ pub(crate) fn refusal(status: &Status, endpoint: &str) -> Option<Error> {
         }
         source = error.source();
     }
+    if status.metadata().contains_key(strandline_wire::CLUSTER_HEADER) {
+        // Another address may lead to the right cluster, and addresses of containers are reused.
+        return Some(Error::connection(format!("cannot use {endpoint}: {}", status.message())));
+    }
     if status.code() != Code::Unauthenticated {
         return None;
     }

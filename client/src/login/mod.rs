@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use std::fmt;
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use strandline_wire::CLUSTER_HEADER;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -406,17 +407,26 @@ impl Finding {
     }
 }
 
-/// A channel that adds the login to each call.
+/// The id of the client's cluster, once a node has told it.
+pub(crate) type ExpectedCluster = Arc<OnceLock<HeaderValue>>;
+
+/// A channel that adds the login and the cluster's id to each call.
 #[derive(Clone)]
 pub(crate) struct AuthorizedChannel {
     channel: Channel,
     login: Option<Arc<Login>>,
+    cluster: ExpectedCluster,
     finding: Finding,
 }
 
 impl AuthorizedChannel {
-    pub(crate) fn new(channel: Channel, login: Option<Arc<Login>>, finding: Finding) -> Self {
-        AuthorizedChannel { channel, login, finding }
+    pub(crate) fn new(
+        channel: Channel,
+        login: Option<Arc<Login>>,
+        cluster: ExpectedCluster,
+        finding: Finding,
+    ) -> Self {
+        AuthorizedChannel { channel, login, cluster, finding }
     }
 }
 
@@ -430,6 +440,9 @@ impl Service<Request<Body>> for AuthorizedChannel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(id) = self.cluster.get() {
+            request.headers_mut().insert(CLUSTER_HEADER, id.clone());
+        }
         // The clone takes the place of the channel that `poll_ready` has made ready.
         let next = self.channel.clone();
         let mut channel = std::mem::replace(&mut self.channel, next);

@@ -273,3 +273,28 @@ fn nodes_that_have_all_moved_say_whom_they_miss_and_find_each_other_through_one(
     assert!((2..=3).any(|id| log.contains(&format!("node {id} answers at"))), "{log}");
     assert_eq!(cluster.cli().read("t"), "before\n");
 }
+
+#[test]
+fn a_command_leaves_another_cluster_at_the_advertised_address_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let near = NodeFlags::cluster::<1>(&dir.path().join("near"), &[]);
+    let address = format!("127.0.0.1:{}", near[0].grpc);
+    let far = NodeFlags::cluster::<1>(&dir.path().join("far"), &["--advertise-grpc", &address]);
+    let _nodes = [&near[0], &far[0]].map(|flags| {
+        std::fs::create_dir_all(flags.dir.parent().unwrap()).unwrap();
+        let node = Node::start(flags);
+        flags.wait_listening();
+        node
+    });
+    let (near, far) = (Cli::of(&near), Cli::of(&far));
+    for cli in [&near, &far] {
+        cli.ok(&["topic", "create", "orders", "--partitions", "1"]);
+    }
+    near.produce_ok(&["orders"], "kept\n");
+
+    wait_for("an error that names the key", || {
+        far.fails(&["produce", "orders", "--timeout", "2s"], "stray\n").1.contains("advertise.grpc")
+    });
+    far.ok(&["topic", "delete", "orders"]);
+    assert_eq!(near.read("orders"), "kept\n");
+}

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::task;
 use std::time::Duration;
+use strandline_wire::CLUSTER_HEADER;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::request::Parts;
@@ -91,6 +92,7 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
     let path = request.uri.path();
     let (method, needs) =
         rules::find(path).ok_or_else(|| Status::unimplemented(format!("there is no method {path}")))?;
+    check_cluster(context, &request.headers)?;
     let remote = request.extensions.get::<Remote>();
     let proof = match request.headers.get(header::AUTHORIZATION) {
         Some(header) => Some(header.to_str().ok().and_then(credentials).ok_or_else(|| {
@@ -127,6 +129,25 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
             .map_err(|error| Status::permission_denied(error.to_string()))?;
     }
     Ok(Login { caller, is_checked, proof, version })
+}
+
+/// Refuses a call for another cluster. An address that one cluster advertises may lead to another, behind a tunnel or a
+/// port mapping.
+fn check_cluster(context: &Context, headers: &HeaderMap) -> Result<(), Status> {
+    let (Some(expected), Some(own)) = (headers.get(CLUSTER_HEADER), context.image().cluster_id) else {
+        return Ok(());
+    };
+    let own = own.to_string();
+    if expected == &own {
+        return Ok(());
+    }
+    let mut status = Status::failed_precondition(format!(
+        "it is a node of cluster {own}, but this client belongs to cluster {}; check advertise.grpc of that cluster's \
+         nodes, and the bootstrap addresses",
+        expected.as_bytes().escape_ascii()
+    ));
+    status.metadata_mut().insert(CLUSTER_HEADER, own.parse().expect("an id is ASCII"));
+    Err(status)
 }
 
 /// The identity of a client that has sent neither a password nor a token.
