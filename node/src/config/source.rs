@@ -23,8 +23,6 @@ const KAFKA_NAMES: &[(&str, &str)] = &[
     ("advertised.listeners", "advertise.kafka"),
     ("controller.quorum.voters", "form.cluster"),
     ("controller.quorum.bootstrap.servers", "join"),
-    ("log.retention.hours", "log.retention.ms"),
-    ("log.retention.minutes", "log.retention.ms"),
     ("max.connections.per.ip", "connections.max.per.ip"),
     ("max.message.bytes", "message.max.bytes"),
     ("num.io.threads", "worker.threads"),
@@ -153,7 +151,12 @@ struct Merge {
 impl Merge {
     fn set(&mut self, name: &str, value: &str, origin: Origin) {
         let Some(key) = key(name) else {
-            return self.unknown(name, origin);
+            return match in_milliseconds(name, value) {
+                Some((key, value)) => {
+                    self.problem(origin, format!("unknown key `{name}`; write `{} = \"{value}\"`", key.name))
+                }
+                None => self.unknown(name, origin),
+            };
         };
         match key.set(&mut self.config, value) {
             Ok(()) => {
@@ -184,9 +187,11 @@ impl Merge {
                 self.set(key.name, value, origin);
             } else if !NOT_KEYS.contains(&variable.as_str()) && !set_by_kubernetes(variable) {
                 let near = suggest(variable, KEYS.iter().map(Key::env));
-                let hint = match near {
-                    Some(near) => format!("did you mean {near}?"),
-                    None => "`strandline config list` shows every key.".to_owned(),
+                let name = variable[PREFIX.len()..].to_lowercase().replace('_', ".");
+                let hint = match (in_milliseconds(&name, value), near) {
+                    (Some((key, value)), _) => format!("write {}={value} instead.", key.env()),
+                    (None, Some(near)) => format!("did you mean {near}?"),
+                    (None, None) => "`strandline config list` shows every key.".to_owned(),
                 };
                 self.problem(
                     origin,
@@ -235,6 +240,22 @@ impl Merge {
             }
         }
     }
+}
+
+/// Translates a duration whose unit is in its name, such as Kafka's `log.retention.hours`. Advice that gave only the other
+/// key would turn 168 hours into 168 ms.
+fn in_milliseconds(name: &str, value: &str) -> Option<(&'static Key, String)> {
+    let (stem, unit) = name.rsplit_once('.')?;
+    let unit = match unit.trim_end_matches('s') {
+        "day" => "d",
+        "hour" => "h",
+        "minute" | "min" => "min",
+        "second" | "sec" => "s",
+        _ => return None,
+    };
+    // -1 has no unit, and other values have their own.
+    let unit = if value.trim().parse::<f64>().is_ok_and(|number| number >= 0.0) { unit } else { "" };
+    Some((key(&format!("{stem}.ms"))?, format!("{}{unit}", value.trim())))
 }
 
 /// Converts a TOML value to the text that a flag or variable would have. Arrays become comma-separated lists,
@@ -409,6 +430,23 @@ mod tests {
             found[0].starts_with("node.toml:3: broker.session.timeout.ms is 900, which is less than 1000"),
             "{found:?}"
         );
+    }
+
+    #[test]
+    fn the_advice_for_a_duration_in_another_unit_keeps_its_length() {
+        for (line, seconds) in [
+            ("log.retention.hours = 168", Some(604_800)),
+            ("log.retention.minutes = 90", Some(5_400)),
+            ("log.retention.hours = -1", None),
+        ] {
+            let advice = problems(Sources { file: file(line), ..Sources::default() }).remove(0);
+            let text = format!("node.id = 1\ndata.dir = \"d\"\n{}", advice.split('`').nth(3).unwrap());
+            let config = load(&Sources { file: file(&text), ..Sources::default() }).unwrap().config;
+            assert_eq!(config.log_retention, seconds.map(Duration::from_secs), "{advice}");
+        }
+        let found =
+            problems(Sources { env: env(&[("STRANDLINE_LOG_ROLL_HOURS", "24")]), ..Sources::default() });
+        assert!(found[0].contains("STRANDLINE_LOG_ROLL_MS=24h"), "{found:?}");
     }
 
     #[test]
