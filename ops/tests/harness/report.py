@@ -9,7 +9,7 @@ from .steps import STEPS
 FOLDER = Path(__file__).resolve().parent.parent
 PAGE, CELLS = FOLDER / "RESULTS.md", FOLDER / "results.json"
 
-HEAD = """# Kafka clients against three nodes
+HEAD = """# The SDK and Kafka clients against three nodes
 
 Written by `ops/tests/kafka-clients`, `kafka-failover` and `registry-clients` with `--page`; do not edit.
 Every cell is one step of one unmodified client against `strandline dev` with three nodes.
@@ -84,7 +84,7 @@ def registry(found: dict[str, Any]) -> str:
 
 def failover(found: list[dict[str, Any]]) -> str:
     text = "## A leader dies under idempotent producers\n\n"
-    text += ("`ops/tests/kafka-failover` runs both at once with 2 000 records/s, kills each of the three nodes in turn, and "
+    text += ("`ops/tests/kafka-failover` runs them at once with 2 000 records/s, kills each of the three nodes in turn, and "
              "compares all records with the acknowledged ones.\n\n")
     text += "| producer | acknowledged | lost | twice | longest stall |\n|---|---|---|---|---|\n"
     for each in found:

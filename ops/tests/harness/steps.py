@@ -38,7 +38,7 @@ class Run:
     # -- building blocks of the steps
 
     def spawn(self) -> Driver:
-        driver = self.client.start(self.cluster.bootstrap, self.directory / "log.txt", self.login)
+        driver = self.client.connect(self.cluster, self.directory / "log.txt", self.login)
         self.spawned.append(driver)
         return driver
 

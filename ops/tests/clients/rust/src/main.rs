@@ -1,5 +1,6 @@
 //! Driver of rdkafka (Rust on librdkafka): a line of JSON in, a line out. `ops/tests/README.md` has the protocol.
 
+mod bulk;
 mod member;
 mod produce;
 mod transactions;
@@ -98,6 +99,8 @@ fn answer(
         "configs" => configs(bootstrap, request),
         "groups" => groups(bootstrap, request),
         "delete" => delete(bootstrap, request),
+        "flood" => bulk::flood(bootstrap, request),
+        "drain" => bulk::drain(bootstrap, request),
         _ => Err(Failure::NotAvailable("none")),
     }
 }
