@@ -19,8 +19,10 @@ impl MetadataVersion {
     pub const V6: Self = Self(6);
     /// Links to other clusters.
     pub const V7: Self = Self(7);
+    /// Stored roles and losses of links, and further rules for transactions and schemas.
+    pub const V8: Self = Self(8);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V7;
+    pub const LATEST: Self = Self::V8;
 }
 
 impl Default for MetadataVersion {
