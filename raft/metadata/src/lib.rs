@@ -7,6 +7,7 @@
 //! * `configs`: the table of topic configurations;
 //! * `consumer_group`: the agreed state of groups of the new consumer protocol;
 //! * `group_bytes`: how much memory consumer groups take;
+//! * `inventory`: the kinds of state that backups and links carry;
 //! * `links`: links to other clusters, with their topics and groups;
 //! * `node_configs`: configuration of nodes that changes while they run;
 //! * `registry`: schemas, subjects and contexts of the schema registry;
@@ -21,6 +22,7 @@ pub mod consumer_group;
 mod group_bytes;
 pub mod image;
 mod invariants;
+pub mod inventory;
 pub mod links;
 pub mod machine;
 pub mod node_configs;

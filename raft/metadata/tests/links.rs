@@ -173,7 +173,7 @@ fn only_the_link_adds_partitions_to_a_copy_and_it_may_have_a_dedup_key() {
 #[test]
 fn a_topic_pulls_again_only_after_the_markers_of_its_transactions() {
     let mut world = World::copying(LinkKind::Kafka);
-    world.apply(Command::BeginProducer { id: "t".into(), timeout_ms: 9, current: None, seen: 0 });
+    world.apply(Command::BeginProducer { id: "t".into(), timeout_ms: 9, current: None, seen: 0, owner: 0 });
     let add = |world: &World| {
         let (identity, flow) =
             (world.image.transactions.get("t").unwrap().identity, TransactionFlow::Implicit);
@@ -403,4 +403,37 @@ fn a_late_deletion_or_setting_of_a_link_spares_a_topic_that_has_opened() {
         world.done(command);
     }
     assert!(world.image.topics.is_empty());
+}
+
+#[test]
+fn a_change_that_was_read_before_a_topic_closed_has_no_effect() {
+    let mut world = World::copying(LinkKind::Strandline);
+    let change = LinkChange::Notes { add: vec![LinkNote::User("u".into())], remove: vec![] };
+    let late = Command::FollowLink { link: "old".into(), change, seen: world.image.index };
+    assert_eq!(late.required_version(), MetadataVersion::V8);
+    assert_eq!(late.encode()[1..11], *b"\x03old\x01\x01\x02\x01u\x00");
+    world.done(late.clone());
+    world.done(world.turn(Some(Closing)));
+    assert!(is_outdated(world.rejected(late)));
+}
+
+#[test]
+fn roles_and_deletions_are_stored_from_version_8_on() {
+    for version in [MetadataVersion::V7, MetadataVersion::V8] {
+        let (mut world, stores) = (World::with_version(version, 3), version == MetadataVersion::V8);
+        world.done(world.put(link(LinkKind::Strandline)));
+        world.apply(create(&[], world.image.index));
+        for (state, role) in
+            [(Open, LinkRole::Primary), (Copying, LinkRole::Mirror), (Open, LinkRole::Primary)]
+        {
+            let next = LinkedTopic { remote_id: Some(TOPIC.0), ..linked(state) };
+            world.done(world.change(LinkTopicChange::new(TOPIC, Some(next))));
+            let links = &world.image.links;
+            assert_eq!((links.role("old"), links.stored_role("old")), (Some(role), stores.then_some(role)));
+        }
+        world.done(Command::DeleteTopic { id: TOPIC });
+        assert_eq!(world.image.links.is_deleted_here("old", "events", Some(TOPIC.0)), stores);
+        assert!(world.image.links.notes_of("old").all(|note| note.since() == version));
+        assert_eq!(snapshot::decode(&snapshot::encode(&world.image)).as_ref(), Ok(&world.image));
+    }
 }

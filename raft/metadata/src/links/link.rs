@@ -46,7 +46,7 @@ pub struct Link {
     /// The idempotent producer of the way back, allotted by the other cluster.
     pub producer: Option<ProducerIdentity>,
     pub created_at_ms: i64,
-    /// Raft index of the last `PutLink`. The machine sets it.
+    /// Raft index of the last `PutLink` or change of the role. The machine sets it.
     pub changed: u64,
 }
 

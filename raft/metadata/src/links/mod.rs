@@ -3,10 +3,12 @@
 //! Commands that replace a link or a linked topic carry `seen`, the index of the proposer's image, and are
 //! `Outdated` if the item has changed since. The proposer then reads it again.
 
+mod follow;
 mod link;
 mod rejection;
 mod topic;
 
+pub use follow::{LinkChange, LinkRole, SKIPPED_SCHEMA_IDS, SchemaStep};
 pub use link::{
     DEFAULT_QUIET_MS, Link, LinkKind, LinkLogin, LinkSasl, LinkTls, MAX_LINK_BYTES, MAX_LINK_NAME_BYTES,
     NameFilter, Secret,
@@ -17,12 +19,15 @@ pub use topic::{LinkState, LinkTopicChange, LinkedTopic, MAX_MARK_BYTES, MAX_SKI
 use crate::access::{Acl, MAX_ACCESS_NAME_BYTES};
 use crate::image::Image;
 use crate::quotas::{self, QuotaEntity};
+use crate::registry::Subject;
 use crate::rejection::Rejection;
+use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_record::{TopicId, TopicPartition};
+use strandline_record::{Offset, PartitionId, TopicId, TopicPartition};
+use uuid::Uuid;
 
 /// Most links of a cluster.
 pub const MAX_LINKS: usize = 16;
@@ -45,8 +50,8 @@ pub struct Links {
     pub removed_at: u64,
 }
 
-/// A change that a link has made on either side, and may have to undo. Add the note before making the change, and
-/// remove it after undoing the change.
+/// A fact about a link, or a change that it has made on either side and may have to undo. Add the note before making the
+/// change, and remove it after undoing the change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LinkNote {
     /// This access rule came from there.
@@ -59,6 +64,19 @@ pub enum LinkNote {
     HeldDeletes { topic: Arc<str>, before: Option<Arc<str>> },
     /// A rule that denies writes to this topic was added there.
     Fence { topic: Arc<str> },
+    /// The role of this cluster. This note and the following ones need metadata version 8.
+    Role(LinkRole),
+    /// This topic was deleted here while it was open, so the one there is not copied again. Without an id, the name counts.
+    DeletedHere { topic: Arc<str>, id_there: Option<Uuid> },
+    /// The mirror follows this context of the primary's registry.
+    Context(Arc<str>),
+    /// A promotion has skipped these schema ids.
+    SkippedIds { context: Arc<str>, first: u32, last: u32 },
+    /// These offsets were deleted before they were copied. `is_back`: on the way back.
+    Missed { topic: TopicId, partition: PartitionId, from: Offset, to: Offset, is_back: bool },
+    /// A group's committed offsets on both sides when the link last compared them; -1 for none. `is_sent`: the link has
+    /// written the one there.
+    Offset { group: Arc<str>, partition: TopicPartition, there: Offset, here: Offset, is_sent: bool },
 }
 
 /// Keys of [`Links`] that changed. A change of a topic's state also names its partitions in `Delta::partitions`, and
@@ -172,6 +190,23 @@ impl Links {
 }
 
 impl LinkNote {
+    /// The metadata version that introduced the variant.
+    pub fn since(&self) -> MetadataVersion {
+        match self {
+            Self::Rule(_)
+            | Self::Quota(_)
+            | Self::User(_)
+            | Self::HeldDeletes { .. }
+            | Self::Fence { .. } => MetadataVersion::V7,
+            Self::Role(_)
+            | Self::DeletedHere { .. }
+            | Self::Context(_)
+            | Self::SkippedIds { .. }
+            | Self::Missed { .. }
+            | Self::Offset { .. } => MetadataVersion::V8,
+        }
+    }
+
     /// Checks the lengths of the names.
     pub(crate) fn check(&self) -> Result<(), Rejection> {
         let fits = |name: &Arc<str>| name.len() <= MAX_ACCESS_NAME_BYTES;
@@ -180,6 +215,14 @@ impl LinkNote {
             LinkNote::Quota(entity) => quotas::check(entity, &BTreeMap::new()),
             LinkNote::User(name) | LinkNote::Fence { topic: name } if fits(name) => Ok(()),
             LinkNote::HeldDeletes { topic, before } if fits(topic) && before.iter().all(fits) => Ok(()),
+            LinkNote::DeletedHere { topic, .. } if fits(topic) => Ok(()),
+            LinkNote::Context(context) | LinkNote::SkippedIds { context, .. } => {
+                Subject::new(context.clone(), "").check_scope().map_err(Rejection::Invalid)
+            }
+            LinkNote::Offset { group, .. } => {
+                crate::machine::check_group_id(group).map_err(Rejection::InvalidName)
+            }
+            LinkNote::Role(_) | LinkNote::Missed { .. } => Ok(()),
             _ => Err(Rejection::Invalid(format!("a name has at most {MAX_ACCESS_NAME_BYTES} bytes"))),
         }
     }

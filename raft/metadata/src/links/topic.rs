@@ -40,7 +40,7 @@ pub struct LinkedTopic {
     pub state: LinkState,
     /// Unix time at which the topic got this state, for display.
     pub state_since_ms: i64,
-    /// Unix time before which records are not copied.
+    /// Unix time before which records are not copied. A compacted topic gets none, nor does one created here.
     pub since_ms: Option<i64>,
     /// Offsets whose batches become fillers, by an operator's order. At most [`MAX_SKIPPED`].
     pub skipped: BTreeSet<(PartitionId, Offset)>,
@@ -68,7 +68,7 @@ pub enum TopicMark {
     Deleted,
     /// The topic there has another id, or fewer partitions: it was deleted and created again.
     Recreated,
-    /// The first pass took longer than `delete.retention.ms`, so deleted keys may be alive here. Copying goes on.
+    /// The copy was further behind than `delete.retention.ms`, so deleted keys may be alive here. Copying goes on.
     StaleKeys,
     /// Another reason to stop, in at most [`MAX_MARK_BYTES`] bytes.
     Stopped(Arc<str>),
@@ -101,6 +101,11 @@ impl LinkState {
     /// Whether records come from there.
     pub fn pulls(self) -> bool {
         matches!(self, Self::Copying | Self::Closing)
+    }
+
+    /// Whether the topic is changing its direction.
+    pub fn is_turning(self) -> bool {
+        matches!(self, Self::Closing | Self::Returning)
     }
 
     /// Whether a topic in this state may get the state `next`.
@@ -145,7 +150,7 @@ impl LinkedTopic {
             remote_id,
             state,
             state_since_ms: now_ms,
-            since_ms: link.since_ms,
+            since_ms: link.since_ms.filter(|_| state.pulls()),
             skipped: BTreeSet::new(),
             mark: None,
             opened_at: Vec::new(),
@@ -174,7 +179,7 @@ impl std::fmt::Display for TopicMark {
             TopicMark::Deleted => "the topic was deleted on the other cluster",
             TopicMark::Recreated => "the topic was deleted and created again on the other cluster",
             TopicMark::StaleKeys => {
-                "the first copy took longer than delete.retention.ms, so deleted keys may still have values here"
+                "the copy was further behind than delete.retention.ms, so deleted keys may still have values here"
             }
             TopicMark::Stopped(reason) => reason,
         })

@@ -19,9 +19,9 @@ impl From<Refusal> for Rejection {
 }
 
 /// A copy of the registry on which a command works, so that a refusal leaves the image as it is.
-struct Draft {
-    registry: Registry,
-    changed: RegistryDelta,
+pub(super) struct Draft {
+    pub registry: Registry,
+    pub changed: RegistryDelta,
     index: u64,
 }
 
@@ -284,16 +284,16 @@ fn check_new_mode(registry: &Registry, scope: &Subject, mode: Mode, force: bool)
 }
 
 impl Draft {
-    fn of(image: &Image) -> Self {
+    pub fn of(image: &Image) -> Self {
         Draft { registry: image.registry.clone(), changed: RegistryDelta::default(), index: image.index }
     }
 
-    fn subject(&self, subject: &Subject) -> SubjectState {
+    pub fn subject(&self, subject: &Subject) -> SubjectState {
         self.registry.subjects().get(subject).map(|state| (**state).clone()).unwrap_or_default()
     }
 
     /// Stores a subject, or removes it if it has nothing.
-    fn put_subject(&mut self, subject: &Subject, state: SubjectState) {
+    pub fn put_subject(&mut self, subject: &Subject, state: SubjectState) {
         let index = self.index;
         let is_empty = state.versions.is_empty() && state.scope == Scope::default();
         self.alter_context(&subject.context, |context| {
@@ -306,7 +306,7 @@ impl Draft {
         self.changed.subjects.insert(subject.clone());
     }
 
-    fn alter_context(&mut self, name: &Arc<str>, change: impl FnOnce(&mut ContextState)) {
+    pub fn alter_context(&mut self, name: &Arc<str>, change: impl FnOnce(&mut ContextState)) {
         let mut state = self.registry.contexts().get(name).map(|state| (**state).clone()).unwrap_or_default();
         change(&mut state);
         self.registry.put_context(name.clone(), Arc::new(state));
@@ -314,7 +314,7 @@ impl Draft {
     }
 
     /// Makes the draft the image's registry, unless it has grown beyond `max_bytes`.
-    fn finish(self, image: &mut Image, max_bytes: u64, delta: &mut Delta) -> Result<(), Refusal> {
+    pub fn finish(self, image: &mut Image, max_bytes: u64, delta: &mut Delta) -> Result<(), Refusal> {
         let bytes = self.registry.bytes();
         if bytes > max_bytes.max(image.registry.bytes()) {
             return Err(Refusal::Full { bytes, max_bytes });

@@ -2,12 +2,16 @@
 //!
 //! PutLink, DeleteLink and AlterLinkNotes are here.
 
+mod follow;
 mod groups;
 mod rewinds;
+mod schemas;
 mod topics;
 
+pub(super) use follow::follow;
 pub(super) use groups::{copy_offsets, expire_groups, set_groups};
 pub(super) use rewinds::{end_rewind, rewind};
+pub(super) use schemas::check_own_registry;
 pub(super) use topics::{check_pulls, check_same_copy, create_topic, refuse_copy, remove_topic, set_topics};
 
 use super::store::Applied;
@@ -73,6 +77,13 @@ pub(super) fn alter_notes(
     delta.links.notes.extend(changed.map(|note| (link.clone(), note.clone())));
     image.links = next;
     Ok(Response::Done)
+}
+
+fn set_note(image: &mut Image, link: &Arc<str>, note: LinkNote, is_present: bool, delta: &mut Delta) {
+    if image.links.has_note(link, &note) != is_present {
+        image.links.set_note(link, &note, is_present);
+        delta.links.notes.insert((link.clone(), note));
+    }
 }
 
 /// Pauses every link, for a cluster that continues from an old copy of its metadata. A topic may have opened since, and

@@ -1,13 +1,15 @@
 //! SetLinkTopics and CreateLinkedTopic, and the rules that links add to other commands about topics.
 
-use super::{check_count, check_seen, groups};
+use super::{check_count, check_seen, follow, groups, set_note};
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image, Topic};
 use crate::links::{
-    LinkKind, LinkRejection, LinkState, LinkTopicChange, LinkedTopic, MAX_MARK_BYTES, MAX_SKIPPED, TopicMark,
+    LinkKind, LinkNote, LinkRejection, LinkState, LinkTopicChange, LinkedTopic, MAX_MARK_BYTES, MAX_SKIPPED,
+    TopicMark,
 };
 use crate::machine::store::{Applied, existing_partition, find_partition, put_partition, stale};
 use crate::machine::{MAX_TOPIC_PARTITIONS, transactions};
+use crate::version::MetadataVersion;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::{LeaderEpoch, PartitionId, TopicId, TopicPartition};
@@ -36,11 +38,15 @@ pub(in crate::machine) fn set_topics(
     let returning = becoming(|state| state == LinkState::Returning);
     transactions::abort_in_topics(image, &returning, delta)?;
 
+    let before = image.links.clone();
     for LinkTopicChange { topic, next, .. } in changes {
         if image.links.state(*topic) != next.as_ref().map(|next| next.state) {
             raise_leader_epochs(image, *topic, delta);
         }
         put(image, *topic, next.as_ref(), delta);
+    }
+    if kind == LinkKind::Strandline && image.metadata_version >= MetadataVersion::V8 {
+        follow::turn_role(image, &before, link, changes, delta);
     }
     if kind == LinkKind::Strandline && !image.links.topics_of(link).any(|(_, topic)| topic.state.pulls()) {
         groups::remove_all(image, link, delta);
@@ -137,11 +143,29 @@ pub(in crate::machine) fn create_topic(
 
 /// Forgets a topic that is being deleted.
 pub(in crate::machine) fn remove_topic(image: &mut Image, topic: &Topic, delta: &mut Delta) {
+    if image.metadata_version >= MetadataVersion::V8 {
+        note_deletion(image, topic, delta);
+    }
     put(image, topic.id, None, delta);
     for tp in partitions(topic) {
         if image.links.rewinds.remove_mut(&tp) {
             delta.links.rewinds.insert(tp);
         }
+    }
+}
+
+/// Drops the notes about a topic's records, and keeps an open topic from being copied again.
+fn note_deletion(image: &mut Image, topic: &Topic, delta: &mut Delta) {
+    let before = image.links.clone();
+    let Some((link, linked)) = before.of_topic(topic.id) else { return };
+    let is_own = |note: &&LinkNote| matches!(note, LinkNote::Missed { topic: id, .. } if *id == topic.id);
+    for note in before.notes_of(&link.name).filter(is_own) {
+        set_note(image, &link.name, note.clone(), false, delta);
+    }
+    // In a mirror, a topic without an id there has never been open there.
+    if !linked.state.pulls() && (link.kind == LinkKind::Kafka || linked.remote_id.is_some()) {
+        let note = LinkNote::DeletedHere { topic: topic.name.clone(), id_there: linked.remote_id };
+        set_note(image, &link.name, note, true, delta);
     }
 }
 

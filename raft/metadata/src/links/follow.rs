@@ -1,0 +1,110 @@
+//! The role of a cluster in a mirror, and the changes with which a link follows the other cluster.
+
+use super::{LinkKind, LinkNote, Links};
+use crate::access::{Acl, CredentialChange};
+use crate::command::Command;
+use crate::quotas::QuotaEntity;
+use crate::registry::{Scope, StoredSchema, Subject, Version};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// Number of schema ids that a promotion skips in each context, because the lost primary may have given them out.
+pub const SKIPPED_SCHEMA_IDS: u32 = 10_000;
+
+/// Says which of two Strandline clusters owns the state that belongs to no topic: users, rules, quotas and schemas.
+/// A cluster becomes the primary when its last copy opens, and the mirror when its last open topic begins to copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LinkRole {
+    /// That state is changed here.
+    Primary,
+    /// That state comes from there.
+    Mirror,
+}
+
+/// The content of `Command::FollowLink`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkChange {
+    /// Stores the role.
+    Role(LinkRole),
+    /// Like `AlterLinkNotes`.
+    Notes { add: Vec<LinkNote>, remove: Vec<LinkNote> },
+    /// Like `AlterAcls`.
+    Rules { add: Vec<Acl>, remove: Vec<Acl> },
+    /// Like `AlterCredentials`.
+    Users(Vec<CredentialChange>),
+    /// Like `AlterQuotas`.
+    Quota { entity: QuotaEntity, changes: BTreeMap<Arc<str>, Option<u64>> },
+    /// Changes the registry whatever its modes say: all steps or none. The result must meet the registry's invariants.
+    Schemas { steps: Vec<SchemaStep>, max_bytes: u64 },
+}
+
+/// One change of a registry that follows another one. A schema exists as long as a version has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SchemaStep {
+    /// Notes a context as followed, and sets its state. Its largest id never falls.
+    Context { name: Arc<str>, max_id: u32, listed: bool, scope: Scope },
+    /// Adds or replaces a version, and the schema with its id.
+    Put { subject: Subject, number: u32, version: Version, schema: Arc<StoredSchema> },
+    /// Removes a version.
+    Remove { subject: Subject, number: u32 },
+    /// Sets the settings and mode of a subject.
+    Scope { subject: Subject, scope: Scope },
+}
+
+impl LinkChange {
+    /// Returns the command of metadata version 7 that makes this change without a condition, if there is one.
+    pub fn unconditional(self, link: &Arc<str>) -> Option<Command> {
+        match self {
+            Self::Notes { add, remove } => Some(Command::AlterLinkNotes { link: link.clone(), add, remove }),
+            Self::Rules { add, remove } => Some(Command::AlterAcls { add, remove }),
+            Self::Users(changes) => Some(Command::AlterCredentials { changes }),
+            Self::Quota { entity, changes } => Some(Command::AlterQuotas { entity, changes }),
+            Self::Role(_) | Self::Schemas { .. } => None,
+        }
+    }
+}
+
+impl Links {
+    /// The role of this cluster in a link to Strandline.
+    pub fn role(&self, link: &str) -> Option<LinkRole> {
+        self.stored_role(link).or_else(|| self.role_by_topics(link))
+    }
+
+    /// The role, if it is stored. Metadata version 7 stores none.
+    pub fn stored_role(&self, link: &str) -> Option<LinkRole> {
+        [LinkRole::Primary, LinkRole::Mirror]
+            .into_iter()
+            .find(|role| self.has_note(link, &LinkNote::Role(*role)))
+    }
+
+    /// The role by the rule of metadata version 7: the cluster that copies most topics is the mirror.
+    pub fn role_by_topics(&self, link: &str) -> Option<LinkRole> {
+        self.get(link).filter(|link| link.kind == LinkKind::Strandline)?;
+        self.topics_of(link).next()?;
+        let origins = self.count_origins(link);
+        Some(if origins == 0 || self.count_copies(link) > origins {
+            LinkRole::Mirror
+        } else {
+            LinkRole::Primary
+        })
+    }
+
+    /// The number of topics that pull and have not stopped.
+    pub fn count_copies(&self, link: &str) -> usize {
+        self.topics_of(link).filter(|(_, topic)| topic.state.pulls() && !topic.is_stopped()).count()
+    }
+
+    /// The number of topics that are open or returning, whatever their marks.
+    pub fn count_origins(&self, link: &str) -> usize {
+        self.topics_of(link).filter(|(_, topic)| !topic.state.pulls()).count()
+    }
+
+    /// Whether the topic with this name and id there was open here, and was deleted here.
+    pub fn is_deleted_here(&self, link: &str, topic: &str, id_there: Option<Uuid>) -> bool {
+        let is_noted =
+            |id_there| self.has_note(link, &LinkNote::DeletedHere { topic: topic.into(), id_there });
+        is_noted(id_there) || is_noted(None)
+    }
+}
