@@ -1,6 +1,7 @@
 //! TLS connections to a server in memory, with certificates made here.
 
 use super::*;
+use crate::Error;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
