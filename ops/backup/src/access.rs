@@ -1,11 +1,13 @@
 //! Users and access rules in a backup. The manifest has the rules and the names of the users; the hashes of their
 //! passwords are in their own file ([`super::passwords`]).
 
-use super::{count, is_refused};
+use super::{Options, Report, count, is_refused, passwords};
+use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use strandline_client::{AclFilter, AclRule, Admin, Error, StoredUser, SubjectRule, SubjectRuleFilter};
+use strandline_metadata::inventory::StateKind;
 
 /// Most rules in one request.
 const RULES_AT_ONCE: usize = 1000;
@@ -101,34 +103,49 @@ impl RuleBackup {
     }
 }
 
-/// Asks for users and rules. If that is not allowed, the backup lacks them, with a warning.
-pub async fn save(admin: &Admin, warnings: &mut Vec<String>) -> Result<AccessBackup, Failure> {
+/// Saves the rules, or notes that this is not allowed.
+pub async fn save_rules(admin: &Admin, report: &mut Report) -> Result<(), Failure> {
     let (filter, subjects) = (AclFilter::default(), SubjectRuleFilter::default());
-    match futures::try_join!(admin.list_users(), admin.list_acls(&filter), admin.list_subject_acls(&subjects))
-    {
-        Ok((users, rules, subject_rules)) => Ok(AccessBackup {
-            users: users.into_iter().map(|user| user.name).collect(),
-            rules: rules.into_iter().map(RuleBackup::from).collect(),
-            subject_rules: subject_rules.into_iter().map(RuleBackup::from).collect(),
-            passwords_sha256: None,
-        }),
-        Err(error) if is_refused(&error) => {
-            warnings.push(format!("the backup has no users and access rules: {error}"));
-            Ok(AccessBackup::default())
+    match futures::try_join!(admin.list_acls(&filter), admin.list_subject_acls(&subjects)) {
+        Ok((rules, subject_rules)) => {
+            report.manifest.access.rules = rules.into_iter().map(RuleBackup::from).collect();
+            report.manifest.access.subject_rules = subject_rules.into_iter().map(RuleBackup::from).collect();
         }
-        Err(error) => Err(error.into()),
+        Err(error) if is_refused(&error) => {
+            report.note_refusal(StateKind::AccessRules, "access rules", &error)
+        }
+        Err(error) => return Err(error.into()),
     }
+    Ok(())
 }
 
-/// Asks for the hashes of the passwords. If that is not allowed, the backup lacks them, with a warning.
-pub async fn save_passwords(admin: &Admin, warnings: &mut Vec<String>) -> Result<Vec<StoredUser>, Failure> {
-    match admin.export_users().await {
-        Err(error) if is_refused(&error) => {
-            warnings.push(format!("the backup has no passwords (--no-passwords accepts that): {error}"));
-            Ok(Vec::new())
-        }
-        users => Ok(users?),
+/// Saves the names of the users and the hashes of their passwords, or notes that this is not allowed.
+pub async fn save_users(
+    admin: &Admin,
+    directory: &dyn Directory,
+    options: &Options,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    match admin.list_users().await {
+        Ok(users) => report.manifest.access.users = users.into_iter().map(|user| user.name).collect(),
+        Err(error) if is_refused(&error) => report.note_refusal(StateKind::Users, "users", &error),
+        Err(error) => return Err(error.into()),
     }
+    if report.manifest.access.users.is_empty() || options.no_passwords {
+        return Ok(());
+    }
+    match admin.export_users().await {
+        Ok(users) => {
+            report.manifest.access.users = users.iter().map(|user| user.name.clone()).collect();
+            report.manifest.access.passwords_sha256 =
+                Some(passwords::write(directory, &users, &mut report.warnings)?);
+        }
+        Err(error) if is_refused(&error) => {
+            report.note_refusal(StateKind::Users, "passwords (--no-passwords accepts that)", &error);
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
 }
 
 /// Adds the users that the cluster does not have, and returns warnings about those of `names` that are still missing.

@@ -4,20 +4,15 @@ use super::format::{
     BatchWriter, GroupBackup, Manifest, OffsetBackup, PartitionBackup, TopicBackup, create_directory,
     remove_topic,
 };
-use super::{
-    CONCURRENCY, Options, Pass, Progress, RETENTION, Report, access, count, passwords, replicas, schemas,
-    settings,
-};
-use crate::copy::{End, PAUSE, copy, end_of, warn_of_open_transactions};
+use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, replicas, state};
+use crate::copy::{PAUSE, copy};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use strandline_client::{
-    Admin, Client, Error, ErrorCode, ErrorKind, Isolation, TopicDescription, TopicPartition,
-};
+use strandline_client::{Admin, Client, Error, ErrorCode, Isolation, TopicDescription, TopicPartition};
 use tokio::time::Instant;
 
 /// Groups or topics that are asked for at the same time.
@@ -65,46 +60,24 @@ async fn run(
         Err(error) if error.code() == Some(ErrorCode::Rejected) => BTreeMap::new(),
         replication => replication?,
     };
-    let mut users = Vec::new();
-    if options.topics.is_empty() {
-        match admin.quotas().await {
-            Ok(quotas) => manifest.quotas = quotas.into_iter().map(Into::into).collect(),
-            Err(error) if *error.kind() == ErrorKind::Protocol => {
-                warnings.push("the backup has no quotas, because not all nodes can list them yet".to_owned());
-            }
-            Err(error) => return Err(error.into()),
-        }
-        manifest.access = access::save(admin, &mut warnings).await?;
-        if !manifest.access.users.is_empty() && !options.no_passwords {
-            users = access::save_passwords(admin, &mut warnings).await?;
-        }
-        manifest.settings = settings::save(admin).await?;
-    }
     let all = topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|p| TopicPartition::new(topic.name.clone(), p.partition))
     });
     let all: Vec<TopicPartition> = all.collect();
-    let leaderless = &leaderless(admin, &all).await?;
-    let deadline = Instant::now() + patience;
-    let ends: BTreeMap<TopicPartition, Result<End, Failure>> = stream::iter(all.clone())
-        .map(|tp| async move {
-            let end = match leaderless.contains(&tp) {
-                true => Err(Failure::new(Cause::Unreachable, "no replica with all records runs")),
-                false => end_of(admin, &tp, deadline).await,
-            };
-            (tp, end)
-        })
-        .buffer_unordered(REQUESTS_AT_ONCE)
-        .collect()
-        .await;
+    let leaderless = leaderless(admin, &all).await?;
+    let led = all.iter().filter(|tp| !leaderless.contains(*tp)).cloned().collect();
+    let mut ends = crate::ends::read(admin, led, patience, progress).await;
+    let no_leader = Failure::new(Cause::Unreachable, "no replica with all records runs");
+    ends.extend(leaderless.into_iter().map(|tp| (tp, Err(no_leader.clone()))));
     let ends = &ends;
-    warnings.extend(warn_of_open_transactions(ends, patience));
     progress(Progress::Began(Pass::Copy, all.len()));
     let copied: BTreeMap<TopicPartition, (PartitionBackup, Duration)> = stream::iter(all)
         .map(|tp| async move {
             let begun = Instant::now();
             let copied = match &ends[&tp] {
-                Ok(end) => copy(admin, &tp, end.stable, directory, patience).await,
+                Ok(end) => copy(admin, &tp, end.stable, directory, patience)
+                    .await
+                    .map(|copied| PartitionBackup { missing: end.lack(), ..copied }),
                 Err(failure) => Err(failure.clone()),
             };
             // One partition that cannot be read must not cost the backup of all others.
@@ -123,7 +96,7 @@ async fn run(
         .await?;
     progress(Progress::Ended);
     if let Some(PartitionBackup { missing: Some(why), .. }) = copied.values().map(|(copied, _)| copied).next()
-        && copied.values().all(|(copied, _)| copied.missing.is_some())
+        && copied.values().all(|(copied, _)| copied.missing.is_some() && copied.end == 0)
     {
         return Err(Failure::new(Cause::Unreachable, format_args!("no partition could be read: {why}")));
     }
@@ -136,7 +109,7 @@ async fn run(
     let is_kept = |offset: &OffsetBackup| {
         let tp = TopicPartition::new(offset.topic.as_str(), offset.partition);
         !replaced.contains_key(&*offset.topic)
-            && copied.get(&tp).is_some_and(|(copied, _)| copied.missing.is_none())
+            && copied.get(&tp).is_some_and(|(copied, _)| copied.missing.is_none() || copied.end > 0)
     };
     manifest.groups = groups
         .into_iter()
@@ -145,7 +118,7 @@ async fn run(
             for offset in &mut group.offsets {
                 // A group that reads uncommitted records may be ahead of the copy.
                 let tp = TopicPartition::new(offset.topic.as_str(), offset.partition);
-                if ends[&tp].as_ref().is_ok_and(End::is_held) {
+                if copied[&tp].0.missing.is_some() {
                     offset.offset = offset.offset.min(copied[&tp].0.end);
                 }
             }
@@ -177,15 +150,12 @@ async fn run(
             partitions,
         });
     }
-    if !users.is_empty() {
-        manifest.access.users = users.iter().map(|user| user.name.clone()).collect();
-        manifest.access.passwords_sha256 = Some(passwords::write(directory, &users, &mut warnings)?);
-    }
+    let mut report = Report::new(manifest, warnings);
     if options.topics.is_empty() {
-        manifest.schemas = schemas::save(&client.schemas(), directory, &mut warnings).await?;
+        state::save(client, directory, options, &mut report).await?;
     }
-    manifest.write(directory).await?;
-    Ok(Report { manifest, warnings, refused: 0 })
+    report.manifest.write(directory).await?;
+    Ok(report)
 }
 
 /// Returns the partitions that have no leader and do not elect one.

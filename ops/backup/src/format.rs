@@ -91,8 +91,8 @@ pub struct PartitionBackup {
     pub bytes: u64,
     /// SHA-256 of the file, in hexadecimal digits.
     pub sha256: String,
-    /// Reason why the records are missing: the partition could not be read. Its file is empty then. Older releases do
-    /// not know this field, and restore the partition without records.
+    /// Reason why records are missing: the partition could not be read, or only up to `end`. Older releases do not know
+    /// this field, and restore the records in the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
 }

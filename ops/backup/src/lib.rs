@@ -8,12 +8,14 @@ mod access;
 mod copy;
 mod create;
 mod directory;
+mod ends;
 mod failure;
 pub mod format;
 mod passwords;
 mod restore;
 pub mod schemas;
 mod settings;
+mod state;
 
 pub use create::create;
 pub use directory::{Directory, MemoryDirectory, NewFile};
@@ -49,7 +51,7 @@ pub enum Progress<'a> {
     Ended,
     /// The restore has checked everything, and changes the cluster from now on.
     Changing,
-    /// A warning of a restore, which also matters if the restore fails later.
+    /// A warning that must not wait for the end: of a restore that may fail later, or of a long wait.
     Warning(&'a str),
 }
 
@@ -63,11 +65,13 @@ pub enum Pass {
 /// Result of a backup or a restore.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What was copied. [`Manifest::missing`] lists the partitions without their records.
+    /// What was copied. [`Manifest::missing`] lists the partitions that lack records.
     pub manifest: Manifest,
     pub warnings: Vec<String>,
     /// Number of changes that the schema registry refused during a restore.
     pub refused: usize,
+    /// Names of further kinds of state that are incomplete. The warnings have the reasons.
+    pub lacking: BTreeSet<&'static str>,
 }
 
 impl Options {

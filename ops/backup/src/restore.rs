@@ -1,10 +1,8 @@
 //! Restores a backup.
 
 use super::format::{BatchReader, GroupBackup, Manifest, PartitionBackup, TopicBackup};
-use super::schemas::CheckedSchemas;
-use super::{
-    CONCURRENCY, Options, Pass, Progress, RETENTION, Report, access, count, passwords, replicas, settings,
-};
+use super::state::CheckedState;
+use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, replicas};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use bytes::{Bytes, BytesMut};
@@ -60,23 +58,14 @@ async fn run(
     }
     manifest.groups.retain(|group| !group.offsets.is_empty());
     // Everything is checked before anything is changed.
-    let rules = manifest.access.checked_rules()?;
-    let subject_rules = manifest.access.checked_subject_rules()?;
-    let users = match &manifest.access.passwords_sha256 {
-        Some(sha256) => passwords::read(directory, sha256)?,
-        None => Vec::new(),
-    };
     verify(&manifest, directory, progress).await?;
     admin.quotas().await.map_err(failed)?;
     must_have_no_members(admin, &manifest.groups).await?;
-    let schemas = match &manifest.schemas {
-        Some(saved) => Some(CheckedSchemas::new(saved, client.schemas(), directory).await?),
-        None => None,
-    };
+    let state = CheckedState::new(client, directory, &manifest).await?;
     let warn = |warnings: &[String]| {
         warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     };
-    let mut warnings = warn_of_missing(&manifest);
+    let warnings = warn_of_missing(&manifest);
     warn(&warnings);
     let missing = missing_topics(admin, &manifest.topics).await?;
     for topic in &missing {
@@ -86,34 +75,11 @@ async fn run(
     for topic in &missing {
         admin.create_topic(new_topic(topic)).await?;
     }
-    let mut refused = 0;
-    let filled = async {
-        // Before there are records that a shorter retention would delete.
-        let prolonged = keep_retention(admin, &manifest.topics).await?;
-        warn(&prolonged);
-        warnings.extend(prolonged);
-        // Before there are records that consumers could not decode.
-        if let Some(schemas) = schemas {
-            let (differences, number) = schemas.restore().await?;
-            refused = number;
-            warn(&differences);
-            warnings.extend(differences);
-        }
-        fill(admin, &manifest, directory, progress).await?;
-        let mut later = warn_of_fewer_replicas(admin, &manifest.topics).await?;
-        later.extend(settings::restore(admin, &manifest.settings).await?);
-        later.extend(access::restore_users(admin, &manifest.access.users, &users).await?);
-        later.extend(access::restore_subject_rules(admin, &subject_rules).await?);
-        // Last, because a rule may take rights from the user who restores.
-        later.extend(access::restore_rules(admin, &rules).await?);
-        warn(&later);
-        warnings.extend(later);
-        Ok(())
-    };
-    filled.await.map_err(|failure: Failure| {
+    let mut report = Report::new(manifest, warnings);
+    state.restore(client, directory, &mut report, progress).await.map_err(|failure| {
         failure.context("the restore is incomplete; delete the topics that it created before you repeat it")
     })?;
-    Ok(Report { manifest, warnings, refused })
+    Ok(report)
 }
 
 /// Converts an error of a call that older nodes do not know.
@@ -160,13 +126,19 @@ async fn must_have_no_members(admin: &Admin, groups: &[GroupBackup]) -> Result<(
 /// Warns of partitions whose records the backup does not have.
 fn warn_of_missing(manifest: &Manifest) -> Vec<String> {
     let missing = manifest.missing().map(|(partition, why)| {
-        format!("{partition} is restored without records, because it could not be read for the backup: {why}")
+        format!(
+            "{partition} is restored without records that could not be read for the backup: {why}; reset the groups \
+             of applications that write to it, or they skip the input of those records"
+        )
     });
     missing.collect()
 }
 
 /// Warns of restored topics that should have fewer replicas than in the old cluster.
-async fn warn_of_fewer_replicas(admin: &Admin, topics: &[TopicBackup]) -> Result<Vec<String>, Failure> {
+pub(crate) async fn warn_of_fewer_replicas(
+    admin: &Admin,
+    topics: &[TopicBackup],
+) -> Result<Vec<String>, Failure> {
     let replication = admin.replication(&[]).await?;
     let warning = |topic: &TopicBackup| {
         let (name, wanted) = (&topic.name, topic.replication_factor);
@@ -185,7 +157,7 @@ async fn warn_of_fewer_replicas(admin: &Admin, topics: &[TopicBackup]) -> Result
 }
 
 /// Keeps records as long as the old cluster did. Returns warnings.
-async fn keep_retention(admin: &Admin, topics: &[TopicBackup]) -> Result<Vec<String>, Failure> {
+pub(crate) async fn keep_retention(admin: &Admin, topics: &[TopicBackup]) -> Result<Vec<String>, Failure> {
     let (mut warnings, mut denied) = (Vec::new(), Vec::new());
     for topic in topics {
         match keep_retention_of(admin, topic).await {
@@ -294,8 +266,8 @@ async fn is_untouched(admin: &Admin, topic: &TopicBackup, known: &TopicDescripti
     Ok(ends.values().all(|end| end.offset == Some(0)))
 }
 
-/// Restores records, then offsets, then quotas.
-async fn fill(
+/// Restores the records.
+pub(crate) async fn fill(
     admin: &Admin,
     manifest: &Manifest,
     directory: &dyn Directory,
@@ -326,6 +298,11 @@ async fn fill(
         .try_collect::<Vec<()>>()
         .await?;
     progress(Progress::Ended);
+    Ok(())
+}
+
+/// Restores the committed offsets.
+pub(crate) async fn commit(admin: &Admin, manifest: &Manifest) -> Result<(), Failure> {
     for group in &manifest.groups {
         for offsets in group.offsets.chunks(COMMITS_AT_ONCE) {
             let offsets = offsets.iter().map(|committed| {
@@ -338,9 +315,6 @@ async fn fill(
             });
             admin.set_group_offsets(&group.group, offsets.collect()).await?;
         }
-    }
-    for quota in &manifest.quotas {
-        admin.set_quota(&quota.clone().into()).await?;
     }
     Ok(())
 }

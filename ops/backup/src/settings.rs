@@ -1,9 +1,10 @@
 //! Settings of running nodes (`strandline cluster settings`) in a backup.
 
-use super::is_refused;
+use super::{Report, is_refused};
 use crate::failure::Failure;
 use serde::{Deserialize, Serialize};
-use strandline_client::{Admin, ErrorCode, NodeSetting};
+use strandline_client::{Admin, Error, ErrorCode, NodeSetting};
+use strandline_metadata::inventory::StateKind;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingBackup {
@@ -13,10 +14,20 @@ pub struct SettingBackup {
     value: String,
 }
 
-/// Returns the settings, without those that belong to work in this cluster.
-pub async fn save(admin: &Admin) -> Result<Vec<SettingBackup>, Failure> {
-    let lasting = present(admin).await?.into_iter().filter(|setting| !setting.is_temporary());
-    Ok(lasting.map(|NodeSetting { node, key, value, .. }| SettingBackup { node, key, value }).collect())
+/// Saves the settings, without those that belong to work in this cluster.
+pub async fn save(admin: &Admin, report: &mut Report) -> Result<(), Failure> {
+    match present(admin).await {
+        Err(error) if error.is_access_denied() => {
+            report.note_refusal(StateKind::NodeSettings, "node settings", &error)
+        }
+        settings => {
+            let lasting = settings?.into_iter().filter(|setting| !setting.is_temporary());
+            report.manifest.settings = lasting
+                .map(|NodeSetting { node, key, value, .. }| SettingBackup { node, key, value })
+                .collect();
+        }
+    }
+    Ok(())
 }
 
 /// Sets those that the cluster does not have, and returns warnings about the ones that it refuses.
@@ -41,10 +52,10 @@ pub async fn restore(admin: &Admin, saved: &[SettingBackup]) -> Result<Vec<Strin
     Ok(warnings)
 }
 
-async fn present(admin: &Admin) -> Result<Vec<NodeSetting>, Failure> {
+async fn present(admin: &Admin) -> Result<Vec<NodeSetting>, Error> {
     match admin.node_settings().await {
         // Nodes of an older release have none.
         Err(error) if error.code() == Some(ErrorCode::Rejected) => Ok(Vec::new()),
-        settings => Ok(settings?),
+        settings => settings,
     }
 }

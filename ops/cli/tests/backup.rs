@@ -282,8 +282,9 @@ fn users_log_in_after_a_restore_with_their_rules_and_the_settings_are_back() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let passwords = |name: &str| directory.path().join(name).join("passwords.json");
 
-    let said = old.ok_as("alice", "of alice", &["--json", "cluster", "backup", &path("of-alice")]);
-    assert!(said.contains("the backup has no passwords") && !passwords("of-alice").exists(), "{said}");
+    let says = ["the backup has no passwords", "the backup is incomplete"];
+    old.refuses("alice", "of alice", &["cluster", "backup", &path("of-alice")], 8, &says);
+    assert!(!passwords("of-alice").exists());
     old.admin(&["cluster", "backup", &path("without"), "--no-passwords"]);
     assert!(!passwords("without").exists());
     old.admin(&["cluster", "backup", &path("whole")]);

@@ -29,7 +29,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("node", &["core", "kafka", "metadata", "metrics", "raft", "record", "schema", "storage", "wire"]),
     ("ingest", &["client", "gateway", "metrics", "schema"]),
     ("demo", &["client", "gateway"]),
-    ("backup", &["client", "record", "schema"]),
+    ("backup", &["client", "metadata", "record", "schema"]),
     (
         "cli",
         &["backup", "client", "demo", "gateway", "ingest", "kafka", "metrics", "node", "record", "schema"],

@@ -7,13 +7,14 @@ pub mod scopes;
 pub mod snapshot;
 
 use super::format::hex;
-use super::is_refused;
+use super::{Report, is_refused};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use import::Importer;
 use serde::{Deserialize, Serialize};
 use snapshot::{FILE, Snapshot};
 use strandline_client::schemas::{Schemas, code};
+use strandline_metadata::inventory::StateKind;
 
 /// The manifest's entry for the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,12 +28,12 @@ pub struct SchemasBackup {
 pub(crate) async fn save(
     schemas: &Schemas,
     directory: &dyn Directory,
-    warnings: &mut Vec<String>,
+    report: &mut Report,
 ) -> Result<Option<SchemasBackup>, Failure> {
     let snapshot = match cluster::read(schemas).await {
         Ok(snapshot) => snapshot,
         Err(error) if error.is_access_denied() => {
-            warnings.push(format!("the backup has no schemas: {error}"));
+            report.note_refusal(StateKind::Schemas, "schemas", &error);
             return Ok(None);
         }
         // The nodes' release or the cluster's metadata version has no registry.
@@ -43,7 +44,10 @@ pub(crate) async fn save(
         }
         Err(error) => return Err(error.into()),
     };
-    warnings.extend(cluster::warn_of_hidden(schemas).await?);
+    if let Some(warning) = cluster::warn_of_hidden(schemas).await? {
+        report.warnings.push(warning);
+        report.lacking.insert(StateKind::Schemas.name());
+    }
     if snapshot == Snapshot::default() {
         return Ok(None);
     }

@@ -51,7 +51,10 @@ pub async fn create(
     out.show(&document, || format!("backed up {text}"))?;
     let missing: Vec<TopicPartition> = report.manifest.missing().map(|(partition, _)| partition).collect();
     if missing.is_empty() {
-        return Ok(());
+        return check_complete(&report, "backup");
+    }
+    if let Some((partition, why)) = report.manifest.missing().next() {
+        out.remark(&format!("warning: {partition}: {why}"));
     }
     let message = format!(
         "the backup lacks the records of {}, which could not be read: {}",
@@ -73,16 +76,26 @@ pub async fn restore(args: &BackupArgs, client: &Client, out: Output, watch: &Wa
     let (document, text) = summary(&report, args);
     out.show(&document, || format!("restored {text}"))?;
     if report.refused == 0 {
-        return Ok(());
+        return check_complete(&report, "restore");
     }
     let message = format!(
         "the schemas are incomplete, so some records may not decode: the registry refused {}",
         count(report.refused, "change")
     );
     Err(Failure::new(Exit::Warning, message).hint(format_args!(
-        "everything else is restored; remove the causes in the warnings, then run `strandline schema import --from {}`",
-        args.directory.display()
+        "everything else is restored; remove the causes in the warnings, then run `strandline schema import {}`",
+        strandline_client::shell::option("--from", &args.directory.to_string_lossy())
     )))
+}
+
+/// Fails if the backup or restore has left out a part of some kind of state.
+fn check_complete(report: &Report, what: &str) -> Result<(), Failure> {
+    if report.lacking.is_empty() {
+        return Ok(());
+    }
+    let kinds: Vec<&str> = report.lacking.iter().copied().collect();
+    Err(Failure::new(Exit::Warning, format!("the {what} is incomplete: {}", kinds.join(", ")))
+        .hint("the warnings name the causes"))
 }
 
 /// Returns a function that shows progress. It calls `changing` before the first change of the cluster.

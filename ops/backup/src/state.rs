@@ -1,0 +1,133 @@
+//! Saves and restores each kind of state (`strandline_metadata::inventory`).
+
+use super::format::Manifest;
+use super::schemas::CheckedSchemas;
+use super::{Options, Progress, Report, access, passwords, restore, schemas, settings};
+use crate::directory::Directory;
+use crate::failure::Failure;
+use strandline_client::{AclRule, Client, Error, ErrorKind, StoredUser, SubjectRule};
+use strandline_metadata::inventory::StateKind;
+
+impl Report {
+    /// A report in which nothing is lacking yet.
+    pub(crate) fn new(manifest: Manifest, warnings: Vec<String>) -> Self {
+        Report { manifest, warnings, refused: 0, lacking: Default::default() }
+    }
+
+    /// Notes that the cluster has refused to list `what`. Only a missing right leaves the kind incomplete: an older
+    /// release that refuses has no such state.
+    pub(crate) fn note_refusal(&mut self, kind: StateKind, what: &str, error: &Error) {
+        self.warnings.push(format!("the backup has no {what}: {error}"));
+        self.lacking.extend(error.is_access_denied().then(|| kind.name()));
+    }
+}
+
+/// Adds the state that belongs to no topic. Call it after the records are copied, so that it has all their schemas.
+pub(crate) async fn save(
+    client: &Client,
+    directory: &dyn Directory,
+    options: &Options,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let admin = &client.admin();
+    for &kind in StateKind::ALL {
+        match kind {
+            // `create` reads these together, as one consistent cut.
+            StateKind::Topics | StateKind::TopicSettings | StateKind::Records | StateKind::Offsets => {}
+            StateKind::Schemas => {
+                report.manifest.schemas = schemas::save(&client.schemas(), directory, report).await?
+            }
+            StateKind::Quotas => match admin.quotas().await {
+                Ok(quotas) => report.manifest.quotas = quotas.into_iter().map(Into::into).collect(),
+                Err(error) if error.is_access_denied() || *error.kind() == ErrorKind::Protocol => {
+                    report.note_refusal(kind, kind.name(), &error);
+                }
+                Err(error) => return Err(error.into()),
+            },
+            StateKind::NodeSettings => settings::save(admin, report).await?,
+            StateKind::Users => access::save_users(admin, directory, options, report).await?,
+            StateKind::AccessRules => access::save_rules(admin, report).await?,
+        }
+    }
+    Ok(())
+}
+
+/// The parts of a backup that must be read and checked before a restore changes anything.
+pub(crate) struct CheckedState {
+    rules: Vec<AclRule>,
+    subject_rules: Vec<SubjectRule>,
+    users: Vec<StoredUser>,
+    schemas: Option<CheckedSchemas>,
+}
+
+impl CheckedState {
+    pub async fn new(
+        client: &Client,
+        directory: &dyn Directory,
+        manifest: &Manifest,
+    ) -> Result<Self, Failure> {
+        Ok(CheckedState {
+            rules: manifest.access.checked_rules()?,
+            subject_rules: manifest.access.checked_subject_rules()?,
+            users: match &manifest.access.passwords_sha256 {
+                Some(sha256) => passwords::read(directory, sha256)?,
+                None => Vec::new(),
+            },
+            schemas: match &manifest.schemas {
+                Some(saved) => Some(CheckedSchemas::new(saved, client.schemas(), directory).await?),
+                None => None,
+            },
+        })
+    }
+
+    /// Restores all kinds into a cluster that has the empty topics.
+    pub async fn restore(
+        mut self,
+        client: &Client,
+        directory: &dyn Directory,
+        report: &mut Report,
+        progress: &dyn Fn(Progress<'_>),
+    ) -> Result<(), Failure> {
+        let (admin, manifest) = (&client.admin(), &report.manifest);
+        for &kind in StateKind::ALL {
+            // Remarks are about differences that the restore intends; lacks are not.
+            let (mut remarks, mut lacks) = (Vec::new(), Vec::new());
+            match kind {
+                StateKind::Topics => {}
+                StateKind::TopicSettings => {
+                    remarks = restore::keep_retention(admin, &manifest.topics).await?
+                }
+                StateKind::Schemas => {
+                    if let Some(schemas) = self.schemas.take() {
+                        (remarks, report.refused) = schemas.restore().await?;
+                    }
+                }
+                StateKind::Records => {
+                    restore::fill(admin, manifest, directory, progress).await?;
+                    remarks = restore::warn_of_fewer_replicas(admin, &manifest.topics).await?;
+                }
+                StateKind::Offsets => restore::commit(admin, manifest).await?,
+                StateKind::Quotas => {
+                    for quota in &manifest.quotas {
+                        admin.set_quota(&quota.clone().into()).await?;
+                    }
+                }
+                StateKind::NodeSettings => lacks = settings::restore(admin, &manifest.settings).await?,
+                StateKind::Users => {
+                    let missing = access::restore_users(admin, &manifest.access.users, &self.users).await?;
+                    if self.users.is_empty() { remarks = missing } else { lacks = missing }
+                }
+                StateKind::AccessRules => {
+                    lacks = access::restore_subject_rules(admin, &self.subject_rules).await?;
+                    lacks.extend(access::restore_rules(admin, &self.rules).await?);
+                }
+            }
+            report.lacking.extend((!lacks.is_empty()).then(|| kind.name()));
+            for warning in remarks.into_iter().chain(lacks) {
+                progress(Progress::Warning(&warning));
+                report.warnings.push(warning);
+            }
+        }
+        Ok(())
+    }
+}
