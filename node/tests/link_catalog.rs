@@ -12,11 +12,11 @@ use strandline_wire::v1;
 const TOPIC: i8 = 2;
 const DELETE_RETENTION: &str = "delete.retention.ms";
 
-async fn wire(side: &Side) -> Wire {
+pub async fn wire(side: &Side) -> Wire {
     Wire::introduced(side.node()).await
 }
 
-async fn await_setting(side: &Side, topic: &str, key: &str, expected: &str) {
+pub async fn await_setting(side: &Side, topic: &str, key: &str, expected: &str) {
     let resource = describe_configs_request::DescribeConfigsResource::default().with_resource_type(TOPIC);
     let resource = resource.with_resource_name(text(topic)).with_configuration_keys(Some(vec![text(key)]));
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
@@ -28,7 +28,7 @@ async fn await_setting(side: &Side, topic: &str, key: &str, expected: &str) {
     .await;
 }
 
-async fn set(side: &Side, topic: &str, key: &str, value: &str) {
+pub async fn set(side: &Side, topic: &str, key: &str, value: &str) {
     use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
     let config = AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)));
     let resource = AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(text(topic));
@@ -37,7 +37,7 @@ async fn set(side: &Side, topic: &str, key: &str, value: &str) {
     assert_eq!(wire(side).await.ask(1, &request).await.responses[0].error_code, 0);
 }
 
-async fn delete(side: &Side, topic: &str) {
+pub async fn delete(side: &Side, topic: &str) {
     let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(topic)]);
     assert_eq!(wire(side).await.ask(5, &request).await.responses[0].error_code, 0);
 }

@@ -27,9 +27,22 @@ pub struct Side {
 
 /// Starts clusters of these sizes, and runs a test with the one here and the one there. They are not linked yet.
 pub fn on_two_clusters(here: u64, there: u64, test: impl AsyncFnOnce(&mut Side, &mut Side)) {
+    on_two_clusters_with(here, there, |_| {}, test);
+}
+
+/// Like [`on_two_clusters`], with a change of each node before it starts.
+pub fn on_two_clusters_with(
+    here: u64,
+    there: u64,
+    change: fn(&mut Node),
+    test: impl AsyncFnOnce(&mut Side, &mut Side),
+) {
     let mut sides =
         [(here, 11), (there, 12)].map(|(count, seed)| Side { nodes: steady_cluster(count, seed) });
-    sides.iter_mut().flat_map(|side| &mut side.nodes).for_each(Node::start);
+    sides.iter_mut().flat_map(|side| &mut side.nodes).for_each(|node| {
+        change(node);
+        node.start();
+    });
     let [here, there] = &mut sides;
     block_on(async {
         for side in [&*here, &*there] {

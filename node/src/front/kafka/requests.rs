@@ -14,8 +14,8 @@
 //! Other requests are neither advertised nor answered.
 
 use super::api::{
-    acls, admin, cluster, commits, configs, consumer_group, groups, offsets, quorum, quotas, replicas, scram,
-    transaction_admin, transactions,
+    acls, admin, cluster, commits, configs, consumer_group, groups, links, offsets, quorum, quotas, replicas,
+    scram, transaction_admin, transactions,
 };
 use super::call::{Call, Refusal};
 use super::frame::Answer;
@@ -216,10 +216,10 @@ requests! { |call|
         shape { [{ int8, string, int8, string, string, int8, int8 }] }
         => acls::delete(call, &call.decode()?).await;
     DescribeConfigs(DescribeConfigsRequest), versions 1..=4, flexible 4,
-        needs [DescribeConfigs Topic, DescribeConfigs Cluster],
-        note "the cluster for brokers",
+        needs [DescribeConfigs Topic, DescribeConfigs Cluster, Alter Cluster],
+        note "the cluster for brokers; Alter only for a mirror that asks for users and schemas",
         shape { [{ int8, string, [string] }], bool, bool(3+) }
-        => configs::describe(call, call.decode()?);
+        => links::describe_configs(call, call.decode()?).await;
     AlterConfigs(AlterConfigsRequest), versions 0..=2, flexible 2,
         needs [AlterConfigs Topic, AlterConfigs Cluster],
         note "the cluster for brokers",

@@ -1,19 +1,20 @@
-//! Copies access rules and quotas, and the users of another Strandline cluster.
+//! Copies and compares access rules and quotas, and the users of another Strandline cluster.
 //!
-//! An item is noted before it is added, and its note is removed after it. An interruption thus leaves no copy that the
-//! link would not remove again.
+//! An item and its note change in one Raft entry, so there is no copy that the link would not remove again. The notes of
+//! both clusters of a mirror count: they tell a former primary which of its items the other one has taken over.
 
-use super::{Failure, Round, describe, some_of};
+use super::peer::Side;
+use super::walk::{Differing, Task, Walk};
+use super::{Failure, describe, some_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::link::catalog::access::{
-    adopt, compare, is_copied, is_limited_by, is_primary, was_primary,
-};
+use strandline_core::link::catalog::access::{compare, has_moved, is_copied, is_limited_by};
 use strandline_core::link::catalog::follows_access;
 use strandline_metadata::access::UserCredentials;
-use strandline_metadata::links::{LinkKind, LinkNote};
-use strandline_metadata::quotas::{self, QuotaEntity, QuotaValues};
-use strandline_metadata::{Acl, Command, CredentialChange, Image, ScramMechanism};
+use strandline_metadata::inventory::StateKind;
+use strandline_metadata::links::{LinkChange, LinkKind, LinkNote};
+use strandline_metadata::quotas::{self, QuotaEntity, QuotaName, QuotaValues};
+use strandline_metadata::{Acl, CredentialChange, ScramMechanism};
 
 /// Most items in one command.
 const ITEMS_PER_COMMAND: usize = 500;
@@ -21,26 +22,28 @@ const ITEMS_PER_COMMAND: usize = 500;
 /// A kind of item that a link copies, by its key.
 trait Item: Ord + Clone {
     type Value: PartialEq + Clone;
-    /// The name of the kind in the log.
-    const KIND: &'static str;
+    const KIND: StateKind;
 
     fn note(self) -> LinkNote;
     fn of_note(note: &LinkNote) -> Option<&Self>;
-    fn value_in(&self, image: &Image) -> Option<Self::Value>;
-    /// Returns the commands that set (`Some`) and remove items.
-    fn commands(changes: Vec<(Self, Option<Self::Value>)>) -> Vec<Command>;
+    fn name(&self) -> String;
+    fn all(side: &Side) -> &BTreeMap<Self, Self::Value>;
+    /// Returns the changes that set (`Some`) and remove items.
+    fn changes(changes: Vec<(Self, Option<Self::Value>)>) -> Vec<LinkChange>;
 }
 
-pub(super) async fn follow(round: &Round<'_>) {
-    let reads = follows_access(&round.image, &round.link) || is_primary(&round.image, &round.link);
-    round.report("access rules", if reads { follow_rules(round).await } else { Ok(()) });
-    round.report("quotas", if reads { follow_quotas(round).await } else { Ok(()) });
-    let has_keys = reads && round.link.kind == LinkKind::Strandline;
-    round.report("users", if has_keys { follow_users(round).await } else { Ok(()) });
-}
-
-async fn follow_rules(round: &Round<'_>) -> Result<(), Failure> {
-    let Some(mut rules) = describe::rules(&round.remote).await? else { return Ok(()) };
+pub(super) async fn visit_rules(walk: &Walk<'_>) -> Differing {
+    let round = &walk.round;
+    if let Some(mut rules) = of_primary::<Acl>(walk).cloned() {
+        let is_noted_there =
+            |rule: &Acl| walk.there.iter().any(|side| side.notes.contains(&rule.clone().note()));
+        rules.retain(|rule, ()| is_copied(&round.image, &round.link, rule) || is_noted_there(rule));
+        return reconcile(walk, &rules).await;
+    }
+    if !walk.follows() {
+        return Ok(Vec::new());
+    }
+    let Some(mut rules) = describe::rules(&round.remote).await? else { return Ok(Vec::new()) };
     // A fence may have been set up or removed while the rules were read.
     let after = round.context.image();
     rules
@@ -54,9 +57,13 @@ async fn follow_rules(round: &Round<'_>) -> Result<(), Failure> {
     if withholds {
         rules.usable.retain(|rule| !rules.denials.iter().any(|denial| is_limited_by(rule, denial)));
     }
-    copy(round, rules.usable.into_iter().map(|rule| (rule, ())).collect()).await?;
+    rules.usable.extend(
+        walk.here.rules.keys().filter(|rule| is_move && has_moved(&after, &round.link, rule)).cloned(),
+    );
+    let wanted: BTreeMap<Acl, ()> = rules.usable.into_iter().map(|rule| (rule, ())).collect();
+    let differing = reconcile(walk, &wanted).await?;
     if rules.denials.is_empty() {
-        return Ok(());
+        return Ok(differing);
     }
     let shown: Vec<String> = rules.denials.iter().map(|denial| format!("{:?}", denial.to_string())).collect();
     let effect = match withholds {
@@ -70,65 +77,110 @@ async fn follow_rules(round: &Round<'_>) -> Result<(), Failure> {
     )))
 }
 
-async fn follow_quotas(round: &Round<'_>) -> Result<(), Failure> {
-    match describe::quotas(&round.remote).await {
-        Ok(Some(quotas)) => copy(round, quotas.byte_rates).await,
+pub(super) async fn visit_quotas(walk: &Walk<'_>) -> Differing {
+    if let Some(quotas) = of_primary::<QuotaEntity>(walk) {
+        return reconcile(walk, quotas).await;
+    }
+    if !walk.follows() {
+        return Ok(Vec::new());
+    }
+    match describe::quotas(&walk.round.remote).await {
+        Ok(Some(quotas)) => reconcile(walk, &quotas.byte_rates).await,
         // `check` says so, and a move does not depend on quotas.
         Err(error) if !error.is_denied() => Err(error.into()),
-        _ => Ok(()),
+        _ => Ok(Vec::new()),
     }
 }
 
-async fn follow_users(round: &Round<'_>) -> Result<(), Failure> {
-    let users = describe::users(&round.remote, true).await?;
+pub(super) async fn visit_users(walk: &Walk<'_>) -> Differing {
+    if let Some(users) = of_primary::<Arc<str>>(walk) {
+        return reconcile(walk, users).await;
+    }
+    // Kafka gives out no keys; `migrate users` adds its users.
+    if !walk.follows() || walk.round.link.kind == LinkKind::Kafka {
+        return Ok(Vec::new());
+    }
+    let users = describe::users(&walk.round.remote, true).await?;
     if users.values().any(UserCredentials::is_empty) {
         return Err(Failure::Lasting(
             "users are not copied: the other cluster does not give out their keys".to_owned(),
         ));
     }
-    copy(round, users).await
+    reconcile(walk, &users).await
 }
 
-async fn copy<K: Item>(round: &Round<'_>, there: BTreeMap<K, K::Value>) -> Result<(), Failure> {
-    let (image, link) = (round.context.image(), &*round.link);
-    let noted: BTreeSet<K> = image.links.notes_of(&link.name).filter_map(K::of_note).cloned().collect();
-    let changes = if follows_access(&image, link) && follows_access(&round.image, link) {
-        compare(&there, |key| key.value_in(&image), &noted, was_primary(&image, link))
-    } else if is_primary(&image, link) {
-        adopt(&there, |key| key.value_in(&image), &noted)
-    } else {
-        return Ok(());
-    };
-    let notes = |add: &[K], remove: &[K]| {
-        let notes = |keys: &[K]| keys.iter().cloned().map(K::note).collect();
-        Command::AlterLinkNotes { link: link.name.clone(), add: notes(add), remove: notes(remove) }
-    };
-    let mut commands: Vec<Command> =
-        changes.note.chunks(ITEMS_PER_COMMAND).map(|keys| notes(keys, &[])).collect();
-    for put in changes.put.chunks(ITEMS_PER_COMMAND) {
-        commands.extend(K::commands(put.iter().cloned().map(|(key, value)| (key, Some(value))).collect()));
+/// The items of a mirror's primary, if the walk has them and needs them.
+fn of_primary<'a, K: Item>(walk: &'a Walk<'_>) -> Option<&'a BTreeMap<K, K::Value>> {
+    match walk.mirror() {
+        Some(_) => (walk.task == Task::Compare).then(|| K::all(&walk.here)),
+        None => walk.there.as_ref().filter(|_| walk.follows()).map(K::all),
     }
-    for keys in changes.remove.chunks(ITEMS_PER_COMMAND) {
-        let existing = keys.iter().filter(|key| key.value_in(&image).is_some());
-        let removals: Vec<_> = existing.map(|key| (key.clone(), None)).collect();
-        if !removals.is_empty() {
-            commands.extend(K::commands(removals));
+}
+
+/// Compares the copying side with the items that it should have, and changes it if that is the task.
+async fn reconcile<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> Differing {
+    let round = &walk.round;
+    let (differing, entries) = plan(walk, wanted);
+    if walk.task == Task::Compare {
+        return Ok(differing);
+    }
+    for changes in entries {
+        // The commands of metadata version 7 do not check this.
+        if !follows_access(&round.context.image(), &round.link) {
+            return Ok(differing);
         }
-        commands.push(notes(&[], keys));
+        round.follow(changes).await?;
     }
-    let (set, removed) = (changes.put.len(), changes.remove.len());
-    for command in commands {
-        round.propose(command).await?;
+    if !differing.is_empty() {
+        tracing::info!(link = %round.link.name, changes = differing.len(), "copied {} from the other cluster", K::KIND.name());
     }
-    if set + removed > 0 {
-        tracing::info!(link = %link.name, set, removed, "copied {} from the other cluster", K::KIND);
+    Ok(differing)
+}
+
+/// Returns the names of the items that differ, and the changes for each Raft entry.
+fn plan<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> (Vec<String>, Vec<Vec<LinkChange>>) {
+    let copy = walk.mirror().unwrap_or(&walk.here);
+    let present = K::all(copy);
+    let mut noted: BTreeSet<K> = copy.notes.iter().filter_map(K::of_note).cloned().collect();
+    let of_both = walk.there.iter().chain([&walk.here]).flat_map(|side| &side.notes).filter_map(K::of_note);
+    noted.extend(
+        of_both.filter(|key| present.get(key).is_some_and(|own| wanted.get(key) != Some(own))).cloned(),
+    );
+    let changes = compare(
+        wanted,
+        |key| present.get(key).cloned(),
+        &noted,
+        walk.round.link.kind == LinkKind::Strandline,
+    );
+
+    let equal = changes.note.iter().filter(|key| present.contains_key(key));
+    let keys: Vec<&K> = equal.chain(changes.put.iter().map(|(key, _)| key)).chain(&changes.remove).collect();
+    let (mut differing, mut entries) = (Vec::new(), Vec::new());
+    for keys in keys.chunks(ITEMS_PER_COMMAND) {
+        let (mut add, mut remove, mut items) = (Vec::new(), Vec::new(), Vec::new());
+        for &key in keys {
+            let value = wanted.get(key);
+            if value.is_some() {
+                add.push(key.clone().note())
+            } else {
+                remove.push(key.clone().note())
+            }
+            if value != present.get(key) {
+                differing.push(format!("{:?}", key.name()));
+                items.push((key.clone(), value.cloned()));
+            }
+        }
+        // Removals go by themselves, so that a rejected addition cannot leave an item without its note.
+        let (set, removed): (Vec<_>, Vec<_>) = items.into_iter().partition(|(_, value)| value.is_some());
+        let items = [removed, set].into_iter().filter(|items| !items.is_empty()).flat_map(K::changes);
+        entries.push(items.chain([LinkChange::Notes { add, remove }]).collect());
     }
-    Ok(())
+    (differing, entries)
 }
 
 impl Item for Acl {
     type Value = ();
-    const KIND: &'static str = "access rules";
+    const KIND: StateKind = StateKind::AccessRules;
 
     fn note(self) -> LinkNote {
         LinkNote::Rule(self)
@@ -138,22 +190,26 @@ impl Item for Acl {
         if let LinkNote::Rule(rule) = note { Some(rule) } else { None }
     }
 
-    fn value_in(&self, image: &Image) -> Option<()> {
-        image.acls.contains(self).then_some(())
+    fn name(&self) -> String {
+        self.to_string()
     }
 
-    fn commands(changes: Vec<(Self, Option<()>)>) -> Vec<Command> {
+    fn all(side: &Side) -> &BTreeMap<Self, ()> {
+        &side.rules
+    }
+
+    fn changes(changes: Vec<(Self, Option<()>)>) -> Vec<LinkChange> {
         let (mut add, mut remove) = (Vec::new(), Vec::new());
         for (rule, value) in changes {
             if value.is_some() { add.push(rule) } else { remove.push(rule) }
         }
-        vec![Command::AlterAcls { add, remove }]
+        vec![LinkChange::Rules { add, remove }]
     }
 }
 
 impl Item for QuotaEntity {
     type Value = QuotaValues;
-    const KIND: &'static str = "quotas";
+    const KIND: StateKind = StateKind::Quotas;
 
     fn note(self) -> LinkNote {
         LinkNote::Quota(self)
@@ -163,14 +219,26 @@ impl Item for QuotaEntity {
         if let LinkNote::Quota(entity) = note { Some(entity) } else { None }
     }
 
-    fn value_in(&self, image: &Image) -> Option<QuotaValues> {
-        image.quotas.get(self).map(|values| (**values).clone())
+    fn name(&self) -> String {
+        let part = |(kind, name): (&str, &Option<QuotaName>)| match name.as_ref()? {
+            QuotaName::Default => Some(format!("default {kind}")),
+            QuotaName::Named(name) => Some(format!("{kind} {name}")),
+        };
+        [("user", &self.user), ("client id", &self.client_id)]
+            .into_iter()
+            .filter_map(part)
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
-    fn commands(changes: Vec<(Self, Option<QuotaValues>)>) -> Vec<Command> {
+    fn all(side: &Side) -> &BTreeMap<Self, QuotaValues> {
+        &side.quotas
+    }
+
+    fn changes(changes: Vec<(Self, Option<QuotaValues>)>) -> Vec<LinkChange> {
         let command = |(entity, values): (Self, Option<QuotaValues>)| {
             let rate = |key: &str| values.as_ref().and_then(|values| values.get(key).copied());
-            Command::AlterQuotas { entity, changes: quotas::KEYS.map(|key| (key.into(), rate(key))).into() }
+            LinkChange::Quota { entity, changes: quotas::KEYS.map(|key| (key.into(), rate(key))).into() }
         };
         changes.into_iter().map(command).collect()
     }
@@ -179,7 +247,7 @@ impl Item for QuotaEntity {
 /// The name of a user.
 impl Item for Arc<str> {
     type Value = UserCredentials;
-    const KIND: &'static str = "users";
+    const KIND: StateKind = StateKind::Users;
 
     fn note(self) -> LinkNote {
         LinkNote::User(self)
@@ -189,11 +257,15 @@ impl Item for Arc<str> {
         if let LinkNote::User(name) = note { Some(name) } else { None }
     }
 
-    fn value_in(&self, image: &Image) -> Option<UserCredentials> {
-        image.users.get(self).map(|credentials| (**credentials).clone())
+    fn name(&self) -> String {
+        self.to_string()
     }
 
-    fn commands(changes: Vec<(Self, Option<UserCredentials>)>) -> Vec<Command> {
+    fn all(side: &Side) -> &BTreeMap<Self, UserCredentials> {
+        &side.users
+    }
+
+    fn changes(changes: Vec<(Self, Option<UserCredentials>)>) -> Vec<LinkChange> {
         let changes = changes.into_iter().flat_map(|(user, credentials)| {
             ScramMechanism::ALL.map(|mechanism| {
                 let credential =
@@ -201,6 +273,6 @@ impl Item for Arc<str> {
                 CredentialChange { user: user.clone(), mechanism, credential }
             })
         });
-        vec![Command::AlterCredentials { changes: changes.collect() }]
+        vec![LinkChange::Users(changes.collect())]
     }
 }

@@ -49,6 +49,16 @@ pub async fn topics(
     remote: &Remote,
     names: &[&str],
 ) -> Result<DescribedTopics, RemoteError> {
+    topics_at(context, remote, Target::Any, names).await
+}
+
+/// Returns the settings of these topics as one broker has them.
+pub(super) async fn topics_at(
+    context: &Context,
+    remote: &Remote,
+    target: Target<'_>,
+    names: &[&str],
+) -> Result<DescribedTopics, RemoteError> {
     let own_id = Bytes::from(context.image().cluster_id.map(|id| id.to_string()).unwrap_or_default());
     let mut described = DescribedTopics::new();
     for names in names.chunks(TOPICS_PER_REQUEST) {
@@ -58,7 +68,7 @@ pub async fn topics(
             4.. => request.with_unknown_tagged_field(TAG, own_id.clone()),
             _ => request,
         };
-        let (_, response) = remote.call_with(Target::Any, 1..=4, tagged).await?;
+        let (_, response) = remote.call_with(target, 1..=4, tagged).await?;
         for result in response.results.iter().filter(|result| names.contains(&result.resource_name.as_str()))
         {
             let place = result.unknown_tagged_fields.get(&TAG).map(|place| tags::decode_place(place));
@@ -160,7 +170,7 @@ fn rule_of(resource: &DescribeAclsResource, rule: &AclDescription) -> Option<Acl
     })
 }
 
-fn is_usable(rule: &Acl) -> bool {
+pub(super) fn is_usable(rule: &Acl) -> bool {
     rule.check().is_ok() && check_reach(rule).is_ok()
 }
 

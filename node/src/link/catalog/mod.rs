@@ -1,46 +1,57 @@
-//! Follows the other cluster's topics, settings, access rules, quotas and users. Raft's leader does that in rounds.
+//! Follows the other cluster's state, apart from records and offsets. Raft's leader does that in rounds.
 //! `strandline_core::link::catalog` makes the decisions.
 //!
-//! * `topics`: creates, grows, marks and deletes topics, and follows their settings
-//! * `deletes`: watches the first pass of compacted topics, and holds deletions there meanwhile
-//! * `access`: copies rules, quotas and users
-//! * [`describe`]: the requests that read all this; [`tags`]: their additions between Strandline clusters
+//! * `topics`: creates, grows, marks and deletes topics; `deleted`: topics that were deleted while open
+//! * `deletes`: holds deletions there during the first pass of compacted topics
+//! * `walk`: copies or compares the other kinds of state, which are in `settings`, `schemas` and `access`
+//! * [`describe`]: the requests that read all this; [`tags`], [`peer`]: their additions between Strandline clusters
 //!
 //! A round reads the image before it asks the other cluster, and its commands name that image. So a node that has lost
 //! its leadership, or a slow round, cannot undo a newer change of a topic's state.
 
 mod access;
+mod deleted;
 mod deletes;
 pub mod describe;
+pub mod peer;
+mod schemas;
+mod settings;
 pub mod tags;
 mod topics;
+mod walk;
 
+pub use deleted::revive;
+pub use schemas::SchemaGate;
 pub use strandline_core::link::catalog::selects;
 pub use topics::replicas_of;
+pub use walk::{differences, hand_over};
 
 use super::Links;
-use super::remote::{Remote, RemoteError};
+use super::remote::{Metadata, Remote, RemoteError};
 use crate::context::Context;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::links::{Link, LinkRejection};
-use strandline_metadata::{Command, Image, Rejection};
+use strandline_metadata::inventory::StateKind;
+use strandline_metadata::links::{Link, LinkChange, LinkRejection};
+use strandline_metadata::{Command, Image, MetadataVersion, Rejection, Response};
 use tokio::time::{Instant, sleep, timeout};
+use walk::{Task, Walk};
 
 /// Interval between looks at the topics there.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between looks at settings, rules, quotas and users.
+/// Interval between looks at settings, rules, quotas, users and schemas.
 const THOROUGH_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for which a passing failure is not reported.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Most names in a message.
 const NAMES_MAX: usize = 5;
 
-/// The keys of the catalog's problems on the board.
-const PROBLEMS: [&str; 8] =
-    ["catalog", "new topics", "directions", "settings", "deletions", "access rules", "quotas", "users"];
+/// The keys of the catalog's problems on the board, apart from the names of the kinds of state.
+const PROBLEMS: [&str; 7] =
+    ["catalog", "new topics", "deleted topics", "closed topics", "directions", "deletions", STATE];
+const STATE: &str = "settings, users and schemas";
 
 /// The reason why a part of a round was not completed.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +74,7 @@ impl Failure {
                 Rejection::Outdated { .. }
                     | Rejection::UnknownTopic
                     | Rejection::PartitionCountChanged(_)
-                    | Rejection::Link(LinkRejection::NotCopied(_))
+                    | Rejection::Link(LinkRejection::NotCopied(_) | LinkRejection::TransactionsOpen(_))
             ),
             Failure::Here(error) => {
                 matches!(error, ServeError::ClusterNotReady(_) | ServeError::ProposalUnknown(_))
@@ -83,7 +94,32 @@ struct Round<'a> {
     remote: Arc<Remote>,
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
+    async fn begin(links: &'a Links, name: &str) -> Result<Self, ServeError> {
+        let context = &*links.context;
+        context.metadata.linearize().await?;
+        let image = context.image();
+        let link = image.links.find(name)?.clone();
+        Ok(Round { links, context, image, remote: links.remotes.get(&link), link })
+    }
+
+    /// Makes changes in one Raft entry, unless a topic has begun to change its direction since the round began.
+    async fn follow(&self, changes: Vec<LinkChange>) -> Result<(), ServeError> {
+        let (link, seen) = (&self.link.name, self.image.index);
+        let command = |change: LinkChange| match self.image.metadata_version >= MetadataVersion::V8 {
+            true => Some(Command::FollowLink { link: link.clone(), change, seen }),
+            false => change.unconditional(link),
+        };
+        let commands =
+            changes.into_iter().map(command).collect::<Option<_>>().ok_or(ServeError::LinksUnavailable)?;
+        let response = self.context.metadata.propose(Command::Batch(commands), PROPOSE_DEADLINE).await?;
+        let Response::Batch(parts) = response else { return Ok(()) };
+        parts.into_iter().try_for_each(|part| match part {
+            Response::Rejected(rejection) => Err(ServeError::Rejected(rejection)),
+            _ => Ok(()),
+        })
+    }
+
     async fn propose(&self, command: Command) -> Result<(), ServeError> {
         self.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(drop)
     }
@@ -127,7 +163,8 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
             }
             resting => {
                 if memory.take().is_some() {
-                    PROBLEMS.iter().for_each(|key| links.board.set_problem(&name, key, None));
+                    let keys = StateKind::ALL.iter().map(|kind| kind.name()).chain(PROBLEMS);
+                    keys.for_each(|key| links.board.set_problem(&name, key, None));
                 }
                 // `finish` waits for this, also in a paused link.
                 if let Some(link) = resting.filter(|link| !link.hold_deletes) {
@@ -145,13 +182,7 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
 }
 
 async fn round(links: &Links, name: &Arc<str>, memory: &mut Memory) {
-    let context = &*links.context;
-    if context.metadata.linearize().await.is_err() {
-        return;
-    }
-    let image = context.image();
-    let Some(link) = image.links.get(name).cloned() else { return };
-    let round = Round { links, context, image, remote: links.remotes.get(&link), link };
+    let Ok(round) = Round::begin(links, name).await else { return };
     let there = match round.remote.metadata(None).await {
         Ok(there) => there,
         Err(error) => {
@@ -164,6 +195,7 @@ async fn round(links: &Links, name: &Arc<str>, memory: &mut Memory) {
     };
     memory.failing_since = None;
     round.report("catalog", topics::follow(&round, &there, &mut memory.missing).await);
+    round.report("deleted topics", deleted::forget(&round, &there).await);
     let joined = topics::join(&round, &there).await;
     let is_listed =
         !joined.as_ref().is_err_and(|failure| failure.is_passing() || matches!(failure, Failure::There(_)));
@@ -179,18 +211,7 @@ async fn round(links: &Links, name: &Arc<str>, memory: &mut Memory) {
     let changed = round.topics().map(|(_, linked)| linked.changed).fold(round.link.changed, u64::max);
     let is_thorough =
         memory.thorough.is_none_or(|(at, seen)| at.elapsed() >= THOROUGH_INTERVAL || seen != changed);
-    match topics::followed_settings(&round, &there, is_thorough).await {
-        Ok(settings) => {
-            let followed = topics::follow_settings(&round, &settings).await;
-            if is_thorough {
-                round.report("settings", followed);
-                round.report("deletions", deletes::watch(&round, &settings, &mut memory.passes).await);
-            }
-        }
-        Err(error) => round.report("settings", Err(error.into())),
-    }
-    if is_thorough {
-        access::follow(&round).await;
+    if is_thorough && follow_state(&round, &there, &mut memory.passes).await {
         memory.thorough = Some((Instant::now(), changed));
     }
     if is_thorough || memory.is_split {
@@ -199,6 +220,32 @@ async fn round(links: &Links, name: &Arc<str>, memory: &mut Memory) {
             checked.as_ref().is_err_and(|failure| memory.is_split || matches!(failure, Failure::Lasting(_)));
         round.report("directions", checked);
     }
+}
+
+/// Copies each kind of state. Returns `false` if the next round should try again.
+async fn follow_state(round: &Round<'_>, there: &Metadata, passes: &mut deletes::Passes) -> bool {
+    let mut walk = match Walk::begin(round.links, &round.link.name, Task::Copy, &[]).await {
+        Ok(walk) => walk,
+        Err(failure) => {
+            round.report(STATE, Err(failure));
+            return false;
+        }
+    };
+    let mut is_done = true;
+    let mut report = |part: &str, outcome: Result<(), Failure>| {
+        is_done &= !outcome.as_ref().is_err_and(Failure::is_passing);
+        round.report(part, outcome);
+    };
+    // A cluster without copies has the same role for a moment in each switch, and "directions" shows a promotion.
+    report(STATE, if walk.here.copies > 0 { walk.check_roles() } else { Ok(()) });
+    for kind in StateKind::ALL {
+        report(kind.name(), walk.visit(*kind).await.map(drop));
+    }
+    if let Some(settings) = &walk.settings {
+        report("deletions", deletes::watch(&walk.round, settings, passes).await);
+    }
+    report("closed topics", deleted::close(&walk, there).await);
+    is_done
 }
 
 /// Lists the first few names, and counts the others.

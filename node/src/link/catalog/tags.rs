@@ -5,6 +5,7 @@
 //! | DescribeConfigs | the asking cluster's id | the topic's place in the link to that cluster |
 //! | DescribeAcls | nothing; asks for all rules of subjects too | nothing; marks a subject |
 //! | DescribeUserScramCredentials | nothing | the keys of the credential; needs Alter on the cluster |
+//! | Fetch | nothing | in the response, under [`STATE_TAG`]: a mark that changes with each new schema |
 
 use bytes::Bytes;
 use strandline_core::link::catalog::PlaceThere;
@@ -13,6 +14,16 @@ use strandline_metadata::{Image, ScramCredential};
 
 /// The number of all these fields. Kafka counts its own from 0.
 pub const TAG: i32 = 21_332;
+
+/// The number of the registry's mark, and of the questions and answers of [`peer`](super::peer).
+pub const STATE_TAG: i32 = 21_340;
+
+/// Returns the registry's mark, unless it has no schemas. A new id raises the sum, and an imported one the count.
+pub fn registry_mark(image: &Image) -> Option<[u8; 16]> {
+    let ids: u128 = image.registry.contexts().values().map(|context| u128::from(context.max_id)).sum();
+    let count = image.registry.schemas().size() as u128;
+    (count > 0).then_some(((ids << 64) | count).to_be_bytes())
+}
 
 /// Encodes the place of a topic in this cluster's link to the cluster with the id `asker`.
 pub fn encode_place(image: &Image, asker: &[u8], topic: &str) -> Bytes {

@@ -1,9 +1,9 @@
-//! Creates, grows, marks and deletes topics, and follows their settings.
+//! Creates, grows, marks and deletes topics.
 
-use super::describe::{self, DescribedTopics};
+use super::describe;
 use super::{Failure, Round, some_of};
 use crate::error::ServeError;
-use crate::link::remote::{self, Metadata, RemoteError};
+use crate::link::remote::{self, Metadata};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,7 @@ pub(super) async fn follow(
 /// Asks several brokers for topics by name. Unlike a list of all topics, that tells a missing topic from one that the
 /// link's user may not see. Returns nothing unless most of them answer: one that is cut off may never have heard of a
 /// topic.
-async fn ask_witnesses(round: &Round<'_>, there: &Metadata, names: &[&str]) -> Vec<Metadata> {
+pub(super) async fn ask_witnesses(round: &Round<'_>, there: &Metadata, names: &[&str]) -> Vec<Metadata> {
     if names.is_empty() {
         return Vec::new();
     }
@@ -165,7 +165,14 @@ pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Fail
         linked.is_some_and(|linked| linked.link == link.name)
     };
     let new = there.topics.iter().filter(|(name, topic)| !topic.is_internal && decide::selects(link, name));
-    let new: Vec<&str> = new.map(|(name, _)| name.as_str()).filter(|name| !is_linked(name)).collect();
+    let (deleted, new): (Vec<_>, Vec<_>) = new
+        .filter(|(name, _)| !is_linked(name))
+        .partition(|(name, topic)| image.links.is_deleted_here(&link.name, name, topic.id));
+    let new: Vec<&str> = new.into_iter().map(|(name, _)| name.as_str()).collect();
+    let needs_way_back =
+        |name: &String| link.kind == LinkKind::Kafka && link.way_back && image.topic_by_name(name).is_some();
+    let replaced: Vec<String> =
+        deleted.into_iter().map(|(name, _)| name.clone()).filter(needs_way_back).collect();
     let (mut conflicts, mut denied, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
     for (name, described) in describe::topics(round.context, &round.remote, &new).await? {
         let Some(topic) = there.topics.get(&name) else { continue };
@@ -214,6 +221,7 @@ pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Fail
     };
     outcome
         .and(lasting(&denied, "the link's user lacks DescribeConfigs on them; grant it there"))
+        .and(lasting(&replaced, "they were deleted and created again here; delete the old ones there"))
         .and(lasting(&conflicts, "topics of these names exist here; delete those, or exclude the names"))
 }
 
@@ -231,7 +239,12 @@ async fn create(
     let inherited: BTreeSet<_> = configs.keys().cloned().collect();
     configs.extend(wanted);
     let (id, now_ms) = (TopicId(context.fresh_uuid()), context.env.wall_clock_ms());
-    let linked = Box::new(LinkedTopic::new(&round.link, there.id, LinkState::Copying, now_ms));
+    // The last value of a key counts whatever its age.
+    let since_ms = round.link.since_ms.filter(|_| !settings.is_compacted());
+    let linked = Box::new(LinkedTopic {
+        since_ms,
+        ..LinkedTopic::new(&round.link, there.id, LinkState::Copying, now_ms)
+    });
     let seen = round.image.index;
     round
         .propose(Command::CreateLinkedTopic {
@@ -275,50 +288,4 @@ pub(super) async fn check_one_origin(round: &Round<'_>, there: &Metadata) -> Res
          otherwise delete them on one side",
         some_of(&twice)
     )))
-}
-
-/// Returns the settings there of the topics that pull: all of them, or only the closing ones, which may open any moment.
-pub(super) async fn followed_settings(
-    round: &Round<'_>,
-    there: &Metadata,
-    all: bool,
-) -> Result<DescribedTopics, RemoteError> {
-    let is_followed = |topic: &Topic, linked: &LinkedTopic| {
-        let is_same = there.topics.get(&*topic.name).is_some_and(|there| there.id == linked.remote_id);
-        is_same && !linked.is_stopped() && (linked.state == LinkState::Closing || all && linked.state.pulls())
-    };
-    let followed = round.topics().filter(|(topic, linked)| is_followed(topic, linked));
-    let names: Vec<&str> = followed.map(|(topic, _)| &*topic.name).collect();
-    describe::topics(round.context, &round.remote, &names).await
-}
-
-/// Changes the settings of copies that differ from those there.
-pub(super) async fn follow_settings(round: &Round<'_>, described: &DescribedTopics) -> Result<(), Failure> {
-    let (held, mut outcome) = (super::deletes::held(&round.image, &round.link), Ok(()));
-    for (name, described) in described {
-        let image = round.context.image();
-        let Some(topic) = image.topic_by_name(name).filter(|topic| image.links.pulls(topic.id)) else {
-            continue;
-        };
-        let mut settings = match described {
-            Ok(described) => described.settings.clone(),
-            Err(error) => {
-                outcome = outcome.and(Err(error.clone().into()));
-                continue;
-            }
-        };
-        if let Some(before) = held.get(name.as_str()) {
-            settings.without_hold(before.as_deref());
-        }
-        let inherited = image.inherited_configs.get(&topic.id);
-        let (set, unset) = settings.changes(round.context.topic_defaults(), &topic.configs, inherited);
-        if !(set.is_empty() && unset.is_empty()) {
-            let alter = Command::AlterLinkedConfigs { topic: topic.id, set, unset, seen: round.image.index };
-            match round.propose(alter).await {
-                Err(error @ ServeError::Rejected(_)) => outcome = outcome.and(Err(error.into())),
-                altered => altered?,
-            }
-        }
-    }
-    outcome
 }

@@ -4,8 +4,9 @@
 use super::{orders, partitions_of};
 use crate::env::clock::every;
 use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::error::ServeError;
 use crate::link::Links;
-use crate::link::catalog::{selects, some_of};
+use crate::link::catalog::{hand_over, selects, some_of};
 use crate::link::pull::records::compare_answer;
 use crate::link::remote::{Isolation, LATEST, Remote, RemoteError};
 use crate::partition::{CopyEnds, Partition, ReadUpTo};
@@ -16,9 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::link::catalog::follows_access;
 use strandline_core::link::watch::CopyWatch;
-use strandline_metadata::links::{Link, LinkState, LinkTopicChange, LinkedTopic};
-use strandline_metadata::{Command, Image};
+use strandline_metadata::links::{Link, LinkNote, LinkRole, LinkState, LinkTopicChange, LinkedTopic};
+use strandline_metadata::{Command, Image, MetadataVersion};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
+use strandline_wire::v1;
 
 /// Interval between two questions for the ends of the copy, and between two looks for new topics.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -39,8 +41,8 @@ pub async fn adopt_topics(links: &Links, name: &Arc<str>) {
             .filter(|link| links.context.raft.is_leader() && !follows_access(&image, link));
         links.board.set_problem(name, PROBLEM, link.and_then(|link| left_out(&image, link)));
         let Some(link) = link else { continue };
-        // A new mirror has no copies yet, and must not offer the topics that it had before.
-        let is_primary = image.links.topics_of(name).any(|(_, topic)| !topic.state.pulls());
+        // Without a role, this may be a new mirror, which must not offer the topics that it had before.
+        let is_primary = image.links.role(name) == Some(LinkRole::Primary);
         let created_from_ms = if is_primary { i64::MIN } else { link.created_at_ms };
         for command in adoptions(&image, link, created_from_ms, links.context.clock.wall_ms()) {
             if let Err(error) = links.context.metadata.propose_as_leader(command, PROPOSE_DEADLINE).await {
@@ -48,6 +50,39 @@ pub async fn adopt_topics(links: &Links, name: &Arc<str>) {
             }
         }
     }
+}
+
+/// Returns the commands that give a link without topics its role, and a primary its topics.
+pub fn begin(image: &Image, link: &Link, is_primary: bool, now_ms: i64) -> Vec<Command> {
+    let note =
+        |is_primary| vec![LinkNote::Role(if is_primary { LinkRole::Primary } else { LinkRole::Mirror })];
+    let mut commands = if is_primary { adoptions(image, link, i64::MIN, now_ms) } else { Vec::new() };
+    if image.metadata_version >= MetadataVersion::V8 {
+        commands.push(Command::AlterLinkNotes {
+            link: link.name.clone(),
+            add: note(is_primary),
+            remove: note(!is_primary),
+        });
+    }
+    commands
+}
+
+/// Copies the other cluster's newest changes before a switch opens copies. It also does so before they begin to close,
+/// so that an obstacle ends the switch while clients can still write.
+pub async fn prepare_steps(links: &Links, request: &v1::StepMirrorRequest) -> Result<(), ServeError> {
+    let image = links.newest_image().await?;
+    let link = orders::find(&image, &request.link)?;
+    let takes_over = |step: &&v1::MirrorStep| {
+        matches!(step.state(), v1::LinkTopicState::Closing | v1::LinkTopicState::Open)
+            && !step.promoted
+            && image.topic_by_name(&step.topic).is_some_and(|topic| image.links.pulls(topic.id))
+    };
+    let topics: Vec<String> =
+        request.steps.iter().filter(takes_over).map(|step| step.topic.clone()).collect();
+    if topics.is_empty() {
+        return Ok(());
+    }
+    hand_over(links, link, &topics).await.map_err(ServeError::LinkRefused)
 }
 
 /// Names the selected topics that get no copy, because a topic belongs to one link only.
@@ -66,7 +101,7 @@ fn left_out(image: &Image, link: &Link) -> Option<String> {
 }
 
 /// Returns the commands that add the selected topics without a link to this one, as open topics.
-pub fn adoptions(image: &Image, link: &Link, created_from_ms: i64, now_ms: i64) -> Vec<Command> {
+fn adoptions(image: &Image, link: &Link, created_from_ms: i64, now_ms: i64) -> Vec<Command> {
     let open = LinkedTopic::new(link, None, LinkState::Open, now_ms);
     let new = image.topics.values().filter(|topic| image.links.topic(topic.id).is_none());
     let new = new.filter(|topic| selects(link, &topic.name) && topic.created_at_ms >= created_from_ms);

@@ -1,7 +1,7 @@
 //! Copies of access rules, quotas and users. The link notes each item that it adds, and changes or removes no other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::links::{Link, LinkKind, LinkNote};
+use strandline_metadata::links::{Link, LinkNote, LinkedTopic, TopicMark};
 use strandline_metadata::{Acl, AclOperation, AclPermission, Image, PatternType, ResourceType};
 
 /// The steps that make the copies equal to the items there, in the order in which to take them.
@@ -37,40 +37,8 @@ pub fn compare<K: Ord + Clone, V: PartialEq + Clone>(
     changes
 }
 
-/// Compares the items of a mirror's primary, and changes only their notes. An item that the mirror has got is noted, so
-/// that it follows the other side when the roles are swapped, even if it has changed there by then.
-pub fn adopt<K: Ord + Clone, V: PartialEq>(
-    there: &BTreeMap<K, V>,
-    here: impl Fn(&K) -> Option<V>,
-    noted: &BTreeSet<K>,
-) -> Changes<K, V> {
-    let equal =
-        there.iter().filter(|&(key, value)| !noted.contains(key) && here(key).as_ref() == Some(value));
-    let gone = noted.iter().filter(|&key| !there.contains_key(key) && here(key).is_none());
-    Changes {
-        note: equal.map(|(key, _)| key.clone()).collect(),
-        put: Vec::new(),
-        remove: gone.cloned().collect(),
-    }
-}
-
-/// Whether this cluster is the primary of a mirror: most topics of the link have their origin here.
-pub fn is_primary(image: &Image, link: &Link) -> bool {
-    let count = |pulls: bool| {
-        image.links.topics_of(&link.name).filter(|(_, topic)| topic.state.pulls() == pulls).count()
-    };
-    link.kind == LinkKind::Strandline && count(false) > count(true)
-}
-
-/// Whether this cluster was the primary of a mirror before. Its items are then the origins of those there, and must
-/// follow them now: otherwise a right that is revoked after a switch would return with the next one.
-pub fn was_primary(image: &Image, link: &Link) -> bool {
-    let is_older = |id| image.topics.get(&id).is_some_and(|topic| topic.created_at_ms < link.created_at_ms);
-    link.kind == LinkKind::Strandline && image.links.topics_of(&link.name).any(|(id, _)| is_older(id))
-}
-
-/// Whether a rule there is copied. Rules for single topics and groups that the link leaves out are not, and neither is
-/// the link's own fence.
+/// Whether a rule there is copied. The link's own fence is not, and neither are new rules for single topics and groups
+/// that the link leaves out. A rule that was copied stays when the filters change, because nobody has revoked it.
 pub fn is_copied(image: &Image, link: &Link, rule: &Acl) -> bool {
     if rule.pattern != PatternType::Literal || &*rule.name == "*" {
         return true;
@@ -80,11 +48,28 @@ pub fn is_copied(image: &Image, link: &Link, rule: &Acl) -> bool {
             == (AclPermission::Deny, AclOperation::Write, "User:*")
             && image.links.has_note(&link.name, &LinkNote::Fence { topic: rule.name.clone() })
     };
+    let is_noted = || image.links.has_note(&link.name, &LinkNote::Rule(rule.clone()));
     match rule.resource {
-        ResourceType::Topic => link.topics.matches(&rule.name) && !is_fence(),
-        ResourceType::Group => link.groups.matches(&rule.name),
+        ResourceType::Topic => {
+            (link.topics.matches(&rule.name) || topic_of(image, link, rule).is_some() || is_noted())
+                && !is_fence()
+        }
+        ResourceType::Group => link.groups.matches(&rule.name) || is_noted(),
         _ => true,
     }
+}
+
+/// Whether a rule is for a topic that has moved here and was deleted in Kafka. It stays when it is cleared out there too.
+pub fn has_moved(image: &Image, link: &Link, rule: &Acl) -> bool {
+    topic_of(image, link, rule)
+        .is_some_and(|topic| !topic.state.pulls() && topic.mark == Some(TopicMark::Deleted))
+}
+
+/// The topic of the link that a rule names literally.
+fn topic_of<'a>(image: &'a Image, link: &Link, rule: &Acl) -> Option<&'a LinkedTopic> {
+    let linked = &**image.links.topic(image.topic_by_name(&rule.name)?.id)?;
+    let is_literal = (rule.resource, rule.pattern) == (ResourceType::Topic, PatternType::Literal);
+    (is_literal && linked.link == link.name).then_some(linked)
 }
 
 /// Whether `rule` may grant a right that `denial`, a rule there that this cluster cannot have, takes away. This errs

@@ -1,23 +1,36 @@
-//! Decides how this cluster follows the other one's topics, settings, access rules, quotas and users.
+//! Decides how this cluster follows the other one's topics, settings, access rules, quotas, users and schemas.
 //!
 //! * here: which topics to create, grow, mark or delete
 //! * [`settings`]: the settings of a copy
 //! * [`access`]: which rules, quotas and users to add and remove
+//! * [`schemas`]: the changes of a mirror's registry
 
 pub mod access;
+#[cfg(test)]
+mod schema_tests;
+pub mod schemas;
 pub mod settings;
 #[cfg(test)]
 mod tests;
 
-use strandline_metadata::links::{Link, LinkKind, LinkState, LinkedTopic, TopicMark};
+use std::cmp::Ordering;
+use strandline_metadata::links::{Link, LinkKind, LinkRole, LinkState, LinkedTopic, Links, TopicMark};
 use strandline_metadata::machine::check_topic_name;
 use strandline_metadata::{Image, Topic};
 use uuid::Uuid;
 
 /// Prefixes of the topics in which brokers and their hosts keep their own state.
 const INTERNAL_PREFIXES: [&str; 2] = ["__", "_redpanda."];
-/// Prefix of the topics that each Strandline cluster creates for its own ingest pipeline.
-const INGEST_PREFIX: &str = "ingest.";
+/// The topics of the ingest pipeline.
+const INGEST_TOPICS: [&str; 7] = [
+    "ingest.archive",
+    "ingest.dlq",
+    "ingest.events",
+    "ingest.rejected",
+    "ingest.resubmitted",
+    "ingest.rules",
+    "ingest.webhooks",
+];
 
 /// A topic as the other cluster shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,35 +72,40 @@ pub enum Following {
     Delete,
 }
 
-/// Whether the link copies a topic of this name. Brokers' own topics must be named without a pattern. A mirror leaves
-/// the ingest topics out unless a pattern begins with their prefix.
+/// Whether the link copies a topic of this name. Brokers' own topics must be named without a pattern.
 pub fn selects(link: &Link, name: &str) -> bool {
-    let mut patterns = link.topics.include.iter();
-    let is_meant = if INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-        patterns.any(|pattern| **pattern == *name)
-    } else {
-        link.kind == LinkKind::Kafka
-            || !is_on_every_cluster(name)
-            || patterns.any(|one| is_on_every_cluster(one))
-    };
+    let is_internal = INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let is_meant = !is_internal || link.topics.include.iter().any(|pattern| **pattern == *name);
     is_meant && link.topics.matches(name) && check_topic_name(name).is_ok()
 }
 
-/// Whether a topic that exists on both sides is expected to, and so is left alone without a complaint.
+/// Whether any Strandline cluster may create this topic for itself. A link to Kafka leaves such a topic here alone.
 pub fn is_on_every_cluster(name: &str) -> bool {
-    name.starts_with(INGEST_PREFIX)
+    INGEST_TOPICS.contains(&name)
 }
 
-/// Whether rules, quotas and users come from there. They stop coming at the cutover, so that clearing out the old
-/// cluster changes nothing here. Of two Strandline clusters, the one that copies more topics follows the other.
+/// Whether the state that belongs to no topic comes from there. It stops coming from Kafka at the cutover, so that
+/// clearing out the old cluster changes nothing here.
 pub fn follows_access(image: &Image, link: &Link) -> bool {
-    let topics = || image.links.topics_of(&link.name);
-    let copies = topics().filter(|(_, topic)| topic.state.pulls() && !topic.is_stopped()).count();
-    // An open topic counts also when it is marked as deleted there.
-    let origins = topics().filter(|(_, topic)| !topic.state.pulls()).count();
     match link.kind {
-        LinkKind::Kafka => copies > 0 || origins == 0,
-        LinkKind::Strandline => copies > origins,
+        LinkKind::Kafka => {
+            image.links.count_copies(&link.name) > 0 || image.links.count_origins(&link.name) == 0
+        }
+        LinkKind::Strandline => image.links.role(&link.name) == Some(LinkRole::Mirror),
+    }
+}
+
+/// Returns the role to store. `there` is the other cluster's role and number of copies, unless its release has no roles.
+///
+/// Both are primaries after a switch or a rejoin if the former primary keeps a topic that the other one never got. The
+/// cluster that copies from the other one then gives way.
+pub fn settled_role(links: &Links, link: &str, there: Option<(Option<LinkRole>, usize)>) -> Option<LinkRole> {
+    let own = links.role(link);
+    let Some((role, copies)) = there else { return links.role_by_topics(link).or(own) };
+    match links.count_copies(link).cmp(&copies) {
+        Ordering::Greater if role == own => Some(LinkRole::Mirror),
+        Ordering::Less if role == own => Some(LinkRole::Primary),
+        _ => own,
     }
 }
 
@@ -97,7 +115,7 @@ pub fn join(name: &str, exists_here: bool, place: Option<PlaceThere>) -> Joining
         // The copy there of a topic that was deleted here must not bring that topic back.
         (Some(PlaceThere::NoOrigin), _) => Joining::Ignore,
         (_, false) => Joining::Create,
-        (_, true) if is_on_every_cluster(name) => Joining::Ignore,
+        (None, true) if is_on_every_cluster(name) => Joining::Ignore,
         (_, true) => Joining::Conflict,
     }
 }

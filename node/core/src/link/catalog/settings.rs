@@ -100,6 +100,15 @@ impl SettingsThere {
         wanted
     }
 
+    /// Returns the keys that are set on a topic here, and that its copy there lacks or has with another value.
+    pub fn lacking(&self, own: &TopicConfigs, inherited: Option<&BTreeSet<Arc<str>>>) -> Vec<Arc<str>> {
+        let differs = |key: &str, value: &str| {
+            let is_copied = !OF_BROKERS.contains(&key) && inherited.is_none_or(|keys| !keys.contains(key));
+            is_copied && usable(key, value) != self.get(key).and_then(|value| usable(key, value))
+        };
+        own.iter().filter(|(key, value)| differs(key, value)).map(|(key, _)| key.clone()).collect()
+    }
+
     /// Returns the keys to set and to remove in a copy that has `own`. Keys that the other cluster does not know stay,
     /// and so do those in `inherited`, which came from this cluster's nodes.
     pub fn changes(

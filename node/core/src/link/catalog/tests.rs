@@ -51,11 +51,11 @@ fn internal_topics_are_copied_only_by_name() {
 }
 
 #[test]
-fn a_mirror_copies_the_ingest_topics_only_on_request() {
-    let mut mirror = Link { kind: LinkKind::Strandline, ..link() };
-    assert!(selects(&link(), "ingest.events") && !selects(&mirror, "ingest.events"));
-    mirror.topics.include = vec!["*".into(), "ingest.*".into()];
-    assert!(selects(&mirror, "ingest.events"));
+fn a_mirror_copies_the_ingest_topics_or_says_why_not() {
+    let mirror = Link { kind: LinkKind::Strandline, ..link() };
+    assert!(selects(&mirror, "ingest.events") && selects(&mirror, "ingest.clicks"));
+    assert_eq!(join("ingest.events", true, Some(PlaceThere::Open)), Joining::Conflict);
+    assert_eq!(join("ingest.clicks", true, None), Joining::Conflict);
 }
 
 #[test]
@@ -180,6 +180,7 @@ fn the_fence_there_is_not_copied_and_rules_stop_coming_at_the_cutover() {
     image.links.set_note(&link.name, &LinkNote::Fence { topic: "t".into() }, true);
     assert!(!access::is_copied(&image, &link, &fence));
     let mirror = Link { kind: LinkKind::Strandline, ..link.clone() };
+    image.links.by_name.insert_mut(link.name.clone(), mirror.clone().into());
     let mut follow_with = |id: u128, state| {
         image.links.topics.insert_mut(TopicId(Uuid::from_u128(id)), linked(None, state, None).into());
         (follows_access(&image, &link), follows_access(&image, &mirror))
@@ -198,17 +199,16 @@ fn rules_do_not_come_again_when_the_old_topics_are_deleted() {
 }
 
 #[test]
-fn a_former_primary_follows_what_changed_while_it_was_away() {
-    let here = BTreeMap::from([("changed", 1), ("revoked", 2), ("new", 3), ("own", 4)]);
-    let value = |key: &&str| here.get(*key).copied();
-    let mirror = BTreeMap::from([("changed", 1), ("revoked", 2), ("own", 0), ("theirs", 5)]);
-    let adopted = access::adopt(&mirror, value, &BTreeSet::from(["gone"]));
-    let (note, remove) = (vec!["changed", "revoked"], vec!["gone"]);
-    assert_eq!(adopted, access::Changes { note, put: Vec::new(), remove });
-
-    let promoted = BTreeMap::from([("changed", 9), ("own", 0)]);
-    let changes = access::compare(&promoted, value, &BTreeSet::from_iter(adopted.note), false);
-    assert_eq!((changes.put, changes.remove), (vec![("changed", 9)], vec!["revoked"]));
+fn a_stored_role_gives_way_only_if_the_other_cluster_has_the_same() {
+    use LinkRole::{Mirror, Primary};
+    let (mut links, mirror) = (Links::default(), Link { kind: LinkKind::Strandline, ..link() });
+    links.set_note(&mirror.name, &LinkNote::Role(Primary), true);
+    links.by_name.insert_mut(mirror.name.clone(), mirror.into());
+    assert_eq!(settled_role(&links, "old", Some((Some(Primary), 0))), Some(Primary), "before a rejoin");
+    links.topics.insert_mut(TopicId(ONE), linked(None, LinkState::Copying, None).into());
+    assert_eq!(settled_role(&links, "old", Some((Some(Mirror), 0))), Some(Primary));
+    assert_eq!(settled_role(&links, "old", Some((Some(Primary), 0))), Some(Mirror));
+    assert_eq!(settled_role(&links, "old", None), Some(Mirror), "as the older release there decides");
 }
 
 #[test]

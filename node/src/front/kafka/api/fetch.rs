@@ -12,6 +12,7 @@ use crate::front::kafka::session::{
     Ask, FetchPosition, Key, NO_SESSION, Outcome, SentOffsets, SessionFetch, TopicKey,
 };
 use crate::front::spans;
+use crate::link::catalog::tags;
 use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
 use crate::service::FetchWait;
 use bytes::Bytes;
@@ -394,6 +395,10 @@ fn encode(
         read_committed: request.isolation_level == READ_COMMITTED,
         partitions,
         endpoints: &endpoints,
+        registry_mark: request
+            .unknown_tagged_fields
+            .get(&tags::STATE_TAG)
+            .and_then(|_| tags::registry_mark(&image)),
     }
     .encode()
 }

@@ -8,7 +8,7 @@
 //!   partitions: number, error, high watermark, last stable offset, log start (5+), aborted transactions,
 //!               preferred replica (11+), records
 //!               tagged (12+): 0 diverging epoch, 1 current leader
-//! tagged (16+): 0 addresses of the leaders named above
+//! tagged (16+): 0 addresses of the leaders named above; for a mirror (12+): the mark of the registry
 //! ```
 //!
 //! Records are never null, but empty: librdkafka rejects null.
@@ -16,6 +16,7 @@
 use super::{Code, Node};
 use crate::front::kafka::frame::Answer;
 use crate::front::kafka::session::{SentOffsets, TopicKey};
+use crate::link::catalog::tags::STATE_TAG;
 use bytes::{BufMut, Bytes, BytesMut};
 use strandline_record::AbortedTransaction;
 
@@ -85,6 +86,8 @@ pub struct FetchAnswer<'a> {
     pub partitions: &'a [(TopicKey, PartitionAnswer)],
     /// Leaders that `partitions` names.
     pub endpoints: &'a [Node],
+    /// For a mirror, which copies new schemas before it takes the records.
+    pub registry_mark: Option<[u8; 16]>,
 }
 
 impl FetchAnswer<'_> {
@@ -116,7 +119,7 @@ impl FetchAnswer<'_> {
             }
         }
         if flexible {
-            self.endpoints(&mut out.open);
+            self.last_tags(&mut out.open);
         }
         out.finish()
     }
@@ -160,10 +163,18 @@ impl FetchAnswer<'_> {
         }
     }
 
-    fn endpoints(&self, out: &mut BytesMut) {
-        if self.version < NODE_ENDPOINTS || self.endpoints.is_empty() {
-            return out.put_u8(0);
+    fn last_tags(&self, out: &mut BytesMut) {
+        let has_endpoints = self.version >= NODE_ENDPOINTS && !self.endpoints.is_empty();
+        out.put_u8(u8::from(has_endpoints) + u8::from(self.registry_mark.is_some()));
+        if has_endpoints {
+            self.endpoints(out);
         }
+        if let Some(mark) = &self.registry_mark {
+            tagged(out, STATE_TAG.cast_unsigned(), mark);
+        }
+    }
+
+    fn endpoints(&self, out: &mut BytesMut) {
         let mut field = BytesMut::new();
         self.count(&mut field, self.endpoints.len());
         for Node { id, host, port, rack } in self.endpoints {
@@ -176,7 +187,6 @@ impl FetchAnswer<'_> {
             }
             field.put_u8(0);
         }
-        out.put_u8(1);
         tagged(out, 0, &field);
     }
 
@@ -324,6 +334,7 @@ mod tests {
                 read_committed: version % 2 == 0,
                 partitions: &partitions,
                 endpoints: &endpoints,
+                registry_mark: (version % 3 == 0).then_some([7; 16]),
             };
             let mut bytes = bytes_of(answer.encode());
             let header = ResponseHeader::decode(&mut bytes, FetchResponse::header_version(version)).unwrap();

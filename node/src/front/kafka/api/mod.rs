@@ -10,6 +10,7 @@ pub mod consumer_group;
 pub mod fetch;
 pub mod fetch_answer;
 pub mod groups;
+pub mod links;
 pub mod offsets;
 pub mod produce;
 pub mod quorum;

@@ -1,0 +1,245 @@
+//! The state around the records across switches, promotions and cutovers.
+
+use crate::common::linked::{LINK, Side, eventually, on_two_clusters, on_two_clusters_with, topic_in};
+use crate::common::{Node, channel};
+use crate::link_catalog::{await_setting, delete, set, wire};
+use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
+use kafka_protocol::error::ResponseError::ClusterAuthorizationFailed;
+use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
+use kafka_protocol::messages::*;
+use std::time::Duration;
+use strandline_kafka::acl::{ALLOW, ANY, CLUSTER, DENY, LITERAL, READ, TOPIC, rule};
+use strandline_kafka::requests::text;
+use strandline_metadata::MetadataVersion;
+use strandline_wire::v1::LinkTopicState::{Closing, Copying, Open, Returning};
+use strandline_wire::v1::registry_client::RegistryClient;
+use strandline_wire::v1::{self, LinkTopicState};
+use tokio::time::sleep;
+
+/// More than the interval between two thorough rounds of the catalog.
+const ROUND: Duration = Duration::from_secs(13);
+
+/// Makes `here` a mirror of `there`, with the topics `a` and `b`.
+async fn mirror(here: &Side, there: &Side) {
+    for topic in ["a", "b"] {
+        there.create_topic(topic, 1, &[]).await;
+    }
+    for (side, other, is_primary) in [(there, here, true), (here, there, false)] {
+        let settings = v1::LinkSettings { kind: v1::LinkKind::Strandline.into(), ..other.as_source() };
+        let request = v1::StartLinkRequest { settings: Some(settings), is_primary, ..Default::default() };
+        assert_eq!(side.links().await.start_link(request).await.unwrap().into_inner().error, None);
+    }
+    here.await_partitions("b", |partition| partition.joined).await;
+    sleep(Duration::from_secs(3)).await;
+}
+
+async fn step(side: &Side, topic: &str, state: LinkTopicState, promoted: bool) {
+    eventually(async || {
+        let version = side.await_partitions(topic, |_| true).await.version;
+        let step = v1::MirrorStep {
+            topic: topic.to_owned(),
+            version,
+            state: state.into(),
+            promoted,
+            ..Default::default()
+        };
+        let request = v1::StepMirrorRequest { link: LINK.to_owned(), steps: vec![step] };
+        side.links().await.step_mirror(request).await.unwrap().into_inner().error.map_or(Ok(()), Err)
+    })
+    .await;
+}
+
+async fn switch(to: &Side, from: &Side, topic: &str) {
+    for (side, state) in [(to, Closing), (from, Returning), (to, Open), (from, Copying)] {
+        step(side, topic, state, false).await;
+    }
+}
+
+async fn cut_over(here: &Side, topic: &str) {
+    let request = v1::CutoverRequest { quiet_ms: Some(0), ..Default::default() };
+    assert_eq!(here.links().await.cutover(request).await.unwrap().into_inner().error, None);
+    here.await_state(topic, Open).await;
+}
+
+async fn users(side: &Side) -> Vec<String> {
+    let request = DescribeUserScramCredentialsRequest::default().with_users(None);
+    wire(side).await.ask(0, &request).await.results.iter().map(|one| one.user.to_string()).collect()
+}
+
+async fn remove_user(side: &Side, name: &str) {
+    for mechanism in [1, 2] {
+        let deletion = ScramCredentialDeletion::default().with_name(text(name)).with_mechanism(mechanism);
+        let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
+        assert_eq!(wire(side).await.ask(0, &request).await.results[0].error_code, 0);
+    }
+}
+
+/// Registers an Avro type under its own name, and returns its id.
+async fn register(side: &Side, name: &str) -> Option<u32> {
+    let content = Some(v1::SchemaContent { text: format!("{name:?}"), ..Default::default() });
+    let request = v1::RegisterSchemaRequest { subject: name.to_owned(), content, ..Default::default() };
+    let answer = RegistryClient::new(channel(&side.node().grpc())).register_schema(request).await;
+    answer.unwrap().into_inner().schema.map(|schema| schema.id)
+}
+
+#[test]
+fn a_switch_in_two_parts_keeps_the_changes_made_just_before_each() {
+    on_two_clusters(3, 1, async |here, there| {
+        for name in ["ann", "bob", "eve"] {
+            set_password(&mut wire(there).await, name, "secret").await;
+        }
+        mirror(here, there).await;
+        set(there, "a", "retention.ms", "-1").await;
+        switch(here, there, "a").await;
+        remove_user(there, "eve").await;
+        sleep(ROUND).await;
+        assert_eq!(users(here).await, ["ann", "bob"]);
+        remove_user(there, "bob").await;
+        switch(here, there, "b").await;
+        sleep(ROUND).await;
+        for side in [&*here, &*there] {
+            assert_eq!(users(side).await, ["ann"]);
+            await_setting(side, "a", "retention.ms", "-1").await;
+        }
+    });
+}
+
+#[test]
+fn a_switch_keeps_the_newest_changes_at_metadata_version_7_too() {
+    let old = |node: &mut Node| node.metadata_version_max = MetadataVersion::V7;
+    on_two_clusters_with(1, 1, old, async |here, there| {
+        set_password(&mut wire(there).await, "eve", "secret").await;
+        mirror(here, there).await;
+        assert_eq!(users(here).await, ["eve"]);
+        remove_user(there, "eve").await;
+        switch(here, there, "a").await;
+        switch(here, there, "b").await;
+        set_password(&mut wire(here).await, "ann", "secret").await;
+        sleep(ROUND).await;
+        assert_eq!([users(here).await, users(there).await], [["ann"]; 2]);
+    });
+}
+
+#[test]
+fn a_promoted_mirror_has_the_schemas_of_its_records_and_gives_no_id_twice() {
+    on_two_clusters(1, 1, async |here, there| {
+        mirror(here, there).await;
+        assert_eq!((register(here, "int").await, register(there, "long").await), (None, Some(1)));
+        step(there, "b", Returning, false).await;
+        assert_eq!(register(there, "bytes").await, None, "a switch would lose it");
+        there.write("a", 0, &["42"]).await;
+        here.await_records("a", 0, &[(0, "42")]).await;
+        for topic in ["a", "b"] {
+            step(here, topic, Open, true).await;
+        }
+        assert_eq!((register(here, "int").await, register(here, "long").await), (Some(10_002), Some(1)));
+    });
+}
+
+#[test]
+fn a_former_primary_follows_the_removals_after_a_promotion() {
+    on_two_clusters(1, 1, async |here, there| {
+        set_password(&mut wire(there).await, "eve", "secret").await;
+        for (side, password) in [(&*here, "one"), (&*there, "another")] {
+            set_password(&mut wire(side).await, "own", password).await;
+        }
+        mirror(here, there).await;
+        for topic in ["a", "b"] {
+            step(here, topic, Open, true).await;
+        }
+        remove_user(here, "eve").await;
+        remove_user(here, "own").await;
+        delete(here, "b").await;
+        sleep(ROUND).await;
+        assert_eq!(users(there).await, ["eve", "own"], "the promotion may still be undone");
+        step(there, "a", Copying, false).await;
+        there.await_state("b", Copying).await;
+        assert_eq!(users(there).await, ["own"]);
+        assert!(topic_in(&here.await_status(|_| true).await, "b").is_none());
+    });
+}
+
+#[test]
+fn an_open_topic_stays_deleted_until_it_is_asked_for() {
+    on_two_clusters(1, 1, async |here, there| {
+        there.create_topic("a", 1, &[]).await;
+        here.start_link(there.as_source()).await;
+        cut_over(here, "a").await;
+        delete(here, "a").await;
+        sleep(ROUND).await;
+        assert_eq!(here.await_status(|_| true).await.topics, []);
+        let request = v1::CopyAgainRequest { link: LINK.to_owned(), topics: vec!["a".to_owned()] };
+        assert_eq!(here.links().await.copy_again(request).await.unwrap().into_inner().error, None);
+        here.await_state("a", Copying).await;
+    });
+}
+
+#[test]
+fn a_start_time_drops_no_record_of_a_compacted_topic() {
+    on_two_clusters(1, 1, async |here, there| {
+        there.create_topic("table", 1, &[]).await;
+        there.write("table", 0, &["old"]).await;
+        set(there, "table", "cleanup.policy", "compact").await;
+        here.start_link(v1::LinkSettings { since_ms: Some(1 << 50), ..there.as_source() }).await;
+        here.await_records("table", 0, &[(0, "old")]).await;
+    });
+}
+
+#[test]
+fn a_rule_from_just_before_the_cutover_outlasts_a_second_wave() {
+    let with_rules = |node: &mut Node| {
+        node.config.authorizer_enable = true;
+        node.config.super_users.0.extend(["User:ANONYMOUS".into()]);
+    };
+    on_two_clusters_with(1, 1, with_rules, async |here, there| {
+        let start = async |topic: &str| {
+            there.create_topic(topic, 1, &[]).await;
+            let topics = Some(v1::LinkFilter { include: vec![topic.to_owned()], exclude: Vec::new() });
+            here.start_link(v1::LinkSettings { topics, ..there.as_source() }).await;
+            sleep(ROUND).await;
+        };
+        start("a").await;
+        add_rules(&mut wire(there).await, vec![rule("eve", TOPIC, LITERAL, "a", READ, DENY)]).await;
+        cut_over(here, "a").await;
+        let all = DescribeAclsRequest::default()
+            .with_resource_type_filter(ANY)
+            .with_resource_name_filter(None)
+            .with_principal_filter(None)
+            .with_host_filter(None)
+            .with_operation(ANY)
+            .with_permission_type(ANY);
+        assert_eq!(wire(here).await.ask(3, &all).await.resources.len(), 1);
+        start("b").await;
+        assert_eq!(wire(here).await.ask(3, &all).await.resources.len(), 1);
+    });
+}
+
+#[test]
+fn a_question_of_another_cluster_needs_the_right_to_alter() {
+    const DESCRIBE_CONFIGS: i8 = 10;
+    on_a_secured_node(
+        |_| {},
+        async |node| {
+            let mut admin = admin(node).await;
+            set_password(&mut admin, "eve", "secret").await;
+            add_rules(
+                &mut admin,
+                vec![rule("eve", CLUSTER, LITERAL, "kafka-cluster", DESCRIBE_CONFIGS, ALLOW)],
+            )
+            .await;
+            let ask = |question: &'static [u8]| {
+                DescribeConfigsRequest::default().with_unknown_tagged_field(21_340, question.into())
+            };
+            let (users, unknown) = (ask(&[0, 0, 1]), ask(&[0, 99]));
+            let answer = admin.ask(4, &users).await.unknown_tagged_fields.remove(&21_340).unwrap();
+            let answer = String::from_utf8_lossy(&answer);
+            assert!(answer.contains("eve") && !answer.contains("__cluster_secret"));
+            assert!(admin.ask(4, &unknown).await.unknown_tagged_fields.is_empty());
+            let refused = log_in(node, "eve", "secret").await.ask(4, &users).await;
+            assert_eq!(
+                (refused.results[0].error_code, refused.unknown_tagged_fields.len()),
+                (ClusterAuthorizationFailed.code(), 0)
+            );
+        },
+    );
+}
