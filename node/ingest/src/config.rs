@@ -2,10 +2,9 @@
 
 use super::normalise::{Rules, RulesConfig, RulesVersion};
 use super::schemas::SchemaRule;
-use super::webhooks::{WebhooksConfig, without_secrets};
+use super::store::PostgresStore;
+use super::webhooks::WebhooksConfig;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -109,36 +108,34 @@ impl Default for IngestConfig {
 }
 
 impl IngestConfig {
-    /// Reads the `[ingest]` table of a TOML document and ignores other tables.
+    /// Reads the `[ingest]` table of a TOML document.
     ///
     /// # Errors
-    /// The error with its line, or an invalid entry of `[[ingest.schemas]]`. A document that has other tables but no
-    /// `[ingest]` is refused, because its keys would have no effect.
+    /// The error with its line, or an invalid entry of `[[ingest.schemas]]`. A document that has other tables is
+    /// refused, because their keys would have no effect.
     pub fn from_toml(text: &str) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Document {
-            ingest: Option<IngestConfig>,
-            #[serde(flatten)]
-            others: BTreeMap<String, IgnoredAny>,
+            #[serde(default)]
+            ingest: IngestConfig,
         }
         // The text may begin with a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let shown = |error: toml::de::Error| without_secrets(&error.to_string());
+        let shown = |error: toml::de::Error| without_values(text, &error);
         let document: Document = toml::from_str(text).map_err(shown)?;
         let tables: toml::Table = toml::from_str(text).map_err(shown)?;
         let has = |key: &str| tables.get("ingest").is_some_and(|ingest| ingest.get(key).is_some());
         let has_rules = has("rules") || has("schemas");
-        match document.ingest.map(|config| IngestConfig { has_rules, ..config }) {
-            None if !document.others.is_empty() => {
-                let found: Vec<&str> = document.others.keys().map(String::as_str).collect();
-                Err(format!(
-                    "the file has no table [ingest], only {}; rules belong in [ingest.rules]",
-                    found.join(", ")
-                ))
-            }
-            None => Ok(IngestConfig::default()),
-            Some(config) => config.schemas.iter().try_for_each(SchemaRule::check).map(|()| config),
+        let others: Vec<&str> = tables.keys().map(String::as_str).filter(|key| *key != "ingest").collect();
+        if !others.is_empty() {
+            return Err(format!(
+                "{} would have no effect outside the table [ingest]; write [ingest.rules] and [[ingest.schemas]] \
+                 here, and set retention, tenants and webhooks with `strandline ingest rules set`",
+                others.join(", ")
+            ));
         }
+        document.ingest.schemas.iter().try_for_each(SchemaRule::check)?;
+        Ok(IngestConfig { has_rules, ..document.ingest })
     }
 
     /// Checks every key and compiles the rules in every version.
@@ -162,12 +159,15 @@ impl IngestConfig {
         }
         self.archive.iter().try_for_each(|archive| archive.check())?;
         self.webhooks.check()?;
+        if let Some(StoreLocation::Postgres(connection)) = &self.store {
+            PostgresStore::check(connection)?;
+        }
         if self.group.is_empty() {
             return Err("ingest.group must not be empty".into());
         }
         self.schemas.iter().try_for_each(SchemaRule::check)?;
         let compile = |version| Rules::of_version(self.rules.clone(), version);
-        Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?])
+        Ok([compile(RulesVersion::V1)?, compile(RulesVersion::V2)?, compile(RulesVersion::V3)?])
     }
 
     pub(super) fn store_timeout(&self) -> Duration {
@@ -176,6 +176,23 @@ impl IngestConfig {
 
     pub(super) fn wait(&self) -> Duration {
         Duration::from_millis(self.wait_ms)
+    }
+}
+
+/// The line and the message of an error. Any value of a gateway's file may be a secret, so none is quoted.
+pub(crate) fn without_values(text: &str, error: &toml::de::Error) -> String {
+    let message = error.message().trim();
+    let quoting = ["invalid type", "invalid value", "unknown variant"]
+        .into_iter()
+        .find(|kind| message.starts_with(kind));
+    let message = match (quoting, message.rsplit_once(", expected ")) {
+        (Some(kind), Some((_, expected))) => format!("{kind}, expected {expected}"),
+        (Some(kind), None) => kind.to_owned(),
+        (None, _) => message.to_owned(),
+    };
+    match error.span().and_then(|span| text.get(..span.start)) {
+        Some(before) => format!("line {}: {message}", before.matches('\n').count() + 1),
+        None => message,
     }
 }
 
@@ -189,7 +206,7 @@ mod tests {
 
     #[test]
     fn missing_keys_have_defaults_and_invalid_ones_are_named() {
-        let text = "[http]\nother = 1\n[ingest]\nstore = \"sqlite:/data/i.db\"\nattempts = 3\n\
+        let text = "[ingest]\nstore = \"sqlite:/data/i.db\"\nattempts = 3\n\
                     [ingest.rules]\ndefault_client = \"nobody\"";
         let config = IngestConfig::from_toml(text).unwrap();
         assert_eq!(config.store, Some(StoreLocation::Sqlite("/data/i.db".into())));
@@ -213,12 +230,18 @@ mod tests {
             ("[[ingest.schemas]]\nsubject = \"s\"\nmetric = \"\"", "ingest.schemas.metric must not be empty"),
             ("[[ingest.schemas]]\nsubject = \"s\"\nother = 1", "line 3"),
             ("[ingest]\n\nwait_ms = true", "line 3"),
-            ("[rules]\ntime_formats = []", "no table [ingest], only rules"),
+            ("[rules]\ntime_formats = []", "rules would have no effect"),
+            ("[ingest]\n[retention]\n[[schemas]]", "retention, schemas would have no effect"),
+            ("[ingest.archive]\nsecret_key = 'hidden'", "line 2: unknown field `secret_key`"),
+            ("[ingest.archive]\ncredentials = 'hidden'", "line 2: unknown variant, expected"),
+            ("[ingest]\nstore = 'postgress://u:hidden@db'", "line 2: expected sqlite:PATH"),
+            ("[ingest]\nstore = hidden", "line 2"),
         ] {
             let error = IngestConfig::from_toml(text).unwrap_err();
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(says) && !error.contains("hidden"), "{error}");
         }
         for (text, says) in [
+            ("[ingest]\nstore = 'postgres://db?sslmod=require'", "unknown option `sslmod`"),
             ("[ingest]\nattempts = 0", "ingest.attempts = 0 must be from 1 to 100"),
             ("[ingest]\nretry_backoff_max_ms = 10", "ingest.retry_backoff_max_ms = 10 must be from 50"),
             ("[ingest.rules]\nclient_fields = []", "ingest.rules.client_fields must contain"),

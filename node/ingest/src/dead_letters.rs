@@ -9,8 +9,10 @@
 //! letters, the topic is read a second time if open letters were left out and there is room for them
 //! afterwards.
 
+use super::cluster_rules::RulesTopic;
 use super::normalise::EventId;
 use super::record::{DEAD_LETTERS, DeadLetter};
+use super::removal::{self, Removals};
 use super::tenant::Tenant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -156,6 +158,19 @@ pub fn read_letters(
     patience: Duration,
 ) -> BoxFuture<'_, Result<Letters, Error>> {
     Box::pin(async move {
+        let removals = removal::read(&mut RulesTopic::new(client.clone())).await?;
+        read_without(client, &removals, selection, patience).await
+    })
+}
+
+/// Like [`read_letters`], for a caller that knows the removals. A redrive would bring their events back.
+pub(crate) fn read_without<'a>(
+    client: &'a Client,
+    removals: &'a Removals,
+    selection: Selection,
+    patience: Duration,
+) -> BoxFuture<'a, Result<Letters, Error>> {
+    Box::pin(async move {
         let deadline = Instant::now() + patience;
         let mut letters = Letters { selection, ..Letters::default() };
         let admin = client.admin();
@@ -174,9 +189,9 @@ pub fn read_letters(
         let mut all: BTreeMap<TopicPartition, i64> =
             ends.await?.into_iter().map(|(tp, listed)| (tp, listed.offset.unwrap_or(0))).collect();
         all.retain(|_, end| *end > 0);
-        letters = read_to(client, all.clone(), letters, deadline).await?;
+        letters = read_to(client, removals, all.clone(), letters, deadline).await?;
         if letters.needs_second_pass() {
-            letters = read_to(client, all, letters.for_second_pass(), deadline).await?;
+            letters = read_to(client, removals, all, letters.for_second_pass(), deadline).await?;
         }
         Ok(letters)
     })
@@ -184,6 +199,7 @@ pub fn read_letters(
 
 async fn read_to(
     client: &Client,
+    removals: &Removals,
     mut ends: BTreeMap<TopicPartition, i64>,
     mut letters: Letters,
     deadline: Instant,
@@ -193,7 +209,13 @@ async fn read_to(
     while !ends.is_empty() {
         let left = deadline.saturating_duration_since(Instant::now());
         let records = consumer.poll(RECORDS, left.min(Duration::from_millis(100))).await?;
-        records.iter().for_each(|record| letters.add(record));
+        for record in &records {
+            if DeadLetter::read(record)
+                .is_none_or(|letter| !removals.cover_letter(&letter, record.timestamp_ms))
+            {
+                letters.add(record);
+            }
+        }
         // Offsets without a record, because of compaction or control batches, count as read.
         ends.retain(|partition, end| consumer.position(partition).is_none_or(|at| at < *end));
         if left.is_zero() && !ends.is_empty() {

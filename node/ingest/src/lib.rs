@@ -29,6 +29,7 @@ mod processor;
 mod progress;
 mod reader;
 pub mod record;
+pub mod removal;
 pub mod resubmit;
 mod schemas;
 pub mod store;

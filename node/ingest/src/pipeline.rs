@@ -32,6 +32,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use strandline_client::backoff::Backoff;
 use strandline_client::{AutoOffsetReset, Client, Consumer, Error, ErrorCode, Producer, TopicPartition};
@@ -75,6 +76,8 @@ pub(super) struct Ingest {
     pub(super) marks: Marks,
     pub(super) streams: Arc<crate::stream::Streams>,
     pub(super) webhooks: Webhooks,
+    /// Tells the reader that a removal may have moved the store's offsets back.
+    pub(super) is_rewound: AtomicBool,
     location: StoreLocation,
     stage: Mutex<Stage>,
     producer: Mutex<Option<Producer>>,
@@ -119,6 +122,7 @@ impl Ingest {
             quotas: Quotas::default(),
             expansion: Default::default(),
             marks: Marks::default(),
+            is_rewound: AtomicBool::new(false),
             location,
             streams: Arc::default(),
             stage: Mutex::new(Stage::Starting),
@@ -216,6 +220,8 @@ impl Ingest {
         let topics = loop {
             match self.topics.find().await.map_err(|error| error.to_string())? {
                 Ok(topics) => break topics,
+                // A mirror creates the topics one by one.
+                Err(missing) if missing.len() < TOPICS.len() && self.topics.are_copies().await? => {}
                 // Some topics exist, or the store is open: the missing topics were deleted.
                 Err(missing) if missing.len() < TOPICS.len() || matches!(self.stage(), Stage::Open(_)) => {
                     tracing::warn!(
@@ -255,6 +261,11 @@ impl Ingest {
             },
         };
         let offsets = store.offsets().await.map_err(|error| error.to_string())?;
+        if offsets.is_empty() {
+            // A new store then never holds removed events.
+            self.cluster_rules.newest_removals().await;
+            self.apply_removals(&*store).await.map_err(|error| error.to_string())?;
+        }
         if let Err(error) = rebuild::examine(self, &topics, &offsets).await {
             let error = format!("cannot find out what is archived: {error}");
             if !matches!(self.stage(), Stage::Open(_)) {
@@ -268,6 +279,7 @@ impl Ingest {
             ended = self.read(&topics, store.clone(), stop) => ended,
             never = self.progress.follow(store.clone()), if store.shared() => never,
             never = self.topics.restore() => never,
+            never = self.follow_removals(&*store) => never,
         }
     }
 

@@ -14,6 +14,7 @@ use super::topics::{Shape, TopicManager};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_client::{Consumer, ConsumerRecord, Error, ErrorKind, OffsetAndMetadata, TopicPartition};
 use tokio::time::Instant;
@@ -55,6 +56,10 @@ impl Reader<'_> {
         let mut next_check = Instant::now() + CHECK_INTERVAL;
         loop {
             self.pause().await;
+            if self.ingest.is_rewound.swap(false, Ordering::Relaxed) {
+                self.next.clear();
+                self.progress.refresh(&*self.store).await.map_err(|error| error.to_string())?;
+            }
             self.seek_assigned(&mut Vec::new()).await?;
             let (mut records, error) = self.poll().await;
             self.seek_assigned(&mut records).await?;

@@ -20,7 +20,10 @@
 //! If the cluster has rules, gateways add the header `ingest-revision` with the revision that they have used.
 //!
 //! By the header ID the broker recognises duplicates (`dedup.key` of the topics). Its name tells the
-//! [version](RulesVersion::header) of the rules: `ingest-id`, `ingest-id-2`.
+//! [version](RulesVersion::header) of the rules: `ingest-id`, `ingest-id-2`, `ingest-id-3`. Its value is the event's
+//! id, with a suffix if the record replaces one that has failed or was removed.
+//!
+//! The records of an upload have its id in the header `ingest-upload`.
 //!
 //! If another program wrote the failed record, the dead letter has its converted value, which includes the
 //! time that the event was given.
@@ -40,7 +43,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use strandline_client::{ConsumerRecord, Header, Record};
+use strandline_client::{Client, ConsumerRecord, Header, Record};
 
 /// Topic of accepted events.
 pub const EVENTS: &str = "ingest.events";
@@ -58,6 +61,10 @@ pub(super) const DELIVERY: &str = "ingest-delivery";
 const CLIENT: &str = "ingest-client";
 /// Header with the tenant of a record whose value does not have it.
 pub const TENANT: &str = "ingest-tenant";
+/// Header with the id of the upload that a record belongs to.
+pub const UPLOAD: &str = "ingest-upload";
+/// Header of a record of another program: the number of equal lines before it in its file.
+pub const REPEAT: &str = "ingest-repeat";
 /// Header of a dead letter: the last error.
 pub const ERROR: &str = "ingest-error";
 /// Header of a dead letter: the number of attempts.
@@ -113,11 +120,32 @@ pub(super) fn lasting_value(value: &Bytes, tenant: &Tenant, event: &Event) -> By
     }
 }
 
-/// The record of an accepted event.
-pub(super) fn accepted(found: &Normalised, original: &RawValue, version: RulesVersion) -> Record {
+/// A new id for an upload. Later ones sort after it.
+pub fn upload_id(client: &Client) -> String {
+    format!("{:011x}{:09x}", client.now_ms(), client.fork_seed() >> 28)
+}
+
+/// The upload in the header of a record, if its id is usable.
+pub(super) fn upload_in(headers: &[Header]) -> Option<String> {
+    header(headers, UPLOAD)
+        .filter(|id| (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic()))
+}
+
+/// Adds the upload that a record belongs to.
+pub(super) fn with_upload(record: Record, upload: Option<String>) -> Record {
+    upload.into_iter().fold(record, |record, upload| record.header(UPLOAD, upload))
+}
+
+/// The record of an accepted event. The broker compares its id together with `suffix`.
+pub(super) fn accepted(
+    found: &Normalised,
+    original: &RawValue,
+    version: RulesVersion,
+    suffix: &str,
+) -> Record {
     let value = value_of(&found.tenant, &found.event, original);
     let id = found.id().to_string();
-    let record = Record::to(EVENTS).key(id.clone()).value(value).header(version.header(), id);
+    let record = Record::to(EVENTS).key(id.clone()).value(value).header(version.header(), id + suffix);
     if found.is_undated { record.header(UNDATED, "true") } else { record }
 }
 
@@ -133,12 +161,13 @@ pub(super) fn rejected(
     id: EventId,
     rejection: &Rejected,
     version: RulesVersion,
+    suffix: &str,
 ) -> Record {
     let (reason, client) = (rejection.to_string(), rejection.client());
     let record = with_tenant(Record::to(REJECTED), tenant)
         .key(id.to_string())
         .value(original.to_owned())
-        .header(version.header(), id.to_string())
+        .header(version.header(), id.to_string() + suffix)
         .header(REASON, reason);
     match client {
         Some(client) => record.header(CLIENT, client.to_owned()),
@@ -194,6 +223,7 @@ pub(super) fn read_with(record: &ConsumerRecord, rules: Option<&Rules>) -> Optio
         received_ms: record.timestamp_ms,
         redriven,
         undated,
+        upload: upload_in(&record.headers),
         verdict,
         original: Some(without_nul(original)),
     })
@@ -224,7 +254,12 @@ fn foreign(
             None => Ok(found.or_named(|| name_of_foreign(record))),
         }
     };
-    let found = rules.identify(value, record.timestamp_ms).and_then(still_readable);
+    let earlier = header(&record.headers, REPEAT).filter(|_| rules.version() >= RulesVersion::V3);
+    let earlier = earlier.and_then(|count| count.parse().ok()).unwrap_or(0);
+    let found = rules
+        .identify(value, record.timestamp_ms)
+        .map(|found| found.after_equal_ones(earlier))
+        .and_then(still_readable);
     match tenant_in(&record.headers) {
         Err(why) => {
             let detail = format!("the header {TENANT}: {why}");
@@ -348,6 +383,11 @@ impl DeadLetter {
     pub fn done(&self) -> Record {
         Record::to(DEAD_LETTERS).key(self.key())
     }
+}
+
+/// The record that closes the first dead letter of an event that its sender has retried.
+pub(super) fn letter_done(id: EventId) -> Record {
+    Record::to(DEAD_LETTERS).key(id.to_string())
 }
 
 fn parse_key(key: &[u8]) -> Option<(EventId, u32)> {

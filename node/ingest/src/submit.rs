@@ -10,19 +10,26 @@
 //! order: the first record of an event is the event. The answer compares the position of its own record with
 //! the position that the store has for the event. If the broker itself refuses a second record with the same
 //! key, the delivery already says so.
+//!
+//! If that first record has failed or was removed, the event is written again.
 
+use super::cluster_rules::ActiveRules;
 use super::normalise::{EventId, Normalised, Rules, Sender};
 use super::pipeline::{Ingest, Stage, is_gone};
 use super::record;
+use super::removal::Place;
 use super::schemas::{Found, Rejected, Unchecked, rejected_text};
-use super::store::{EventLookup, Source, Status, StoredEvent};
+use super::store::{EventLookup, Source, Status, Store, StoreError, StoredEvent};
 use super::tenant::{Refusal, Tenant};
 use super::topics::NoTopics;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::{Delivery, DeliveryHandle, Error, Record};
 use tokio::time::Instant;
+
+/// Number of removed records of one event that are skipped one by one.
+const MAX_REPLACED: usize = 8;
 
 /// Outcome of one event of a request.
 #[derive(Debug)]
@@ -32,6 +39,8 @@ pub(super) struct Submitted {
     /// Reason of a rejection.
     pub(super) rejection: Option<Rejected>,
     pub(super) outcome: Outcome,
+    /// The normalised event, unless it is rejected.
+    pub(super) found: Option<Normalised>,
 }
 
 #[derive(Debug)]
@@ -55,15 +64,18 @@ pub(super) enum NotSubmitted {
     Unchecked(#[from] Unchecked),
     #[error(transparent)]
     Refused(#[from] Refusal),
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
-/// A normalised event and the result of writing it.
-struct Sent<T> {
-    tenant: Tenant,
-    id: EventId,
-    found: Result<Normalised, Rejected>,
-    written: Result<T, Error>,
-}
+/// The rows of those events whose outcome does not follow from their records.
+type Rows = BTreeMap<EventId, Option<StoredEvent>>;
+
+/// Makes the record of an event, by its index and a suffix for the key that the broker compares.
+type MakeRecord<'a> = &'a (dyn Fn(usize, &str) -> Record + Sync);
+
+/// The result of writing a record.
+type Written = Result<Delivery, Error>;
 
 /// How to submit the events of a request.
 #[derive(Clone, Debug, Default)]
@@ -76,6 +88,8 @@ pub(super) struct Options {
     pub(super) wait: bool,
     /// Id of the delivery, which the sender repeats when it sends the same events again.
     pub(super) delivery: Option<String>,
+    /// Id of the upload that the events belong to.
+    pub(super) upload: Option<String>,
 }
 
 /// Normalises an event that arrives at `arrival_ms`, and finds its tenant and identity. `delivery` is the id of a
@@ -100,7 +114,74 @@ pub(super) fn identify(
     (tenant, found)
 }
 
+impl Options {
+    fn delivery_of(&self, at: usize) -> Option<String> {
+        self.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"))
+    }
+}
+
 impl Ingest {
+    /// Normalises and validates the events of a request.
+    async fn judge(
+        &self,
+        rules: &ActiveRules,
+        events: &[&RawValue],
+        options: &Options,
+    ) -> Result<(Vec<Tenant>, Vec<Found>), NotSubmitted> {
+        let now_ms = self.client.now_ms();
+        // Distinguishes events without a time that arrive in the same millisecond.
+        let request = LazyCell::new(|| self.client.fork_seed());
+        let (mut tenants, mut all, mut lines) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for (at, original) in events.iter().enumerate() {
+            let name = || format!("{:016x}-{at}", *request);
+            let (tenant, found) =
+                identify(rules, original.get(), now_ms, &options.sender, options.delivery_of(at), name);
+            tenants.push(tenant);
+            all.push(match found {
+                (id, Ok(found)) if found.is_log_line => {
+                    let found = found
+                        .after_equal_ones(*lines.entry(id).and_modify(|earlier| *earlier += 1).or_insert(0));
+                    (found.id(), Ok(found))
+                }
+                other => other,
+            });
+        }
+        self.check_schemas(&rules.in_force.schema_checks, events, &mut all).await?;
+        Ok((tenants, all))
+    }
+
+    /// Finds the outcome that [`submit`](Self::submit) would have, apart from quotas, and writes no event.
+    pub(super) async fn try_out(
+        &self,
+        events: &[&RawValue],
+        options: &Options,
+        store: Option<&dyn Store>,
+    ) -> Result<Vec<Submitted>, NotSubmitted> {
+        let rules = self.rules().await?;
+        if store.is_none() && !rules.in_force.document.schemas.is_empty() {
+            // The check of the schemas needs a store.
+            self.topics.ensure().await?;
+        }
+        let (tenants, found) = self.judge(&rules, events, options).await?;
+        let lookups =
+            tenants.iter().zip(&found).map(|(tenant, (id, found))| lookup(tenant, *id, found)).collect();
+        let rows = match store {
+            Some(store) => store.get(lookups).await?,
+            None => BTreeMap::new(),
+        };
+        let mut known: BTreeSet<EventId> =
+            rows.into_values().filter(|row| row.status != Status::Failed).map(|row| row.id).collect();
+        let now_ms = self.client.now_ms();
+        let tried = tenants.into_iter().zip(found).map(|(tenant, (id, found))| {
+            let outcome = Outcome::Settled {
+                event: Box::new(row_of(tenant, id, &found, now_ms)),
+                duplicate: !known.insert(id),
+            };
+            Submitted::new(id, found, outcome)
+        });
+        Ok(tried.collect())
+    }
+
     /// Writes events.
     ///
     /// # Errors
@@ -115,73 +196,138 @@ impl Ingest {
             self.topics.ensure().await?;
         }
         let rules = self.rules().await?;
-        let now_ms = self.client.now_ms();
-        // Distinguishes events without a time that arrive in the same millisecond.
-        let request = LazyCell::new(|| self.client.fork_seed());
-        let delivery = |at: usize| options.delivery.as_ref().map(|delivery| format!("{delivery}\n{at}"));
-        let (tenants, mut found): (Vec<Tenant>, Vec<Found>) = events
-            .iter()
-            .enumerate()
-            .map(|(at, original)| {
-                let name = || format!("{:016x}-{at}", *request);
-                identify(&rules, original.get(), now_ms, &options.sender, delivery(at), name)
-            })
-            .unzip();
-        self.check_schemas(&rules.in_force.schema_checks, events, &mut found).await?;
+        let (tenants, found) = self.judge(&rules, events, &options).await?;
         let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
         let (limits, clock) = (&rules.in_force.document.tenants, || self.client.now_ms());
         let admitted_ms = self.quotas.admit(limits, &tenants, store.as_deref(), clock).await?;
-        let record = |at: usize| match &found[at] {
+        let record = |at: usize, suffix: &str| match &found[at] {
             (_, Ok(found)) => {
-                let record = record::accepted(found, events[at], rules.version());
+                let record = record::accepted(found, events[at], rules.version(), suffix);
                 if options.simulate_failure { record::with_simulated_failure(record) } else { record }
             }
             (id, Err(rejection)) => {
                 let text = rejected_text(events[at].get(), rejection);
-                let record = record::rejected(&tenants[at], &text, *id, rejection, rules.version());
-                delivery(at)
+                let record = record::rejected(&tenants[at], &text, *id, rejection, rules.version(), suffix);
+                options
+                    .delivery_of(at)
                     .into_iter()
                     .fold(record, |record, delivery| record.header(record::DELIVERY, delivery))
             }
         };
-        let record = |at: usize| rules.stamp(record(at));
-        let mut written = self.write((0..events.len()).map(record)).await?;
-        let gone = |at: &usize| written[*at].as_ref().is_err_and(is_gone);
-        let gone: Vec<usize> = (0..events.len()).filter(gone).collect();
+        let record = |at: usize, suffix: &str| {
+            rules.stamp(record::with_upload(record(at, suffix), options.upload.clone()))
+        };
+        let owned: Vec<_> = tenants.iter().zip(&found).map(|(tenant, (id, _))| (tenant, *id)).collect();
+        let mut written = self.write_events(&owned, &record).await?;
+        if written.iter().all(Result::is_ok) {
+            self.enqueued.record(arrived.elapsed());
+        }
+        let refund = |tenant, is_resent| self.quotas.refund(tenant, admitted_ms, is_resent);
+        for (tenant, written) in tenants.iter().zip(&written) {
+            match written {
+                Ok(delivery) if delivery.key_deduplicated() => refund(tenant, true),
+                Err(error) if !error.may_have_happened() => refund(tenant, false),
+                _ => {}
+            }
+        }
+        let is_resent = |at: &usize| written[*at].as_ref().is_ok_and(Delivery::key_deduplicated);
+        let mut retried: Vec<usize> =
+            (0..events.len()).filter(is_resent).filter(|_| !options.simulate_failure).collect();
+        let mut rows = None;
+        if options.wait || (!retried.is_empty() && self.store_is_up() != Some(false)) {
+            rows = self.rows(&tenants, &found, &written).await;
+        }
+        let has = |rows: &Option<Rows>, at: usize, status| {
+            rows.as_ref()
+                .and_then(|rows| rows.get(&found[at].0)?.as_ref())
+                .is_some_and(|row| row.status == status)
+        };
+        retried.retain(|at| has(&rows, *at, Status::Failed));
+        if !retried.is_empty() {
+            let suffix = format!("#{:016x}", self.client.fork_seed());
+            let records = retried.iter().map(|at| (*at, record(*at, &suffix))).collect();
+            self.write_again(records, &mut written).await?;
+            rows = self.rows(&tenants, &found, &written).await;
+            retried.retain(|at| has(&rows, *at, Status::Processed));
+            let marks: Vec<Record> = retried.iter().map(|at| record::letter_done(found[*at].0)).collect();
+            // A dead letter that stays open does no harm.
+            let _ = self.write(marks.into_iter()).await;
+        }
+        let rows = rows.filter(|_| options.wait);
+        let outcomes = tenants.into_iter().zip(found).zip(written).map(|((tenant, (id, found)), written)| {
+            let outcome = match (written, rows.as_ref().map(|rows| rows.get(&id))) {
+                (Err(error), _) => Outcome::Unwritten(error),
+                (Ok(delivery), None | Some(Some(None))) => Outcome::Accepted(delivery),
+                (Ok(delivery), Some(Some(Some(row)))) => Outcome::of_row(&delivery, row.clone()),
+                (Ok(delivery), Some(None)) => {
+                    let (topic, partition, offset) =
+                        (delivery.topic.to_string(), delivery.partition, delivery.offset.unwrap_or(-1));
+                    let row = StoredEvent {
+                        topic,
+                        partition,
+                        offset,
+                        ..row_of(tenant, id, &found, delivery.timestamp_ms)
+                    };
+                    Outcome::of_row(&delivery, row)
+                }
+            };
+            Submitted::new(id, found, outcome)
+        });
+        Ok(outcomes.collect())
+    }
+
+    /// Writes a record for each of these events. None is left out as the duplicate of a removed record.
+    pub(super) async fn write_events(
+        &self,
+        events: &[(&Tenant, EventId)],
+        record: MakeRecord<'_>,
+    ) -> Result<Vec<Written>, NotSubmitted> {
+        let mut written = self.write((0..events.len()).map(|at| record(at, ""))).await?;
+        let gone = (0..events.len()).filter(|at| written[*at].as_ref().is_err_and(is_gone));
+        let gone: Vec<_> = gone.map(|at| (at, record(at, ""))).collect();
         if !gone.is_empty() {
             // The topics were deleted meanwhile, and these records were not written: create the topics and
             // retry.
             self.topics.ensure().await?;
-            for (at, delivery) in gone.iter().zip(self.write(gone.iter().map(|at| record(*at))).await?) {
-                written[*at] = delivery;
+            self.write_again(gone, &mut written).await?;
+        }
+        if !written.iter().flatten().any(Delivery::key_deduplicated) {
+            return Ok(written);
+        }
+        let removals = self.cluster_rules.newest_removals().await;
+        for round in 0..=MAX_REPLACED {
+            let again = |at: usize| {
+                let first = written[at].as_ref().ok().filter(|delivery| delivery.key_deduplicated())?;
+                // By the offset alone. A record too many is a duplicate for the store.
+                let source = Source { topic_id: [0; 16], partition: first.partition };
+                let place =
+                    Place { topic: &first.topic, source, offset: first.offset?, timestamp_ms: i64::MIN };
+                removals.cover(events[at].0, &events[at].1, place).then(|| {
+                    // With the offset, the broker still recognises the duplicates of the new record.
+                    let suffix = if round < MAX_REPLACED {
+                        place.offset.unsigned_abs()
+                    } else {
+                        self.client.fork_seed()
+                    };
+                    (at, record(at, &format!("@{suffix}")))
+                })
+            };
+            let records: Vec<_> = (0..events.len()).filter_map(again).collect();
+            if records.is_empty() {
+                break;
             }
+            self.write_again(records, &mut written).await?;
         }
-        let written: Vec<Sent<Delivery>> = found
-            .into_iter()
-            .zip(written)
-            .zip(&tenants)
-            .map(|(((id, found), written), tenant)| Sent { tenant: tenant.clone(), id, found, written })
-            .collect();
-        for sent in &written {
-            match &sent.written {
-                Ok(delivery) if delivery.key_deduplicated() => {
-                    self.quotas.refund(&sent.tenant, admitted_ms, true)
-                }
-                Err(error) if !error.may_have_happened() => {
-                    self.quotas.refund(&sent.tenant, admitted_ms, false)
-                }
-                _ => {}
-            }
+        Ok(written)
+    }
+
+    /// Writes records, each in place of the result with its index.
+    async fn write_again(&self, records: Vec<(usize, Record)>, written: &mut [Written]) -> Result<(), Error> {
+        let (indexes, records): (Vec<usize>, Vec<Record>) = records.into_iter().unzip();
+        for (at, result) in indexes.into_iter().zip(self.write(records.into_iter()).await?) {
+            written[at] = result;
         }
-        if written.iter().all(|sent| sent.written.is_ok()) {
-            self.enqueued.record(arrived.elapsed());
-        }
-        if options.wait
-            && let Some(sources) = self.processed(&written).await
-        {
-            return Ok(self.settled(written, &sources).await);
-        }
-        Ok(written.into_iter().map(Sent::accepted).collect())
+        Ok(())
     }
 
     /// Sends all records, then waits for the results.
@@ -205,12 +351,12 @@ impl Ingest {
     }
 
     /// Waits until the store has processed all records, and returns their sources; `None` after a timeout.
-    async fn processed(&self, written: &[Sent<Delivery>]) -> Option<Vec<Option<Source>>> {
+    async fn processed(&self, written: &[Written]) -> Option<Vec<Option<Source>>> {
         let all = async {
             let mut sources = Vec::with_capacity(written.len());
             let mut targets: BTreeMap<Source, i64> = BTreeMap::new();
             for sent in written {
-                let Ok(delivery) = &sent.written else {
+                let Ok(delivery) = sent else {
                     sources.push(None);
                     continue;
                 };
@@ -231,78 +377,76 @@ impl Ingest {
         tokio::time::timeout(self.config.wait(), all).await.ok().flatten()
     }
 
-    /// Determines the outcome of records that the store has processed.
-    async fn settled(&self, written: Vec<Sent<Delivery>>, sources: &[Option<Source>]) -> Vec<Submitted> {
-        // Events whose outcome must be queried.
+    /// Waits until the store has processed the records, and looks up what it has made of them; `None` after a timeout.
+    async fn rows(&self, tenants: &[Tenant], found: &[Found], written: &[Written]) -> Option<Rows> {
         let mut sought = BTreeMap::new();
-        for (sent, source) in written.iter().zip(sources) {
-            let (Ok(delivery), Some(source)) = (&sent.written, source) else { continue };
-            let is_as_written = |offset| self.progress.is_as_written(*source, offset);
-            if sent.found.is_err()
-                || delivery.key_deduplicated()
-                || !delivery.offset.is_some_and(is_as_written)
-            {
-                let dated = sent.found.as_ref().ok().filter(|found| !found.is_undated);
-                let time_ms = dated.map(|found| found.event.time_ms);
-                sought.insert(sent.id, EventLookup { tenant: sent.tenant.clone(), id: sent.id, time_ms });
+        for (at, source) in self.processed(written).await?.into_iter().enumerate() {
+            let (Ok(delivery), Some(source), (id, found)) = (&written[at], source, &found[at]) else {
+                continue;
+            };
+            let is_as_written = |offset| self.progress.is_as_written(source, offset);
+            if found.is_err() || delivery.key_deduplicated() || !delivery.offset.is_some_and(is_as_written) {
+                sought.insert(*id, lookup(&tenants[at], *id, found));
             }
         }
-        let rows = match self.stage() {
+        let mut rows = match self.stage() {
             Stage::Open(store) if !sought.is_empty() => {
                 store.get(sought.values().cloned().collect()).await.unwrap_or_default()
             }
             _ => BTreeMap::new(),
         };
-        let settle = |sent: Sent<Delivery>| {
-            let id = sent.id;
-            if sought.contains_key(&id) { sent.with_row(rows.get(&id)) } else { sent.into_written() }
-        };
-        written.into_iter().map(settle).collect()
+        Some(sought.into_keys().map(|id| (id, rows.remove(&id))).collect())
     }
 }
 
-impl Sent<Delivery> {
-    /// The outcome if nothing is known but the result of writing.
-    fn accepted(self) -> Submitted {
-        let outcome = self.written.map_or_else(Outcome::Unwritten, Outcome::Accepted);
-        Submitted { id: self.id, rejection: self.found.err(), outcome }
-    }
+fn lookup(tenant: &Tenant, id: EventId, found: &Result<Normalised, Rejected>) -> EventLookup {
+    let dated = found.as_ref().ok().filter(|found| !found.is_undated);
+    EventLookup { tenant: tenant.clone(), id, time_ms: dated.map(|found| found.event.time_ms) }
+}
 
-    /// The outcome if the store has exactly this event.
-    fn into_written(self) -> Submitted {
-        let (event, delivery) = match (self.found, self.written) {
-            (Ok(found), Ok(delivery)) => (found.event, delivery),
-            (found, written) => return Sent { found, written, ..self }.accepted(),
-        };
-        let event = StoredEvent {
-            tenant: self.tenant,
-            id: self.id,
-            status: Status::Processed,
-            expired: false,
-            client: Some(event.client),
-            metric: Some(event.metric),
-            amount: Some(event.amount),
-            time_ms: event.time_ms,
-            received_ms: delivery.timestamp_ms,
-            reason: None,
-            attempts: None,
-            original: None,
-            topic: delivery.topic.to_string(),
-            partition: delivery.partition,
-            offset: delivery.offset.unwrap_or(-1),
-        };
-        let outcome = Outcome::Settled { event: Box::new(event), duplicate: false };
-        Submitted { id: self.id, rejection: None, outcome }
+/// The row of a new event, without its position and its original text.
+fn row_of(
+    tenant: Tenant,
+    id: EventId,
+    found: &Result<Normalised, Rejected>,
+    received_ms: i64,
+) -> StoredEvent {
+    let event = found.as_ref().ok().map(|found| &found.event);
+    StoredEvent {
+        tenant,
+        id,
+        status: if found.is_ok() { Status::Processed } else { Status::Rejected },
+        expired: false,
+        client: found
+            .as_ref()
+            .map_or_else(Rejected::client, |found| Some(&*found.event.client))
+            .map(str::to_owned),
+        metric: event.map(|event| event.metric.clone()),
+        amount: event.map(|event| event.amount.clone()),
+        time_ms: event.map_or(received_ms, |event| event.time_ms),
+        received_ms,
+        reason: found.as_ref().err().map(ToString::to_string),
+        attempts: None,
+        original: None,
+        topic: String::new(),
+        partition: -1,
+        offset: -1,
     }
+}
 
-    /// The outcome according to the row in the store.
-    fn with_row(self, row: Option<&StoredEvent>) -> Submitted {
-        let (Ok(delivery), Some(event)) = (&self.written, row) else { return self.accepted() };
+impl Submitted {
+    fn new(id: EventId, found: Result<Normalised, Rejected>, outcome: Outcome) -> Self {
+        let (found, rejection) = found.map_or_else(|why| (None, Some(why)), |found| (Some(found), None));
+        Submitted { id, rejection, outcome, found }
+    }
+}
+
+impl Outcome {
+    /// The outcome of a record according to the row of its event.
+    fn of_row(delivery: &Delivery, event: StoredEvent) -> Self {
         let first = event.topic == *delivery.topic
             && event.partition == delivery.partition
             && delivery.offset == Some(event.offset);
-        let duplicate = delivery.key_deduplicated() || !first;
-        let outcome = Outcome::Settled { event: Box::new(event.clone()), duplicate };
-        Submitted { id: self.id, rejection: self.found.err(), outcome }
+        Outcome::Settled { event: Box::new(event), duplicate: delivery.key_deduplicated() || !first }
     }
 }

@@ -9,10 +9,12 @@ use super::store::Source;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strandline_client::links::LinkState;
 use strandline_client::{
     Client, Error, ErrorCode, NewTopic, OffsetSpec, TopicConfig, TopicDescription, TopicPartition,
 };
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Timeout for creating the topics, and interval between checks whether they exist.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,6 +23,10 @@ const CREATE_POLL: Duration = Duration::from_millis(20);
 const RESTORE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for fetching the end offsets: a partition may have no leader.
 const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which the state of the links is not read again, and the same after a refusal, which is in the audit log.
+const LINKS_INTERVAL: Duration = Duration::from_secs(2);
+const REFUSED_LINKS_INTERVAL: Duration = Duration::from_secs(600);
+
 pub(super) const TOPICS: [&str; 3] = [EVENTS, REJECTED, DEAD_LETTERS];
 /// Configuration that disables retention, whatever the defaults of the nodes are.
 pub(super) const KEEP: [(&str, &str); 2] = [("retention.ms", "-1"), ("retention.bytes", "-1")];
@@ -90,6 +96,8 @@ pub(super) struct TopicManager {
     created: Notify,
     /// Version of the rules that the topics had when they were last seen.
     version: Mutex<Option<RulesVersion>>,
+    /// The last result of [`are_copies`](Self::are_copies), and until when it is used.
+    copies: Mutex<Option<(bool, Instant)>>,
 }
 
 impl TopicManager {
@@ -100,6 +108,7 @@ impl TopicManager {
             creating: tokio::sync::Mutex::default(),
             created: Notify::new(),
             version: Mutex::default(),
+            copies: Mutex::default(),
         }
     }
 
@@ -110,6 +119,28 @@ impl TopicManager {
             Some(version) => Ok(version),
             None => Ok(self.get().await?.map_or(RulesVersion::LATEST, |topics| topics.version)),
         }
+    }
+
+    /// Whether a link copies the topics from another cluster. The gateways there archive them and call the webhooks.
+    /// A user who may not describe the cluster sees no links.
+    pub(super) async fn are_copies(&self) -> Result<bool, String> {
+        let known = *self.copies.lock();
+        if let Some((are_copies, _)) = known.filter(|(_, until)| Instant::now() < *until) {
+            return Ok(are_copies);
+        }
+        let (links, interval) = match self.client.admin().links().list().await {
+            Ok(links) => (links, LINKS_INTERVAL),
+            Err(error) if error.is_access_denied() => (Vec::new(), REFUSED_LINKS_INTERVAL),
+            Err(error) if error.is_retriable() => return Err(error.to_string()),
+            // The nodes of an older release have no links.
+            Err(_) if known.is_none_or(|(are_copies, _)| !are_copies) => (Vec::new(), LINKS_INTERVAL),
+            Err(error) => return Err(error.to_string()),
+        };
+        let mut topics = links.iter().flat_map(|link| &link.topics);
+        let are_copies =
+            topics.any(|topic| topic.name.starts_with("ingest.") && topic.state != LinkState::Open);
+        *self.copies.lock() = Some((are_copies, Instant::now() + interval));
+        Ok(are_copies)
     }
 
     /// Waits until topics were created here, but no longer than `limit`.
@@ -176,7 +207,9 @@ impl TopicManager {
     pub(super) async fn restore(&self) -> ! {
         loop {
             tokio::time::sleep(RESTORE_INTERVAL).await;
-            if let Ok(Err(missing)) = self.find().await {
+            if let Ok(Err(missing)) = self.find().await
+                && self.are_copies().await == Ok(false)
+            {
                 tracing::warn!(?missing, "topics of the ingest pipeline were deleted; creating them again");
                 if let Err(error) = self.ensure().await {
                     tracing::warn!(%error, "could not create the topics of the ingest pipeline");

@@ -7,6 +7,7 @@ mod model;
 mod postgres;
 mod postgresql;
 mod proxy;
+mod removal;
 mod retention;
 mod skip;
 mod sqlite;

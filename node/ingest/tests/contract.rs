@@ -3,7 +3,7 @@
 use crate::Location;
 use crate::events::*;
 use crate::model::model;
-use crate::retention;
+use crate::{removal, retention};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +23,10 @@ pub const CASES: &[Case] = &[
     ("sums are exact and texts are kept as they are", |place| Box::pin(exact(place))),
     ("every question agrees with a model", |place| Box::pin(model(place))),
     ("two writers of one source count once", |place| Box::pin(two_writers(place))),
+    ("the retry of a failed event counts once", |place| Box::pin(retried(place))),
+    ("events that are taken back leave no trace in any figure", |place| Box::pin(removal::taken_back(place))),
+    ("a removal spares later records, whenever it is learnt", |place| Box::pin(removal::order(place))),
+    ("a minute with expired events is read again", |place| Box::pin(removal::expired(place))),
     ("tenants share nothing", |place| Box::pin(retention::tenants(place))),
     ("expired events stay counted, and can be restored", |place| Box::pin(retention::expired(place))),
     ("events expire in bounded steps", |place| Box::pin(retention::expiry_in_steps(place))),
@@ -159,8 +163,8 @@ async fn redriven(place: &Location) {
     let store = place.open().await;
     let event = || event("a", "m", "3", 40);
     let again = |offset| Write { redriven: true, ..write(offset, event()) };
-    // A duplicate of a failed event does not change it. If it is redriven, it counts once.
-    store.apply(batch(0, 0, 2, vec![failed(0, event()), write(1, event())])).await.unwrap();
+    // A second failure of an event does not change it. If it is redriven, it counts once.
+    store.apply(batch(0, 0, 2, vec![failed(0, event()), failed(1, event())])).await.unwrap();
     assert_eq!(store.totals().await.unwrap(), Totals { failed: 1, duplicates: 1, ..Totals::default() });
     store.apply(batch(0, 2, 3, vec![again(2)])).await.unwrap();
     store
@@ -180,6 +184,15 @@ async fn redriven(place: &Location) {
     let second = Write { redriven: true, ..write(6, other()) };
     store.apply(batch(0, 5, 7, vec![failed(5, other()), second])).await.unwrap();
     assert_eq!(store.totals().await.unwrap(), Totals { processed: 2, duplicates: 3, ..Totals::default() });
+}
+
+async fn retried(place: &Location) {
+    let (store, event) = (place.open().await, || same_event("a"));
+    store.apply(batch(0, 0, 1, vec![failed(0, event())])).await.unwrap();
+    store.apply(batch(0, 1, 3, vec![write(1, event()), write(2, event())])).await.unwrap();
+    assert_eq!(store.totals().await.unwrap(), Totals { processed: 1, duplicates: 1, ..Totals::default() });
+    let row = &store.get(vec![sought(&event())]).await.unwrap()[&event().id()];
+    assert_eq!((row.offset, row.received_ms, all(&store).await.count), (1, 1001, 1));
 }
 
 fn same_event(client: &str) -> Event {

@@ -22,6 +22,7 @@ pub fn write(offset: i64, event: Event) -> Write {
         id,
         received_ms: 1000 + offset,
         redriven: false,
+        upload: None,
         undated: false,
         verdict: Verdict::Processed(event),
         original: None,

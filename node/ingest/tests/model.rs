@@ -166,6 +166,7 @@ impl Model {
         let filter = EventFilter {
             tenant: self.tenant(),
             client: self.filter('c', 160),
+            metric: self.filter('m', 40),
             status: self.rng.random_bool(0.5).then_some(Status::Processed),
             from_ms: self.rng.random_bool(0.5).then(|| self.edge()),
             to_ms: self.rng.random_bool(0.5).then(|| self.edge()),
@@ -179,6 +180,7 @@ impl Model {
                 && filter.client.as_ref().is_none_or(|client| *client == row.event.client)
                 && (filter.from_ms.unwrap_or(i64::MIN)..filter.to_ms.unwrap_or(i64::MAX))
                     .contains(&row.event.time_ms)
+                && filter.metric.as_ref().is_none_or(|metric| *metric == row.event.metric)
                 && filter.before.is_none_or(|before| (row.event.time_ms, row.write.id) < before)
         });
         let listed: BTreeMap<_, _> = listed.map(|row| ((row.event.time_ms, row.write.id), row)).collect();

@@ -148,12 +148,12 @@ fn an_existing_installation_keeps_its_rules_until_it_is_told_otherwise() {
     let command = hint.split('`').nth(1).expect("a command").to_owned();
     let words: Vec<&str> = command.split(' ').skip(1).collect();
     single.cli.ok(&words);
-    wait_for("the gateway to use the new rules", || status()["rulesVersion"] == 2);
+    wait_for("the gateway to use the new rules", || status()["rulesVersion"] == 3);
     assert_eq!((duplicates(), duplicates()), (json!(0), json!(2)));
     assert_eq!(totals(&gateway, "a"), (json!(3), json!(60)));
     wait_for("the other topics to follow", || {
         let rejected = get(&gateway.address, "/v1/topics/ingest.rejected").expect(200);
-        rejected["configs"]["dedup.key"] == "header:ingest-id-2"
+        rejected["configs"]["dedup.key"] == "header:ingest-id-3"
     });
 }
 

@@ -1,5 +1,7 @@
 //! Archive and retention with real processes: details expire, the log is trimmed, and every store can still be deleted.
 
+mod uploads;
+
 use crate::common::{Cli, Gateway, Single, assert_says, http, partitions, wait_for};
 use crate::postgres;
 use serde_json::{Value, json};
@@ -13,7 +15,8 @@ pub fn config(directory: &Path, name: &str, format: &str) -> String {
     let path = directory.join(format!("{name}-{format}.toml"));
     let location = directory.join(name).display().to_string();
     let text = format!(
-        "[ingest]\npartitions = 2\nwait_ms = 30000\n[ingest.archive]\nlocation = {location:?}\nformat = {format:?}"
+        "[ingest]\npartitions = 2\nwait_ms = 30000\ndevelopment = true\n\
+         [ingest.archive]\nlocation = {location:?}\nformat = {format:?}"
     );
     std::fs::write(&path, text).unwrap();
     path.display().to_string()
@@ -94,7 +97,10 @@ fn details_expire_sums_stay_and_events_come_back() {
     let (before, acme) = (listed(&one, "default", 13), listed(&two, "acme", 5));
     let sums = until(&one, SUMS, 200, |_| true);
     let acme_sums = until(&two, &format!("{SUMS}&tenant=acme"), 200, |_| true);
-    assert!(!directory.join("archive").exists() && !cli.ok(&["topic", "list"]).contains("ingest.archive"));
+    assert!(
+        !directory.join("archive/archive.json").exists()
+            && !cli.ok(&["topic", "list"]).contains("ingest.archive")
+    );
 
     // One tenant keeps its details, and with them the log.
     set_rules(cli, "[retention]\ndetails = '1s'\ntenants.acme = 'forever'");

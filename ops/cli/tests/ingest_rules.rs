@@ -145,7 +145,7 @@ fn a_change_reaches_every_gateway_and_each_record_keeps_its_revision() {
     assert_eq!(second["document"]["rules"]["default_client"], "b");
     http::get(&rebuilt.address, "/api/rules/history/5").expect(404);
 
-    cli.produce_ok(&["ingest.rules"], r#"{"strandline_rules":2}"#);
+    cli.produce_ok(&["ingest.rules"], r#"{"strandline_rules":3}"#);
     wait_for_refusal(&one, "a later release");
     cli.refuses(&["ingest", "rules", "show"], "", 1, &["a later release"]);
 }

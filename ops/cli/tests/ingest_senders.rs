@@ -188,11 +188,17 @@ fn logs(dev: &Dev) {
         2
     );
     for path in ["/v1/logs", "/v1/topics/logs/v1/logs"] {
-        let protobuf = send(address, path, &["content-type: application/x-protobuf"], b"\n\0");
-        assert_says(&protobuf.expect(415).to_string(), &["encoding: json"]);
+        let protobuf = |body: &[u8]| send(address, path, &["content-type: application/x-protobuf"], body);
+        let answer = protobuf(b"\x0a\x0a\x12\x08\x12\x06\x2a\x04\x0a\x02hi");
+        assert_eq!(
+            (answer.status, answer.header("content-type"), &*answer.body),
+            (200, Some("application/x-protobuf"), "")
+        );
+        assert_eq!((protobuf(b"").status, protobuf(b"\x10\x01").status), (200, 400));
         for empty in ["{}", r#"{"resourceLogs":[]}"#] {
             assert_eq!(http::post(address, path, empty).expect(200), json!({}));
         }
         http::post(address, path, r#"{"log":"a"}"#).expect(400);
     }
+    assert_eq!(values(dev, "logs").len(), 4);
 }

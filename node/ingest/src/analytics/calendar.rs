@@ -151,6 +151,11 @@ impl Zone {
         local.duration_since(EPOCH).as_millis() as i64 - offset_ms(offset)
     }
 
+    /// The time at which the clocks of the zone show what a clock in UTC shows at `ms`.
+    pub(crate) fn localise(&self, ms: i64) -> i64 {
+        self.instant(clock(ms))
+    }
+
     fn start_of_day(&self, date: Date) -> i64 {
         self.instant(date.to_datetime(Time::midnight()))
     }
@@ -228,7 +233,18 @@ impl Zone {
             // An interval may have no counterpart, such as the 31st of a month.
             moved.is_sorted_by(|first, next| first < next).then_some(moved)
         });
-        by_calendar.unwrap_or_else(|| {
+        // Hours and minutes of whole days keep their time of day. A change of the clocks then makes one longer or empty.
+        let by_days = || {
+            unit.and_then(Interval::length_ms).filter(|_| is_whole(&Interval::Day))?;
+            let days = Interval::Day.between(self.local(start).date(), self.local(end).date());
+            let mut latest = i64::MIN;
+            let moved = edges.iter().map(|edge| {
+                latest = latest.max(self.earlier(*edge, Interval::Day, days)?).min(start);
+                Some(latest)
+            });
+            moved.collect::<Option<Vec<_>>>()
+        };
+        by_calendar.or_else(by_days).unwrap_or_else(|| {
             let step_ms = unit.and_then(Interval::length_ms).unwrap_or(1);
             let distance_ms = (end - start + step_ms - 1) / step_ms * step_ms;
             edges.iter().map(|edge| edge - distance_ms).collect()
@@ -337,6 +353,8 @@ mod tests {
         assert_eq!(before(None, "2024-04-01", "2024-04-02"), "03-30T00:00 04-01T00:00");
         assert_eq!(before(None, "2024-04-02T10:00", "2024-04-02T10:29:59.999"), "04-02T09:30 04-02T10:00");
         assert_eq!(before(Some(Day), "2024-04-01", "2024-04-07"), "03-25T00:00 04-01T00:00");
+        assert_eq!(before(Some(Hour), "2024-10-28", "2024-10-29"), "10-26T00:00 10-28T00:00");
+        assert_eq!(before(Some(Hour), "2024-10-27", "2024-10-27"), "10-26T00:00 10-27T00:00");
         assert_eq!(before(Some(Week), "2024-04-01", "2024-04-03"), "03-25T00:00 03-28T00:00");
         assert_eq!(before(Some(Month), "2024-03-01", "2024-03-10"), "02-01T00:00 02-11T00:00");
         assert_eq!(before(Some(Month), "2024-03-01", "2024-03-30"), "02-01T00:00 03-01T00:00");

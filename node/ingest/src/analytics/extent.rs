@@ -13,6 +13,23 @@ const STEPS_MS: [i64; 3] = [2048 * DAY_MS, DAY_MS, 60_000];
 /// A little more than the years 1 to 9999. A record's timestamp can be beyond them, but a calendar cannot.
 const ALL_TIME: Range<i64> = -719_168 * DAY_MS..2_932_928 * DAY_MS;
 
+/// The years 1971 to 2099, and 1900 to 1970. Times outside the first are mostly the zero values of programs.
+const USUAL_TIMES: [Range<i64>; 2] = [365 * DAY_MS..47_482 * DAY_MS, -25_567 * DAY_MS..365 * DAY_MS];
+
+/// Like [`find`], but leaves out stray times if there are others.
+pub(super) async fn find_usual(
+    store: Option<&dyn Store>,
+    query: &SeriesQuery,
+    range: &Range<i64>,
+) -> Result<Option<Range<i64>>, StoreError> {
+    for within in USUAL_TIMES {
+        if let Some(found) = find_within(store, query, range, within).await? {
+            return Ok(Some(found));
+        }
+    }
+    find(store, query, range).await
+}
+
 /// Replaces the open ends of a range (`i64::MIN`, `i64::MAX`) by the start of the first and the end of the last minute
 /// with events. `None` if an end is open and there are no events.
 pub(super) async fn find(
@@ -20,12 +37,24 @@ pub(super) async fn find(
     query: &SeriesQuery,
     range: &Range<i64>,
 ) -> Result<Option<Range<i64>>, StoreError> {
+    find_within(store, query, range, ALL_TIME).await
+}
+
+async fn find_within(
+    store: Option<&dyn Store>,
+    query: &SeriesQuery,
+    range: &Range<i64>,
+    within: Range<i64>,
+) -> Result<Option<Range<i64>>, StoreError> {
     let is_open = [range.start == i64::MIN, range.end == i64::MAX];
     if is_open == [false, false] {
         return Ok(Some(range.clone()));
     }
     let Some(store) = store else { return Ok(None) };
-    let all = range.start.max(ALL_TIME.start)..range.end.min(ALL_TIME.end);
+    let all = range.start.max(within.start)..range.end.min(within.end);
+    if all.is_empty() {
+        return Ok(None);
+    }
     let mut windows = [all.clone(), all];
     for step_ms in STEPS_MS {
         let mut edges = BTreeSet::new();

@@ -96,6 +96,8 @@ struct Findings {
     keys: Vec<GroupKey>,
     now: Period,
     before: Option<Period>,
+    /// Number of events that an automatic period leaves out.
+    outside: u64,
 }
 
 impl Question {
@@ -109,7 +111,10 @@ impl Question {
         let (interval, edges_ms, extent) = match (self.spacing, self.compare) {
             (None, false) => (None, vec![open.start, open.end], None),
             (spacing, _) => {
-                let extent = extent::find(store, &self.query, &open).await?;
+                let extent = match spacing {
+                    Some(Spacing::Automatic) => extent::find_usual(store, &self.query, &open).await?,
+                    _ => extent::find(store, &self.query, &open).await?,
+                };
                 let (interval, edges_ms) = self.edges(spacing, extent.as_ref())?;
                 (interval, edges_ms, extent)
             }
@@ -122,6 +127,16 @@ impl Question {
         }
         if let Some(store) = store.filter(|_| !found.now.edges_ms.is_empty()) {
             self.fill(store, &mut found, extent.as_ref()).await?;
+            let ends = found.now.ends();
+            if self.spacing == Some(Spacing::Automatic) && ends != [open.start, open.end] {
+                let SeriesQuery { tenant, client, metric, .. } = self.query.clone();
+                let edges_ms = [vec![open.start], ends, vec![open.end]].concat();
+                let around = store
+                    .series(SeriesQuery { tenant, client, metric, edges_ms, ..SeriesQuery::default() })
+                    .await?;
+                let outer = around.iter().flat_map(|series| series.points.iter().step_by(2));
+                found.outside = outer.map(|point| point.bucket.count).sum();
+            }
         }
         if !self.query.by_client && !self.query.by_metric {
             // Without grouping there is always one group, even if it is empty.

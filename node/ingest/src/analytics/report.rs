@@ -30,6 +30,9 @@ pub(crate) struct Report {
     /// Largest error of a percentile, relative to its exact value.
     #[serde(skip_serializing_if = "Option::is_none")]
     percentile_error: Option<f64>,
+    /// With `interval=auto`: the number of events with stray times that the period leaves out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    events_outside: Option<u64>,
     pub(super) aggregations: Vec<Group>,
 }
 
@@ -142,6 +145,7 @@ impl Report {
             period: has_period.then(|| dates(&found.now)).flatten(),
             previous_period: found.before.as_ref().and_then(dates),
             percentile_error: question.query.percentiles.then_some(Sketch::RELATIVE_ERROR),
+            events_outside: Some(found.outside).filter(|count| *count > 0),
             aggregations: found.keys.iter().map(group).collect(),
         }
     }

@@ -33,6 +33,7 @@ impl Fixture {
                 tenant: Default::default(),
                 received_ms: time_ms,
                 redriven: false,
+                upload: None,
                 undated: false,
                 verdict: Verdict::Processed(Event {
                     client: client.into(),

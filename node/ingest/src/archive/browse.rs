@@ -6,6 +6,7 @@ use super::manifest::{Chunk, FileEntry};
 use super::retention::Period;
 use super::row::Row;
 use super::{Archive, Format};
+use crate::normalise::EventId;
 use crate::tenant::Tenant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -117,12 +118,15 @@ impl Archive {
                 return Ok(page);
             }
             let files = self.files().await?;
+            let was_erased = self.removals().await?.of(tenant).iter().any(|removal| removal.is_erasure());
             for _ in 0..MAX_SCANNED {
                 let Some(chunk) = chunks.pop() else { break };
                 let id = id_of(&chunk).to_owned();
                 page.next = (!chunks.is_empty()).then(|| id.clone());
                 let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == *tenant);
-                if let Some(entry) = entry.filter(|file| file.times.overlaps(range)) {
+                if let Some(entry) = entry.filter(|file| file.times.overlaps(range))
+                    && !(was_erased && files.is_erased(&entry).await?)
+                {
                     page.files.push(ListedFile { id, chunk, entry });
                 }
                 if page.files.len() >= limit {
@@ -152,7 +156,12 @@ impl Archive {
                 self.ledger.with(|catalog| catalog.chunks.iter().find(is_it).cloned()).ok_or_else(unknown)?;
             let files = self.files().await?;
             let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == *tenant);
-            let lines = move |rows: Vec<Row>| {
+            let (removals, source) = (self.removals().await?, chunk.span.source());
+            let lines = move |mut rows: Vec<Row>| {
+                rows.retain(|row| {
+                    EventId::parse(&row.event.id)
+                        .is_none_or(|id| !removals.cover(&row.event.tenant, &id, row.place(source)))
+                });
                 let mut lines = Vec::new();
                 for row in rows.iter().filter(|row| range.contains(&row.event.time_ms)) {
                     serde_json::to_writer(&mut lines, &row.event).map_err(|why| why.to_string())?;

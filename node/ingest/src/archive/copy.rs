@@ -5,10 +5,10 @@ use super::aside::aside;
 use super::catalog::{Entry, MAX_FILES};
 use super::files::Attempt;
 use super::manifest::{Chunk, Span};
-use super::row::Row;
+use super::row::{REMOVED, Row};
 use crate::pipeline::Ingest;
 use crate::store::{EventLookup, Source, Store, Verdict, Write};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::{Client, ConsumerRecord, ErrorKind, OffsetSpec, ReadOptions, TopicPartition};
 
 /// Limits of a chunk. The bytes may be exceeded by one record, the tenants by one slice.
@@ -202,19 +202,32 @@ async fn rows_of(
     source: Source,
     records: &[ConsumerRecord],
 ) -> Result<Vec<Row>, ArchiveError> {
-    let (mut rows, mut counted, mut tenants) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut rows, mut counted, mut tenants) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+    if records.is_empty() {
+        return Ok(rows);
+    }
+    let removals = ingest.cluster_rules.newest_removals().await;
     for slice in records.chunks(SLICE) {
         let writes = writes_of(ingest, source, slice).await?;
         let stored = store.get(writes.iter().map(lookup).collect()).await?;
         for (record, write) in slice.iter().zip(&writes) {
-            let row = Row::new(record, write, stored.get(&write.id), &mut counted);
+            let is_removed = removals.cover_write(&record.topic, source, write);
+            let mut row =
+                Row::new(record, write, stored.get(&write.id).filter(|_| !is_removed), &mut counted);
+            if is_removed {
+                row.event.status = REMOVED.to_owned();
+            }
             if row.to_record().as_ref() != Ok(record) {
                 return Err(Unavailable(format!(
                     "the record at offset {} cannot be archived",
                     record.offset
                 )));
             }
-            tenants.insert(write.tenant.clone());
+            // Erased records get files of their own, which can be deleted.
+            let is_erased = removals.erase(&write.tenant, row.place(source));
+            if *tenants.entry(write.tenant.clone()).or_insert(is_erased) != is_erased {
+                return Ok(rows);
+            }
             rows.push(row);
         }
         if tenants.len() >= MAX_TENANTS {

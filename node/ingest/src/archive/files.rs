@@ -5,10 +5,12 @@
 //!  pending/ATTEMPT.json                          1. a copy of the manifest, so that leftovers can be found
 //!  tenant=NAME/date=DAY/ATTEMPT-N.jsonl.gz       2. the rows, written and read back
 //!  manifests/TOPIC_ID-PARTITION/FROM.json        3. the commit: only one attempt can create it
+//!  erased/SHA256                                 stands for the file with this checksum, whose tenant was erased
 //! ```
 //!
 //! Invariants: the files of a manifest are durable before it exists. A chunk begins where the one before ends, so
-//! the manifests of a partition have neither gap nor overlap. A file is deleted only if its attempt can no longer commit.
+//! the manifests of a partition have neither gap nor overlap. A file is deleted only if its attempt can no longer commit,
+//! or after its entry in `erased` exists.
 
 use super::ArchiveError::{self, Damaged, Unavailable};
 use super::aside::aside;
@@ -30,6 +32,7 @@ use strandline_client::ConsumerRecord;
 
 const MARKER: &str = "archive.json";
 const PENDING: &str = "pending";
+const ERASED: &str = "erased";
 const MAX_MANIFEST_BYTES: u64 = 8 << 20;
 /// Number of attempts that one sweep looks at.
 const MAX_SWEPT: usize = 100;
@@ -224,12 +227,33 @@ impl Files {
         }
     }
 
-    async fn content(&self, file: &FileEntry) -> Result<Bytes, ArchiveError> {
+    /// Checks that files can be written and deleted. `nonce` is random.
+    pub(super) async fn probe(&self, nonce: u64) -> Result<(), ArchiveError> {
+        let path = format!("probe-{nonce:016x}");
+        self.objects.create(&path, Bytes::new()).await?;
+        self.objects.delete(&path).await
+    }
+
+    /// Deletes a file for good. Its chunk stays valid without its records.
+    pub(super) async fn erase(&self, file: &FileEntry) -> Result<(), ArchiveError> {
+        self.objects.create(&format!("{ERASED}/{}", file.sha256), Bytes::new()).await?;
+        self.objects.delete(&file.path).await
+    }
+
+    pub(super) async fn is_erased(&self, file: &FileEntry) -> Result<bool, ArchiveError> {
+        Ok(self.objects.read(&format!("{ERASED}/{}", file.sha256), 0).await?.is_some())
+    }
+
+    /// The content of a file; `None` if it was erased.
+    async fn content(&self, file: &FileEntry) -> Result<Option<Bytes>, ArchiveError> {
         let (path, sha256) = (file.path.clone(), file.sha256.clone());
         let content = self.objects.read(&path, file.bytes.min(MAX_FILE_BYTES)).await?;
+        if content.is_none() && self.is_erased(file).await? {
+            return Ok(None);
+        }
         let content = content.ok_or_else(|| Damaged(format!("{path} is missing")))?;
         aside(move || match checksum(&content) == sha256 {
-            true => Ok(content),
+            true => Ok(Some(content)),
             false => Err(Damaged(format!("{path} does not have the checksum of its manifest"))),
         })
         .await
@@ -251,7 +275,8 @@ impl Files {
     ) -> Result<T, ArchiveError> {
         let content = self.content(&file).await?;
         aside(move || {
-            let rows = codec::decode(file.format, content, file.records);
+            let rows =
+                content.map_or(Ok(Vec::new()), |content| codec::decode(file.format, content, file.records));
             rows.and_then(convert).map_err(|why| Damaged(format!("{}: {why}", file.path)))
         })
         .await
@@ -267,7 +292,9 @@ impl Files {
         records.sort_by_key(|record| record.offset);
         let span = &chunk.span;
         let is_inside = |record: &ConsumerRecord| (span.from..span.next).contains(&record.offset);
-        if !records.iter().all(is_inside) || records.last().is_none_or(|last| last.offset + 1 != span.next) {
+        let has_erased = (records.len() as u64) < chunk.records;
+        let has_end = has_erased || records.last().is_some_and(|last| last.offset + 1 == span.next);
+        if !records.iter().all(is_inside) || !has_end {
             let path = Manifest::path(span.source(), span.from);
             return Err(Damaged(format!("the files of {path} do not have its offsets")));
         }

@@ -18,6 +18,7 @@ mod catalog;
 mod codec;
 mod config;
 mod copy;
+mod erase;
 mod files;
 mod ledger;
 mod manifest;
@@ -37,12 +38,15 @@ pub use manifest::{Chunk, FileEntry, Span, Times};
 pub use retention::{Period, RetentionRules};
 pub use row::ArchivedEvent;
 
+use crate::cluster_rules::RulesTopic;
+use crate::removal::{self, Removals};
 use crate::store::{Source, StoreError};
 use crate::topics::NoTopics;
 use catalog::Entry;
 use files::Files;
 use ledger::Ledger;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use strandline_client::Client;
 use tokio::sync::watch;
 
@@ -83,6 +87,8 @@ pub struct Archive {
     client: Client,
     files: Option<Files>,
     ledger: Ledger,
+    /// The topic with the removals. Commands have no pipeline that follows it.
+    rules: tokio::sync::Mutex<RulesTopic>,
     needs: Mutex<rebuild::Needs>,
     /// Outcome of the background task.
     pub(crate) report: watch::Sender<task::Report>,
@@ -98,6 +104,7 @@ impl Archive {
             files: config.map(Files::new).transpose()?,
             ledger: Ledger::new(client.clone()),
             needs: Mutex::default(),
+            rules: RulesTopic::new(client.clone()).into(),
             report: watch::Sender::default(),
             client,
         })
@@ -148,6 +155,10 @@ impl Archive {
         self.established().await?.verify(&chunk).await?;
         self.ledger.append(Entry::Chunk(chunk)).await?;
         Ok(self.ledger.with(|catalog| catalog.archived(source)) > from)
+    }
+
+    async fn removals(&self) -> Result<Arc<Removals>, ArchiveError> {
+        Ok(removal::read(&mut *self.rules.lock().await).await?)
     }
 
     fn nonce(&self) -> u64 {

@@ -124,6 +124,9 @@ fn bucket(config: &ArchiveConfig, name: &str) -> Result<AmazonS3Builder, String>
         Credentials::Keys => [config.access_key_id.clone(), config.secret_access_key.clone(), None],
         Credentials::Environment => {
             let environment = AmazonS3Builder::from_env();
+            if let Some(region) = environment.get_config_value(&AmazonS3ConfigKey::Region) {
+                builder = builder.with_region(region);
+            }
             [AccessKeyId, SecretAccessKey, Token].map(|key| environment.get_config_value(&key))
         }
         Credentials::Instance => {

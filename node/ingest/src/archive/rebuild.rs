@@ -200,5 +200,12 @@ async fn replay_all(
             }
             from = next;
         }
+        let span = &chunk.span;
+        if from < span.next && records.last().is_none_or(|last| last.offset < from) {
+            // The chunk ends with erased records.
+            let (topic, next, epoch) = (span.topic.as_str().into(), span.next, span.epoch);
+            let batches = vec![Batch { source, topic, from, next, epoch, writes: Vec::new() }];
+            let _ = processor.write(Work { batches, ..Work::default() }).await;
+        }
     }
 }

@@ -2,7 +2,8 @@
 //! for byte.
 
 use crate::normalise::format_time;
-use crate::store::{Status, StoredEvent, Verdict, Write};
+use crate::removal::Place;
+use crate::store::{Source, Status, StoredEvent, Verdict, Write};
 use crate::tenant::Tenant;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,6 +14,8 @@ use strandline_client::{ConsumerRecord, Header};
 
 /// Status of a record of an event that an earlier record stands for.
 const DUPLICATE: &str = "duplicate";
+/// Status of a record that was taken back or erased before it was archived.
+pub(super) const REMOVED: &str = "removed";
 /// Times that every tool can show: the years 1 to 9999. Other programs may give a record any timestamp.
 const MIN_TIME_MS: i64 = -62_135_596_800_000;
 const MAX_TIME_MS: i64 = 253_402_128_000_000;
@@ -24,7 +27,7 @@ pub struct ArchivedEvent {
     pub tenant: Tenant,
     /// Identity, as 64 hexadecimal digits.
     pub id: String,
-    /// `processed`, `rejected`, `failed` or `duplicate`, at the time of archiving.
+    /// `processed`, `rejected`, `failed`, `duplicate` or `removed`, at the time of archiving.
     pub status: String,
     /// Client, if known.
     pub client: Option<String>,
@@ -179,6 +182,10 @@ impl Row {
             offset: record.offset,
             record: serde_json::to_string(&envelope).expect("strings and numbers are JSON"),
         }
+    }
+
+    pub(super) fn place(&self, source: Source) -> Place<'_> {
+        Place { topic: &self.topic, source, offset: self.offset, timestamp_ms: self.event.received_ms }
     }
 
     /// The record as it was in the log.

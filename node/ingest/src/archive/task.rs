@@ -4,6 +4,7 @@
 use super::ArchiveError;
 use super::catalog::{Catalog, Restore};
 use super::copy::{self, Log, SLICE, Schedule};
+use super::erase::Eraser;
 use super::files::Files;
 use super::retention::RetentionRules;
 use super::row::Row;
@@ -54,17 +55,28 @@ pub(crate) async fn run(ingest: Arc<Ingest>, stop: CancellationToken) {
 async fn rounds(ingest: &Ingest) {
     let archive = &ingest.archive;
     let (mut next_round, mut next_expiry, mut seen) = (Instant::now(), None, None);
+    let (mut eraser, mut is_writable) = (Eraser::default(), false);
     loop {
         tokio::time::sleep_until(next_round.min(Instant::now() + POLL_INTERVAL)).await;
-        let (Stage::Open(store), Ok(rules)) = (ingest.stage(), ingest.in_force().await) else {
+        let (stage @ (Stage::Open(_) | Stage::Idle), Ok(rules)) = (ingest.stage(), ingest.in_force().await)
+        else {
             next_round = Instant::now() + POLL_INTERVAL;
+            continue;
+        };
+        let Stage::Open(store) = stage else {
+            if Instant::now() >= next_round {
+                let problems =
+                    Vec::from_iter(probe(ingest, &mut is_writable).await.err().map(|why| why.to_string()));
+                publish(ingest, problems, Vec::new());
+                next_round = Instant::now() + RETRY_INTERVAL;
+            }
             continue;
         };
         let synced = archive.ledger.sync().await;
         let retention = &rules.document.retention;
         let ledger =
             archive.ledger.with(|catalog| (catalog.archive.is_some(), catalog.restores.last().cloned()));
-        let now = Some((rules.revision, ledger));
+        let now = Some((rules.revision, ledger, ingest.cluster_rules.known_removals().all().count()));
         if Instant::now() < next_round && now == seen {
             continue;
         }
@@ -83,7 +95,7 @@ async fn rounds(ingest: &Ingest) {
             more: false,
         };
         let ended = match synced {
-            Ok(_) => AssertUnwindSafe(round.run()).catch_unwind().await,
+            Ok(_) => AssertUnwindSafe(round.run(&mut eraser, &mut is_writable)).catch_unwind().await,
             Err(error) => Ok(Err(error)),
         };
         match ended {
@@ -92,8 +104,31 @@ async fn rounds(ingest: &Ingest) {
             Err(_) => round.problems.push("internal error: the task of the archive panicked".into()),
         }
         next_round = Instant::now() + round.pause();
-        round.publish();
+        publish(ingest, round.problems, round.notes);
     }
+}
+
+/// Tries a write until one has worked. The first chunk may be due only after months.
+async fn probe(ingest: &Ingest, is_writable: &mut bool) -> Result<(), ArchiveError> {
+    if !*is_writable {
+        ingest.archive.files().await?.probe(ingest.archive.nonce()).await?;
+        *is_writable = true;
+    }
+    Ok(())
+}
+
+fn publish(ingest: &Ingest, mut problems: Vec<String>, mut notes: Vec<String>) {
+    for list in [&mut problems, &mut notes] {
+        list.truncate(MAX_PROBLEMS);
+        list.sort();
+    }
+    ingest.archive.report.send_modify(|report| {
+        for problem in problems.iter().filter(|problem| !report.problems.contains(problem)) {
+            tracing::warn!(%problem, "the archive of events has a problem");
+        }
+        report.failed_rounds += u64::from(!problems.is_empty());
+        (report.problems, report.notes) = (problems, notes);
+    });
 }
 
 struct Round<'a> {
@@ -120,21 +155,7 @@ impl Round<'_> {
         if self.more { Duration::ZERO } else { quarter.unwrap_or(longest).clamp(POLL_INTERVAL, longest) }
     }
 
-    fn publish(mut self) {
-        self.problems.truncate(MAX_PROBLEMS);
-        self.notes.truncate(MAX_PROBLEMS);
-        self.problems.sort();
-        self.notes.sort();
-        self.ingest.archive.report.send_modify(|report| {
-            for problem in self.problems.iter().filter(|problem| !report.problems.contains(problem)) {
-                tracing::warn!(%problem, "the archive of events has a problem");
-            }
-            report.failed_rounds += u64::from(!self.problems.is_empty());
-            (report.problems, report.notes) = (self.problems, self.notes);
-        });
-    }
-
-    async fn run(&mut self) -> Result<(), ArchiveError> {
+    async fn run(&mut self, eraser: &mut Eraser, is_writable: &mut bool) -> Result<(), ArchiveError> {
         let archive = &self.ingest.archive;
         let files = archive.files().await?;
         let restores = archive.ledger.with(|catalog| catalog.active_restores(self.now_ms));
@@ -153,6 +174,15 @@ impl Round<'_> {
                 }
                 Err(error) => self.problems.push(format!("restore {}: {error}", restore.id)),
             }
+        }
+        if self.ingest.topics.are_copies().await.map_err(ArchiveError::Unavailable)? {
+            self.notes.push("the topics are copies of another cluster's, whose gateways archive them".into());
+            return Ok(());
+        }
+        self.problems.extend(probe(self.ingest, is_writable).await.err().map(|why| why.to_string()));
+        match eraser.step(archive, files, &self.ingest.cluster_rules.known_removals()).await {
+            Ok(more) => self.more |= more,
+            Err(error) => self.problems.push(format!("cannot delete the files of an erased tenant: {error}")),
         }
         let Some(period_ms) = self.retention.shortest().ms() else { return self.adopt(files).await };
         let archived = self.archive_logs(files, Schedule { now_ms: self.now_ms, period_ms }).await?;

@@ -59,6 +59,7 @@ fn sample(offset: i64) -> (ConsumerRecord, Write) {
         tenant: Tenant::parse(TENANTS[offset as usize % TENANTS.len()]).unwrap(),
         received_ms: timestamp_ms,
         redriven: false,
+        upload: None,
         undated: false,
         verdict,
         original: Some(original),

@@ -2,7 +2,7 @@
 
 use super::ClusterRules;
 use super::document::{FileRules, MAX_DOCUMENT_BYTES, too_large};
-use crate::config::IngestConfig;
+use crate::config::{IngestConfig, without_values};
 use serde_json::{Map, Value};
 
 /// Rules that are not a revision yet.
@@ -92,6 +92,10 @@ impl Draft {
 fn read<T: serde::de::DeserializeOwned>(text: &str, is_json: bool) -> Result<T, String> {
     match is_json {
         true => serde_json::from_str(text).map_err(|error| error.to_string()),
+        // The file of a gateway has secrets.
+        false if text.contains("ingest") => {
+            toml::from_str(text).map_err(|error| without_values(text, &error))
+        }
         false => toml::from_str(text).map_err(|error| error.to_string()),
     }
 }

@@ -12,6 +12,7 @@ use super::log::{History, Revision};
 use super::topic::{LOOK_INTERVAL, Proposal, RULES, RulesError, RulesTopic, partition};
 use super::{ClusterRules, InForce, stamp};
 use crate::config::IngestConfig;
+use crate::removal::{Removal, Removals};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::VecDeque;
@@ -86,6 +87,7 @@ pub(crate) struct Follower {
     /// The rules for records from before the first revision.
     defaults: Arc<InForce>,
     current: watch::Sender<Arc<InForce>>,
+    removals: watch::Sender<Arc<Removals>>,
     compiled: Mutex<VecDeque<(Revision, Arc<InForce>)>>,
     outcome: Mutex<Outcome>,
     reader: tokio::sync::Mutex<Reader>,
@@ -104,6 +106,7 @@ impl Follower {
             current: watch::Sender::new(local.clone()),
             local,
             compiled: Mutex::default(),
+            removals: watch::Sender::default(),
             outcome: Mutex::default(),
             reader: tokio::sync::Mutex::new(Reader {
                 topic: RulesTopic::new(client.clone()),
@@ -202,6 +205,39 @@ impl Follower {
         Ok((topic.history().clone(), revision.number))
     }
 
+    /// The removals as of the last sync.
+    pub(crate) fn known_removals(&self) -> Arc<Removals> {
+        self.removals.borrow().clone()
+    }
+
+    pub(crate) fn watch_removals(&self) -> watch::Receiver<Arc<Removals>> {
+        self.removals.subscribe()
+    }
+
+    /// Like [`known_removals`](Self::known_removals), but waits for the first sync.
+    pub(crate) async fn removals(&self) -> Result<Arc<Removals>, RulesError> {
+        if self.last_known().is_none() && self.sync().await.is_err() {
+            // A topic that has lost its revisions can still be read.
+            self.history().await?;
+        }
+        Ok(self.known_removals())
+    }
+
+    /// The removals up to now, or the known ones if the topic does not answer soon.
+    pub(crate) async fn newest_removals(&self) -> Arc<Removals> {
+        let _ = timeout(POLL, self.sync()).await;
+        self.known_removals()
+    }
+
+    /// Writes removals. This gateway knows them when the call returns.
+    pub(crate) async fn remove(&self, removals: Vec<Removal>) -> Result<(), RulesError> {
+        let mut topic =
+            timeout(SYNC_TIMEOUT, self.reader.lock()).await.map_err(|_| no_answer())?.topic.clone();
+        let late = |_| Err(RulesError::Unconfirmed(format!("no answer within {CHANGE_TIMEOUT:?}")));
+        timeout(CHANGE_TIMEOUT, topic.remove(removals)).await.unwrap_or_else(late)?;
+        self.sync().await.map(drop).map_err(|error| RulesError::Unconfirmed(error.to_string()))
+    }
+
     /// A history in which every record of `ingest.events` that was fetched before this call has its final revision.
     pub(super) async fn settled(&self) -> Result<Arc<History>, RulesError> {
         let history = self.sync().await?;
@@ -296,6 +332,12 @@ impl Follower {
             true => self.current.borrow().clone(),
             false => self.compile(&history, history.newest()).await?,
         };
+        // Without the topic, each sync has a new and empty history.
+        if history.removals().all().next().is_some()
+            && !Arc::ptr_eq(&self.removals.borrow(), history.removals())
+        {
+            self.removals.send_replace(history.removals().clone());
+        }
         let warning = warning.or_else(|| self.warning_about_file(reader, &in_force));
         if !Arc::ptr_eq(&self.current.borrow(), &in_force) {
             tracing::info!(in_force.revision, "using a new revision of the ingest rules");

@@ -1,6 +1,7 @@
 //! A compiled revision, and the functions by which the rest of the pipeline gets one.
 
 use super::{ClusterRules, History};
+use crate::analytics::Zone;
 use crate::normalise::{Rules, RulesVersion};
 use crate::pipeline::Ingest;
 use crate::record;
@@ -58,6 +59,15 @@ impl Ingest {
     /// If this gateway cannot be sure that it knows the newest revision.
     pub(crate) async fn in_force(&self) -> Result<Arc<InForce>, NoTopics> {
         Ok(self.cluster_rules.in_force().await?)
+    }
+
+    /// The zone of the rules, as far as they are known.
+    pub(crate) async fn zone(&self) -> Zone {
+        let known = match self.cluster_rules.last_known() {
+            None => self.in_force().await.ok(),
+            known => known,
+        };
+        known.and_then(|known| known.rules_of(RulesVersion::LATEST).zone().cloned()).unwrap_or_default()
     }
 
     /// Announces each new revision. The first value may be older than the cluster's rules: before acting on it,

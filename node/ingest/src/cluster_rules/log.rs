@@ -3,6 +3,7 @@
 //! ```text
 //!  {"strandline_rules":1,"revision":{"number","author","comment","time_ms","document","file"}}
 //!  {"strandline_rules":1,"start":{"revision","topic_id","time_ms","offsets"}}
+//!  {"strandline_rules":1,"removal":{"id","author","tenant","events","cut"}}
 //! ```
 //!
 //! A revision counts if it is valid and has the next number, so the first of two concurrent changes wins. A start has
@@ -17,19 +18,24 @@
 
 use super::ClusterRules;
 use super::document::FileRules;
+use crate::removal::{Removal, Removals};
 use crate::store::Source;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The format of the records that this release reads and writes.
+/// The format of records that every release with this topic reads, or may skip.
 const FORMAT: u64 = 1;
+/// The format of a revision with `rules.time_zone`.
+const FORMAT_WITH_ZONE: u64 = 2;
+/// Maximum size of all removals together, in bytes. Their writers stay far below it.
+const MAX_REMOVAL_BYTES: usize = 256 << 20;
 /// Maximum size of all revisions together, in bytes. Every gateway holds them in memory.
 pub(super) const MAX_HISTORY_BYTES: usize = 128 << 20;
 /// Maximum size of an author and of a comment, in bytes.
 pub(super) const MAX_TEXT_BYTES: usize = 1024;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
     strandline_rules: u64,
@@ -37,6 +43,8 @@ struct Entry {
     revision: Option<Announcement>,
     #[serde(skip_serializing_if = "Option::is_none")]
     start: Option<Start>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removal: Option<Removal>,
 }
 
 /// The content of a revision.
@@ -56,7 +64,10 @@ pub(super) struct Announcement {
 impl Announcement {
     /// Returns the record, or why readers would skip it.
     pub(super) fn encode(self) -> Result<Bytes, String> {
-        let record = encode(&Entry { strandline_rules: FORMAT, revision: Some(self), start: None });
+        let has_zone = self.document.rules.time_zone.is_some()
+            || self.file.as_ref().is_some_and(|file| file.rules.time_zone.is_some());
+        let strandline_rules = if has_zone { FORMAT_WITH_ZONE } else { FORMAT };
+        let record = encode(&Entry { strandline_rules, revision: Some(self), ..Entry::default() });
         let read: Entry = serde_json::from_slice(&record).map_err(|error| error.to_string())?;
         read.revision.iter().try_for_each(Announcement::check)?;
         Ok(record)
@@ -85,7 +96,7 @@ pub(super) struct Start {
 
 impl Start {
     pub(super) fn encode(self) -> Bytes {
-        encode(&Entry { strandline_rules: FORMAT, revision: None, start: Some(self) })
+        encode(&Entry { strandline_rules: FORMAT, start: Some(self), ..Entry::default() })
     }
 
     /// Whether the record was written before this start.
@@ -96,6 +107,10 @@ impl Start {
         first.is_some_and(|first| offset < *first)
             && (source.topic_id == self.topic_id || timestamp_ms <= self.time_ms)
     }
+}
+
+pub(super) fn encode_removal(removal: Removal) -> Bytes {
+    encode(&Entry { strandline_rules: FORMAT, removal: Some(removal), ..Entry::default() })
 }
 
 fn encode(entry: &Entry) -> Bytes {
@@ -145,6 +160,9 @@ pub struct History {
     has_gap: bool,
     /// The format of a record that a later release wrote. Nothing counts after it.
     later_format: Option<u64>,
+    removals: Arc<Removals>,
+    /// Size of the removals' records.
+    removal_bytes: usize,
 }
 
 impl History {
@@ -158,7 +176,7 @@ impl History {
             return;
         }
         match serde_json::from_slice(record).map(|format: Format| format.strandline_rules) {
-            Ok(FORMAT) => {}
+            Ok(FORMAT | FORMAT_WITH_ZONE) => {}
             Ok(0) | Err(_) => return,
             Ok(later) => {
                 self.later_format = Some(later);
@@ -166,8 +184,15 @@ impl History {
             }
         }
         match serde_json::from_slice(record) {
-            Ok(Entry { revision: Some(revision), start: None, .. }) => self.add_revision(revision, record),
-            Ok(Entry { revision: None, start: Some(start), .. }) => self.add_start(start, record),
+            Ok(Entry { revision: Some(revision), start: None, removal: None, .. }) => {
+                self.add_revision(revision, record)
+            }
+            Ok(Entry { revision: None, start: Some(start), removal: None, .. }) => {
+                self.add_start(start, record)
+            }
+            Ok(Entry { revision: None, start: None, removal: Some(removal), .. }) => {
+                self.add_removal(removal, record)
+            }
             _ => {}
         }
     }
@@ -197,6 +222,23 @@ impl History {
             self.bytes += record.len();
             self.records.push(Bytes::copy_from_slice(record));
         }
+    }
+
+    fn add_removal(&mut self, removal: Removal, record: &[u8]) {
+        let is_valid = (1..=64).contains(&removal.id.len())
+            && removal.id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if is_valid
+            && self.removal_bytes + record.len() <= MAX_REMOVAL_BYTES
+            && Arc::make_mut(&mut self.removals).add(Arc::new(removal))
+        {
+            self.removal_bytes += record.len();
+            self.records.push(Bytes::copy_from_slice(record));
+        }
+    }
+
+    /// The removals of events.
+    pub(crate) fn removals(&self) -> &Arc<Removals> {
+        &self.removals
     }
 
     /// Number of the newest revision; 0 if there is none.
@@ -333,9 +375,9 @@ mod tests {
 
     #[test]
     fn nothing_counts_after_a_record_of_a_later_release() {
-        let later = Bytes::from_static(br#"{"strandline_rules":2,"anything":[]}"#);
+        let later = Bytes::from_static(br#"{"strandline_rules":3,"anything":[]}"#);
         let found = history(&[revision(1, "a"), later, revision(2, "b")]);
-        assert_eq!((found.newest(), found.later_format()), (1, Some(2)));
+        assert_eq!((found.newest(), found.later_format()), (1, Some(3)));
     }
 
     #[test]

@@ -2,8 +2,9 @@
 
 use super::document::FileRules;
 use super::draft::Draft;
-use super::log::{Announcement, History, MAX_HISTORY_BYTES, Revision, Start};
+use super::log::{Announcement, History, MAX_HISTORY_BYTES, Revision, Start, encode_removal};
 use crate::record::EVENTS;
+use crate::removal::Removal;
 use crate::topics::KEEP;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -287,6 +288,24 @@ impl RulesTopic {
         start.time_ms = self.client.now_ms();
         self.append(&[start.encode()]).await?;
         self.catch_up().await
+    }
+
+    /// Writes removals, and reads back that they count.
+    pub(super) async fn remove(&mut self, removals: Vec<Removal>) -> Result<(), RulesError> {
+        self.catch_up().await?;
+        if self.create().await? {
+            tokio::time::sleep(3 * LOOK_INTERVAL).await;
+        }
+        let ids: Vec<String> = removals.iter().map(|removal| removal.id.clone()).collect();
+        let records: Vec<Bytes> = removals.into_iter().map(encode_removal).collect();
+        self.append(&records).await?;
+        self.catch_up().await.map_err(|error| RulesError::Unconfirmed(error.to_string()))?;
+        match ids.iter().all(|id| self.history.removals().all().any(|known| known.id == *id)) {
+            true => Ok(()),
+            false => {
+                Err(RulesError::Unconfirmed(format!("the topic {RULES} is full, or was deleted meanwhile")))
+            }
+        }
     }
 
     /// Writes records that the topic has lost.

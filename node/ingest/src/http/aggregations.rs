@@ -66,19 +66,19 @@ const KNOWN: &[&str] = &[
 )]
 pub(super) async fn aggregations(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Response, Problem> {
     let parameters = Parameters::parse(&uri, KNOWN)?;
-    let mut question = question(&parameters)?;
+    let ingest = pipeline(&mounted)?;
+    let mut question = question(&parameters, ingest.zone().await)?;
     let formats = [
         ("json", None),
         ("csv", Some(Dialect::DecimalPoint)),
         ("csv-semicolon", Some(Dialect::DecimalComma)),
     ];
     let dialect = choice(&parameters, "format", &formats)?.flatten();
-    let ingest = pipeline(&mounted)?;
     let tenant = parameters.text("tenant")?;
     let scope = scope(ingest, AclOperation::Read, tenant.as_deref()).await?;
     question.query.tenant = scope.tenant.clone();
-    let store = complete_store(ingest).await.map_err(|problem| scope.shown(problem))?;
-    let report = question.answer(store.as_deref()).await.map_err(|error| scope.shown(error))?;
+    let store = complete_store(ingest, Some(&scope.tenant)).await?;
+    let report = question.answer(store.as_deref()).await?;
     let Some(dialect) = dialect else { return Ok(Json(report).into_response()) };
     let headers = [
         (CONTENT_TYPE, "text/csv; charset=utf-8"),
@@ -89,7 +89,7 @@ pub(super) async fn aggregations(mounted: Mounted, uri: Uri, _: ReadRequest) -> 
 }
 
 /// The question of a request, about the default tenant.
-fn question(parameters: &Parameters) -> Result<Question, Problem> {
+fn question(parameters: &Parameters, default_zone: Zone) -> Result<Question, Problem> {
     let (by_client, by_metric) = match parameters.text("groupBy")?.as_deref() {
         None | Some("none") => (false, false),
         Some("clientId") => (true, false),
@@ -100,14 +100,8 @@ fn question(parameters: &Parameters) -> Result<Question, Problem> {
                 .hint("groupBy must be none, clientId, metric or both"));
         }
     };
-    let zone = match parameters.text("timeZone")? {
-        None => Zone::default(),
-        Some(name) => Zone::parse(&name).ok_or_else(|| {
-            Problem::invalid(format!("unknown time zone {name:?}"))
-                .hint("write a name such as Europe/Berlin, or an offset such as -03:00")
-        })?,
-    };
-    let (from_ms, to_ms) = parameters.range_with(|text| zone.bound(text))?;
+    let zone = parameters.zone(default_zone)?;
+    let (from_ms, to_ms) = parameters.range_in(&zone)?;
     let fixed = Interval::ALL.map(|interval| (interval.name(), Spacing::Fixed(interval)));
     let percentiles = percentiles(parameters)?;
     Ok(Question {
@@ -200,7 +194,7 @@ mod tests {
     use super::*;
 
     fn parse(query: &str) -> Result<Question, Problem> {
-        question(&Parameters::parse(&format!("/?{query}").parse().unwrap(), KNOWN)?)
+        question(&Parameters::parse(&format!("/?{query}").parse().unwrap(), KNOWN)?, Zone::default())
     }
 
     #[test]

@@ -193,7 +193,7 @@ struct FileDocument {
 pub(super) async fn files(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<FilesAnswer>, Problem> {
     let known = ["tenant", "startDate", "endDate", "after", "limit"];
     let (ingest, parameters, scope) = begin(&mounted, &uri, Read, &known).await?;
-    let (range, after) = (range(&parameters)?, parameters.text("after")?);
+    let (range, after) = (range(ingest, &parameters).await?, parameters.text("after")?);
     let limit = match parameters.number("limit", 50, MAX_LIMIT)? {
         0 => return Err(Problem::invalid("limit must be at least 1")),
         limit => limit as usize,
@@ -249,7 +249,8 @@ pub(super) async fn events(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result
             "a gateway serves {MAX_DOWNLOADS} downloads at once, and half as many of one tenant"
         ))
     })?;
-    let lines = within(&scope, ingest.archive.events(&scope.tenant, &id, range(&parameters)?)).await?;
+    let lines =
+        within(&scope, ingest.archive.events(&scope.tenant, &id, range(ingest, &parameters).await?)).await?;
     let headers = [
         (CONTENT_TYPE, "application/x-ndjson".to_owned()),
         (CONTENT_DISPOSITION, format!("attachment; filename=\"events-{id}.jsonl\"")),
@@ -292,7 +293,8 @@ pub(super) async fn restore(
     let keep = parameters.text("keep")?.map(|text| text.parse::<Period>()).transpose();
     let keep = keep.map_err(|why| Problem::invalid(format!("keep: {why}")))?.unwrap_or(Archive::DEFAULT_KEEP);
     let archive = &ingest.archive;
-    let restore = within(&scope, archive.restore(scope.tenant.clone(), parameters.range()?, keep)).await?;
+    let restore =
+        within(&scope, archive.restore(scope.tenant.clone(), parameters.range(ingest).await?, keep)).await?;
     if archive.place().is_some() {
         let mut report = archive.report.subscribe();
         let done = report.wait_for(|report| report.restored.contains_key(&restore.id));
@@ -313,8 +315,8 @@ async fn begin<'a>(
     Ok((ingest, parameters, scope))
 }
 
-fn range(parameters: &Parameters) -> Result<Range<i64>, Problem> {
-    let (from_ms, to_ms) = parameters.range()?;
+async fn range(ingest: &Ingest, parameters: &Parameters) -> Result<Range<i64>, Problem> {
+    let (from_ms, to_ms) = parameters.range(ingest).await?;
     Ok(from_ms.unwrap_or(i64::MIN)..to_ms.unwrap_or(i64::MAX))
 }
 

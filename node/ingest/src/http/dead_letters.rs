@@ -9,7 +9,7 @@ use super::queries::page;
 use super::scope::{Scope, scope};
 use super::turns::{Turn, Turns};
 use super::{Mounted, pipeline};
-use crate::dead_letters::{FoundLetter, Letters, Selection, read_letters, redrive};
+use crate::dead_letters::{FoundLetter, Letters, Selection, read_without, redrive};
 use crate::normalise::{EventId, format_time};
 use crate::pipeline::Ingest;
 use crate::record::DeadLetter;
@@ -213,7 +213,8 @@ async fn read(
         return Err(busy("other requests are reading the dead letters"));
     };
     let selection = Selection { tenant: Some(scope.tenant.clone()), event };
-    Ok((scope, read_letters(&ingest.client, selection, READ_TIMEOUT).await?, turn))
+    let removals = ingest.cluster_rules.removals().await?;
+    Ok((scope, read_without(&ingest.client, &removals, selection, READ_TIMEOUT).await?, turn))
 }
 
 fn latest<'a>(letters: &'a Letters, id: &str) -> Result<&'a FoundLetter, Problem> {

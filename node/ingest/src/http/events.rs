@@ -1,11 +1,13 @@
 //! `POST /api/events` and `POST /register_event`.
 
+use super::body::{Body, no_events, parse};
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
-use super::{Mounted, hints, pipeline};
-use crate::normalise::{Rules, RulesVersion, Sender, format_time};
+use super::{Mounted, complete_store, hints, pipeline};
+use crate::normalise::{Amount, ColumnChoice, Rules, RulesVersion, Sender, format_time};
 use crate::otlp;
 use crate::pipeline::Ingest;
+use crate::record::upload_id;
 use crate::store::{Status, StoredEvent};
 use crate::submit::{Options, Outcome, Submitted};
 use axum::Json;
@@ -14,17 +16,15 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use std::fmt;
+use std::collections::BTreeMap;
 use strandline_client::{AclOperation, Error};
 use strandline_gateway::AppState;
 use strandline_gateway::extension::{is_readable, once_per_key};
 use strandline_gateway::http::extract::{Upload, WriteRequest};
-use strandline_gateway::http::logs::{LogsExported, require_json};
+use strandline_gateway::http::logs::{LogsExported, in_any_encoding};
 use strandline_gateway::http::problem::Problem;
-use strandline_gateway::input::{Decimals, Rows};
 use utoipa::ToSchema;
 
 /// An event in an answer.
@@ -122,6 +122,7 @@ struct ResultDocument {
 /// The outcomes of the events of a request, in their order.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = IngestAnswer)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Answer {
     success: bool,
     processed: usize,
@@ -134,6 +135,20 @@ pub(super) struct Answer {
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
     results: Vec<ResultDocument>,
+    /// True if nothing was written. The other members say what would happen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
+    /// Id of the upload, with which `DELETE /api/events` takes its events back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upload: Option<String>,
+    /// For a table: the columns of `client`, `metric`, `amount`, `time` and `timeOfDay`; `null` for a default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    columns: Option<BTreeMap<&'static str, Option<String>>>,
+    /// For an upload or a dry run: the sum of the amounts that were read, including those of duplicates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<f64>)]
+    sum: Option<Amount>,
 }
 
 fn is_zero(count: &usize) -> bool {
@@ -141,7 +156,7 @@ fn is_zero(count: &usize) -> bool {
 }
 
 fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument {
-    let Submitted { id, rejection, outcome } = submitted;
+    let Submitted { id, rejection, outcome, .. } = submitted;
     let of = |status| ResultDocument {
         index,
         id: id.to_string(),
@@ -183,6 +198,12 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
     params(
         ("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own, or for operators the one that each event names"),
         ("sheet" = Option<String>, Query, description = "Name of the sheet, if the body is a workbook with several"),
+        ("clientColumn" = Option<String>, Query, description = "The column of a table that has the client, or `none`"),
+        ("metricColumn" = Option<String>, Query, description = "The column of a table that has the metric, or `none`"),
+        ("amountColumn" = Option<String>, Query, description = "The column of a table that has the amount, or `none`"),
+        ("timeColumn" = Option<String>, Query, description = "The column of a table that has the time, or `none`"),
+        ("dryRun" = Option<bool>, Query, description = "Show the outcome, and write nothing"),
+        ("upload" = Option<bool>, Query, description = "Make JSON an upload that can be taken back; a table always is one"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for these events; only in development mode"),
         ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)
     ),
@@ -202,6 +223,12 @@ pub(super) async fn post(
         Ok(submission) => submission,
         Err(problem) => return problem.into_response(),
     };
+    if submission.dry_run {
+        // Its key stays free for the real request.
+        return ingest_and_wait(mounted, submission, request, app.config.max_inflight_bytes)
+            .await
+            .into_response();
+    }
     let tenant = submission.scope.tenant.clone();
     once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
         ingest_and_wait(mounted, submission, request, app.config.max_inflight_bytes)
@@ -211,20 +238,41 @@ pub(super) async fn post(
 
 async fn ingest_and_wait(
     mounted: Mounted,
-    Submission { scope, sender, simulate_failure }: Submission,
+    Submission { mut scope, sender, simulate_failure, choice, dry_run, is_upload }: Submission,
     request: WriteRequest,
     max_inflight_bytes: usize,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let ingest = pipeline(&mounted)?;
     let rules = &ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
-    let events = parse(&body, ingest.config.max_events, rules)?;
+    let Body { events, columns, mut warnings } = parse(&body, ingest.config.max_events, rules, &choice)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let bytes: usize = events.iter().map(|event| event.get().len()).sum();
     let _held = ingest.expansion.hold(bytes.saturating_sub(request.body.len()), max_inflight_bytes)?;
-    let options = Options { sender, simulate_failure, wait: true, delivery: delivery(&request, rules) };
-    let submitted = ingest.submit(&events, options).await.map_err(|error| scope.shown(error))?;
-    let hint = hints::of(&events, &submitted, rules.version(), rules.in_force.rules_of(RulesVersion::LATEST));
+    let upload = (!dry_run && (is_upload || columns.is_some())).then(|| upload_id(&ingest.client));
+    let options = Options {
+        sender,
+        simulate_failure,
+        wait: true,
+        delivery: delivery(&request, rules),
+        upload: upload.clone(),
+    };
+    let submitted = if dry_run {
+        // The events have no positions to show.
+        scope.is_operator = false;
+        ingest
+            .try_out(&events, &options, complete_store(ingest, Some(&scope.tenant)).await?.as_deref())
+            .await?
+    } else {
+        ingest.submit(&events, options).await?
+    };
+    warnings.extend(hints::of(&events, &submitted, rules, columns.is_some()));
+    let hint = (!warnings.is_empty()).then(|| warnings.join("; "));
+    let sum = (dry_run || upload.is_some()).then(|| {
+        let mut sum = Amount::zero();
+        submitted.iter().flat_map(|one| &one.found).for_each(|found| sum.add(&found.event.amount));
+        sum
+    });
     let error = submitted.iter().find_map(|one| match &one.outcome {
         Outcome::Unwritten(error) => Some(error.clone()),
         _ => None,
@@ -240,13 +288,28 @@ async fn ingest_and_wait(
     let duplicates = results.iter().filter(|result| result.is_duplicate == Some(true)).count();
     let failed = results.len() - processed - pending;
     let status = if pending == 0 { StatusCode::OK } else { StatusCode::ACCEPTED };
-    Ok((status, Json(Answer { success: failed == 0, processed, duplicates, failed, pending, hint, results })))
+    Ok((
+        status,
+        Json(Answer {
+            success: failed == 0,
+            processed,
+            duplicates,
+            failed,
+            pending,
+            hint,
+            results,
+            dry_run,
+            upload,
+            columns,
+            sum,
+        }),
+    ))
 }
 
 /// Ingest logs of OpenTelemetry
 ///
-/// OTLP/HTTP with JSON. The events are those that `POST /api/events` makes of the same body. Give the exporter the
-/// address without `/v1/logs`.
+/// OTLP/HTTP with Protobuf or JSON. The events are those that `POST /api/events` makes of the export in JSON. Give
+/// the exporter the address without `/v1/logs`.
 #[utoipa::path(
     post,
     path = "/v1/logs",
@@ -261,9 +324,17 @@ pub(super) async fn export_logs(
     mounted: Mounted,
     uri: Uri,
     Upload(request): Upload,
+) -> Response {
+    in_any_encoding(&app, request, |request| ingest_logs(app.clone(), mounted, uri, request)).await
+}
+
+async fn ingest_logs(
+    app: AppState,
+    mounted: Mounted,
+    uri: Uri,
+    request: WriteRequest,
 ) -> Result<Json<LogsExported>, Problem> {
     let submission = Submission::check(&mounted, &uri).await?;
-    require_json(&request.headers)?;
     let text = request.text()?;
     let text = String::from_utf8_lossy(&text);
     match otlp::split(text.trim(), 1, &mut { otlp::MAX_SPLIT_BYTES }).map_err(Problem::invalid)? {
@@ -360,19 +431,20 @@ pub(super) async fn register(
 
 async fn register_one(
     mounted: Mounted,
-    Submission { scope, sender, simulate_failure }: Submission,
+    Submission { scope, sender, simulate_failure, choice, .. }: Submission,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Registered>), Problem> {
     let ingest = pipeline(&mounted)?;
     let rules = &ingest.rules().await?;
     let body = text_of_events(&request, rules)?;
-    let events = parse(&body, 1, rules)?;
+    let events = parse(&body, 1, rules, &choice)?.events;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
-    let options = Options { sender, simulate_failure, wait: false, delivery: delivery(&request, rules) };
-    let Some(one) = ingest.submit(&events, options).await.map_err(|error| scope.shown(error))?.pop() else {
+    let options =
+        Options { sender, simulate_failure, wait: false, upload: None, delivery: delivery(&request, rules) };
+    let Some(one) = ingest.submit(&events, options).await?.pop() else {
         return Err(no_events());
     };
-    let Submitted { id, rejection, outcome } = one;
+    let Submitted { id, rejection, outcome, .. } = one;
     let (status, topic, partition, offset) = match (outcome, rejection) {
         (Outcome::Unwritten(error), _) => return Err(error.into()),
         (_, Some(rejection)) => {
@@ -400,18 +472,34 @@ struct Submission {
     scope: Scope,
     sender: Sender,
     simulate_failure: bool,
+    choice: ColumnChoice,
+    dry_run: bool,
+    is_upload: bool,
 }
 
 impl Submission {
     /// Checks the caller's right. That must happen before it gets the answer to an earlier request.
     async fn check(mounted: &Mounted, uri: &Uri) -> Result<Submission, Problem> {
         let ingest = pipeline(mounted)?;
-        let parameters = Parameters::parse(uri, &["simulateFailure", "tenant", "sheet"])?;
+        let columns = ["clientColumn", "metricColumn", "amountColumn", "timeColumn"];
+        let mut known = vec!["simulateFailure", "tenant", "sheet"];
+        if uri.path() == "/api/events" {
+            known.extend(columns.into_iter().chain(["dryRun", "upload"]));
+        }
+        let parameters = Parameters::parse(uri, &known)?;
+        let [client, metric, amount, time] = columns.map(|name| parameters.text(name));
         let requested = parameters.text("tenant")?;
         let scope = scope(ingest, AclOperation::Write, requested.as_deref()).await?;
         let may_name_tenant = scope.is_operator && requested.is_none();
         let sender = Sender { tenant: scope.tenant.clone(), may_name_tenant };
-        Ok(Submission { scope, sender, simulate_failure: simulate_failure(ingest, &parameters)? })
+        Ok(Submission {
+            scope,
+            sender,
+            simulate_failure: simulate_failure(ingest, &parameters)?,
+            choice: [client?, metric?, amount?, time?],
+            dry_run: parameters.flag("dryRun")?,
+            is_upload: parameters.flag("upload")?,
+        })
     }
 }
 
@@ -426,124 +514,4 @@ fn simulate_failure(ingest: &Ingest, parameters: &Parameters) -> Result<bool, Pr
         .hint("start the gateway with --ingest-development true"));
     }
     Ok(asked)
-}
-
-fn no_events() -> Problem {
-    Problem::invalid("the body contains no event")
-        .hint("send one JSON object, an array of them, JSON Lines, or CSV with a header")
-}
-
-/// Splits a body into events: one object, the elements of an array, JSON Lines, or the rows of a CSV table.
-/// JSON keeps its original text.
-fn parse<'a>(body: &'a [u8], most: usize, rules: &Rules) -> Result<Vec<Cow<'a, RawValue>>, Problem> {
-    let text = std::str::from_utf8(body)
-        .map_err(|error| Problem::invalid(format!("the body is not UTF-8: {error}")))?;
-    let malformed = |error: serde_json::Error| {
-        Problem::invalid(format!("the body is not well-formed JSON: {error}")).hint("nothing was ingested")
-    };
-    // White space at the beginning of a table may be an empty name of its first column.
-    let (table, text) = (text, text.trim());
-    let events: Vec<Cow<'a, RawValue>> = match text.as_bytes().first() {
-        None => return Err(no_events()),
-        Some(b'[') => {
-            let mut array = serde_json::Deserializer::from_str(text);
-            let events = FirstEvents(most + 1).deserialize(&mut array).map_err(malformed)?;
-            array.end().map_err(malformed)?;
-            events
-        }
-        Some(b'{') => {
-            let lines = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
-            lines
-                .take(most + 1)
-                .map(|event| event.map(Cow::Borrowed))
-                .collect::<Result<_, _>>()
-                .map_err(malformed)?
-        }
-        // JSON that is not an object is passed on, and will be rejected and kept for audit.
-        Some(_) => match serde_json::from_str::<&RawValue>(text) {
-            Ok(value) => vec![Cow::Borrowed(value)],
-            Err(_) => rows(table, most, rules)?,
-        },
-    };
-    let events = match rules.version() {
-        RulesVersion::V1 => events,
-        _ => without_exports(events, most)?,
-    };
-    match events.len() {
-        0 => Err(no_events()),
-        count if count > most => Err(Problem::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "too-many-events",
-            format!("the request has more than {most} events"),
-        )
-        .hint("send them in several requests")),
-        _ => Ok(events),
-    }
-}
-
-/// Replaces exports of OpenTelemetry by the events in them, up to one more than allowed.
-fn without_exports(events: Vec<Cow<'_, RawValue>>, most: usize) -> Result<Vec<Cow<'_, RawValue>>, Problem> {
-    let (mut all, mut room) = (Vec::with_capacity(events.len()), otlp::MAX_SPLIT_BYTES);
-    for event in events {
-        if all.len() > most {
-            break;
-        }
-        match otlp::split(event.get(), most + 1 - all.len(), &mut room).map_err(Problem::invalid)? {
-            Some(logs) => all.extend(logs.into_iter().map(Cow::Owned)),
-            None => all.push(event),
-        }
-    }
-    Ok(all)
-}
-
-/// A deserializer for an array of events that keeps only so many of them, and checks the syntax of the others.
-struct FirstEvents(usize);
-
-impl<'de> DeserializeSeed<'de> for FirstEvents {
-    type Value = Vec<Cow<'de, RawValue>>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_seq(self)
-    }
-}
-
-impl<'de> Visitor<'de> for FirstEvents {
-    type Value = Vec<Cow<'de, RawValue>>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array of events")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
-        let mut events = Vec::new();
-        while events.len() < self.0
-            && let Some(event) = sequence.next_element::<&RawValue>()?
-        {
-            events.push(Cow::Borrowed(event));
-        }
-        while sequence.next_element::<IgnoredAny>()?.is_some() {}
-        Ok(events)
-    }
-}
-
-/// Converts the rows of a CSV table, up to one more than allowed.
-fn rows<'a>(text: &str, most: usize, rules: &Rules) -> Result<Vec<Cow<'a, RawValue>>, Problem> {
-    let wrong = |why: String| Problem::invalid(format!("the body: {why}")).hint("nothing was ingested");
-    let open = |decimals| {
-        let found = Rows::open(text.as_bytes(), |name| rules.knows_field(name)).map_err(wrong)?;
-        let is_amount = |name: &str| rules.is_amount(name);
-        Ok::<_, Problem>(found.bounded(text.len()).with_amounts(is_amount, decimals))
-    };
-    let mut rows = open(match rules.has_decimal_comma() {
-        true => Decimals::Configured,
-        // Later rows may show how the amounts of the first ones are written.
-        false => Decimals::Known(open(Decimals::Known(None))?.decimal_sign().map_err(wrong)?),
-    })?;
-    let mut events = Vec::new();
-    while events.len() <= most
-        && let Some(event) = rows.next_event().map_err(wrong)?
-    {
-        events.push(Cow::Owned(RawValue::from_string(event).map_err(|error| wrong(error.to_string()))?));
-    }
-    Ok(events)
 }

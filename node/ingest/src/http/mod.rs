@@ -2,11 +2,14 @@
 
 mod aggregations;
 mod archive;
+mod body;
 mod dead_letters;
 mod events;
 mod hints;
 mod parameters;
 mod queries;
+mod redact;
+mod removals;
 mod resubmit;
 mod rules;
 mod scope;
@@ -22,6 +25,7 @@ use super::record::EVENTS;
 use super::schemas::Unchecked;
 use super::store::{Store, StoreError};
 use super::submit::NotSubmitted;
+use super::tenant::Tenant;
 use super::topics::NoTopics;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
@@ -37,7 +41,9 @@ use utoipa::OpenApi;
 /// The routes of the pipeline. Without one, they answer with 503.
 pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
     Router::new()
-        .route("/api/events", post(events::post).get(queries::events))
+        .route("/api/events", post(events::post).get(queries::events).delete(removals::take_back))
+        .route("/api/uploads", get(removals::uploads))
+        .route("/api/tenants/erase", post(removals::erase))
         .route("/api/aggregations", get(aggregations::aggregations))
         .route("/api/events/resubmit", post(resubmit::resubmit))
         .route("/v1/logs", post(events::export_logs))
@@ -64,12 +70,16 @@ pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
         .route("/api/webhooks/{name}/test", post(webhooks::send_test))
         .route("/register_event", post(events::register))
         .route("/get_status", get(status::get))
+        .route_layer(axum::middleware::from_fn(redact::layer))
         .route_layer(Extension(ingest))
 }
 
 pub(super) const POLICIES: &[RoutePolicy] = &[
     scoped("POST", "/api/events", Some(Traffic::Produced)),
     scoped("GET", "/api/events", Some(Traffic::Consumed)),
+    scoped("DELETE", "/api/events", None),
+    scoped("GET", "/api/uploads", None),
+    policy("POST", "/api/tenants/erase", AclOperation::Delete, None),
     scoped("POST", "/api/events/resubmit", None),
     scoped("POST", "/v1/logs", Some(Traffic::Produced)),
     scoped("GET", "/api/events/stream", Some(Traffic::Consumed)),
@@ -130,6 +140,8 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("other-tenant", "403: the caller has named a tenant that is not its own"),
     ("too-many-tenants", "403: the events belong to a new tenant, and the rules allow no more (tenants.max)"),
     ("tenant-quota", "429: the tenant has used its events for this minute or day; nothing was written"),
+    ("no-such-events", "404: there are no such events to take back; nothing was changed"),
+    ("too-many-removals", "422: the limit of events that can be taken back is reached"),
     ("no-such-dead-letter", "404: the tenant has no dead letter of this event"),
     ("dead-letters-busy", "503: the dead letters could not be read in time"),
     ("no-such-webhook", "404: the rules have no such webhook, or it belongs to another tenant"),
@@ -156,6 +168,9 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     events::post,
     queries::events,
     resubmit::resubmit,
+    removals::uploads,
+    removals::take_back,
+    removals::erase,
     events::export_logs,
     stream::follow,
     aggregations::aggregations,
@@ -197,8 +212,8 @@ fn pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
 }
 
 /// The store, once it has all past events. While it is being rebuilt from the log, aggregates would be too
-/// small. `None` if nothing was ever ingested.
-async fn complete_store(ingest: &Ingest) -> Result<Option<Arc<dyn Store>>, Problem> {
+/// small. `None` if nothing was ever ingested. The removals of `tenant` must be finished too.
+async fn complete_store(ingest: &Ingest, tenant: Option<&Tenant>) -> Result<Option<Arc<dyn Store>>, Problem> {
     let not_yet = |why: &str| Err(unavailable(format!("the store is not open yet: {why}")));
     let store = match ingest.stage() {
         Stage::Open(store) => store,
@@ -206,7 +221,14 @@ async fn complete_store(ingest: &Ingest) -> Result<Option<Arc<dyn Store>>, Probl
         Stage::Starting => return not_yet("the gateway has not found the ingest topics yet"),
         Stage::Opening(why) => return not_yet(&why),
     };
-    if store.shared() {
+    let removals = ingest.cluster_rules.removals().await?;
+    if let Some(tenant) = tenant.filter(|tenant| !removals.of(tenant).is_empty()) {
+        if !removals::finished(ingest, &*store, tenant).await.map_err(of_store)? {
+            return Err(unavailable(
+                "the store is removing events of the tenant, or is being rebuilt".into(),
+            ));
+        }
+    } else if store.shared() {
         ingest.progress.refresh(&*store).await.map_err(of_store)?;
     }
     if let Some(why) = ingest.archive.incomplete(&ingest.progress) {
@@ -252,7 +274,8 @@ impl From<NotSubmitted> for Problem {
         match error {
             NotSubmitted::Topics(error) => error.into(),
             NotSubmitted::Cluster(error) => error.into(),
-            NotSubmitted::Refused(refusal) => refusal.into(),
+            NotSubmitted::Store(error) => of_store(error),
+NotSubmitted::Refused(refusal) => refusal.into(),
             NotSubmitted::Unchecked(error @ Unchecked::Store(_)) => unavailable(error.to_string()),
             NotSubmitted::Unchecked(error @ Unchecked::Schema { .. }) => {
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "schema-unavailable", error.to_string())

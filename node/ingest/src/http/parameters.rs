@@ -1,6 +1,8 @@
 //! Query parameters. Unknown names, repetitions and invalid values are refused rather than ignored.
 
-use crate::normalise::{bound, composed};
+use crate::analytics::Zone;
+use crate::normalise::composed;
+use crate::pipeline::Ingest;
 use axum::extract::Query;
 use axum::http::Uri;
 use std::collections::BTreeMap;
@@ -11,6 +13,14 @@ pub(super) struct Parameters(BTreeMap<String, String>);
 impl Parameters {
     pub(super) fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
         Self::of(pairs(uri)?, known)
+    }
+
+    /// Like [`parse`](Self::parse), but refuses empty values. An unset variable in a script must not widen a removal.
+    pub(super) fn filled(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
+        match pairs(uri)?.iter().find(|(_, value)| value.is_empty()) {
+            Some((name, _)) => Err(Problem::invalid(format!("the parameter {name:?} has no value"))),
+            None => Self::parse(uri, known),
+        }
     }
 
     /// The only parameter of a route that has always ignored its query.
@@ -24,6 +34,9 @@ impl Parameters {
             if !known.contains(&name.as_str()) {
                 let problem = Problem::invalid(format!("unknown parameter {name:?}"));
                 return Err(problem.hint(format!("known parameters: {}", known.join(", "))));
+            }
+            if name == "dryRun" && value.is_empty() {
+                return Err(Problem::invalid("dryRun must be true or false"));
             }
             if values.insert(name.clone(), value).is_some() {
                 return Err(Problem::invalid(format!("the parameter {name} is given more than once")));
@@ -62,18 +75,24 @@ impl Parameters {
 
     /// The time range from `startDate` to `endDate`, as an inclusive start and an exclusive end. `endDate`
     /// covers its whole day, or its millisecond if it has a time of day.
-    pub(super) fn range(&self) -> Result<(Option<i64>, Option<i64>), Problem> {
-        self.range_with(bound)
+    pub(super) async fn range(&self, ingest: &Ingest) -> Result<(Option<i64>, Option<i64>), Problem> {
+        self.range_in(&self.zone(ingest.zone().await)?)
     }
 
-    /// Like [`range`](Self::range), with another function in place of [`bound`].
-    pub(super) fn range_with(
-        &self,
-        bound: impl Fn(&str) -> Result<(i64, i64), String>,
-    ) -> Result<(Option<i64>, Option<i64>), Problem> {
+    /// The zone that `timeZone` names.
+    pub(super) fn zone(&self, default: Zone) -> Result<Zone, Problem> {
+        let Some(name) = self.text("timeZone")? else { return Ok(default) };
+        Zone::parse(&name).ok_or_else(|| {
+            Problem::invalid(format!("unknown time zone {name:?}"))
+                .hint("write a name such as Europe/Berlin, or an offset such as -03:00")
+        })
+    }
+
+    /// Like [`range`](Self::range), in this zone.
+    pub(super) fn range_in(&self, zone: &Zone) -> Result<(Option<i64>, Option<i64>), Problem> {
         let end = |name: &str| match self.0.get(name) {
             None => Ok(None),
-            Some(text) => bound(text).map(Some).map_err(|why| {
+            Some(text) => zone.bound(text).map(Some).map_err(|why| {
                 Problem::invalid(format!("{name} = {text:?} {why}"))
                     .hint("write 2024-01-15, 2024-01-15T10:30:00Z, or Unix seconds or milliseconds")
             }),

@@ -42,6 +42,8 @@ pub(super) struct EventsAnswer {
     params(
         ("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own"),
         ("clientId" = Option<String>, Query, description = "Only events of this client"),
+        ("metric" = Option<String>, Query, description = "Only events with this metric"),
+        ("timeZone" = Option<String>, Query, description = "Zone of dates without an offset; by default that of the rules"),
         ("status" = Option<String>, Query, description = "`processed`, `rejected` or `failed`"),
         ("startDate" = Option<String>, Query, description = "Start of the period: a date or a time, inclusive"),
         ("endDate" = Option<String>, Query, description = "End of the period: a date or a time, inclusive"),
@@ -56,7 +58,18 @@ pub(super) async fn events(
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<EventsAnswer>, Problem> {
-    let known = ["clientId", "status", "startDate", "endDate", "limit", "skip", "before", "tenant"];
+    let known = [
+        "clientId",
+        "metric",
+        "timeZone",
+        "status",
+        "startDate",
+        "endDate",
+        "limit",
+        "skip",
+        "before",
+        "tenant",
+    ];
     let parameters = Parameters::parse(&uri, &known)?;
     let ingest = pipeline(&mounted)?;
     let scope = scope(ingest, Read, parameters.text("tenant")?.as_deref()).await?;
@@ -67,9 +80,10 @@ pub(super) async fn events(
                 .hint(format!("use one of {}", Status::ALL.map(Status::name).join(", ")))
         })?),
     };
-    let (from_ms, to_ms) = parameters.range()?;
+    let (from_ms, to_ms) = parameters.range(ingest).await?;
     let filter = EventFilter {
         client: parameters.text("clientId")?,
+        metric: parameters.text("metric")?,
         status,
         from_ms,
         to_ms,
@@ -93,8 +107,8 @@ pub(super) async fn page(
     let limit = filter.limit as usize;
     // One more event shows whether there is another page.
     let filter = EventFilter { tenant: scope.tenant.clone(), before, limit: filter.limit + 1, ..filter };
-    let mut found = match complete_store(ingest).await.map_err(|problem| scope.shown(problem))? {
-        Some(store) => store.list(filter).await.map_err(|error| scope.shown(of_store(error)))?,
+    let mut found = match complete_store(ingest, Some(&scope.tenant)).await? {
+        Some(store) => store.list(filter).await.map_err(of_store)?,
         None => Vec::new(),
     };
     let has_more = found.len() > limit;

@@ -10,13 +10,13 @@ use crate::pipeline::Ingest;
 use crate::record::{EVENTS, REJECTED};
 use crate::resubmit::{Counts, Outcome, Outcomes, Rejects, STEP};
 use crate::store::{EventFilter, EventLookup, Status, StoredEvent};
-use crate::tenant::{OWN_EVENTS, Tenant};
+use crate::tenant::Tenant;
 use axum::Json;
 use axum::http::{StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use strandline_client::{AclOperation, ErrorCode, OffsetSpec, ReadOptions, TopicPartition};
-use strandline_gateway::extension::{Requester, Right};
+use strandline_gateway::extension::Requester;
 use strandline_gateway::http::extract::WriteRequest;
 use strandline_gateway::http::problem::Problem;
 use tokio::time::timeout;
@@ -98,13 +98,11 @@ pub(super) async fn resubmit(
     let parameters = Parameters::parse(&uri, &[&FILTERS[..], &["tenant"]].concat())?;
     let scope = scope(ingest, AclOperation::Write, parameters.text("tenant")?.as_deref()).await?;
     let caller = Requester::current()?;
-    let events = if scope.is_operator { EVENTS } else { OWN_EVENTS };
-    let may_read = caller.has(Right::Topic(AclOperation::Read, events)).await?;
+    let may_read = scope.may_read().await?;
     let ids = chosen_ids(&request.json()?, &parameters)?;
     let step = async {
         let _turn = TURNS.take(&scope).await;
-        let (rows, next) =
-            find(ingest, &scope.tenant, &ids, &parameters).await.map_err(|problem| scope.shown(problem))?;
+        let (rows, next) = find(ingest, &scope.tenant, &ids, &parameters).await?;
         let failed = |id: EventId, why: &str| (id, Outcome::Failed(why.to_owned()));
         let mut outcomes: Outcomes =
             ids.iter().map(|id| failed(*id, "the tenant has no such rejected event")).collect();
@@ -113,7 +111,7 @@ pub(super) async fn resubmit(
         );
         let rejects = fetch(ingest, rows).await?;
         let tried = ingest.resubmit(&scope.tenant, &rejects, Some(&caller)).await;
-        outcomes.extend(tried.map_err(|error| repeatable(scope.shown(error)))?);
+        outcomes.extend(tried.map_err(|error| repeatable(error.into()))?);
         Ok::<_, Problem>((outcomes, next))
     };
     let (outcomes, next) = timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|_| {
@@ -166,10 +164,11 @@ async fn find(
     ids: &[EventId],
     parameters: &Parameters,
 ) -> Result<(Vec<StoredEvent>, Option<String>), Problem> {
-    let (from_ms, to_ms) = parameters.range()?;
+    let (from_ms, to_ms) = parameters.range(ingest).await?;
     let filter = EventFilter {
         tenant: tenant.clone(),
         client: parameters.text("clientId")?,
+        metric: None,
         status: Some(Status::Rejected),
         before: parameters.text("before")?.as_deref().map(parse_cursor).transpose()?,
         from_ms,
@@ -179,7 +178,7 @@ async fn find(
     };
     // The events may have been rejected a moment ago, by another gateway or for another topic.
     let _ = timeout(ingest.config.wait(), ingest.store_at_end()).await;
-    let Some(store) = complete_store(ingest).await? else { return Ok((Vec::new(), None)) };
+    let Some(store) = complete_store(ingest, Some(tenant)).await? else { return Ok((Vec::new(), None)) };
     if ids.is_empty() {
         let rows = store.list(filter).await.map_err(of_store)?;
         let next = rows.last().filter(|_| rows.len() == STEP).map(cursor_of);

@@ -4,7 +4,7 @@
 //! [`OWN_EVENTS`] covers the caller's own tenant only. No such topic is needed, so this right opens nothing over Kafka,
 //! the SDK or the routes of topics.
 
-use super::unavailable;
+use super::redact;
 use crate::pipeline::Ingest;
 use crate::record::EVENTS;
 use crate::tenant::{OWN_EVENTS, Tenant, TenantRules};
@@ -25,19 +25,9 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// A problem as the caller may see it. An error of the store may have its address, offsets, or the event of
-    /// another tenant.
-    pub(super) fn shown(&self, problem: impl Into<Problem>) -> Problem {
-        let problem: Problem = problem.into();
-        let value = problem.to_value();
-        if self.is_operator || !value["type"].as_str().is_some_and(|kind| kind.ends_with("store-unavailable"))
-        {
-            return problem;
-        }
-        let detail = value["detail"].as_str().unwrap_or_default();
-        tracing::debug!(tenant = %self.tenant, detail, "the store could not answer a tenant");
-        let hidden = unavailable("the store is unavailable or being rebuilt; operators can see why".into());
-        if problem.is_in_doubt() { hidden.may_have_happened(true) } else { hidden }
+    /// Whether the caller may also read these events.
+    pub(super) async fn may_read(&self) -> Result<bool, Problem> {
+        Requester::current()?.has(right(AclOperation::Read, self.is_operator)).await
     }
 }
 
@@ -56,6 +46,9 @@ pub(crate) async fn scope(
     let is_operator =
         caller.has(right(operation, true)).await? || !caller.has(right(operation, false)).await?;
     caller.require(right(operation, is_operator)).await?;
+    if !is_operator {
+        redact::note_tenant();
+    }
     let requested = requested.map(Tenant::parse).transpose().map_err(Problem::invalid)?;
     let tenant = match (requested, caller.user()) {
         (Some(requested), _) if is_operator => requested,
@@ -121,21 +114,5 @@ fn tenant_of(
         )
         .hint("leave out the parameter tenant")),
         _ => Ok(own),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_operators_see_the_errors_of_the_store() {
-        let shows = |is_operator: bool, problem: Problem| {
-            let scope = Scope { tenant: Tenant::default(), is_operator };
-            scope.shown(problem).to_value().to_string().contains("offset 77")
-        };
-        assert!(shows(true, unavailable("offset 77".into())));
-        assert!(!shows(false, unavailable("offset 77".into())));
-        assert!(shows(false, Problem::invalid("offset 77")));
     }
 }

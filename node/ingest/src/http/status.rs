@@ -43,6 +43,11 @@ pub(super) struct Answer {
     missing_topics: Vec<&'static str>,
     /// Version of the rules that find client, metric, amount, time and identity of an event.
     rules_version: u32,
+    /// Zone of times without an offset (`rules.time_zone`).
+    time_zone: String,
+    /// A problem of the archive. Only operators get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archive_error: Option<String>,
     /// The revision of the rules that this gateway uses. Only operators get it.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<RulesState>,
@@ -190,7 +195,9 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
         }
     }
     let rules = ingest.cluster_rules.state();
+    let archive_error = ingest.archive.report.borrow().problems.first().cloned();
     let well = store.error.is_none()
+        && archive_error.is_none()
         && rules.error.is_none()
         && missing_topics.is_empty()
         && cluster.confirmed
@@ -218,6 +225,8 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
         partitions,
         missing_topics,
         rules_version,
+        time_zone: ingest.zone().await.name().to_owned(),
+        archive_error,
         rules: Some(rules),
         hint,
     };
@@ -236,6 +245,7 @@ impl Answer {
             partitions: Vec::new(),
             missing_topics: Vec::new(),
             rules: None,
+            archive_error: None,
             hint: None,
             ..self
         }

@@ -71,9 +71,9 @@ pub(super) async fn follow(
         None => parameters.text("from")?,
     };
     let slot = ingest.streams.admit(&scope.tenant, scope.is_operator).ok_or_else(too_many)?;
-    let store = complete_store(ingest).await.map_err(|problem| scope.shown(problem))?;
+    let store = complete_store(ingest, Some(&scope.tenant)).await?;
     let follower = Follower::start(ingest.clone(), store.as_deref(), filter, from.as_deref()).await;
-    let follower = follower.map_err(|error| scope.shown(error))?;
+    let follower = follower?;
 
     let (sender, mut receiver) = mpsc::channel(MAX_PIECES);
     let writer = Writer { follower, scope: scope.clone(), left, piece: String::new() };

@@ -79,7 +79,7 @@ pub(super) async fn list(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<J
     let own = scope(ingest, AclOperation::Read, None).await?.tenant;
     let in_force = ingest.in_force().await?;
     let (rules, now_ms) = (&in_force.document.tenants, ingest.client.now_ms());
-    let (totals, minute, day) = match complete_store(ingest).await? {
+    let (totals, minute, day) = match complete_store(ingest, None).await? {
         Some(store) => tokio::try_join!(
             store.tenant_totals(None),
             arrivals(&*store, Period::Minute.around(now_ms)),

@@ -48,6 +48,10 @@ pub struct Normalised {
     /// Whether the id alone tells when the event arrives again, because it has no time. Without an id, it is a
     /// new event each time.
     pub is_undated: bool,
+    /// Whether the event has its own amount.
+    pub has_amount: bool,
+    /// Whether it is a line of a log that only its text identifies. A program may log the same twice in a millisecond.
+    pub is_log_line: bool,
 }
 
 impl Normalised {
@@ -55,6 +59,14 @@ impl Normalised {
     pub fn or_named(mut self, name: impl FnOnce() -> String) -> Self {
         if !self.has_time && self.own_id.is_none() {
             self.own_id = Some(name());
+        }
+        self
+    }
+
+    /// Tells the line of a log from the `earlier` equal ones in its request or file.
+    pub fn after_equal_ones(mut self, earlier: u64) -> Self {
+        if self.is_log_line && earlier > 0 {
+            self.own_id = Some(format!("{}\n#{earlier}", self.own_id.unwrap_or_default()));
         }
         self
     }
@@ -171,5 +183,12 @@ impl fmt::Debug for EventId {
 impl Serialize for EventId {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for EventId {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let id = EventId::parse(&String::deserialize(deserializer)?);
+        id.ok_or_else(|| serde::de::Error::custom("the id of an event has 64 hexadecimal digits"))
     }
 }

@@ -56,12 +56,12 @@ fn events_of_many_shapes() {
             "s unknown 1 1970-01-01T00:00:00.000Z",
         ),
         (r#"{"client":"a","amount":1,"ts":0,"payload":"text"}"#, "a unknown 1 1970-01-01T00:00:00.000Z"),
-        // Field names match regardless of case and punctuation; an exact match takes precedence.
+        // Field names match regardless of case and punctuation; the order of the list takes precedence.
         (
             r#"{"Client ID":"a","METRIC":"buy","Amount":5,"Created At":"2024-01-15T10:30:00Z"}"#,
             "a buy 5 2024-01-15T10:30:00.000Z",
         ),
-        (r#"{"client":"a","Amount":5,"count":3,"ts":0}"#, "a unknown 3 1970-01-01T00:00:00.000Z"),
+        (r#"{"client":"a","Amount":5,"count":3,"ts":0}"#, "a unknown 5 1970-01-01T00:00:00.000Z"),
         (r#"{"Payload":{"client":"a","Amount":5,"ts":0}}"#, "a unknown 5 1970-01-01T00:00:00.000Z"),
         (r#"{"client":"a","Amount":5,"AMOUNT":3}"#, "repeated_field"),
         // Names that look the same are equal.
@@ -368,4 +368,43 @@ fn rules_are_read_from_toml_and_misspelt_keys_are_named() {
     assert_eq!(rules.normalise(r#"{"who":"w"}"#, ARRIVAL).unwrap_err().reason, Reason::MissingTime);
     let error = toml::from_str::<RulesConfig>("client_field = []").unwrap_err().to_string();
     assert!(error.contains("client_field"), "{error}");
+}
+
+#[test]
+fn the_third_version_reads_more_and_the_second_stays_as_it_was() {
+    let config = "amount_fields = ['order.net', 'amount', 'quantity']\ntime_formats = ['%Y-%m-%d %H:%M %Q']";
+    let read = |version, text: &str| match Rules::of_version(toml::from_str(config).unwrap(), version)
+        .unwrap()
+        .normalise(text, 0)
+    {
+        Ok(event) => format!("{} {} {}", event.metric, event.amount, format_time(event.time_ms)),
+        Err(rejection) => rejection.reason.name().to_owned(),
+    };
+    let log = r#"{"log":{"eventName":"sale","attributes":[{"key":"amount","value":{"intValue":"4"}}]}}"#;
+    for (text, second, third) in [
+        (r#"{"Amount":99.5,"quantity":2}"#, " 2 ", " 99.5 "),
+        (r#"{"order":{"Net":7},"amount":9}"#, " 9 ", " 7 "),
+        (r#"{"data":{"object":{"amount":2000}}}"#, " 0 ", " 2000 "),
+        (log, "unknown 0 ", "sale 4 "),
+        (r#"{"msg":"a","source":{"line":7}}"#, "invalid_client", "unknown 0 "),
+        (r#"{"Date":"2024-01-15","Time":"2:30 PM"}"#, "invalid_time", "2024-01-15T14:30"),
+        (r#"{"Date":"2024-01-15","Time":143000}"#, "1970-01-02", "2024-01-15T14:30"),
+        (r#"{"time":143000}"#, "1970-01-02", "invalid_time"),
+        (r#"{"ts":"2024-07-15 10:30 America/New_York"}"#, "T10:30", "T14:30"),
+        (r#"{"ts":"2024-07-15 10:30 Mars/Olympus"}"#, "T10:30", "invalid_time"),
+        (r#"{"ts":"0001-01-01T00:00:00Z"}"#, "0001-", "invalid_time"),
+    ] {
+        let found = [RulesVersion::V2, RulesVersion::V3].map(|version| read(version, text));
+        assert!(found[0].contains(second) && found[1].contains(third), "{text}: {found:?}");
+    }
+}
+
+#[test]
+fn the_zone_of_the_rules_applies_to_times_without_an_offset() {
+    let config = toml::from_str("time_zone = 'America/New_York'\ntime_formats = ['%d.%m.%Y']").unwrap();
+    let rules = Rules::compile(config).unwrap();
+    for time in ["2024-02-01", "01.02.2024 00:00", "20240201", "2024-02-01T05:00Z", "1706763600"] {
+        let event = rules.normalise(&format!(r#"{{"ts":"{time}"}}"#), 0).unwrap();
+        assert_eq!(format_time(event.time_ms), "2024-02-01T05:00:00.000Z", "{time}");
+    }
 }

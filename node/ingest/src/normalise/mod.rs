@@ -10,17 +10,22 @@
 //! Numbers are read digit by digit, never through a float. A value with a single possible meaning is
 //! accepted, an ambiguous one is refused with the reason, and no value is changed silently.
 
+mod columns;
 mod event;
+mod event_time;
 mod fields;
 mod name;
 mod nested;
 mod own_id;
 mod owner;
+mod path;
 mod rules;
 mod rules_config;
 mod time;
+mod unread;
 mod version;
 
+pub use columns::{ColumnChoice, Columns};
 pub use event::{Event, EventId, Normalised};
 pub(crate) use name::composed;
 pub use owner::Sender;

@@ -1,7 +1,7 @@
 //! The tenant of an event: that of its sender, or the one that a field names.
 
-use super::fields::{Fields, Value};
-use super::{Normalised, Reason, Rejection, Rules, excerpt};
+use super::fields::Value;
+use super::{Normalised, Reason, Rejection, Rules, RulesVersion, excerpt, path};
 use crate::tenant::Tenant;
 
 /// The tenant of whoever sends an event.
@@ -28,7 +28,8 @@ impl Rules {
         sender: &Sender,
         found: Result<Normalised, Rejection>,
     ) -> (Tenant, Result<Normalised, Rejection>) {
-        let named = self.tenant_field.as_deref().map_or(Ok(None), |field| named_in(text, field));
+        let named =
+            self.tenant_field.as_deref().map_or(Ok(None), |field| named_in(text, field, self.version()));
         let detail = match named {
             Ok(Some(other)) if !sender.may_name_tenant && other != sender.tenant => {
                 format!("the event names the tenant '{other}', and was sent for '{}'", sender.tenant)
@@ -45,8 +46,8 @@ impl Rules {
 }
 
 /// The tenant in the field at `path`. Text that is no event names none.
-fn named_in(text: &str, path: &str) -> Result<Option<Tenant>, String> {
-    let name = match value_at(text, path)?.map(Value::of) {
+fn named_in(text: &str, path: &str, version: RulesVersion) -> Result<Option<Tenant>, String> {
+    let name = match path::find(&path::object(text)?, path, version)?.map(Value::of) {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Text(name)) if name.is_empty() => return Ok(None),
         Some(Value::Text(name)) => name,
@@ -57,34 +58,6 @@ fn named_in(text: &str, path: &str) -> Result<Option<Tenant>, String> {
         Some(Value::Other(what)) => return Err(format!("{path} must be text or a whole number, not {what}")),
     };
     Tenant::parse(&name).map(Some).map_err(|why| format!("{path}: {why}"))
-}
-
-/// The text of the field with this name, or else of the nested one to which its dots lead.
-fn value_at<'a>(text: &'a str, path: &str) -> Result<Option<&'a str>, String> {
-    let fields = match Fields::parse(text) {
-        Ok(fields) => fields,
-        // The repeated field may be the one that names the tenant.
-        Err(rejection) if rejection.reason == Reason::RepeatedField => return Err(rejection.detail),
-        Err(_) => return Ok(None),
-    };
-    match (field(&fields, path)?, path.split_once('.')) {
-        (None, Some((outer, rest))) => field(&fields, outer)?.map_or(Ok(None), |inner| value_at(inner, rest)),
-        (found, _) => Ok(found),
-    }
-}
-
-/// The field with exactly this name, or else the only one whose name is alike.
-fn field<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<&'a str>, String> {
-    if let Some(text) = fields.text(name) {
-        return Ok(Some(text));
-    }
-    let mut alike = fields.alike(name);
-    match (alike.next(), alike.next()) {
-        (Some((one, _)), Some((other, _))) => {
-            Err(format!("both {:?} and {:?} may name the tenant", excerpt(one), excerpt(other)))
-        }
-        (first, _) => Ok(first.map(|(_, text)| text)),
-    }
 }
 
 #[cfg(test)]

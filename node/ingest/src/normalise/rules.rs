@@ -2,32 +2,40 @@
 //!
 //! Each kind of field has a list of names, and the first one that the event has is used. The nested object is
 //! searched before the event itself, because it is more specific than the envelope; `data` is searched after
-//! it, because it may describe anything. If no name matches exactly, names match that differ only in letter
-//! case, spaces and punctuation. `null` and blank text count as missing. If the selected field has an invalid
-//! value, the event is rejected; the next name is not tried.
+//! it, because it may describe anything. Names match that differ only in letter case, spaces and
+//! punctuation; before version 3, only if no name matches exactly. `null` and blank text count as missing. If the
+//! selected field has an invalid value, the event is rejected; the next name is not tried.
 
 use super::event::{Event, Normalised};
+use super::event_time::{SMALL_MS, TimeRules, time_of_day};
 use super::fields::{Fields, Value, is_alike};
 use super::name;
 use super::nested::{self, DATA_FIELDS, Nested};
 use super::own_id::{self, IdNames};
+use super::path;
 use super::rules_config::{RulesConfig, VersionedNames};
 use super::time;
 use super::version::RulesVersion;
 use super::{Reason, Rejection, excerpt};
+use crate::analytics::Zone;
 use std::borrow::Cow;
-use strandline_gateway::input::{Amount, digits_before_exponent, trimmed, without_separators};
+use strandline_gateway::input::{Amount, digits_before_exponent, is_number, trimmed, without_separators};
+
+/// Paths to the metric and the amount in the events of OpenTelemetry and Stripe. They are tried last.
+const METRIC_PATHS: [&str; 3] = ["log.eventName", "log.attributes.event.name", "log.attributes.metric"];
+const AMOUNT_PATHS: [&str; 2] = ["log.attributes.amount", "data.object.amount"];
+/// Fields with the id of a log line itself.
+const LINE_IDS: [&str; 4] = ["id", "event_id", "uuid", "message_id"];
 
 /// A valid, compiled rule set.
 #[derive(Clone, Debug)]
 pub struct Rules {
     version: RulesVersion,
-    config: RulesConfig,
-    names: VersionedNames,
+    pub(super) config: RulesConfig,
+    pub(super) names: VersionedNames,
     id_names: IdNames,
-    default_amount: Option<Amount>,
-    /// The configured formats, and the variants that they imply.
-    time_formats: Vec<String>,
+    pub(super) default_amount: Option<Amount>,
+    pub(super) times: TimeRules,
     /// The field that names the tenant of an event.
     pub(super) tenant_field: Option<String>,
 }
@@ -88,13 +96,26 @@ impl Rules {
             let bad = |what| format!("ingest.rules.time_formats: {format:?} is not usable: {what}");
             time_formats.extend(time::compile_format(format).map_err(bad)?);
         }
+        let unknown =
+            |name| format!("ingest.rules.time_zone: {name:?} is not a zone such as Europe/Berlin or -03:00");
+        let zone = config
+            .time_zone
+            .as_ref()
+            .map(|name| Zone::parse(name).ok_or_else(|| unknown(name)))
+            .transpose()?;
+        let times = TimeRules { formats: time_formats, zone, version };
         let id_names = IdNames::new(&names.id_fields);
-        Ok(Rules { version, config, names, id_names, default_amount, time_formats, tenant_field: None })
+        Ok(Rules { version, config, names, id_names, default_amount, times, tenant_field: None })
     }
 
     /// The version of these rules.
     pub fn version(&self) -> RulesVersion {
         self.version
+    }
+
+    /// The zone of times without an offset, if the rules name one.
+    pub(crate) fn zone(&self) -> Option<&Zone> {
+        self.times.zone.as_ref()
     }
 
     /// Headers of a request that may have the id of a delivery.
@@ -174,6 +195,17 @@ impl Rules {
             true => nested::object(&outer, &self.config.payload_fields),
             false => nested::find(&outer, &self.config.payload_fields),
         };
+        let payload = match payload {
+            Nested::None => {
+                let mut found = self
+                    .paths(&self.config.payload_fields)
+                    .filter_map(|name| path::find(&outer, name, self.version).ok()?);
+                found
+                    .find(|text| text.starts_with('{'))
+                    .map_or(Nested::None, |text| Nested::Object(text.into()))
+            }
+            found => found,
+        };
         let is_data = !is_first && payload == Nested::None;
         let payload = if is_data { nested::find(&outer, &DATA_FIELDS) } else { payload };
         let (payload, unread) = match payload {
@@ -195,7 +227,11 @@ impl Rules {
         let metric = event.metric().map_err(of_client)?;
         let amount = event.amount().map_err(of_client)?;
         let time_ms = event.time().map_err(of_client)?;
-        let has_time = time_ms.is_some();
+        let (has_time, has_amount) = (time_ms.is_some(), amount.is_some());
+        let is_log_line = !is_first
+            && cloud_event.is_none()
+            && event.is_message()
+            && !LINE_IDS.iter().any(|name| event.has(name));
         let (own_id, is_undated) = match cloud_event {
             Some(id) => (Some(id), !has_time),
             None => {
@@ -214,7 +250,32 @@ impl Rules {
             None => event.default_amount().map_err(of_client)?,
         };
         let event = Event { client, metric, amount, time_ms: time_ms.unwrap_or(arrival_ms) };
-        Ok(Normalised { tenant: Default::default(), event, own_id, has_time, is_undated })
+        Ok(Normalised {
+            tenant: Default::default(),
+            event,
+            own_id,
+            has_time,
+            is_undated,
+            has_amount,
+            is_log_line,
+        })
+    }
+
+    /// Those of these names that lead into nested objects.
+    fn paths<'n>(&self, names: &'n [String]) -> impl Iterator<Item = &'n str> + use<'n> {
+        let names = if self.version >= RulesVersion::V3 { names } else { &[] };
+        names.iter().map(String::as_str).filter(|name| name.contains('.'))
+    }
+}
+
+/// A field with its name, if there is one.
+type Picked<'r, 'a> = Option<(&'r str, Value<'a>)>;
+
+fn says_something(value: &Value<'_>) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Text(text) => !trimmed(text).is_empty(),
+        _ => true,
     }
 }
 
@@ -230,23 +291,36 @@ struct Reader<'r, 'a> {
 impl<'r, 'a> Reader<'r, 'a> {
     /// Finds the first of these fields that has a value, and returns it with its name.
     fn pick(&self, names: &'r [String]) -> Result<Option<(&'r str, Value<'a>)>, Rejection> {
-        let says_something = |value: &Value<'a>| match value {
-            Value::Null => false,
-            Value::Text(text) => !trimmed(text).is_empty(),
-            _ => true,
+        self.pick_if(names, &|_, _| true)
+    }
+
+    /// Like [`pick`](Self::pick), among the fields that `fits` accepts.
+    fn pick_if(
+        &self,
+        names: &'r [String],
+        fits: &dyn Fn(&str, &Value<'a>) -> bool,
+    ) -> Result<Picked<'r, 'a>, Rejection> {
+        let is_usable = |(name, value): &(&str, Value<'a>)| says_something(value) && fits(name, value);
+        let exact = |fields: &Fields<'a>, name: &'r String| {
+            Some((name.as_str(), fields.value(name)?)).filter(is_usable)
         };
-        let exact = self.layers.iter().find_map(|fields| {
-            names.iter().find_map(|name| {
-                fields.value(name).filter(says_something).map(|value| (name.as_str(), value))
-            })
-        });
-        if exact.is_some() {
-            return Ok(exact);
+        if self.rules.version < RulesVersion::V3
+            && let Some(found) =
+                self.layers.iter().find_map(|fields| names.iter().find_map(|name| exact(fields, name)))
+        {
+            return Ok(Some(found));
         }
         for fields in self.layers {
             for name in names {
-                let alike = fields.alike(name).map(|(name, text)| (name, Value::of(text)));
-                let mut alike = alike.filter(|(_, value)| says_something(value));
+                let found = match exact(fields, name) {
+                    None if name.contains('.') => self.at_path(&[name])?.filter(is_usable),
+                    found => found,
+                };
+                if found.is_some() {
+                    return Ok(found);
+                }
+                let mut alike =
+                    fields.alike(name).map(|(name, text)| (name, Value::of(text))).filter(is_usable);
                 let Some(first) = alike.next() else { continue };
                 return match alike.next() {
                     None => Ok(Some(first)),
@@ -264,16 +338,44 @@ impl<'r, 'a> Reader<'r, 'a> {
         Ok(None)
     }
 
+    /// Finds the first of these nested fields that has a value.
+    fn at_path(&self, paths: &[&'r str]) -> Result<Picked<'r, 'a>, Rejection> {
+        let version = self.rules.version;
+        for name in paths.iter().filter(|_| version >= RulesVersion::V3) {
+            for fields in self.layers {
+                let found = path::find(fields, name, version)
+                    .map_err(|why| Rejection::new(Reason::RepeatedField, why))?;
+                if let Some(value) = found.map(Value::of).filter(says_something) {
+                    return Ok(Some((name, value)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds the field with a name. In a message, an object such as `source` describes a place in a program or network.
+    fn pick_name(&self, names: &'r [String]) -> Result<Picked<'r, 'a>, Rejection> {
+        self.pick_if(names, &|_, value| {
+            !(matches!(value, Value::Other(_)) && self.rules.version >= RulesVersion::V3 && self.is_message())
+        })
+    }
+
     /// Reads a name from the first of these fields that has a value.
-    fn name(&self, names: &'r [String], invalid: Reason) -> Result<Option<String>, Rejection> {
-        let Some((field, value)) = self.pick(names)? else { return Ok(None) };
+    fn name(
+        &self,
+        names: &'r [String],
+        paths: &[&'r str],
+        invalid: Reason,
+    ) -> Result<Option<String>, Rejection> {
+        let found = self.pick_name(names)?.or_else(|| self.at_path(paths).ok()?);
+        let Some((field, value)) = found else { return Ok(None) };
         let name = name::read(field, value, self.rules.config.max_name_bytes);
         name.map(Some).map_err(|what| Rejection::new(invalid, what))
     }
 
     fn client(&self) -> Result<String, Rejection> {
         let config = &self.rules.config;
-        let found = self.name(&config.client_fields, Reason::InvalidClient)?;
+        let found = self.name(&config.client_fields, &[], Reason::InvalidClient)?;
         found
             .or_else(|| config.default_client.clone())
             .ok_or_else(|| Rejection::new(Reason::MissingClient, none_of("client", &config.client_fields)))
@@ -281,7 +383,7 @@ impl<'r, 'a> Reader<'r, 'a> {
 
     fn metric(&self) -> Result<String, Rejection> {
         let config = &self.rules.config;
-        let found = self.name(&config.metric_fields, Reason::InvalidMetric)?;
+        let found = self.name(&config.metric_fields, &METRIC_PATHS, Reason::InvalidMetric)?;
         found
             .or_else(|| config.default_metric.clone())
             .ok_or_else(|| Rejection::new(Reason::MissingMetric, none_of("metric", &config.metric_fields)))
@@ -290,8 +392,14 @@ impl<'r, 'a> Reader<'r, 'a> {
     fn own_id(&self) -> Result<Option<String>, Rejection> {
         match (&*self.rules.names.id_fields, self.rules.version) {
             ([], _) => Ok(None),
-            (names, RulesVersion::V1) => self.name(names, Reason::InvalidId),
-            (_, RulesVersion::V2) => own_id::of_fields(self.layers, &self.rules.id_names),
+            (names, RulesVersion::V1) => self.name(names, &[], Reason::InvalidId),
+            (names, _) => {
+                let mut ids = Vec::from_iter(own_id::of_fields(self.layers, &self.rules.id_names)?);
+                for name in self.rules.paths(names) {
+                    ids.extend(self.name(&[], &[name], Reason::InvalidId)?.map(|id| format!("{name}={id}")));
+                }
+                Ok(own_id::joined(ids))
+            }
         }
     }
 
@@ -300,7 +408,7 @@ impl<'r, 'a> Reader<'r, 'a> {
         let names = &self.rules.config.amount_fields;
         let invalid =
             |field: &str, what: String| Rejection::new(Reason::InvalidAmount, format!("{field} {what}"));
-        match self.pick(names)? {
+        match self.pick(names)?.or_else(|| self.at_path(&AMOUNT_PATHS).ok()?) {
             Some((field, Value::Number(digits))) => Amount::from_event(digits)
                 .map(Some)
                 .map_err(|what| invalid(field, format!("= {} {what}", excerpt(digits)))),
@@ -341,8 +449,8 @@ impl<'r, 'a> Reader<'r, 'a> {
         let config = &self.rules.config;
         Ok(self.rules.version != RulesVersion::V1
             && self.is_message()
-            && self.pick(&config.client_fields)?.is_none()
-            && self.pick(&config.metric_fields)?.is_none())
+            && self.pick_name(&config.client_fields)?.is_none()
+            && self.pick_name(&config.metric_fields)?.is_none())
     }
 
     /// Whether different events are likely to agree in all that the rules have found, so that the text has to
@@ -382,7 +490,19 @@ impl<'r, 'a> Reader<'r, 'a> {
     fn time(&self) -> Result<Option<i64>, Rejection> {
         let config = &self.rules.config;
         let names = &self.rules.names.time_fields;
-        let Some((field, value)) = self.pick(names)? else {
+        let joins = self.rules.version >= RulesVersion::V3;
+        let clock = names.iter().find(|name| joins && is_alike(name, "time")).map(std::slice::from_ref);
+        let time_of_day_ms = match self.pick(clock.unwrap_or_default())? {
+            Some((_, Value::Number(digits))) => time_of_day(digits),
+            Some((_, Value::Text(text))) => time_of_day(trimmed(&text)),
+            _ => None,
+        };
+        let found =
+            match self.pick_if(names, &|name, _| time_of_day_ms.is_none() || !is_alike(name, "time"))? {
+                None if time_of_day_ms.is_some() => self.pick(names)?,
+                found => found,
+            };
+        let Some((field, value)) = found else {
             return match config.default_time_is_arrival {
                 true => Ok(None),
                 false => Err(Rejection::new(Reason::MissingTime, none_of("time", names))),
@@ -394,7 +514,14 @@ impl<'r, 'a> Reader<'r, 'a> {
             Value::Other(what) => (Cow::from(*what), ""),
             Value::Null => (Cow::from("null"), ""),
         };
-        time::parse(text, &self.rules.time_formats).map(|moment| Some(moment.ms)).map_err(|why| {
+        let read = match self.rules.times.read(text, time_of_day_ms) {
+            Ok(ms) if joins && SMALL_MS.contains(&ms) && is_number(text) && is_alike(field, "time") => {
+                Err("looks like a duration or a time of day; write 2024-01-15T10:30:00Z, or a date and 10:30"
+                    .to_owned())
+            }
+            read => read.map(Some),
+        };
+        read.map_err(|why| {
             Rejection::new(Reason::InvalidTime, format!("{field} = {} {why}", excerpt(&shown)))
         })
     }

@@ -29,6 +29,9 @@ pub struct RulesConfig {
     pub id_headers: Option<Vec<String>>,
     /// Additional time formats, in the notation of strftime.
     pub time_formats: Vec<String>,
+    /// Zone of times without an offset, in events and in queries, such as `Europe/Berlin`. UTC if `None`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     /// Whether amounts in strings use a decimal comma, as in `1.200,50`. JSON numbers always have a decimal
     /// point.
     pub decimal_comma: bool,
@@ -57,6 +60,7 @@ impl Default for RulesConfig {
             id_fields: None,
             id_headers: None,
             time_formats: Vec::new(),
+            time_zone: None,
             decimal_comma: false,
             default_client: Some("unknown".into()),
             default_metric: Some("unknown".into()),

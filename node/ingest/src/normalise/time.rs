@@ -239,7 +239,7 @@ fn with_century(text: &str) -> Cow<'_, str> {
 }
 
 /// Parses text by a format. `%Y` accepts fewer than four digits, but `24` is not the year 24.
-fn strptime(format: &str, text: &str) -> Option<BrokenDownTime> {
+pub(super) fn strptime(format: &str, text: &str) -> Option<BrokenDownTime> {
     let parsed = jiff::fmt::strtime::parse(format, text).ok()?;
     parsed.year().is_none_or(|year| year >= 1000).then_some(parsed)
 }
@@ -307,7 +307,7 @@ fn offset(text: &str) -> Option<Offset> {
     (minutes < 60).then(|| Offset::from_seconds(sign * seconds).ok()).flatten()
 }
 
-fn with_format(format: &str, text: &str) -> Option<Timestamp> {
+pub(super) fn with_format(format: &str, text: &str) -> Option<Timestamp> {
     let parsed = strptime(format, text)?;
     if let Ok(timestamp) = parsed.to_timestamp() {
         return Some(timestamp);

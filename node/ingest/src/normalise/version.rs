@@ -16,19 +16,23 @@ pub enum RulesVersion {
     /// Ids of the sender distinguish events, CloudEvents have the identity that their standard defines, and so
     /// does an event without an amount by its text. Nested fields are also found in text and in lists.
     V2,
+    /// Names of fields may be paths, and their order counts more than their letter case. A date is joined with a time
+    /// of day, and implausible times are rejected.
+    V3,
 }
 
 impl RulesVersion {
     /// The version of new installations.
-    pub const LATEST: Self = RulesVersion::V2;
+    pub const LATEST: Self = RulesVersion::V3;
     /// Every version.
-    pub const ALL: [Self; 2] = [RulesVersion::V1, RulesVersion::V2];
+    pub const ALL: [Self; 3] = [RulesVersion::V1, RulesVersion::V2, RulesVersion::V3];
 
     /// Name of the record header that contains the identity of the event.
     pub fn header(self) -> &'static str {
         match self {
             RulesVersion::V1 => "ingest-id",
             RulesVersion::V2 => "ingest-id-2",
+            RulesVersion::V3 => "ingest-id-3",
         }
     }
 
@@ -88,6 +92,6 @@ mod tests {
         }
         assert_eq!(RulesVersion::find("header:ingest-id"), Ok(Some(RulesVersion::V1)), "as released");
         assert_eq!(RulesVersion::find("none"), Ok(None));
-        assert!(RulesVersion::find("header:ingest-id-3").unwrap_err().contains("knows versions 1 to 2"));
+        assert!(RulesVersion::find("header:ingest-id-4").unwrap_err().contains("knows versions 1 to 3"));
     }
 }

@@ -115,6 +115,25 @@ impl Store for Fake {
     async fn restore(&self, _: Arc<[Batch]>) -> Result<u64, StoreError> {
         unreachable!()
     }
+    async fn remove(&self, _: Arc<crate::removal::Removal>) -> Result<bool, StoreError> {
+        unreachable!()
+    }
+    async fn finished_removals(&self) -> Result<BTreeSet<String>, StoreError> {
+        unreachable!()
+    }
+    async fn uploads(
+        &self,
+        _: crate::tenant::Tenant,
+        _: u32,
+    ) -> Result<Vec<crate::store::StoredUpload>, StoreError> {
+        unreachable!()
+    }
+    async fn select(
+        &self,
+        _: crate::store::Selection,
+    ) -> Result<Vec<crate::store::SelectedEvent>, StoreError> {
+        unreachable!()
+    }
     async fn totals(&self) -> Result<Totals, StoreError> {
         unreachable!()
     }
@@ -151,6 +170,7 @@ fn work(count: i64) -> Work {
             tenant: Default::default(),
             received_ms: 0,
             redriven: false,
+            upload: None,
             undated: false,
             verdict: Verdict::Processed(event),
             original: None,

@@ -190,22 +190,30 @@ impl Ingest {
             let name = || if is_own { id.to_string() } else { record::name_of_foreign(record) };
             found.push(identify(rules, text.get(), record.timestamp_ms, &sender, delivery, name).1);
             texts.push(text);
-            ids.push(*id);
+            ids.push((*id, record::upload_in(&record.headers)));
         }
         for (at, detail) in rules.in_force.schema_checks.mismatches(&texts, &found).await? {
             found[at].1 = Err(Rejected::BySchema { detail, client: None });
         }
         let (mut accepted, mut records) = (Vec::new(), Vec::new());
-        for ((id, text), (event_id, found)) in ids.into_iter().zip(texts).zip(found) {
+        for (((id, upload), text), (event_id, found)) in ids.into_iter().zip(texts).zip(found) {
             match found {
                 Ok(found) => {
-                    records.push(rules.stamp(record::accepted(&found, text, rules.version())));
+                    records.push((found, text, upload));
                     accepted.push((id, event_id));
                 }
                 Err(why) => drop(outcomes.insert(id, Outcome::Rejected(why.to_string()))),
             }
         }
-        for ((id, event_id), written) in accepted.into_iter().zip(self.write(records.into_iter()).await?) {
+        let record = |at: usize, suffix: &str| {
+            let (found, text, upload) = &records[at];
+            rules.stamp(record::with_upload(
+                record::accepted(found, text, rules.version(), suffix),
+                upload.clone(),
+            ))
+        };
+        let owned: Vec<_> = accepted.iter().map(|(_, event_id)| (tenant, *event_id)).collect();
+        for ((id, event_id), written) in accepted.into_iter().zip(self.write_events(&owned, &record).await?) {
             outcomes.insert(id, Outcome::of_write(written, Some(event_id)));
         }
         Ok(())

@@ -131,10 +131,13 @@ impl Scan {
             let records: Vec<_> = page.records.iter().map(|record| (*source, record)).collect();
             let writes = self.ingest.writes_of(&records).await.map_err(NotSubmitted::from)?;
             let mut rejects = Rejects::new();
+            let removals = self.ingest.cluster_rules.known_removals();
             for (write, record) in
                 writes.iter().zip(&page.records).filter(|(write, _)| self.selection.has(write))
             {
-                rejects.entry(write.id).or_insert_with(|| record.clone());
+                if !removals.cover_write(&record.topic, *source, write) {
+                    rejects.entry(write.id).or_insert_with(|| record.clone());
+                }
             }
             let outcomes = self.ingest.resubmit(&self.selection.tenant, &rejects, None).await?;
             self.missing.retain(|id| !outcomes.contains_key(id));

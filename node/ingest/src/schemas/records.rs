@@ -146,7 +146,7 @@ impl Ingest {
             let record = KeptRecord::new(&records[at], now_ms, (request.clone(), at));
             let text = serde_json::to_string(&record).expect("strings are JSON");
             let (id, why) = (EventId::of(text.as_bytes()).within(&tenant), Rejected::Record(detail));
-            kept.push(record::rejected(&tenant, &text, id, &why, version).timestamp_ms(now_ms));
+            kept.push(record::rejected(&tenant, &text, id, &why, version, "").timestamp_ms(now_ms));
             rejected.push((at, id, why));
         }
         let mut rejections = Rejections::new();

@@ -7,12 +7,12 @@
 use super::plan::{Plan, new_writes, plan};
 use super::rollup::{self, Backlog};
 use super::sql::Sql;
-use super::{Batch, Source, StoreError, Tenant, events, sources, tenants};
+use super::{Batch, Source, StoreError, Tenant, events, removals, sources, tenants, uploads};
 use std::collections::{BTreeMap, BTreeSet};
 
 const REVIVE: &str = "ON CONFLICT (tenant, time_ms, id) DO UPDATE \
                       SET status = excluded.status, source = excluded.source, position = excluded.position, \
-                      reason = NULL, attempts = NULL, original = NULL";
+                      received_ms = excluded.received_ms, reason = NULL, attempts = NULL, original = NULL";
 
 /// Result of a transaction.
 pub(super) struct Applied {
@@ -22,7 +22,13 @@ pub(super) struct Applied {
     pub(super) due: Vec<Tenant>,
 }
 
-pub(super) fn apply(sql: &dyn Sql, batches: &[Batch]) -> Result<Applied, StoreError> {
+pub(super) fn apply(
+    sql: &dyn Sql,
+    batches: &[Batch],
+    cache: &removals::Cache,
+) -> Result<Applied, StoreError> {
+    let mut mismatched_offsets = Vec::new();
+    let batches = &*cache.without_removed(sql, batches, &mut mismatched_offsets)?;
     let locked = sources::lock(sql, batches)?;
     let mut owners = BTreeSet::new();
     owners.extend(new_writes(batches, &locked).map(|write| &write.tenant));
@@ -36,10 +42,12 @@ pub(super) fn apply(sql: &dyn Sql, batches: &[Batch]) -> Result<Applied, StoreEr
     let plan = plan(batches, &locked, found.into_iter().map(|(key, found)| (key, found.stub)).collect());
     sources::advance(sql, batches, &locked)?;
     events::insert_undated(sql, &plan.insert, "")?;
+    uploads::add(sql, plan.insert.iter().chain(plan.revive.iter().filter(|(_, write)| !write.redriven)))?;
     let appended = write(sql, &plan)?;
     let due = appended.into_iter().filter(|(tenant, more)| state(tenant).backlog.plus(*more).is_due());
     let due = due.map(|(tenant, _)| tenant.clone()).collect();
-    Ok(Applied { mismatched_offsets: plan.mismatched_offsets, due })
+    mismatched_offsets.extend(plan.mismatched_offsets);
+    Ok(Applied { mismatched_offsets, due })
 }
 
 /// Writes the rows, aggregates and totals of a plan. Returns what it appended to `fresh`.

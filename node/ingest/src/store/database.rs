@@ -5,7 +5,6 @@ use super::*;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::any::Any;
-use std::collections::BTreeSet;
 
 /// The kind of a transaction, which selects its connection and its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +64,7 @@ pub struct Chores {
     merge_step: Mutex<usize>,
     /// Where the next step of a tenant's expiry begins.
     expiry_cursors: Mutex<BTreeMap<Tenant, expiry::Key>>,
+    removals: Arc<removals::Cache>,
 }
 
 impl Default for Chores {
@@ -73,6 +73,7 @@ impl Default for Chores {
             due: Mutex::default(),
             merge_step: rollup::MERGE_STEP.into(),
             expiry_cursors: Mutex::default(),
+            removals: Arc::default(),
         }
     }
 }
@@ -130,7 +131,8 @@ impl<D: Database> Store for D {
 
     async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError> {
         merge_due(self).await?;
-        let applied = self.run(Work::Shared, move |sql| apply::apply(sql, &batches)).await?;
+        let cache = self.chores().removals.clone();
+        let applied = self.run(Work::Shared, move |sql| apply::apply(sql, &batches, &cache)).await?;
         self.chores().due.lock().extend(applied.due);
         Ok(applied.mismatched_offsets)
     }
@@ -198,6 +200,28 @@ impl<D: Database> Store for D {
             restored += self.run(Work::Exclusive, move |sql| expiry::restore(sql, &batches, skip)).await?;
         }
         Ok(restored)
+    }
+
+    async fn remove(&self, removal: Arc<Removal>) -> Result<bool, StoreError> {
+        if !removal.is_erasure() {
+            // The step needs merged events, and other writers wait for it.
+            self.chores().due.lock().insert(removal.tenant.clone());
+            merge_due(self).await?;
+            self.merge(removal.tenant.clone()).await?;
+        }
+        self.run(Work::Exclusive, move |sql| removals::step(sql, &removal)).await
+    }
+
+    async fn finished_removals(&self) -> Result<BTreeSet<String>, StoreError> {
+        self.run(Work::Lookup, removals::finished).await
+    }
+
+    async fn uploads(&self, tenant: Tenant, limit: u32) -> Result<Vec<StoredUpload>, StoreError> {
+        self.run(Work::Query, move |sql| uploads::list(sql, &tenant, limit)).await
+    }
+
+    async fn select(&self, selection: Selection) -> Result<Vec<SelectedEvent>, StoreError> {
+        self.run(Work::Query, move |sql| removals::select(sql, selection)).await
     }
 }
 

@@ -191,6 +191,10 @@ pub(super) fn list(sql: &dyn Sql, filter: &EventFilter) -> Result<Vec<StoredEven
         conditions.push_str(" AND client = $7");
         values.push(client.as_str().into());
     }
+    if let Some(metric) = &filter.metric {
+        values.push(metric.as_str().into());
+        conditions += &format!(" AND metric = ${}", values.len());
+    }
     // Literals, so that the planner can use the partial indexes. Nearly all events are processed, so skipping the
     // others costs less than another index.
     let refused = filter.status.is_some_and(|status| status != Status::Processed);

@@ -19,6 +19,7 @@ mod expiry;
 mod plan;
 mod postgres;
 mod query;
+mod removals;
 mod rollup;
 mod schema;
 mod sources;
@@ -27,9 +28,11 @@ mod sqlite;
 mod tenants;
 mod time_range;
 mod upgrade;
+mod uploads;
 mod worker;
 
 use super::normalise::{Amount, Event, EventId};
+use super::removal::Removal;
 use super::tenant::Tenant;
 use async_trait::async_trait;
 pub use postgres::PostgresStore;
@@ -37,7 +40,7 @@ pub use query::*;
 pub use rollup::{Bucket, Sketch};
 use sql::unexpected;
 pub use sqlite::SqliteStore;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -179,11 +182,12 @@ pub struct Write {
     pub tenant: Tenant,
     /// Time at which the record was appended, in milliseconds since the Unix epoch.
     pub received_ms: i64,
-    /// Whether the event was redriven from the dead-letter topic. Only then can it change from *failed* to
-    /// *processed*.
+    /// Whether the event was redriven from the dead-letter topic. It then keeps the time of its first arrival.
     pub redriven: bool,
     /// Whether the identity of the event does not depend on its time, which is that of its first arrival.
     pub undated: bool,
+    /// The upload that the record belongs to.
+    pub upload: Option<String>,
     /// The decision.
     pub verdict: Verdict,
     /// The event as it was sent. Stored unless the event is processed.
@@ -332,4 +336,17 @@ pub trait Store: Send + Sync + 'static {
     /// writes are ignored, and so are the sources and offsets of the batches. An undated event comes back only
     /// by the record that was counted.
     async fn restore(&self, batches: Arc<[Batch]>) -> Result<u64, StoreError>;
+
+    /// Takes one bounded step of a removal, and returns whether to call again. From the first step on, the store skips
+    /// the removed records. The last step moves its offsets back to the cut.
+    async fn remove(&self, removal: Arc<Removal>) -> Result<bool, StoreError>;
+
+    /// Ids of the removals whose last step is done.
+    async fn finished_removals(&self) -> Result<BTreeSet<String>, StoreError>;
+
+    /// The newest `limit` uploads of a tenant that brought new events, newest first.
+    async fn uploads(&self, tenant: Tenant, limit: u32) -> Result<Vec<StoredUpload>, StoreError>;
+
+    /// Finds events to take back. Fails with [`StoreError::Expired`] if one of their minutes has expired events.
+    async fn select(&self, selection: Selection) -> Result<Vec<SelectedEvent>, StoreError>;
 }

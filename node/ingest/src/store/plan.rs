@@ -64,13 +64,19 @@ pub(super) fn plan<'a>(
                 plan.mismatched_offsets.push((batch.source, write.offset));
             } else if let Some(stub) = known.get_mut(&key) {
                 plan.mismatched_offsets.push((batch.source, write.offset));
-                if stub.status == Status::Failed
-                    && write.redriven
-                    && write.verdict.status() == Status::Processed
-                {
+                let is_same =
+                    (stub.source, stub.offset, stub.received_ms) == (source, write.offset, write.received_ms);
+                if is_same {
+                    // After a removal, the store reads some records again.
+                    continue;
+                }
+                if stub.status == Status::Failed && write.verdict.status() == Status::Processed {
                     plan.change(&write.tenant, stub.received_ms)[Status::Failed as usize] -= 1;
                     // Readers of the log tell by the position which record has counted the event.
                     (stub.status, stub.source, stub.offset) = (Status::Processed, source, write.offset);
+                    if !write.redriven {
+                        stub.received_ms = write.received_ms;
+                    }
                     plan.revive.push((*stub, write));
                     plan.count(*stub, write);
                 } else {

@@ -64,6 +64,8 @@ pub struct EventFilter {
     pub tenant: Tenant,
     /// Only events of this client.
     pub client: Option<String>,
+    /// Only events with this metric.
+    pub metric: Option<String>,
     /// Only events with this status.
     pub status: Option<Status>,
     /// Start of the time range, inclusive.
@@ -179,4 +181,35 @@ pub struct Totals {
     pub failed: u64,
     /// Records of events that the store already had.
     pub duplicates: u64,
+}
+
+/// A file or request whose events can be taken back together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredUpload {
+    /// Its id.
+    pub id: String,
+    /// Arrival of its first event, in milliseconds since the Unix epoch.
+    pub received_ms: i64,
+    /// Number of its events that were new and were not taken back.
+    pub events: u64,
+}
+
+/// The events to take back.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// Those of this upload. Then only the tenant and the limit of the filter apply.
+    pub upload: Option<String>,
+    /// Those that a list would show.
+    pub filter: EventFilter,
+}
+
+/// An event of a [`Selection`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SelectedEvent {
+    /// Identity.
+    pub id: EventId,
+    /// Time of its row.
+    pub time_ms: i64,
+    /// Its amount, if it counts.
+    pub amount: Option<Amount>,
 }

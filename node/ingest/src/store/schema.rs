@@ -9,6 +9,7 @@
 //! | `tenants` | tenant: its totals, and the state of its other tables |
 //! | `arrivals` | minute of arrival and tenant: totals |
 //! | `fresh`, `rollups`, `names` | see [`rollup`](super::rollup) |
+//! | `removals`, `uploads` | see [`removals`](super::removals) and [`uploads`](super::uploads) |
 //! | `totals` | store. It has this name because older releases look for the version there. |
 //!
 //! The key of an event is its tenant, time and id. The time is part of the identity, so a row can be found by
@@ -134,8 +135,36 @@ CREATE TABLE totals (
 ) {wide};
 ";
 
+/// Tables that the first stores of this version lack. Older releases ignore them.
+const ADDED_TABLES: &str = "
+CREATE TABLE IF NOT EXISTS uploads (
+    number      {serial} PRIMARY KEY,
+    tenant      {name} NOT NULL,
+    upload      {name} NOT NULL,
+    received_ms {int8} NOT NULL,
+    last_ms     {int8} NOT NULL,
+    packed      {bytes} NOT NULL
+) {wide};
+CREATE INDEX IF NOT EXISTS uploads_by_id ON uploads (tenant, upload);
+
+CREATE TABLE IF NOT EXISTS removals (
+    id      {name} NOT NULL PRIMARY KEY,
+    phase   {int2} NOT NULL,
+    removal {bytes} NOT NULL
+) {wide};
+";
+
 /// The statements that create the tables.
 pub(super) fn tables(dialect: &Dialect) -> String {
+    in_dialect(TABLES, dialect)
+}
+
+/// The statements that create those of the [`ADDED_TABLES`] that are missing.
+pub(super) fn added_tables(dialect: &Dialect) -> String {
+    in_dialect(ADDED_TABLES, dialect)
+}
+
+fn in_dialect(statements: &str, dialect: &Dialect) -> String {
     let words = [
         ("{int2}", dialect.int2),
         ("{int4}", dialect.int4),
@@ -147,5 +176,7 @@ pub(super) fn tables(dialect: &Dialect) -> String {
         ("{narrow}", dialect.narrow),
         ("{wide}", dialect.wide),
     ];
-    words.into_iter().fold(TABLES.to_owned(), |tables, (placeholder, word)| tables.replace(placeholder, word))
+    words
+        .into_iter()
+        .fold(statements.to_owned(), |tables, (placeholder, word)| tables.replace(placeholder, word))
 }

@@ -97,6 +97,7 @@ fn as_write(old: StoredEvent) -> Option<Write> {
         tenant: old.tenant,
         received_ms: old.received_ms,
         redriven: false,
+        upload: None,
         // PostgreSQL did not record this. An identity that depends on more than the row may lack the time.
         undated: verdict.event().is_some_and(|event| event.id() != old.id),
         verdict,

@@ -209,9 +209,16 @@ impl Page {
         let writes = ingest.writes_of(&records).await.map_err(failed)?;
         let size = |write: &Write| size_of::<Entry>() + write.original.as_ref().map_or(0, String::len);
         let bytes = writes.iter().map(size).sum();
+        let removals = ingest.cluster_rules.known_removals();
         let entry = |(write, (_, record)): (Write, &(Source, &ConsumerRecord))| {
             let is_as_written = ingest.progress.is_as_written(source, write.offset);
-            let is_counted = if is_as_written { OnceLock::from(true) } else { OnceLock::new() };
+            let is_counted = if removals.cover_write(EVENTS, source, &write) {
+                OnceLock::from(false)
+            } else if is_as_written {
+                OnceLock::from(true)
+            } else {
+                OnceLock::new()
+            };
             Entry { write, epoch: record.leader_epoch, is_counted }
         };
         let entries = writes.into_iter().zip(&records).map(entry).collect();

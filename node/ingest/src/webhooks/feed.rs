@@ -205,7 +205,8 @@ fn partitions(topic: &TopicDescription) -> impl Iterator<Item = TopicPartition> 
 async fn locate(ingest: &Ingest, topic: &TopicDescription, saved: Cursor) -> Result<Cursor, Error> {
     let topic_id = topic.id.0.to_string();
     let known = if saved.topic_id == topic_id { saved.offsets } else { Vec::new() };
-    let admin = ingest.client.admin();
+    // The start may lie behind an open transaction.
+    let admin = ingest.client.admin().with_isolation(strandline_client::Isolation::Uncommitted);
     let all =
         |spec, skip| partitions(topic).skip(skip).map(|partition| (partition, spec)).collect::<Vec<_>>();
     // The ends are asked for first, so that a record that arrives between the two calls is not skipped.

@@ -134,6 +134,7 @@ mod tests {
             tenant: Tenant::default(),
             received_ms: offset,
             redriven: false,
+            upload: None,
             undated: false,
             verdict: Verdict::Rejected { client: None, reason: "invalid_amount".into() },
             original: Some(original.into()),

@@ -29,7 +29,6 @@ pub use config::{Secrets, WebhooksConfig};
 pub(crate) use feed::unread;
 pub use outbox::{MessageDocument, MessageState, Outbox, Selection, TOPIC, WebhookDocument, WebhookStatus};
 pub use rule::{Measure, Percent, Threshold, Trigger, WebhookRule};
-pub(crate) use signature::without_secrets;
 pub(crate) use supervisor::run;
 
 use parking_lot::Mutex;

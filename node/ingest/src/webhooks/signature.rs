@@ -12,14 +12,6 @@ const SECRET_BYTES: RangeInclusive<usize> = 24..=64;
 /// Maximum number of secrets that sign one message.
 const MAX_SECRETS: usize = 4;
 
-/// Removes the secrets from a text, such as the error of a parser that quotes a line of the gateway's file.
-pub(crate) fn without_secrets(text: &str) -> String {
-    let is_secret = |c: char| c.is_ascii_alphanumeric() || "+/=-_".contains(c);
-    let mut parts = text.split(PREFIX);
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |shown, part| format!("{shown}{PREFIX}…{}", part.trim_start_matches(is_secret)))
-}
-
 /// The keys of one webhook. There are several while a secret is being replaced.
 pub(super) struct Signer(Vec<hmac::Key>);
 

@@ -66,6 +66,11 @@ async fn reconcile(
     tasks: &mut BTreeMap<String, Task>,
 ) -> Result<(), String> {
     let rules = ingest.in_force().await.map_err(|error| error.to_string())?;
+    if rules.revision > 0 && ingest.topics.are_copies().await? {
+        ingest.webhooks.local.lock().clear();
+        end(std::mem::take(tasks).into_values().collect()).await;
+        return Ok(());
+    }
     if rules.revision != roster.revision || !rules.document.webhooks.iter().eq(roster.rules()) {
         let history = ingest.cluster_rules.history().await.map_err(|error| error.to_string())?;
         *roster = run_schema_work(async { Roster::of(&history, rules.revision) }).await;

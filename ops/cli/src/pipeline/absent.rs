@@ -6,8 +6,9 @@ use crate::exit::Failure;
 use crate::output::Output;
 use std::path::Path;
 use std::sync::Arc;
-use strandline_client::{Client, TopicDescription};
+use strandline_client::{Client, Record, TopicDescription};
 use strandline_gateway::extension::GatewayExtension;
+use strandline_gateway::input::{Decimals, Rows};
 use strandline_metrics::Metric;
 use strandline_node::config::NodeConfig;
 
@@ -57,13 +58,47 @@ pub async fn pipeline_rules(_: &Client, _: &TopicDescription, _: Output) -> Resu
 /// Has no values, so nothing below can be called.
 pub struct Rules(std::convert::Infallible);
 
-impl Rules {
-    pub fn knows_field(&self, _: &str) -> bool {
-        match self.0 {}
+pub struct Table<R>(Rows<R>);
+
+impl<R> Table<R> {
+    pub fn open(
+        _: R,
+        rules: &Rules,
+        _: &[Option<String>; 4],
+        _: Decimals,
+        _: Option<usize>,
+    ) -> Result<Self, String> {
+        match rules.0 {}
     }
 
-    pub fn is_amount(&self, _: &str) -> bool {
-        match self.0 {}
+    pub fn next_event(&mut self) -> Result<Option<String>, String> {
+        Ok(None)
+    }
+
+    pub fn rows(&self) -> &Rows<R> {
+        &self.0
+    }
+
+    pub fn used(&self) -> Vec<(&'static str, Option<String>)> {
+        Vec::new()
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+pub struct Upload {
+    pub id: String,
+}
+
+impl Upload {
+    pub fn new(_: &Client) -> Self {
+        Upload { id: String::new() }
+    }
+
+    pub fn mark(&mut self, record: Record, _: &[u8]) -> Record {
+        record
     }
 }
 
@@ -80,7 +115,7 @@ impl Merged {
 
     pub fn add(&mut self, _: &[u8]) {}
 
-    pub fn warning(&self) -> Option<String> {
+    pub fn warning(&self, _: bool) -> Option<String> {
         None
     }
 }

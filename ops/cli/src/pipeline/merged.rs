@@ -16,11 +16,13 @@ pub struct Merged<'a> {
     compared: usize,
     /// Events that count as one with an earlier one of different text.
     count: usize,
+    /// Events that count as one with an earlier one of the same text.
+    equal: usize,
 }
 
 impl<'a> Merged<'a> {
     pub fn new(rules: &'a Rules) -> Self {
-        Merged { rules, texts: HashMap::new(), compared: 0, count: 0 }
+        Merged { rules, texts: HashMap::new(), compared: 0, count: 0, equal: 0 }
     }
 
     /// Adds events, one in each line.
@@ -38,17 +40,19 @@ impl<'a> Merged<'a> {
             let mut hasher = DefaultHasher::new();
             line.hash(&mut hasher);
             let digest = hasher.finish();
+            self.equal += usize::from(!found.is_log_line && self.texts.get(&found.id()) == Some(&digest));
             self.count += usize::from(*self.texts.entry(found.id()).or_insert(digest) != digest);
         }
     }
 
-    /// A warning if there are such events.
-    pub fn warning(&self) -> Option<String> {
-        (self.count > 0).then(|| {
+    /// A warning if there are such events. In a table, equal rows are among them.
+    pub fn warning(&self, is_table: bool) -> Option<String> {
+        let count = self.count + if is_table { self.equal } else { 0 };
+        (count > 0).then(|| {
             format!(
                 "warning: {} of the first {} events agree with an earlier one in client, metric, amount and time, and \
                  will count once with it; if they are different events, give each an id (ops/docs/ingest.md)",
-                self.count, self.compared
+                count, self.compared
             )
         })
     }
@@ -65,7 +69,7 @@ mod tests {
         let warning = |lines: &str| {
             let mut merged = Merged::new(&rules);
             merged.add(lines.as_bytes());
-            merged.warning()
+            merged.warning(false)
         };
         let event = |more: &str| format!("{{\"client\":\"a\",\"amount\":1{more}}}\n");
         assert_eq!(warning(&event(",\"ts\":0").repeat(2)), None, "sent twice");

@@ -2,11 +2,13 @@
 //! takes the place of this module.
 
 mod merged;
+mod upload;
 
 pub use merged::Merged;
-pub use strandline_ingest::normalise::Rules;
+pub use strandline_ingest::normalise::{Columns as Table, Rules};
 pub use strandline_ingest::record::EVENTS;
 pub use strandline_ingest::{IngestConfig, METRICS};
+pub use upload::Upload;
 
 use crate::exit::Failure;
 use crate::output::Output;

@@ -6,6 +6,8 @@
 //! without a name are skipped. Any other mismatch is an error: in a row with a surplus cell, values would end
 //! up in the wrong columns, and a value without a name would be lost.
 
+mod totals;
+
 use super::decimals::{DecimalSign, Decimals, Evidence, with_comma};
 use super::header::{
     Head, SEPARATORS, ambiguous, cells, excerpt, look_at, named_separator, no_header, not_a_header,
@@ -37,6 +39,8 @@ pub struct Rows<R> {
     columns: Vec<Column>,
     /// Number of events so far.
     events: u64,
+    /// Whether the amount of the last row is the sum of those above it.
+    ends_with_sum: bool,
     /// Number of lines before those that the reader gets.
     lines_above: u64,
     /// Bytes that the remaining events may have in total.
@@ -57,8 +61,10 @@ pub struct Rows<R> {
 #[derive(Clone)]
 struct Column {
     has_gap: bool,
-    /// `None` if a cell is not a number.
-    sum: Option<Amount>,
+    /// Whether a cell has had a word such as "total".
+    has_label: bool,
+    /// The sum of the cells that are numbers.
+    sum: Amount,
     /// Whether the column has amounts, which share one decimal sign.
     is_amount: bool,
     /// Whether the current cell is a number of a workbook, which has a decimal point in any table.
@@ -147,7 +153,13 @@ impl<R: BufRead> Rows<R> {
                 excerpt(names[0].as_bytes())
             ));
         }
-        let column = Column { has_gap: false, sum: Some(Amount::zero()), is_amount: false, has_point: false };
+        let column = Column {
+            has_gap: false,
+            has_label: false,
+            sum: Amount::zero(),
+            is_amount: false,
+            has_point: false,
+        };
         let columns = vec![column; names.len()];
         Ok(Rows {
             rows,
@@ -155,6 +167,7 @@ impl<R: BufRead> Rows<R> {
             row,
             columns,
             events: 0,
+            ends_with_sum: false,
             lines_above,
             room: u64::MAX,
             crlf,
@@ -199,6 +212,22 @@ impl<R: BufRead> Rows<R> {
         &self.names
     }
 
+    /// Gives the columns other names, one for each.
+    pub fn renamed(self, names: Vec<String>) -> Self {
+        assert_eq!(names.len(), self.names.len());
+        Rows { names, ..self }
+    }
+
+    /// A cell of the current row.
+    pub fn cell(&self, column: usize) -> &str {
+        self.row.get(column).unwrap_or_default()
+    }
+
+    /// Whether the amount of the last row is the sum of all others, although nothing else marks it as a total.
+    pub fn ends_with_sum(&self) -> bool {
+        self.ends_with_sum
+    }
+
     /// The next row as one line of JSON; `None` after the last one.
     ///
     /// # Errors
@@ -228,7 +257,7 @@ impl<R: BufRead> Rows<R> {
                     self.line()
                 ));
             }
-            if self.is_total() || self.is_sum() {
+            if self.is_total() {
                 return Err(format!(
                     "line {} looks like a total of the other lines; remove it, or fill its empty cells if it is an event",
                     self.line()
@@ -355,45 +384,8 @@ impl<R: BufRead> Rows<R> {
         }
     }
 
-    /// Whether the row is marked as a total, as exports append them. Ingesting it would count every amount
-    /// twice.
-    fn is_total(&self) -> bool {
-        const WORDS: [&str; 7] = ["total", "totals", "grand total", "subtotal", "sum", "summe", "gesamt"];
-        let mut cells = self.row.iter().take(self.names.len()).map(trimmed);
-        let has_gap = cells.clone().any(str::is_empty);
-        let first = cells.find(|cell| !cell.is_empty()).unwrap_or_default().trim_end_matches(':');
-        has_gap && WORDS.iter().any(|word| word.eq_ignore_ascii_case(first))
-    }
-
-    /// Whether the row is a total without a mark: it lacks something that all rows before it have, and each of
-    /// its cells is the sum of those above it.
-    fn is_sum(&mut self) -> bool {
-        let (mut lacks, mut adds_up, mut is_zero) = (false, true, true);
-        let has_commas = self.has_commas();
-        for (cell, column) in self.row.iter().map(trimmed).zip(&mut self.columns) {
-            if cell.is_empty() {
-                lacks |= !column.has_gap;
-                column.has_gap = true;
-                continue;
-            }
-            let number = column.sum.as_ref().and_then(|_| match has_commas && column.follows_sign() {
-                true => with_comma(cell),
-                false => Amount::from_cell(cell),
-            });
-            adds_up &= number.is_some() && number == column.sum;
-            is_zero &= number == Some(Amount::zero());
-            match (&mut column.sum, number) {
-                (Some(sum), Some(number)) => sum.add(&number),
-                (sum, _) => *sum = None,
-            }
-        }
-        self.events += 1;
-        // The second of two equal rows would be the sum of the first.
-        self.events > 2 && lacks && adds_up && !is_zero
-    }
-
     /// Line number, from 1, at which the current row begins.
-    fn line(&self) -> u64 {
+    pub fn line(&self) -> u64 {
         // The last row of the input is not followed by a line break.
         let is_end = self.row.iter().next_back().is_some_and(|cell| cell.ends_with('\u{ffff}'));
         let within: usize = self.row.iter().map(|cell| cell.matches('\n').count()).sum();

@@ -194,8 +194,10 @@ fn configure(text: &str, deadline: Duration) -> Result<(Config, Tls), StoreError
         config.target_session_attrs(TargetSessionAttrs::ReadWrite);
     }
     if config.get_keepalives_idle() == KEEPALIVE_DEFAULT {
-        config.keepalives_idle(KEEPALIVE).keepalives_interval(PROBE).keepalives_retries(PROBES);
+        config.keepalives_idle(KEEPALIVE);
     }
+    config.keepalives_interval(config.get_keepalives_interval().unwrap_or(PROBE));
+    config.keepalives_retries(config.get_keepalives_retries().unwrap_or(PROBES));
     if config.get_tcp_user_timeout().is_none() {
         config.tcp_user_timeout(deadline);
     }
@@ -206,6 +208,14 @@ fn configure(text: &str, deadline: Duration) -> Result<(Config, Tls), StoreError
 }
 
 impl PostgresStore {
+    /// Checks a connection string, and contacts nothing.
+    pub(crate) fn check(connection: &str) -> Result<(), String> {
+        options::parse(connection).map(drop).map_err(|error| match error {
+            StoreError::Unavailable(why) => why,
+            error => error.to_string(),
+        })
+    }
+
     /// Opens the store in a database, and creates its tables if necessary. The connection string has libpq's
     /// form, `postgres://user:password@host:port/database` or `host=… dbname=…`. `deadline` limits each
     /// transaction. The upgrade of older tables takes many, and is complete when this returns.
@@ -377,6 +387,15 @@ mod tests {
     use super::*;
 
     const DEADLINE: Duration = Duration::from_secs(9);
+
+    #[test]
+    fn options_have_the_names_and_units_of_libpq() {
+        let url = "postgres://u@one/d?keepalives_count=7&keepalives_interval=2&tcp_user_timeout=1500";
+        let (config, _) = configure(url, DEADLINE).unwrap();
+        assert_eq!(config.get_keepalives_retries(), Some(7));
+        assert_eq!(config.get_keepalives_interval(), Some(Duration::from_secs(2)));
+        assert_eq!(config.get_tcp_user_timeout(), Some(&Duration::from_millis(1500)));
+    }
 
     #[test]
     fn the_deadline_is_split_between_hosts_which_must_accept_writes() {

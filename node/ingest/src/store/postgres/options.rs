@@ -1,8 +1,9 @@
-//! The connection string. The driver reads most of it; the options for TLS are read here, because it does not
-//! know all that libpq has.
+//! The connection string. The driver reads most of it; options that it lacks, or reads
+//! otherwise than libpq, are read here.
 
 use super::StoreError;
 use std::path::PathBuf;
+use std::time::Duration;
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 
@@ -32,7 +33,7 @@ pub fn parse(text: &str) -> Result<(Config, TlsOptions), StoreError> {
     let invalid = |why: String| {
         StoreError::Unavailable(format!("invalid connection string of the ingest store: {why}"))
     };
-    let (rest, options) = take_tls_options(text);
+    let (rest, options) = take_options(text);
     let mut config: Config = rest.parse().map_err(|error| invalid(super::describe(&error)))?;
     for address in config.get_hostaddrs().to_vec() {
         // TLS needs a name for each host. Without one, that is its address, as in libpq.
@@ -43,7 +44,20 @@ pub fn parse(text: &str) -> Result<(Config, TlsOptions), StoreError> {
     let mut tls = TlsOptions { is_optional: true, ..TlsOptions::default() };
     let (mut mode, mut certificate, mut key) = (None, None, None);
     for (name, value) in options {
+        let number =
+            || value.trim().parse::<u32>().map_err(|_| invalid(format!("{name} must be a whole number")));
         match name.as_str() {
+            // 0 selects the default. The driver has another name for the first option, and seconds for the second.
+            "keepalives_count" | "tcp_user_timeout" if number()? == 0 => {}
+            "keepalives_count" => _ = config.keepalives_retries(number()?),
+            "tcp_user_timeout" => _ = config.tcp_user_timeout(Duration::from_millis(number()?.into())),
+            "fallback_application_name" if config.get_application_name().is_some() => {}
+            "fallback_application_name" => _ = config.application_name(value),
+            "gssencmode" if value == "disable" || value == "prefer" => {}
+            "client_encoding" if value.replace('-', "").eq_ignore_ascii_case("utf8") => {}
+            "gssencmode" | "client_encoding" => {
+                return Err(invalid(format!("{name}={value} is not supported")));
+            }
             "sslmode" => mode = Some(value),
             "sslcert" => certificate = Some(value.into()),
             "sslkey" => key = Some(value.into()),
@@ -87,14 +101,25 @@ pub fn parse(text: &str) -> Result<(Config, TlsOptions), StoreError> {
 }
 
 const MODES: [&str; 5] = ["disable", "prefer", "require", "verify-ca", "verify-full"];
-const OPTIONS: [&str; 5] = ["sslmode", "sslrootcert", "sslcert", "sslkey", "sslpassword"];
+const OPTIONS: [&str; 10] = [
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    "sslpassword",
+    "keepalives_count",
+    "tcp_user_timeout",
+    "fallback_application_name",
+    "gssencmode",
+    "client_encoding",
+];
 const NO_PASSWORD: &str = "use a private key without a password, in a file that only this user can read";
 
 type Pairs = Vec<(String, String)>;
 
-/// Takes the options for TLS out of a connection string. Text that is malformed is left to the driver, which
+/// Takes the [`OPTIONS`] out of a connection string. Text that is malformed is left to the driver, which
 /// says what is wrong.
-fn take_tls_options(text: &str) -> (String, Pairs) {
+fn take_options(text: &str) -> (String, Pairs) {
     let is_ours = |name: &str| OPTIONS.contains(&name);
     if !text.starts_with("postgres://") && !text.starts_with("postgresql://") {
         let Some(pairs) = keywords(text) else { return (text.to_owned(), Vec::new()) };

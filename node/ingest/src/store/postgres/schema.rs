@@ -1,6 +1,6 @@
 //! Creates the [tables](crate::store::schema) in their own schema, or begins the upgrade of older ones.
 
-use crate::store::schema::{Dialect, tables};
+use crate::store::schema::{Dialect, added_tables, tables};
 use crate::store::{StoreError, upgrade};
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
@@ -62,7 +62,8 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
     // be allowed to use the schema.
     let has = "SELECT to_regnamespace('strandline_ingest') IS NOT NULL, \
                to_regclass('strandline_ingest.totals') IS NOT NULL, \
-               to_regclass('strandline_ingest.old_events') IS NOT NULL";
+               to_regclass('strandline_ingest.old_events') IS NOT NULL, \
+               to_regclass('strandline_ingest.removals') IS NOT NULL";
     let has = client.query_typed_one(has, &[]).await?;
     if !has.try_get::<_, bool>(0)? {
         client.batch_execute("CREATE SCHEMA strandline_ingest").await?;
@@ -73,7 +74,7 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
     let is_upgrading: bool = has.try_get(2)?;
     let set_version = format!("INSERT INTO totals VALUES ({VERSION}, 0, 0);");
     let versions = client.query_typed("SELECT version FROM totals", &[]).await?;
-    match versions.first().map(|row| row.try_get::<_, i32>(0)).transpose()? {
+    let prepared = match versions.first().map(|row| row.try_get::<_, i32>(0)).transpose()? {
         Some(VERSION) if may_upgrade || !is_upgrading => Ok(()),
         Some(1) if may_upgrade => {
             let all = format!("{SET_ASIDE}{}{STORAGE}{set_version}{}", tables(&DIALECT), upgrade::BEGIN);
@@ -94,5 +95,9 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
         ))),
         // The table is new, or was emptied.
         None => Ok(client.batch_execute(&set_version).await?),
+    };
+    if prepared.is_ok() && !has.try_get::<_, bool>(3)? {
+        client.batch_execute(&added_tables(&DIALECT)).await?;
     }
+    prepared
 }

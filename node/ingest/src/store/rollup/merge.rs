@@ -17,10 +17,10 @@ pub(in crate::store) const MERGE_STEP: usize = 2 * MAX_EVENTS as usize;
 /// Number of rows of `rollups` that are in memory at a time.
 const ROWS_AT_ONCE: usize = 500;
 
-const SELECT: &str = "SELECT client, start_ms, part, sums, clients, sketches FROM rollups \
+pub(super) const SELECT: &str = "SELECT client, start_ms, part, sums, clients, sketches FROM rollups \
                       WHERE client = $1 AND tenant = $2 AND level = $3 AND start_ms = $4 AND part = $5";
-const INTO: &str = "rollups (client, tenant, level, start_ms, part, sums, clients, sketches)";
-const REPLACE: &str = "ON CONFLICT (client, tenant, level, start_ms, part) DO UPDATE \
+pub(super) const INTO: &str = "rollups (client, tenant, level, start_ms, part, sums, clients, sketches)";
+pub(super) const REPLACE: &str = "ON CONFLICT (client, tenant, level, start_ms, part) DO UPDATE \
                        SET sums = excluded.sums, clients = excluded.clients, sketches = excluded.sketches";
 
 /// Runs a [`merge`] if it is due and no other gateway is doing it.

@@ -9,9 +9,9 @@
 //! of a block of periods, for one [`View`]. So a query reads few rows, and a merge changes each row once, however
 //! many events it adds. Rows refer to clients and metrics by their numbers in `names`.
 //!
-//! Invariant: every processed event is either in `fresh`, or in one cell of each level and view. Only a merge
-//! changes `rollups` and `names`, and it holds its tenant's lock; writers only append to `fresh`, so they never
-//! wait for each other here.
+//! Invariant: every processed event is either in `fresh`, or in one cell of each level and view. Only merges and
+//! removals change `rollups` and `names`, and they hold their tenant's lock; writers only append to `fresh`, so they
+//! never wait for each other here.
 
 mod cells;
 mod clients;
@@ -22,12 +22,14 @@ mod merge;
 mod names;
 mod series;
 mod sketch;
+mod subtract;
 mod sums;
 
 pub(super) use fresh::{Backlog, ROW_EVENTS, append};
 pub(super) use merge::{MERGE_STEP, merge, merge_if_due};
 pub(super) use series::{aggregate, series};
 pub use sketch::Sketch;
+pub(super) use subtract::subtract;
 pub use sums::Bucket;
 
 /// Number of metrics that share a row of a client, which bounds the size of the row.

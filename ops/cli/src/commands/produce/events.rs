@@ -7,7 +7,7 @@
 use super::ahead::{self, Piped};
 use super::lines::{self, Block, Blocks};
 use crate::output::Output;
-use crate::pipeline::{Merged, Rules, splits_exports};
+use crate::pipeline::{Merged, Rules, Table, splits_exports};
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -34,30 +34,33 @@ pub enum Columns {
     /// Any columns: a row becomes a record as it is.
     Any,
     /// Those that the rules of the ingest pipeline know, and others as well.
-    Of(Arc<Rules>),
+    Of(Arc<Rules>, ColumnArgs),
 }
 
 impl Columns {
     fn rules(&self) -> Option<&Rules> {
         match self {
             Columns::Any => None,
-            Columns::Of(rules) => Some(rules),
+            Columns::Of(rules, _) => Some(rules),
         }
     }
+}
 
-    fn is_field(&self, name: &str) -> bool {
-        match self {
-            Columns::Any => true,
-            Columns::Of(rules) => rules.knows_field(name),
-        }
-    }
-
-    fn is_amount(&self, name: &str) -> bool {
-        match self {
-            Columns::Any => false,
-            Columns::Of(rules) => rules.is_amount(name),
-        }
-    }
+/// The columns of a table for the ingest pipeline, in place of those that its rules find.
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
+pub struct ColumnArgs {
+    /// Column with the client in a table for ingest.events, or none
+    #[arg(long, value_name = "NAME")]
+    client_column: Option<String>,
+    /// Column with the metric in a table for ingest.events, or none
+    #[arg(long, value_name = "NAME")]
+    metric_column: Option<String>,
+    /// Column with the amount in a table for ingest.events, or none
+    #[arg(long, value_name = "NAME")]
+    amount_column: Option<String>,
+    /// Column with the time in a table for ingest.events, or none
+    #[arg(long, value_name = "NAME")]
+    time_column: Option<String>,
 }
 
 /// Reads events from standard input until its end, an error, or the end of the receiver.
@@ -85,7 +88,7 @@ pub fn read_in_background(
             Ok(Findings { damaged: Some((count, first)), .. }) => out.remark(&format!(
                 "warning: {count} lines are not JSON, the first is line {first}; they are kept as rejected events"
             )),
-            Ok(_) => {}
+            Ok(Findings { remarks, .. }) => remarks.iter().for_each(|remark| out.remark(remark)),
             // Fails if the receiver is gone, which may be the error itself.
             Err(error) => drop(blocks.blocking_send(Err(error))),
         }
@@ -113,8 +116,8 @@ fn read_twice(
         }
         Ok(())
     };
-    let Findings { sign, .. } = read(text_of(text, encoding), columns, Decimals::Known(None), look)?;
-    if let Some(warning) = merged.and_then(|merged| merged.warning()) {
+    let Findings { sign, remarks, .. } = read(text_of(text, encoding), columns, Decimals::Known(None), look)?;
+    if let Some(warning) = merged.and_then(|merged| merged.warning(!remarks.is_empty())) {
         out.remark(&warning);
     }
     input.seek(SeekFrom::Start(start))?;
@@ -153,6 +156,8 @@ struct Findings {
     sign: Option<DecimalSign>,
     /// Number of lines that were passed on although they are not JSON, and the first of them.
     damaged: Option<(u64, u64)>,
+    /// For a table of the ingest pipeline: the columns that were read, and warnings.
+    remarks: Vec<String>,
 }
 
 /// Passes the events on as lines of JSON.
@@ -167,6 +172,12 @@ fn read(
     let mut findings = Findings::default();
     match first_byte(&mut input)? {
         None => {}
+        Some(b'[' | b'{') if matches!(columns, Columns::Of(_, named) if *named != ColumnArgs::default()) => {
+            return Err(io::Error::new(
+                ErrorKind::InvalidData,
+                "columns are named, and the input is not a table",
+            ));
+        }
         Some(b'[') => {
             let mut array = serde_json::Deserializer::from_reader(input);
             ForEach(|json: &str| send(one_line(json)))
@@ -174,7 +185,7 @@ fn read(
                 .and_then(|()| array.end())
                 .map_err(|error| malformed(&error, 0))?;
         }
-        Some(b'{') => findings.damaged = read_objects(input, matches!(columns, Columns::Of(_)), send)?,
+        Some(b'{') => findings.damaged = read_objects(input, matches!(columns, Columns::Of(..)), send)?,
         Some(_) => {
             let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
             let other_rules = |why: String| match why.contains("no known field name") {
@@ -183,13 +194,27 @@ fn read(
                 )),
                 false => invalid(why),
             };
-            let mut rows = Rows::open(input, |name| columns.is_field(name))
-                .map_err(other_rules)?
-                .with_amounts(|name| columns.is_amount(name), decimals);
-            while let Some(event) = rows.next_event().map_err(invalid)? {
+            let Columns::Of(rules, named) = columns else {
+                let mut rows = Rows::open(input, |_| true).map_err(other_rules)?;
+                while let Some(event) = rows.next_event().map_err(invalid)? {
+                    send(one_line(&event))?;
+                }
+                return Ok(findings);
+            };
+            let choice =
+                [&named.client_column, &named.metric_column, &named.amount_column, &named.time_column]
+                    .map(Clone::clone);
+            let mut table = Table::open(input, rules, &choice, decimals, None).map_err(other_rules)?;
+            while let Some(event) = table.next_event().map_err(invalid)? {
                 send(one_line(&event))?;
             }
-            findings.sign = rows.found_sign();
+            findings.sign = table.rows().found_sign();
+            let used = table
+                .used()
+                .into_iter()
+                .map(|(what, name)| name.map_or(format!("no {what}"), |name| format!("{what} {name:?}")));
+            findings.remarks.push(format!("columns: {}", used.collect::<Vec<_>>().join(", ")));
+            findings.remarks.extend(table.warnings().iter().map(|warning| format!("warning: {warning}")));
         }
     }
     Ok(findings)
@@ -357,7 +382,10 @@ mod tests {
     }
 
     fn events(text: &str) -> Result<Vec<String>, String> {
-        events_of(text, &Columns::Of(Arc::new(Rules::compile(RulesConfig::default()).unwrap())))
+        events_of(
+            text,
+            &Columns::Of(Arc::new(Rules::compile(RulesConfig::default()).unwrap()), ColumnArgs::default()),
+        )
     }
 
     #[test]

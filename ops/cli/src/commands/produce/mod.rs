@@ -20,13 +20,13 @@ use super::connect;
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
-use crate::pipeline::{EVENTS, pipeline_rules};
+use crate::pipeline::{EVENTS, Upload, pipeline_rules};
 use crate::producer_args::ProducerArgs;
 use crate::record_format::unescape;
 use crate::signals::{Signals, Stop};
 use bytes::Bytes;
 use encode::{Encoder, EncodingArgs};
-use events::Columns;
+use events::{ColumnArgs, Columns};
 use lines::{Block, Splitter};
 use serde_json::json;
 use std::sync::Arc;
@@ -83,6 +83,8 @@ pub struct ProduceArgs {
     /// Sheet of a workbook that has several; implies --input events
     #[arg(long, value_name = "NAME")]
     pub sheet: Option<String>,
+    #[command(flatten)]
+    pub columns: ColumnArgs,
     /// Write to this partition; by default the key decides, and lines without a key are spread
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
@@ -127,6 +129,12 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         }
         (kind, _) => kind.unwrap_or(Input::Lines),
     };
+    let is_upload = is_pipeline && kind == Input::Events;
+    if !is_upload && args.columns != ColumnArgs::default() {
+        return Err(Failure::usage(format_args!(
+            "columns can be named only in a table of events for {EVENTS}"
+        )));
+    }
     let mut signals = Signals::listen()?;
     let client = connect(global).await?;
     let encoder = Encoder::fetch(&args.schemas, &args.topic, &client).await?;
@@ -150,7 +158,9 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         }
         Input::Events => {
             let columns = match is_pipeline {
-                true => Columns::Of(Arc::new(pipeline_rules(&client, &topic, out).await?)),
+                true => {
+                    Columns::Of(Arc::new(pipeline_rules(&client, &topic, out).await?), args.columns.clone())
+                }
                 // Only for the pipeline's topic it is known which columns a table may have.
                 false => Columns::Any,
             };
@@ -158,7 +168,8 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         }
     }
     let mut sent = Vec::new();
-    let sending = send_all(&producer, &args, kind, &encoder, &mut blocks, &tally, &mut sent);
+    let mut upload = is_upload.then(|| Upload::new(&client));
+    let sending = send_all(&producer, &args, (kind, &mut upload), &encoder, &mut blocks, &tally, &mut sent);
     let stopped = tokio::select! {
         biased;
         stop = signals.next() => Some(stop),
@@ -181,7 +192,7 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         counts.note(error.into());
     }
     progress.finish();
-    summary(&counts, begun.elapsed(), stopped, out)
+    summary(&counts, begun.elapsed(), stopped, upload.map(|upload| upload.id), out)
 }
 
 /// Waits until every record has a result: within the delivery timeout, or after a signal for at most
@@ -232,7 +243,7 @@ async fn close(
 async fn send_all(
     producer: &Producer,
     args: &ProduceArgs,
-    kind: Input,
+    (kind, upload): (Input, &mut Option<Upload>),
     encoder: &Encoder,
     blocks: &mut mpsc::Receiver<Block>,
     tally: &Tally,
@@ -267,7 +278,11 @@ async fn send_all(
                 }
             };
             let bytes = key.as_ref().map_or(0, Bytes::len) + value.len();
-            match producer.send(record(&topic, args.partition, key, value)).await {
+            let record = match upload {
+                Some(upload) => upload.mark(record(&topic, args.partition, key, value.clone()), &value),
+                None => record(&topic, args.partition, key, value),
+            };
+            match producer.send(record).await {
                 Ok(handle) => sent.push((handle, bytes)),
                 // Only this record is too large; later ones can still be sent.
                 Err(error) if *error.kind() == ErrorKind::RecordTooLarge && args.keep_going => {
@@ -295,19 +310,29 @@ fn record(topic: &Arc<str>, partition: Option<i32>, key: Option<Bytes>, value: B
     record
 }
 
-fn summary(counts: &Counts, elapsed: Duration, stopped: Option<Stop>, out: Output) -> Result<(), Failure> {
+fn summary(
+    counts: &Counts,
+    elapsed: Duration,
+    stopped: Option<Stop>,
+    upload: Option<String>,
+    out: Output,
+) -> Result<(), Failure> {
     let seconds = elapsed.as_secs_f64().max(1e-9);
     let (records, bytes) = (counts.acknowledged(), counts.bytes());
     let (repeated, failed, unknown) = (counts.repeated(), counts.failed(), counts.unknown());
     let first_error = counts.first_error();
     let gave_up = first_error.as_ref().is_some_and(|failure| failure.exit == Exit::Interrupted);
-    let document = json!({
+    let mut document = json!({
         "records": records, "bytes": bytes, "seconds": seconds,
         "records_per_second": records as f64 / seconds, "bytes_per_second": bytes as f64 / seconds,
         "repeated": repeated, "failed": failed, "unknown": unknown,
         "first_error": first_error.as_ref().map(|failure| &failure.message),
         "interrupted": stopped.is_some() || gave_up,
     });
+    let upload = upload.filter(|_| records + unknown > 0);
+    if let Some(upload) = &upload {
+        document["upload"] = json!(upload);
+    }
     out.show(&document, || {
         let mut text = format!(
             "{} records, {} in {seconds:.2} s: {} records/s, {}/s",
@@ -316,6 +341,7 @@ fn summary(counts: &Counts, elapsed: Duration, stopped: Option<Stop>, out: Outpu
             grouped((records as f64 / seconds) as u64),
             human_bytes(bytes as f64 / seconds)
         );
+        text.extend(upload.iter().map(|upload| format!(", upload {upload}")));
         for (count, what) in [
             (repeated, "were there already (dedup.key)"),
             (failed, "failed (not in the topic)"),

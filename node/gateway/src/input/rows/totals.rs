@@ -1,0 +1,87 @@
+//! Recognises rows of totals, which would count every amount twice.
+//!
+//! One sign alone may be chance, so it takes two: the row adds up those above it, it lacks a cell that they all have,
+//! or it has a word for a total.
+
+use super::{Amount, Decimals, Rows, trimmed, with_comma};
+use std::io::BufRead;
+
+/// Labels that spreadsheets and reports give their totals.
+const LABELS: &[&str] = &[
+    "total",
+    "totals",
+    "grand total",
+    "subtotal",
+    "sum",
+    "summe",
+    "gesamt",
+    "gesamtsumme",
+    "zwischensumme",
+    "ergebnis",
+    "gesamtergebnis",
+    "totaal",
+    "totale",
+    "totalt",
+    "somme",
+    "suma",
+    "summa",
+    "razem",
+    "celkem",
+    "toplam",
+    "итого",
+    "всего",
+    "合計",
+    "合计",
+    "总计",
+    "합계",
+];
+
+fn is_label(text: &str) -> bool {
+    match text.is_ascii() {
+        true => LABELS.iter().any(|label| label.eq_ignore_ascii_case(text)),
+        false => LABELS.contains(&text.to_lowercase().as_str()),
+    }
+}
+
+impl<R: BufRead> Rows<R> {
+    /// Whether the current row is a total. It must be called once for each row.
+    pub(super) fn is_total(&mut self) -> bool {
+        let has_commas = self.has_commas() || self.decimals == Decimals::Configured;
+        let (mut has_gap, mut lacks, mut has_new_label) = (false, false, false);
+        let (mut texts, mut numbers, mut sums, mut amount_adds_up) = (0, 0, 0, false);
+        for (cell, column) in self.row.iter().map(trimmed).zip(&mut self.columns) {
+            if cell.is_empty() {
+                (has_gap, lacks) = (true, lacks || !column.has_gap);
+                column.has_gap = true;
+                continue;
+            }
+            let number =
+                if has_commas && column.follows_sign() { with_comma(cell) } else { Amount::from_cell(cell) };
+            let Some(number) = number else {
+                texts += 1;
+                if !column.has_label && cell.split([' ', ':', '-']).any(is_label) {
+                    (has_new_label, column.has_label) = (true, true);
+                }
+                continue;
+            };
+            if number != Amount::zero() || column.sum != number {
+                numbers += 1;
+                sums += usize::from(number == column.sum);
+                amount_adds_up |= column.is_amount && number == column.sum;
+            }
+            column.sum.add(&number);
+        }
+        self.events += 1;
+        let first = self.row.iter().map(trimmed).find(|cell| !cell.is_empty()).unwrap_or_default();
+        let is_called_total = is_label(first.trim_end_matches(':'));
+        // The second of two equal rows would be the sum of the first.
+        let follows_two = self.events > 2;
+        self.ends_with_sum = follows_two && amount_adds_up;
+        let has_amounts = self.columns.iter().any(|column| column.is_amount);
+        let is_bare = texts == 0 && sums > 0 && sums == numbers;
+        (is_called_total && has_gap)
+            || (is_called_total && has_new_label && has_amounts && texts == 1 && follows_two)
+            || (amount_adds_up && has_new_label && (follows_two || lacks || is_called_total))
+            || (follows_two && lacks && (is_bare || (amount_adds_up && texts <= 1 && self.events > 3)))
+    }
+}

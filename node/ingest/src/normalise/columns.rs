@@ -1,0 +1,318 @@
+//! The columns of a table that give client, metric, amount and time. They are chosen once, from the header.
+//!
+//! Each row becomes an event that the rules read by itself, also when it is resubmitted. So a column that the sender
+//! chooses is renamed, and a table is refused if the rules would read a row from other columns.
+
+use super::event_time::time_of_day;
+use super::fields::is_alike;
+use super::unread::{has_word, is_amount};
+use super::{Rules, RulesVersion, excerpt};
+use std::io::BufRead;
+use strandline_gateway::input::{Decimals, Rows, trimmed};
+
+/// The parts of an event, each with the name that all rules know.
+const PARTS: [(&str, &str); 4] =
+    [("client", "client"), ("metric", "metric"), ("amount", "amount"), ("time", "timestamp")];
+const AMOUNT: usize = 2;
+const TIME: usize = 3;
+/// The choice of no column.
+const NONE: &str = "none";
+
+/// The columns that the sender names for client, metric, amount and time. `none` selects the default value.
+pub type ColumnChoice = [Option<String>; 4];
+
+/// The columns for one part of an event.
+#[derive(Debug, Default)]
+struct Part {
+    /// The chosen column, followed by those that the rules would try next.
+    columns: Vec<usize>,
+    /// Columns under other names that must not look like this part.
+    suspects: Vec<usize>,
+    /// Number of rows in which the chosen column is blank.
+    blanks: u64,
+}
+
+/// A table whose rows are read as events.
+#[derive(Debug)]
+pub struct Columns<'r, R> {
+    rules: &'r Rules,
+    rows: Rows<R>,
+    /// The header as it was sent.
+    names: Vec<String>,
+    parts: [Part; 4],
+    /// The column `Time`, if there is another one for the date.
+    clock: Option<usize>,
+    /// Whether it has had a time of day.
+    is_joined: bool,
+}
+
+impl<'r, R: BufRead> Columns<'r, R> {
+    /// Reads the header and chooses the columns. `table_bytes` is for [`Rows::bounded`].
+    ///
+    /// # Errors
+    /// If there is no header, or it lacks a column of `choice`.
+    pub fn open(
+        input: R,
+        rules: &'r Rules,
+        choice: &ColumnChoice,
+        decimals: Decimals,
+        table_bytes: Option<usize>,
+    ) -> Result<Self, String> {
+        let is_chosen = |name: &str| choice.iter().flatten().any(|chosen| is_alike(chosen, name));
+        let rows = Rows::open(input, |name| rules.knows_field(name) || is_chosen(name))?;
+        let rows = if let Some(bytes) = table_bytes { rows.bounded(bytes) } else { rows };
+        let names = rows.names().to_vec();
+        let members = members(&names, rules, choice)?;
+        let mut parts: [Part; 4] = std::array::from_fn(|part| Part {
+            columns: candidates(&members, rules, part),
+            ..Part::default()
+        });
+        let is_other = |at: &usize| {
+            let name = &members[*at];
+            !rules.knows_field(name) && name.contains(char::is_alphanumeric) && !has_word(name, &["id"])
+        };
+        let others = || (0..members.len()).filter(is_other);
+        let says_amount = |at: &usize| has_word(&members[*at], &["amount"]);
+        if choice[AMOUNT].is_none() {
+            parts[AMOUNT].suspects = match parts[AMOUNT].columns.first() {
+                None if rules.defaults_to_zero() => others().collect(),
+                Some(chosen) if !says_amount(chosen) => others().filter(says_amount).collect(),
+                _ => Vec::new(),
+            };
+        }
+        if choice[TIME].is_none() && parts[TIME].columns.is_empty() {
+            parts[TIME].suspects = others().collect();
+        }
+        let times = &parts[TIME].columns;
+        let clock = times.iter().copied().find(|at| times.len() > 1 && is_alike(&members[*at], "time"));
+        let rows = rows.renamed(members).with_amounts(|name| rules.is_amount(name), decimals);
+        Ok(Columns { rules, rows, names, parts, clock, is_joined: false })
+    }
+
+    /// The next row as one line of JSON; `None` after the last one.
+    ///
+    /// # Errors
+    /// The error in the row, with its line number.
+    pub fn next_event(&mut self) -> Result<Option<String>, String> {
+        let Some(event) = self.rows.next_event()? else { return Ok(None) };
+        let checked = self.join().and_then(|()| (0..PARTS.len()).try_for_each(|part| self.check(part)));
+        checked.map(|()| Some(event)).map_err(|why| format!("line {} {why}", self.rows.line()))
+    }
+
+    fn cell(&self, column: usize) -> &str {
+        trimmed(self.rows.cell(column))
+    }
+
+    /// Makes the date the chosen column once `Time` has a time of day.
+    fn join(&mut self) -> Result<(), String> {
+        let Some(clock) = self.clock.filter(|at| !self.is_joined && time_of_day(self.cell(*at)).is_some())
+        else {
+            return Ok(());
+        };
+        if self.rules.version() >= RulesVersion::V3 {
+            self.parts[TIME].columns.retain(|at| *at != clock);
+            self.is_joined = true;
+        } else if self.parts[TIME].columns[0] == clock {
+            return Err(format!(
+                "has a time of day in {:?}, which only version 3 of the rules joins with a date; {}",
+                self.names[clock],
+                advice(TIME)
+            ));
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, part: usize) -> Result<(), String> {
+        let (Part { columns, suspects, .. }, what) = (&self.parts[part], PARTS[part].0);
+        let looks_like_it = |at: &&usize| {
+            let is_date = || self.rules.is_date(&self.names[**at], self.cell(**at));
+            if part == TIME {
+                is_date()
+            } else {
+                is_amount(self.cell(**at)) && !(is_date() && self.cell(**at).parse::<f64>().is_err())
+            }
+        };
+        let unread: Vec<String> = suspects
+            .iter()
+            .filter(looks_like_it)
+            .map(|at| format!("{:?} in {:?}", excerpt(self.cell(*at)), self.names[*at]))
+            .collect();
+        if !unread.is_empty() {
+            return Err(format!(
+                "has {}, which would not be read as the {what}; {}, with \"{NONE}\" if there is no {what}, or add it \
+                 to rules.{what}_fields",
+                unread.join(" and "),
+                advice(part)
+            ));
+        }
+        let Some((chosen, others)) = columns.split_first().filter(|(at, _)| self.cell(**at).is_empty())
+        else {
+            return Ok(());
+        };
+        let name = &self.names[*chosen];
+        match others.iter().find(|at| !self.cell(**at).is_empty()) {
+            Some(other) => Err(format!(
+                "has no {what} in {name:?}, and {:?} would take its place; fill the cell, or {}",
+                self.names[*other],
+                advice(part)
+            )),
+            None if part == TIME => Err(format!(
+                "has no time in {name:?}, and would count again with each upload; fill the cell (a merged cell fills \
+                 only its first row), or remove the line if it is a total"
+            )),
+            None => {
+                self.parts[part].blanks += 1;
+                Ok(())
+            }
+        }
+    }
+
+    /// The rows.
+    pub fn rows(&self) -> &Rows<R> {
+        &self.rows
+    }
+
+    /// The column of `client`, `metric`, `amount` and `time`, and of `timeOfDay` if there is one.
+    pub fn used(&self) -> Vec<(&'static str, Option<String>)> {
+        let chosen =
+            PARTS.iter().zip(&self.parts).map(|((what, _), part)| (*what, part.columns.first().copied()));
+        let all = chosen.chain(self.is_joined.then_some(("timeOfDay", self.clock)));
+        all.map(|(what, column)| (what, column.map(|at| self.names[at].clone()))).collect()
+    }
+
+    /// Warnings about the rows so far.
+    pub fn warnings(&self) -> Vec<String> {
+        let blank =
+            PARTS.iter().zip(&self.parts).filter(|(_, part)| part.blanks > 0).map(|((what, _), part)| {
+                format!(
+                    "{} rows have nothing in {:?}, and get the default {what}",
+                    part.blanks, self.names[part.columns[0]]
+                )
+            });
+        let total =
+            "the amount of the last row is the sum of all others, and counts too; remove it if it is a total";
+        blank.chain(self.rows.ends_with_sum().then(|| total.to_owned())).collect()
+    }
+}
+
+fn advice(part: usize) -> String {
+    format!("name the column (?{0}Column=NAME, --{0}-column NAME)", PARTS[part].0)
+}
+
+/// The columns that the rules know for a part, in the order in which they try them.
+fn candidates(names: &[String], rules: &Rules, part: usize) -> Vec<usize> {
+    let config = &rules.config;
+    let known =
+        [&config.client_fields, &config.metric_fields, &config.amount_fields, &rules.names.time_fields][part];
+    let rank = |(at, name): (usize, &String)| {
+        let alike = known.iter().enumerate().filter(|(_, known)| is_alike(known, name));
+        alike
+            .map(|(rank, known)| {
+                (rules.version() < RulesVersion::V3 && known != name, rank, known != name, at)
+            })
+            .min()
+    };
+    let mut ranked: Vec<_> = names.iter().enumerate().filter_map(rank).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(.., at)| at).collect()
+}
+
+/// The names that the columns have in the events: the rules find a chosen column, and none of its rivals.
+fn members(names: &[String], rules: &Rules, choice: &ColumnChoice) -> Result<Vec<String>, String> {
+    let (mut members, mut taken) = (names.to_vec(), Vec::new());
+    for (part, wanted) in choice.iter().enumerate() {
+        let Some(wanted) = wanted else { continue };
+        let chosen = names.iter().position(|name| name == wanted);
+        let chosen =
+            chosen.or_else(|| names.iter().position(|name| !name.is_empty() && is_alike(name, wanted)));
+        match chosen {
+            None if wanted != NONE => {
+                return Err(format!("the table has no column {wanted:?}, only {names:?}"));
+            }
+            Some(at) if taken.contains(&at) => return Err(format!("the column {wanted:?} is named twice")),
+            _ => taken.extend(chosen),
+        }
+        let rivals = candidates(&members, rules, part);
+        // The time of day still completes a chosen date.
+        let stays = |at: usize| part == TIME && chosen.is_some() && is_alike(&names[at], "time");
+        for at in rivals.iter().copied().filter(|at| Some(*at) != chosen && !stays(*at)) {
+            members[at] += " (unused)";
+        }
+        if let Some(at) = chosen.filter(|at| rivals.first() != Some(at)) {
+            members[at] = PARTS[part].1.to_owned();
+        }
+    }
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{RulesConfig, format_time};
+    use super::*;
+
+    /// Amount and time of each row, and then the columns.
+    fn read(table: &str, amount: Option<&str>, time: Option<&str>) -> Result<String, String> {
+        let rules = Rules::compile(RulesConfig::default()).unwrap();
+        let choice = [None, None, amount, time].map(|name| name.map(str::to_owned));
+        let mut table = Columns::open(table.as_bytes(), &rules, &choice, Decimals::Unknown, None)?;
+        let mut words = Vec::new();
+        while let Some(text) = table.next_event()? {
+            let event = rules.normalise(&text, 0).map_err(|why| why.to_string())?;
+            words.push(format!("{} {}", event.amount, &format_time(event.time_ms)[..16]));
+        }
+        words.extend(table.used().into_iter().filter_map(|(_, name)| name));
+        Ok(words.join("|"))
+    }
+
+    #[test]
+    fn a_table_is_refused_if_a_default_or_another_column_would_replace_a_value() {
+        for (table, says) in [
+            ("Client,Amount (EUR)\na,1250.50", r#"line 2 has "1250.50" in "Amount (EUR)""#),
+            ("Client;Umsatz\na;1.250,50 €", "not be read as the amount"),
+            ("Quantity,netAmount\n2,80", "not be read as the amount"),
+            ("amount,Order Date\n1,45306", "not be read as the time"),
+            ("amount,Datum\n1,15.01.2024", "not be read as the time"),
+            ("amount,quantity\n1,2\n,3", r#"line 3 has no amount in "amount", and "quantity""#),
+            ("amount,date\n1,2024-01-15\n2,", "line 3 has no time"),
+            ("client,type,amount\nN,a,10\nN,a,20\nN,b,5\nNorth,,35", "line 5 looks like a total"),
+            ("client,amount\nq,1\nr,2\nTotal,3", "line 4 looks like a total"),
+            ("client,amount\nq,1.04\nr,2.04\nTotal,3.1", "line 4 looks like a total"),
+            ("client;amount;date\nq;1,5;2024-01-15\nr;2;2024-01-15\nErgebnis 2024;3,5;2024-12-31", "a total"),
+        ] {
+            let error = read(table, None, None).expect_err(table);
+            assert!(error.contains(says), "{table}: {error}");
+        }
+        for table in [
+            "client,amount\na,1\nb,2\nc,3",
+            "client,amount\na,1\nb,2\nTotal Energies,7",
+            "type,User ID\na,7",
+            "client,note,amount\na,x,10\nb,y,10\nc,,20",
+        ] {
+            read(table, None, None).expect(table);
+        }
+    }
+
+    #[test]
+    fn the_rows_are_read_from_the_columns_that_are_named() {
+        for (table, amount, time, expected) in [
+            (
+                "Date,Time,Amount,quantity\n2024-01-15,143000,7,2",
+                None,
+                None,
+                "7 2024-01-15T14:30|Amount|Date|Time",
+            ),
+            (
+                "Tag;Time;Netto;total\n2024-01-15;9:05;1,5;3",
+                Some("netto"),
+                Some("Tag"),
+                "1.5 2024-01-15T09:05|Netto|Tag|Time",
+            ),
+            ("amount,quantity\n,3", Some("amount"), None, "0 1970-01-01T00:00|amount"),
+            ("amount,quantity\n9,3", Some("quantity"), None, "3 1970-01-01T00:00|quantity"),
+            ("type,zip,born\na,10115,1990-01-15", Some("none"), Some("none"), "0 1970-01-01T00:00|type"),
+        ] {
+            assert_eq!(read(table, amount, time).as_deref(), Ok(expected));
+        }
+        assert!(read("amount\n1", Some("net"), None).unwrap_err().contains("no column \"net\""));
+    }
+}
