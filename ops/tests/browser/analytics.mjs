@@ -30,6 +30,7 @@ const between = (first, last) => EVENTS.filter(({ ts }) => ts >= Date.parse(firs
 before(async () => {
   cluster = await start(binary, ["--nodes", "1"]);
   http = cluster.http(1);
+  await fetch(`${http}/api/rules`, { method: "POST", body: JSON.stringify({ merge: true, document: { rules: { time_zone: "Europe/Berlin" } } }) });
   browser = await launch();
   page = await openPage(browser, { timezoneId: "Europe/Berlin", hasTouch: true });
 });

@@ -102,6 +102,8 @@ export function App() {
   const page = route.parts[0] ?? visible?.[0] ?? "";
   const seesCluster = cluster.may("describe");
   useEffect(() => void (seesCluster && startLive()), [seesCluster]);
+  const title = [route.parts[1], PAGES.find(([path]) => path === page)?.[1], "Strandline"].filter(Boolean).join(" · ");
+  useEffect(() => void (document.title = title), [title]);
   const [next, themeName] = THEMES[choice];
   const isRefused = isLimited || (live.status === "refused" && live.cluster === null);
   const showsCluster = cluster.known && !isRefused;

@@ -1,4 +1,7 @@
 // The live stream of this gateway. The page has one, whose data is in a store that components subscribe to.
+//
+// A browser opens only six connections to a host, so its tabs share one stream. The tab that has opened it last passes
+// each change on. When that tab closes or falls silent, another one takes over.
 
 import { useSyncExternalStore } from "react";
 import { Problem, request } from "./api";
@@ -26,7 +29,18 @@ export interface Live {
 let live: Live = { status: "connecting", cluster: null, tick: null, history: [], events: [] };
 const listeners = new Set<() => void>();
 
+/// `turn` is the time at which the sender opened its stream. A message without a change gives the stream up.
+const tabs = new BroadcastChannel("strandline-live");
+type Message = { turn: number; change?: Partial<Live> };
+/// This tab's stream, while it has the newest.
+let own: { turn: number; source: EventSource } | undefined;
+
 function set(change: Partial<Live>) {
+  if (own !== undefined) tabs.postMessage({ turn: own.turn, change } satisfies Message);
+  show(change);
+}
+
+function show(change: Partial<Live>) {
   live = { ...live, ...change };
   listeners.forEach((listener) => listener());
 }
@@ -42,22 +56,44 @@ let isStarted = false;
 
 /// Opens the stream, once. It needs the right to describe the cluster.
 export function startLive() {
-  if (!isStarted) connect();
+  if (isStarted) return;
   isStarted = true;
+  tabs.addEventListener("message", ({ data: { turn, change } }: MessageEvent<Message>) => {
+    if (own !== undefined && own.turn > turn) return;
+    if (change !== undefined) show(change);
+    follow(change === undefined ? 0 : SILENCE_MS + (live.status === "refused" ? REFUSED_MS : 0));
+  });
+  addEventListener("pagehide", () => {
+    if (own !== undefined) tabs.postMessage({ turn: own.turn } satisfies Message);
+    follow(0);
+  });
+  connect();
+}
+
+/// Leaves the stream to another tab. The random delay keeps the tabs from taking it over all at once.
+function follow(patienceMs: number) {
+  own?.source.close();
+  own = undefined;
+  clearTimeout(watchdog);
+  watchdog = setTimeout(connect, patienceMs + Math.random() * RECONNECT_MS);
 }
 
 function connect() {
   const source = new EventSource("/v1/live");
+  own = { turn: Date.now() + Math.random(), source };
+  set({});
+  watchdog = setTimeout(() => reconnect(), 2 * SILENCE_MS);
   const received = () => {
     clearTimeout(watchdog);
     watchdog = setTimeout(() => reconnect(), SILENCE_MS);
     if (live.status !== "live") set({ status: "live" });
   };
   const reconnect = (refusal?: string) => {
+    if (own?.source !== source) return;
     clearTimeout(watchdog);
     source.close();
     set({ status: refusal === undefined ? "lost" : "refused", refusal });
-    setTimeout(connect, refusal === undefined ? RECONNECT_MS : REFUSED_MS);
+    watchdog = setTimeout(connect, refusal === undefined ? RECONNECT_MS : REFUSED_MS);
   };
   const on = <T>(kind: string, handle: (message: T) => void) =>
     source.addEventListener(kind, (event) => {

@@ -227,6 +227,11 @@ export interface IngestAnswer {
   /** Says that different events of the request count as one. */
   hint?: string;
   results: IngestResult[];
+  dryRun?: true;
+  upload?: string;
+  /// For a table: the column of each part of an event.
+  columns?: Record<string, string | null>;
+  sum?: number;
 }
 
 export interface Aggregation {
@@ -257,6 +262,8 @@ export interface IngestStatus {
   status: string;
   /// The tenant that `counts` are about; undefined if they are about all.
   tenant?: string;
+  timeZone: string;
+  archiveError?: string;
   store: { state: string; shared: boolean; error?: string };
   /// `null` if the store does not answer.
   counts: { processed: number; rejected: number; failed: number; duplicates: number } | null;

@@ -14,6 +14,7 @@ import { Rules } from "./ingest_rules";
 import { Submit } from "./ingest_submit";
 import { setParameters, useParameters, type TabProps } from "./ingest_tab";
 import { Tenants } from "./ingest_tenants";
+import { Uploads } from "./ingest_uploads";
 import { Webhooks } from "./ingest_webhooks";
 import { compact, count } from "../format";
 import { useRights } from "../rights";
@@ -39,6 +40,7 @@ const TABS: [Tab, ...Tab[]] = [
   { id: "processed", title: "Processed", submit: true, show: (props) => <IngestEvents {...props} status="processed" /> },
   { id: "rejected", title: "Rejected", submit: true, show: (props) => <IngestEvents {...props} status="rejected" /> },
   { id: "failed", title: "Dead letters", submit: true, show: (props) => <DeadLetters {...props} /> },
+  { id: "uploads", title: "Uploads", submit: true, show: (props) => <Uploads {...props} /> },
   { id: "archive", title: "Archive", show: (props) => <IngestArchive {...props} /> },
   { id: "rules", title: "Rules", operators: true, show: () => <Rules /> },
   { id: "webhooks", title: "Webhooks", show: (props) => <Webhooks {...props} /> },
@@ -88,6 +90,9 @@ function Events({ theme }: { theme: TabProps["theme"] }) {
   // Without a tenant, an operator would get the counts of all, unlike in the tabs.
   const counted = tenant ?? ((tenants?.total ?? 0) > 1 ? tenants?.own : undefined);
   const { data: status, problem, reload } = useLoad<IngestStatus>(`/get_status${query({ tenant: counted })}`, 2_000);
+  // It stays while the status of another tenant is loaded.
+  const [zone, setZone] = useState("UTC");
+  if (status !== undefined && status.timeZone !== zone) setZone(status.timeZone);
   const tab = TABS.find(({ id }) => id === parameter("tab")) ?? TABS[0];
   const seesRules = useRights("topic", "ingest.rules").may("read");
   const tabs = TABS.filter((one) => one.operators !== true || isOperator || one === tab || (one.id === "rules" && seesRules));
@@ -103,6 +108,7 @@ function Events({ theme }: { theme: TabProps["theme"] }) {
     <>
       <h1 className="sr">Ingest</h1>
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
+      {status?.archiveError !== undefined && tab.id !== "archive" && <div className="trouble" role="status">{status.archiveError}</div>}
       <div className="stats">
         <Stat label="Processed" value={count(counts?.processed)} note="each counted once" />
         <Stat label="Duplicates" value={count(counts?.duplicates)} note="repeated events, ignored" />
@@ -117,7 +123,7 @@ function Events({ theme }: { theme: TabProps["theme"] }) {
         title={<Tabs label="View" tabs={tabs.map(({ id, title }) => [id, title])} now={tab.id} go={(id) => go(`${link("ingest")}${query({ tab: id, tenant })}`)} />}
         aside={tenants && <TenantChoice {...tenants} now={tenant} />}
       >
-        <Boundary key={`${tab.id}/${tenant ?? ""}`}>{tab.show({ tenant, isOperator, sent, theme })}</Boundary>
+        <Boundary key={`${tab.id}/${tenant ?? ""}`}>{tab.show({ tenant, isOperator, sent, theme, zone })}</Boundary>
       </Panel>
       <div hidden={tab.submit !== true}>
         <Submit tenant={tenant} done={() => (setSent(sent + 1), reload())} />

@@ -14,10 +14,10 @@ function decimal(value: number | null): string {
   return value === null ? "–" : JSON.stringify(value);
 }
 
-export function Aggregates({ sent, tenant }: TabProps) {
+export function Aggregates({ sent, tenant, zone }: TabProps) {
   const [filter, setFilter] = useState({ clientId: "", metric: "", startDate: "", endDate: "", groupBy: "both" });
   const { data, problem } = useLoad<{ aggregations: Aggregation[] }>(`/api/aggregations${query({ ...filter, tenant })}`, 3_000, sent);
-  const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setFilter({ ...filter, [name]: event.target.value.trim() });
+  const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setFilter({ ...filter, [name]: event.target.value });
   const by = filter.groupBy;
   const groups = (data?.aggregations ?? []).filter((group) => by !== "none" || group.count > 0);
   return (
@@ -35,6 +35,7 @@ export function Aggregates({ sent, tenant }: TabProps) {
         <Field label="Metric"><input value={filter.metric} onChange={set("metric")} /></Field>
         <Field label="From"><input type="date" value={filter.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={filter.endDate} onChange={set("endDate")} /></Field>
+        <span className="muted">Days in {zone}</span>
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} retrying={problem.status !== 400} />}
       {data !== undefined && problem === undefined && groups.length === 0 && <Empty title="No processed events">No events were submitted, or none match the filters.</Empty>}

@@ -57,7 +57,7 @@ function inWords(period: string): string {
 /// Times of events are in UTC, as in the lists.
 const utc = (time: string) => <span className="nowrap">{time.slice(0, 16).replace("T", " ")}</span>;
 
-export function IngestArchive({ tenant }: TabProps) {
+export function IngestArchive({ tenant, zone }: TabProps) {
   const [period, setPeriod] = useState<Period>({ startDate: "", endDate: "" });
   const [isAsking, setAsking] = useState(false);
   const { data, problem, reload } = useLoad<Status>(`/api/archive${query({ tenant })}`, 3_000);
@@ -71,6 +71,7 @@ export function IngestArchive({ tenant }: TabProps) {
       <div className="controls">
         <Field label="From"><input type="date" value={period.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={period.endDate} onChange={set("endDate")} /></Field>
+        <span className="muted">Days in {zone}</span>
         <Action onClick={() => setAsking(true)} refusal={refusal}>Restore events…</Action>
       </div>
       {data !== undefined && data.restores.length > 0 && <Restores restores={data.restores} />}

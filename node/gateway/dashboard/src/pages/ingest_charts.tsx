@@ -7,7 +7,7 @@ import { Chart, figureText } from "./chart";
 import { intervalName, justBefore, moved, periodName, recent, RECENT, type Interval, type Period } from "./chart_time";
 import { NameFilter, PatientInput } from "./ingest_filter";
 import { setParameters, useParameters, type TabProps } from "./ingest_tab";
-import { NONE } from "../format";
+import { NONE, plural } from "../format";
 import type { Aggregation } from "../types";
 import { Empty, Field, ProblemMessage, Tabs } from "../ui";
 
@@ -26,6 +26,7 @@ interface Report {
   period?: Period;
   previousPeriod?: Period;
   percentileError?: number;
+  eventsOutside?: number;
   aggregations: Group[];
 }
 
@@ -175,11 +176,11 @@ function Picture({ report, figure, show }: { report: Report; figure: Figure; sho
   );
 }
 
-export function Charts({ tenant, sent }: TabProps) {
+export function Charts({ tenant, sent, zone: rulesZone }: TabProps) {
   const parameter = useParameters();
   const choice = (label: string, name: string, options: Options) => <Choice label={label} value={parameter(name)} options={options} set={(value) => setParameters({ [name]: value })} />;
   const figure = FIGURES.get(parameter("figure")) ?? COUNT;
-  const zone = parameter("zone") || OWN_ZONE;
+  const zone = parameter("zone") || rulesZone;
   const last = parameter("last");
   const dates = Object.hasOwn(RECENT, last) ? recent(last as keyof typeof RECENT, zone, Date.now()) : { startDate: parameter("from"), endDate: parameter("to") };
   const groupBy = parameter("by");
@@ -194,7 +195,7 @@ export function Charts({ tenant, sent }: TabProps) {
     metric: parameter("metric"),
     clientId: parameter("clientId"),
     interval: parameter("interval") || "auto",
-    timeZone: zone,
+    timeZone: parameter("zone"),
     compare: parameter("compare"),
   };
   const { data, problem } = useLoad<Report>(`/api/aggregations${query(question)}`, REFRESH_MS, sent);
@@ -252,6 +253,7 @@ export function Charts({ tenant, sent }: TabProps) {
           {!hasEvents && <Empty title="No processed events">No events were submitted in this period, or none match the filters.</Empty>}
           {hasEvents && (view === "table" ? <Values {...current} /> : <Picture {...current} show={show} />)}
           {hasEvents && <Totals {...current} />}
+          {current.report.eventsOutside !== undefined && <p className="muted note">Not shown: {plural(current.report.eventsOutside, "event")} before 1971 or after 2099.</p>}
         </div>
       )}
     </div>

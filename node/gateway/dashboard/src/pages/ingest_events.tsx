@@ -21,7 +21,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
   const { data, problem, reload } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => {
     cursors.restart();
-    setFilter({ ...filter, [name]: event.target.value.trim() });
+    setFilter({ ...filter, [name]: event.target.value });
   };
   const events = data?.events ?? [];
   // Only operators are told the positions in the log.
@@ -33,6 +33,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
         <Field label="Client"><input value={filter.clientId} onChange={set("clientId")} /></Field>
         <Field label="From"><input type="date" value={filter.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={filter.endDate} onChange={set("endDate")} /></Field>
+        <span className="muted">Days in {props.zone}</span>
         {props.status === "rejected" && events.length > 0 && <ResubmitAll filter={filter} tenant={props.tenant} reload={reload} />}
         <Pager cursors={cursors} next={data?.next} />
       </div>

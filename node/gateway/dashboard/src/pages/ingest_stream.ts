@@ -13,6 +13,12 @@ const REFUSED_MS = 15_000;
 /// The gateway sends a keep-alive every 15 s, so a stream that is silent for this long is dead.
 const SILENCE_MS = 40_000;
 
+/// A browser opens only six connections to a host. While other tabs follow events too, each reads for this long and
+/// then pauses; the stream continues without a gap.
+const TURN_MS = 500;
+/// Time after the last sign of another tab for which that goes on.
+const SHARED_MS = 10_000;
+
 export type Row = { number: number } & ({ event: IngestEvent } | { gap: string });
 
 export interface Stream {
@@ -59,6 +65,13 @@ export function useStream(path: string, isPaused: boolean): Stream {
     if (isPaused) return;
     const stop = new AbortController();
     let timer: ReturnType<typeof setTimeout> | undefined;
+    const tabs = new BroadcastChannel("strandline-events");
+    let [turn, sharedUntil] = [new AbortController(), 0];
+    const endTurn = (own = turn) => setTimeout(() => own.abort(), TURN_MS);
+    tabs.addEventListener("message", () => {
+      if (Date.now() >= sharedUntil) endTurn();
+      sharedUntil = Date.now() + SHARED_MS;
+    });
     const draw = () => {
       clearTimeout(timer);
       timer = undefined;
@@ -68,6 +81,7 @@ export function useStream(path: string, isPaused: boolean): Stream {
       if (stop.signal.aborted) return;
       const [kind, data] = [fields.get("event"), fields.get("data")];
       Object.assign(state, { id: fields.get("id") ?? state.id, isOpen: true, problem: undefined });
+      if (kind === "ready" && Date.now() < sharedUntil) endTurn();
       if (kind === "gap" && data !== undefined) state.rows.push({ number: state.numbers++, gap: (parseJson(data) as { detail: string }).detail });
       if (kind === undefined && data !== undefined) {
         state.rows.push({ number: state.numbers++, event: parseJson(data) as IngestEvent });
@@ -78,10 +92,12 @@ export function useStream(path: string, isPaused: boolean): Stream {
     };
     const follow = async () => {
       while (!stop.signal.aborted) {
-        const error: unknown = await read(path, state.id, stop.signal, handle).catch((error: unknown) => error);
+        turn = new AbortController();
+        tabs.postMessage(null);
+        const error: unknown = await read(path, state.id, AbortSignal.any([stop.signal, turn.signal]), handle).catch((error: unknown) => error);
         if (stop.signal.aborted) return;
         const problem = error instanceof Problem && error.status >= 400 ? error : undefined;
-        Object.assign(state, { isOpen: false, problem });
+        Object.assign(state, { isOpen: turn.signal.aborted, problem });
         draw();
         await new Promise((done) => setTimeout(done, problem !== undefined && problem.status < 429 ? REFUSED_MS : RECONNECT_MS));
       }
@@ -89,6 +105,7 @@ export function useStream(path: string, isPaused: boolean): Stream {
     void follow();
     return () => {
       stop.abort();
+      tabs.close();
       state.isOpen = false;
       draw();
     };

@@ -15,6 +15,9 @@ const EXAMPLES: [string, string][] = [
   ["Without a time, so that each submission is a new event", '{"source":"client_A","payload":{"metric":"purchase","amount":7}}'],
 ];
 
+const PARTS = ["client", "metric", "amount", "time"];
+const ENCODINGS = ["windows-1252", "windows-1250", "windows-1251", "macintosh", "shift_jis", "gbk", "big5", "euc-kr"];
+
 export const TONES: Record<string, Tone> = { processed: "good", accepted: "info", rejected: "warn", failed: "bad", error: "bad" };
 
 function indented(text: string): string {
@@ -46,23 +49,27 @@ export function Submit({ tenant, done }: { tenant: string | undefined; done: () 
   const [text, setText] = useState(() => indented(EXAMPLES[0]?.[1] ?? ""));
   const [file, setFile] = useState<File>();
   const [sheet, setSheet] = useState("");
+  const [encoding, setEncoding] = useState("");
+  const [columns, setColumns] = useState<Record<string, string>>({});
   const chooser = useRef<HTMLInputElement>(null);
   const choose = (chosen: File | undefined) => {
     setFile(chosen);
     setSheet("");
+    setEncoding("");
+    setColumns({});
     if (chosen === undefined && chooser.current !== null) chooser.current.value = "";
   };
   const [fail, setFail] = useState(false);
   const [busy, setBusy] = useState(false);
   const [answer, setAnswer] = useState<IngestAnswer | null>(null);
   const [problem, setProblem] = useState<Problem | null>(null);
-  const submit = async () => {
+  const submit = async (dryRun?: "true") => {
     setBusy(true);
     setProblem(null);
     try {
       // The gateway recognises a file by its content. The type that a browser guesses is often wrong.
-      const init = { method: "POST", body: file ?? text, headers: { "content-type": file === undefined ? "application/json" : "application/octet-stream" } };
-      setAnswer(await request<IngestAnswer>(`/api/events${query({ tenant, sheet, simulateFailure: fail ? "true" : "" })}`, init));
+      const init = { method: "POST", body: file ?? text, headers: { "content-type": file === undefined ? "application/json" : `application/octet-stream${encoding && `; charset=${encoding}`}` } };
+      setAnswer(await request<IngestAnswer>(`/api/events${query({ tenant, sheet, ...columns, dryRun, upload: "true", simulateFailure: fail ? "true" : "" })}`, init));
     } catch (error) {
       setAnswer(null);
       setProblem(error instanceof Problem ? error : new Problem(0, String(error)));
@@ -93,8 +100,24 @@ export function Submit({ tenant, done }: { tenant: string | undefined; done: () 
               <input value={sheet} onChange={(event) => setSheet(event.target.value)} />
             </Field>
           )}
+          {file !== undefined && (
+            <div className="controls">
+              <Field label="Encoding">
+                <select aria-label="Encoding" value={encoding} onChange={(event) => setEncoding(event.target.value)}>
+                  <option value="">UTF-8 or UTF-16</option>
+                  {ENCODINGS.map((name) => <option key={name}>{name}</option>)}
+                </select>
+              </Field>
+              {PARTS.map((part) => (
+                <Field key={part} label={`Column of the ${part}`}>
+                  <input placeholder="By the rules" value={columns[`${part}Column`] ?? ""} onChange={(event) => setColumns({ ...columns, [`${part}Column`]: event.target.value })} />
+                </Field>
+              ))}
+            </div>
+          )}
           <div className="controls">
             <button type="submit" className="primary" disabled={busy}>{busy ? "Submitting" : "Submit"}</button>
+            <button type="button" disabled={busy} onClick={() => void submit("true")}>Dry run</button>
             {file !== undefined && <button type="button" onClick={() => choose(undefined)}>Remove the file</button>}
             <label className="check">
               <input type="checkbox" checked={fail} onChange={(event) => setFail(event.target.checked)} /> Simulate a failure of the store
@@ -107,9 +130,15 @@ export function Submit({ tenant, done }: { tenant: string | undefined; done: () 
           {answer !== null && (
             <>
               <p className="note" data-testid="answer">
+                {answer.dryRun && <><Badge tone="info">dry run, nothing was written</Badge> </>}
                 <Badge tone={answer.success ? "good" : "warn"}>{answer.success ? "success" : "partial"}</Badge> {answer.processed} processed, {answer.failed} failed
                 {answer.pending !== undefined && `, ${answer.pending} pending`}
               </p>
+              {answer.columns !== undefined && (
+                <p className="note">
+                  Columns: {Object.entries(answer.columns).map(([part, name]) => (name === null ? `no ${part}` : `${part} “${name}”`)).join(", ")}. Sum: {JSON.stringify(answer.sum)}
+                </p>
+              )}
               {answer.hint !== undefined && <p className="note">{answer.hint}</p>}
               <div className="scroll">
                 <table>

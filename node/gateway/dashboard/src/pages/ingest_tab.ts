@@ -9,6 +9,8 @@ export interface TabProps {
   isOperator: boolean;
   /// Changes with every submission, so that lists reload.
   sent: number;
+  /// The zone of the rules, in which the gateway reads dates.
+  zone: string;
   theme: "light" | "dark";
 }
 

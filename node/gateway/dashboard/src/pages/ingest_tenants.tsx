@@ -2,11 +2,13 @@
 
 import { query, useLoad } from "../api";
 import { count, plural } from "../format";
+import { useRights } from "../rights";
 import { link } from "../route";
 import type { IngestTenants, QuotaUsage } from "../types";
 import { Badge, Meter, ProblemMessage } from "../ui";
 import { Pager, useCursors } from "./ingest_pager";
 import type { TabProps } from "./ingest_tab";
+import { Erase } from "./ingest_uploads";
 
 const LIMIT = 50;
 
@@ -23,7 +25,8 @@ function Usage({ used, limit }: QuotaUsage) {
 
 export function Tenants({ sent }: TabProps) {
   const cursors = useCursors();
-  const { data, problem } = useLoad<IngestTenants>(`/api/tenants${query({ after: cursors.now, limit: LIMIT })}`, 3_000, sent);
+  const refusal = useRights("topic", "ingest.events").refusal("delete");
+  const { data, problem, reload } = useLoad<IngestTenants>(`/api/tenants${query({ after: cursors.now, limit: LIMIT })}`, 3_000, sent);
   const view = (tenant: string, tab: string) => `${link("ingest")}${query({ tab, tenant })}`;
   return (
     <>
@@ -41,7 +44,7 @@ export function Tenants({ sent }: TabProps) {
             <thead>
               <tr>
                 <th>Tenant</th><th className="num">Processed</th><th className="num extra">Rejected</th><th className="num extra">Failed</th>
-                <th className="num extra">This minute</th><th className="num">Today (UTC)</th>
+                <th className="num extra">This minute</th><th className="num">Today (UTC)</th><th className="extra"><span className="sr">Actions</span></th>
               </tr>
             </thead>
             <tbody>
@@ -53,6 +56,7 @@ export function Tenants({ sent }: TabProps) {
                   <td className="num extra">{counts.failed === 0 ? 0 : <a href={view(name, "failed")}>{count(counts.failed)}</a>}</td>
                   <td className="num extra"><Usage {...perMinute} /></td>
                   <td className="num"><Usage {...perDay} /></td>
+                  <td className="num extra"><Erase tenant={name} refusal={refusal} done={reload} /></td>
                 </tr>
               ))}
             </tbody>

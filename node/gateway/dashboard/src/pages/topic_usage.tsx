@@ -67,7 +67,7 @@ const INGEST_TOPICS = new Map([
   ["ingest.events", "the accepted events of all tenants. Stores are rebuilt from it, and an event that is lost before it was stored is never counted"],
   ["ingest.rejected", "the rejected events of all tenants. Lost ones cannot be sent through again"],
   ["ingest.dlq", "the dead letters of all tenants. Lost ones cannot be redriven"],
-  ["ingest.rules", "the rules and their revisions. Without them, events get other identities and can be counted twice"],
+  ["ingest.rules", "the rules and their revisions. Without them, events get other identities and can be counted twice, and new stores count removed events again"],
   ["ingest.resubmitted", "the marks of resubmitted events. Without them, a rejected record can be written twice"],
   ["ingest.webhooks", "the deliveries of webhooks. Without them, notifications may be lost or sent again"],
 ]);
