@@ -28,7 +28,13 @@ impl Producer {
         let identity = ProducerIdentity { id: ProducerId(-1), epoch: ProducerEpoch(-1) };
         let mut producer = Producer { cluster, flow, identity };
         let timeout_ms = TIMEOUT_MS as u32;
-        producer.agree(Command::BeginProducer { id: ID.into(), timeout_ms, current: None, seen: u64::MAX });
+        producer.agree(Command::BeginProducer {
+            id: ID.into(),
+            timeout_ms,
+            current: None,
+            seen: u64::MAX,
+            owner: 0,
+        });
         producer
     }
 
@@ -211,4 +217,40 @@ fn each_transaction_has_its_own_time_and_other_nodes_abort_later() {
     assert_eq!(check(2_000), (0, 0, 0));
     assert_eq!(check(4_000), (0, 2_000, 1_000));
     assert_eq!(check(8_000), (1, 6_000, 5_000));
+}
+
+#[test]
+fn a_restarted_node_counts_on_from_the_stored_age_of_the_same_transaction() {
+    let (mut producer, mut timeouts) = (Producer::new(Explicit), Timeouts::default());
+    producer.open();
+    assert_eq!(timeouts.check(producer.agreed(), |_| false, 0).ages, []);
+    let store = Command::AgeTransactions { ages: timeouts.check(producer.agreed(), |_| false, 3_000).ages };
+    producer.cluster.apply(store.clone());
+    let mut restarted = Timeouts::default();
+    assert_eq!(restarted.check(producer.agreed(), |_| true, 0).aborts.len(), 1);
+    assert_eq!(restarted.check(producer.agreed(), |_| true, 500).oldest_ms, 3_500);
+    producer.complete(Committed);
+    producer.open();
+    producer.cluster.apply(store);
+    assert_eq!(restarted.check(producer.agreed(), |_| true, 600), Default::default());
+}
+
+#[test]
+fn batches_from_before_an_unclean_election_join_no_later_transaction() {
+    let swept = |producer: &Producer, last_ended| {
+        let marker = sweep_after_election(
+            producer.agreed(),
+            tp(0),
+            producer.identity.id,
+            logged(0, Some(5), last_ended),
+        );
+        marker.map(|marker| (marker.outcome, marker.number.0))
+    };
+    let mut producer = Producer::new(Explicit);
+    producer.complete(Aborted);
+    producer.open();
+    assert_eq!(swept(&producer, None), Some((Aborted, 1)));
+    producer.end(Committed);
+    assert_eq!(swept(&producer, None), Some((Aborted, 1)));
+    assert_eq!(swept(&producer, Some((1, 4))), None, "the log proves that they are the second one's");
 }

@@ -481,6 +481,10 @@ node_config! {
         /// Time for which an unused transactional id is kept. One with an open transaction stays, and time in which
         /// no node runs does not count. The metadata leader applies its own value.
         transactional_id_expiration: Duration = ms(604_800_000), "transactional.id.expiration.ms", "604800000" [1000] same_everywhere;
+        /// Memory for transactional ids and their transactions, about 700 bytes for an id. Every node holds them.
+        /// Beyond this, unused ids are dropped before they expire. The metadata leader applies its own value, from
+        /// metadata version 8 on.
+        transaction_max_bytes: u64 = 128 * MIB, "transaction.max.bytes", "128MiB" [MIB, 512 * MIB] same_everywhere;
     }
     "HTTP gateway" {
         /// Topic of `POST /produce` and `GET /consume` when the request names none. It is created on first

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_core::transaction_timeouts::{ABORT_AGAIN_MS, Timeouts};
-use strandline_metadata::{Command, Image, Response};
+use strandline_metadata::{Command, Image, MetadataVersion, Response};
 use tokio::time::Instant;
 
 /// Interval between checks. A transaction is aborted at most two of them after its time-out.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// Shortest interval between proposals of ages or of the memory limit.
+const STORE_INTERVAL_MS: u64 = 1_000;
 /// Checks for expired ids within `transactional.id.expiration.ms`, and the bounds of their interval.
 const EXPIRY_CHECKS: u32 = 64;
 const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -21,6 +23,7 @@ const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// Runs until the node stops. It proposes nothing in a cluster without transactional ids.
 pub async fn watch(context: Arc<Context>) {
     let (mut timeouts, mut clock) = (Timeouts::default(), ClockWatch::default());
+    let mut next_store_ms = 0;
     let mut interval = every(INTERVAL);
     while context.unless_stopping(interval.tick()).await.is_some() {
         let (image, now_ms) = (context.image(), context.now_ms());
@@ -31,7 +34,24 @@ pub async fn watch(context: Arc<Context>) {
         if !check.aborts.is_empty() {
             crate::env::spawn(abort(context.clone(), check.aborts));
         }
+        let may_store = now_ms >= next_store_ms && image.metadata_version >= MetadataVersion::V8;
+        if may_store && !image.transactions.is_empty() && context.raft.is_leader() {
+            next_store_ms = now_ms + STORE_INTERVAL_MS;
+            if !check.ages.is_empty() {
+                crate::env::spawn(store(context.clone(), Command::AgeTransactions { ages: check.ages }));
+            }
+            let max_bytes = context.config.transaction_max_bytes;
+            if image.transaction_limit.max_bytes != max_bytes {
+                crate::env::spawn(store(context.clone(), Command::SetTransactionLimit { max_bytes }));
+            }
+        }
         expire_ids(&context, &image, &mut clock, now_ms);
+    }
+}
+
+async fn store(context: Arc<Context>, command: Command) {
+    if let Err(error) = context.metadata.propose(command, Duration::from_millis(ABORT_AGAIN_MS)).await {
+        tracing::debug!(%error, "cannot store the ages or the limit of transactions; trying again");
     }
 }
 

@@ -47,7 +47,13 @@ pub struct ConsumerGroup {
     /// By member id. Members are shared between images, because a change affects few of them.
     pub members: BTreeMap<Arc<str>, Arc<ConsumerMember>>,
     pub changed_at_ms: i64,
+    /// Recorded from metadata version 8 on.
+    #[serde(skip)]
+    pub assigned_at: AssignmentEpochs,
 }
+
+/// By member id: the partitions that it has owned since an earlier member epoch, with that epoch (KIP-1251).
+pub type AssignmentEpochs = rpds::RedBlackTreeMapSync<Arc<str>, BTreeMap<TopicPartition, GroupEpoch>>;
 
 /// A member of a group of the consumer protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -183,6 +189,7 @@ impl ConsumerGroup {
             topics_hash: change.topics_hash,
             members,
             changed_at_ms: change.changed_at_ms,
+            assigned_at: self.assigned_at.clone(),
         }
     }
 
@@ -195,7 +202,16 @@ impl ConsumerGroup {
             topics_hash: 0,
             members: BTreeMap::new(),
             changed_at_ms: 0,
+            assigned_at: AssignmentEpochs::default(),
         }
+    }
+
+    /// The member epoch since which a member has owned a partition without a break; `None` if it does not own it.
+    pub fn owned_since(&self, id: &str, tp: TopicPartition) -> Option<GroupEpoch> {
+        let member = self.members.get(id).filter(|member| !member.away)?;
+        let earlier = self.assigned_at.get(id).and_then(|epochs| epochs.get(&tp).copied());
+        (member.assigned.contains(&tp) || member.revoking.contains(&tp))
+            .then_some(earlier.unwrap_or(member.epoch))
     }
 
     /// Whether every member has reached its target.

@@ -13,7 +13,7 @@ use crate::node_configs::NodeConfigs;
 use crate::offset_clock::OffsetClock;
 use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::registry::{Registry, RegistryDelta};
-use crate::transactions::{Transactions, TransactionsDelta};
+use crate::transactions::{TransactionLimit, Transactions, TransactionsDelta};
 use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
@@ -130,6 +130,9 @@ pub struct Image {
     /// Measures how long transactional ids have been idle. It only runs while there are some.
     #[serde(skip)]
     pub transaction_clock: OffsetClock,
+    /// It changes from metadata version 8 on.
+    #[serde(skip)]
+    pub transaction_limit: TransactionLimit,
     /// From metadata version 7 on.
     #[serde(skip)]
     pub links: Links,

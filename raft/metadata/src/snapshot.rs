@@ -18,9 +18,13 @@
 //! number, to `part_table!` in this file. While the field has its default, older versions can read the
 //! snapshot; after that they refuse it. The state store stores the parts too.
 
+use crate::consumer_group::AssignmentEpochs;
 use crate::image::{CommitOrigin, CommittedOffset, Image};
+use crate::transactions::{ProducerExtras, TransactionalProducer};
 use crate::version::MetadataVersion;
 use serde::{Serialize, de::DeserializeOwned};
+use std::sync::Arc;
+use strandline_record::ProducerId;
 
 const MAGIC: &[u8; 8] = b"STRNDIMG";
 const VERSION: u32 = 3;
@@ -65,6 +69,7 @@ macro_rules! part_table {
 
         fn large_parts(image: &Image) -> Vec<(u32, Option<Vec<u8>>)> {
             let mut parts = vec![(ORIGINS, origins(image)), $(($large_number, part(&image.$large_field))),*];
+            parts.extend([(PRODUCER_EXTRAS, producer_extras(image)), (ASSIGNED_AT, assigned_at(image))]);
             parts.sort_by_key(|(number, _)| *number);
             parts
         }
@@ -75,6 +80,8 @@ macro_rules! part_table {
                 $($number => image.$field = decode_all(value)?,)*
                 $($large_number => image.$large_field = decode_all(value)?,)*
                 ORIGINS => set_origins(image, value)?,
+                PRODUCER_EXTRAS => set_producer_extras(image, value)?,
+                ASSIGNED_AT => set_assigned_at(image, value)?,
                 number => return Err(SnapshotError::UnknownPart(number)),
             }
             if image.metadata_version > MetadataVersion::LATEST {
@@ -99,6 +106,7 @@ part_table! {
         12 recoveries,
         13 node_configs,
         14 transaction_clock,
+        20 transaction_limit,
     }
     // These grow with the number of partitions, groups, topics, users, rules, schemas, transactional ids or links. The
     // state store stores them with the items that they belong to.
@@ -136,6 +144,42 @@ fn set_origins(image: &mut Image, value: &[u8]) -> Result<(), SnapshotError> {
     let marked =
         marked.map(|((key, offset), origin)| (key.clone(), CommittedOffset { origin, ..offset.clone() }));
     image.offsets = marked.collect();
+    Ok(())
+}
+
+/// The large part with the [`ProducerExtras`] of transactional ids, by producer id.
+const PRODUCER_EXTRAS: u32 = 120;
+
+fn producer_extras(image: &Image) -> Option<Vec<u8>> {
+    let all = image.transactions.iter().map(|(_, producer)| (producer.identity.id, producer.extras));
+    part(&all.filter(|(_, extras)| *extras != ProducerExtras::default()).collect::<Vec<_>>())
+}
+
+fn set_producer_extras(image: &mut Image, value: &[u8]) -> Result<(), SnapshotError> {
+    for (producer_id, extras) in decode_all::<Vec<(ProducerId, ProducerExtras)>>(value)? {
+        let unknown =
+            || SnapshotError::Inconsistent(format!("producer {producer_id} has no transactional id"));
+        let (id, producer) = image.transactions.by_producer(producer_id).ok_or_else(unknown)?;
+        let (id, producer) = (id.clone(), TransactionalProducer { extras, ..producer.clone() });
+        image.transactions.put(&id, producer);
+    }
+    Ok(())
+}
+
+/// The large part with the [`AssignmentEpochs`] of groups, by group id.
+const ASSIGNED_AT: u32 = 121;
+
+fn assigned_at(image: &Image) -> Option<Vec<u8>> {
+    let all = image.consumer_groups.iter().map(|(id, group)| (id, &group.assigned_at));
+    part(&all.filter(|(_, epochs)| !epochs.is_empty()).collect::<Vec<_>>())
+}
+
+fn set_assigned_at(image: &mut Image, value: &[u8]) -> Result<(), SnapshotError> {
+    for (id, epochs) in decode_all::<Vec<(Arc<str>, AssignmentEpochs)>>(value)? {
+        let unknown =
+            || SnapshotError::Inconsistent(format!("assignments of group {id}, which does not exist"));
+        Arc::make_mut(image.consumer_groups.get_mut(&id).ok_or_else(unknown)?).assigned_at = epochs;
+    }
     Ok(())
 }
 

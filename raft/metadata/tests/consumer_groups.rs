@@ -4,9 +4,10 @@
 use crate::common::{TOPIC, World};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strandline_metadata::transactions::TransactionFlow;
 use strandline_metadata::{
     Command, CommitMember, CommittedOffset, ConsumerGroup, ConsumerGroupChange, ConsumerMember, Group,
-    GroupEpoch, Partitions, Rejection, command::tp, snapshot,
+    GroupEpoch, Partitions, Rejection, Response, command::tp, snapshot,
 };
 use strandline_record::{Generation, Offset};
 
@@ -242,4 +243,40 @@ fn a_snapshot_with_two_owners_of_a_partition_is_refused() {
     bad.members.insert("b".into(), Arc::new(member(1, &[], &[0])));
     world.image.consumer_groups.insert_mut("g".into(), Arc::new(bad));
     assert!(snapshot::decode(&snapshot::encode(&world.image)).is_err());
+}
+
+#[test]
+fn a_transaction_may_name_any_epoch_since_the_member_got_the_partition() {
+    let mut world = World::with_partition(&[]);
+    world.apply(Command::BeginProducer { id: "t".into(), timeout_ms: 9, current: None, seen: 0, owner: 0 });
+    let (identity, flow) = (world.image.transactions.get("t").unwrap().identity, TransactionFlow::Implicit);
+    for (state, expected) in [
+        (member(1, &[1], &[]), vec![1]),
+        (member(2, &[0, 1], &[]), vec![2]),
+        (member(3, &[0], &[]), vec![2, 3]),
+        (member(4, &[], &[0]), vec![2, 3, 4]),
+        (member(5, &[], &[]), vec![5]),
+        (member(6, &[0], &[]), vec![6]),
+        (ConsumerMember { instance_id: Some("i".into()), away: true, ..member(7, &[0], &[]) }, vec![]),
+        (member(8, &[0], &[]), vec![8]),
+    ] {
+        put(&mut world, change(state.epoch.0, &[("a", Some(state))]));
+        world.image = snapshot::decode(&snapshot::encode(&world.image)).unwrap();
+        let accepted = (0..10).filter(|epoch| {
+            let Command::CommitOffsets { group, member, offsets } = commit(Some((*epoch, "a"))) else {
+                unreachable!()
+            };
+            let add = Command::AddTransactionOffsets {
+                id: "t".into(),
+                identity,
+                flow,
+                group,
+                member,
+                offsets,
+                now_ms: 1,
+            };
+            matches!(world.apply(add), Response::Transaction(_))
+        });
+        assert_eq!(accepted.collect::<Vec<i32>>(), expected);
+    }
 }

@@ -187,7 +187,7 @@ fn a_recovered_cluster_skips_the_schema_ids_that_lost_copies_may_have_given() {
 #[test]
 fn a_recovered_cluster_gives_transactional_ids_producer_ids_that_no_lost_copy_has_given() {
     let mut image = Image { cluster_id: Some(uuid::Uuid::nil()), ..Image::default() };
-    let begin = Command::BeginProducer { id: "t".into(), timeout_ms: 1, current: None, seen: 0 };
+    let begin = Command::BeginProducer { id: "t".into(), timeout_ms: 1, current: None, seen: 0, owner: 0 };
     machine::apply(&mut image, 1, &begin, &mut Delta::default());
     let recovered = take_over(image, Position::default(), GAP).unwrap();
     assert_eq!(recovered.transactions.get("t").unwrap().identity.id.0, PRODUCER_ID_GAP + 1);

@@ -9,7 +9,7 @@
 //!   n │ topic id 16 │ partition BE   new replicas
 //!   f │ topic id 16 │ partition BE   former members of the ISR
 //!   g │ group                        Group
-//!   k │ group                        ConsumerGroup (KIP-848)
+//!   k │ group                        ConsumerGroup (KIP-848), then AssignmentEpochs unless empty
 //!   o │ group length u32 BE │ group │ topic id 16 │ partition BE   CommittedOffset, then CommitOrigin unless default
 //!   e │ group                        Raft index at which a classic group lost its last member
 //!   q                                all quotas
@@ -23,7 +23,7 @@
 //!   s │ postcard of SchemaKey        StoredSchema
 //!   j │ postcard of Subject          SubjectState
 //!   y │ context                      ContextState
-//!   d │ transactional id             TransactionalProducer
+//!   d │ transactional id             TransactionalProducer, then ProducerExtras unless default
 //!   h │ topic id 16 │ partition BE   list of ClosingTransaction
 //!   L │ link                         Link
 //!   T │ topic id 16                  LinkedTopic
@@ -41,10 +41,8 @@ use std::sync::Arc;
 use strandline_metadata::links::{LinkNote, Links, LinksDelta};
 use strandline_metadata::registry::{SchemaKey, Subject};
 use strandline_metadata::snapshot;
-use strandline_metadata::transactions::ClosingTransaction;
-use strandline_metadata::{
-    Broker, CommitOrigin, CommittedOffset, ConsumerGroup, Delta, Group, Image, Partition, Topic,
-};
+use strandline_metadata::transactions::{ClosingTransaction, TransactionalProducer};
+use strandline_metadata::{Broker, CommittedOffset, ConsumerGroup, Delta, Group, Image, Partition, Topic};
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
 use uuid::Uuid;
 
@@ -75,7 +73,11 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
     }
     for group in &delta.groups {
         put(batch, group_key(group), image.groups.get(group).map(|g| encode(&**g)));
-        put(batch, consumer_group_key(group), image.consumer_groups.get(group).map(|g| encode(&**g)));
+        put(
+            batch,
+            consumer_group_key(group),
+            image.consumer_groups.get(group).map(|g| encode_with(&**g, &g.assigned_at)),
+        );
         put(batch, empty_key(group), image.empty_since.get(group).map(encode));
     }
     for id in &delta.topics {
@@ -106,7 +108,7 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
         put(batch, context_key(context), registry.contexts().get(context).map(encode));
     }
     for id in &delta.transactions.ids {
-        put(batch, transactional_key(id), image.transactions.get(id).map(encode));
+        put(batch, transactional_key(id), image.transactions.get(id).map(|p| encode_with(p, &p.extras)));
     }
     for tp in &delta.transactions.closing {
         put(batch, closing_key(*tp), encode_closing(image, *tp));
@@ -166,7 +168,12 @@ pub(super) fn all_items(image: &Image) -> impl Iterator<Item = (Vec<u8>, Vec<u8>
         .chain(image.new_replicas.iter().map(|(tp, new)| (new_replicas_key(*tp), encode(new))))
         .chain(image.former_members.iter().map(|(tp, former)| (former_members_key(*tp), encode(former))))
         .chain(image.groups.iter().map(|(id, g)| (group_key(id), encode(&**g))))
-        .chain(image.consumer_groups.iter().map(|(id, g)| (consumer_group_key(id), encode(&**g))))
+        .chain(
+            image
+                .consumer_groups
+                .iter()
+                .map(|(id, g)| (consumer_group_key(id), encode_with(&**g, &g.assigned_at))),
+        )
         .chain(image.offsets.iter().map(|((group, tp), o)| (offset_key(group, *tp), encode_offset(o))))
         .chain(image.empty_since.iter().map(|(id, since)| (empty_key(id), encode(since))))
         .chain(image.replication.iter().map(|(id, r)| (replication_key(*id), encode(&**r))))
@@ -177,7 +184,7 @@ pub(super) fn all_items(image: &Image) -> impl Iterator<Item = (Vec<u8>, Vec<u8>
         .chain(image.registry.schemas().iter().map(|(key, schema)| (schema_key(key), encode(schema))))
         .chain(image.registry.subjects().iter().map(|(name, state)| (subject_key(name), encode(state))))
         .chain(image.registry.contexts().iter().map(|(name, state)| (context_key(name), encode(state))))
-        .chain(image.transactions.iter().map(|(id, producer)| (transactional_key(id), encode(producer))))
+        .chain(image.transactions.iter().map(|(id, p)| (transactional_key(id), encode_with(p, &p.extras))))
         .chain(closing.into_iter().filter_map(|tp| Some((closing_key(tp), encode_closing(image, tp)?))))
         .chain(link_items(&image.links))
         .chain([
@@ -207,7 +214,10 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
         b's' => image.registry.put_schema(decode(key)?, Some(decode(value)?)),
         b'j' => image.registry.put_subject(decode(key)?, Some(decode(value)?)),
         b'y' => image.registry.put_context(text(key)?.into(), decode(value)?),
-        b'd' => image.transactions.restore(text(key)?.into(), decode(value)?),
+        b'd' => {
+            let (producer, extras) = decode_with(value)?;
+            image.transactions.restore(text(key)?.into(), TransactionalProducer { extras, ..producer });
+        }
         b'h' => {
             let (tp, closing): (_, Vec<ClosingTransaction>) = (decode_tp(key)?, decode(value)?);
             closing.into_iter().for_each(|closing| image.transactions.put_closing(tp, closing));
@@ -246,18 +256,16 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
             image.put_classic_group(text(key)?.into(), Arc::new(group));
         }
         b'k' => {
-            let group: ConsumerGroup = decode(value)?;
+            let (group, assigned_at) = decode_with(value)?;
+            let group = ConsumerGroup { assigned_at, ..group };
             image.put_consumer_group(text(key)?.into(), Arc::new(group));
         }
         b'o' => {
             let (length, rest) = key.split_at_checked(4).ok_or_else(|| invalid("an offset key"))?;
             let length = u32::from_be_bytes(length.try_into().expect("four bytes")) as usize;
             let (group, tp) = rest.split_at_checked(length).ok_or_else(|| invalid("an offset key"))?;
-            let (mut offset, origin): (CommittedOffset, _) =
-                postcard::take_from_bytes(value).map_err(invalid)?;
-            if !origin.is_empty() {
-                offset.origin = decode(origin)?;
-            }
+            let (offset, origin) = decode_with(value)?;
+            let offset = CommittedOffset { origin, ..offset };
             // The offsets of a group share one `Arc` for its id.
             let group = image.intern_group_id(text(group)?);
             image.put_offset(group, decode_tp(tp)?, offset);
@@ -373,11 +381,21 @@ pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 }
 
 fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
-    let mut bytes = encode(offset);
-    if offset.origin != CommitOrigin::default() {
-        bytes.extend(encode(&offset.origin));
+    encode_with(offset, &offset.origin)
+}
+
+/// Encodes a value, and behind it a field that was added after its release, unless that has its default.
+fn encode_with<F: Serialize + Default + PartialEq>(value: &impl Serialize, added: &F) -> Vec<u8> {
+    let mut bytes = encode(value);
+    if *added != F::default() {
+        bytes.extend(encode(added));
     }
     bytes
+}
+
+fn decode_with<T: DeserializeOwned, F: DeserializeOwned + Default>(bytes: &[u8]) -> io::Result<(T, F)> {
+    let (value, added) = postcard::take_from_bytes(bytes).map_err(invalid)?;
+    Ok((value, if added.is_empty() { F::default() } else { decode(added)? }))
 }
 
 fn encode_closing(image: &Image, tp: TopicPartition) -> Option<Vec<u8>> {

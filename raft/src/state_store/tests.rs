@@ -11,8 +11,8 @@ use strandline_metadata::links::{Link, LinkKind, LinkNote, LinkState, LinkTopicC
 use strandline_metadata::registry::{NewVersion, SchemaKind, ScopeChange, StoredSchema, Subject, Versions};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_metadata::{
-    BrokerEndpoints, Command, CommittedOffset, ConsumerGroupChange, Delta, Group, GroupEpoch, Image,
-    MetadataVersion, ProposalOrder, Response, command::tp, machine,
+    BrokerEndpoints, Command, CommittedOffset, ConsumerGroupChange, ConsumerMember, Delta, Group, GroupEpoch,
+    Image, MetadataVersion, ProposalOrder, Response, command::tp, machine,
 };
 use strandline_record::{
     BrokerEpoch, BrokerId, Generation, LeaderEpoch, Offset, TopicId, TransactionOutcome,
@@ -216,7 +216,10 @@ fn transactions_are_restored_after_each_of_their_steps() {
     topic_on_one_broker(2).into_iter().for_each(|command| run(&mut image, command));
     let flow = TransactionFlow::Implicit;
     for id in ["a", "b"].map(Arc::<str>::from) {
-        run(&mut image, Command::BeginProducer { id: id.clone(), timeout_ms: 9, current: None, seen: 0 });
+        run(
+            &mut image,
+            Command::BeginProducer { id: id.clone(), timeout_ms: 9, current: None, seen: 0, owner: 3 },
+        );
         let identity = image.transactions.get(&id).unwrap().identity;
         let offset = CommittedOffset {
             offset: Offset(5),
@@ -257,6 +260,40 @@ fn transactions_are_restored_after_each_of_their_steps() {
             Box::new(SledStore::new(&dir.path().join("state")))
         };
         check_store(reopen, &runs, full_at);
+    }
+}
+
+#[test]
+fn assignment_epochs_and_the_limit_of_transactions_are_restored() {
+    let alter = |epoch, expected| {
+        let (epoch, assigned) = (GroupEpoch(epoch), [tp(TopicId(CLUSTER), 0)].into_iter().collect());
+        let member = ConsumerMember {
+            instance_id: None,
+            rack: None,
+            client_id: "c".into(),
+            client_host: "h".into(),
+            topics: Default::default(),
+            regex: None,
+            assignor: None,
+            rebalance_timeout_ms: 1,
+            away: false,
+            epoch,
+            previous_epoch: epoch,
+            assigned,
+            revoking: Default::default(),
+            target: Default::default(),
+        };
+        let members = [("m".into(), Some(Arc::new(member)))].into();
+        let change =
+            ConsumerGroupChange { epoch, target_epoch: epoch, topics_hash: 7, members, changed_at_ms: 1 };
+        Command::AlterConsumerGroup { group: "g".into(), expected, change }
+    };
+    let upgrade = Command::SetMetadataVersion { version: MetadataVersion::V8 };
+    let limit = Command::SetTransactionLimit { max_bytes: 9 };
+    let runs = [vec![alter(1, None), upgrade], vec![alter(2, Some(formed().0.index + 1)), limit]];
+    for full_at in [1, usize::MAX] {
+        let dir = tempfile::tempdir().unwrap();
+        check_store(|_| Box::new(SledStore::new(&dir.path().join("state"))), &runs, full_at);
     }
 }
 

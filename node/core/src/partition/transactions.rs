@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::transactions::{
-    ClosingTransaction, ProducerIdentity, TransactionRejection, Transactions, WrittenMarker,
+    ClosingTransaction, ProducerIdentity, TransactionFlow, TransactionRejection, Transactions, WrittenMarker,
 };
 use strandline_record::{
     Marker, Offset, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber, TransactionOutcome,
@@ -82,7 +82,39 @@ pub fn sweep(
     {
         return None;
     }
-    let last = holder.and_then(|holder| holder.last);
+    Some(lost_marker(agreed, tp, producer, logged))
+}
+
+/// Like [`sweep`], for a transaction that began in the log before an unclean election. The log may have lost its
+/// marker, so a later transaction with the same identity must not commit its batches.
+pub fn sweep_after_election(
+    agreed: &Transactions,
+    tp: TopicPartition,
+    producer: ProducerId,
+    logged: LoggedProducer,
+) -> Option<Marker> {
+    logged.open?;
+    let identity = ProducerIdentity { id: producer, epoch: logged.epoch };
+    let open = agreed.by_producer(producer).and_then(|(_, holder)| holder.open_in(identity, tp));
+    let open = open.filter(|open| open.flow == TransactionFlow::Explicit);
+    let closing = agreed
+        .closing_of_producer(tp, producer)
+        .find(|closing| closing.identity == identity && closing.marker_epoch == identity.epoch);
+    let after_log = logged.last_ended.map_or(TransactionNumber(1), |(number, _)| number.next());
+    match open.map(|open| open.number).or(closing.map(|closing| closing.number)) {
+        Some(number) if number != after_log => Some(lost_marker(agreed, tp, producer, logged)),
+        _ => sweep(agreed, tp, producer, logged),
+    }
+}
+
+fn lost_marker(
+    agreed: &Transactions,
+    tp: TopicPartition,
+    producer: ProducerId,
+    logged: LoggedProducer,
+) -> Marker {
+    let identity = ProducerIdentity { id: producer, epoch: logged.epoch };
+    let last = agreed.by_producer(producer).and_then(|(_, holder)| holder.last);
     let after_log = logged.last_ended.map(|(number, _)| number.next());
     // Transactions of an older client share their identity, so only the numbers tell which one the log has.
     let is_last = |raised_epoch: bool, number| raised_epoch || after_log == Some(number);
@@ -94,7 +126,7 @@ pub fn sweep(
     let before_closing = agreed.closing_of_producer(tp, producer).next();
     let before_closing = before_closing.map(|closing| TransactionNumber(closing.number.0.wrapping_sub(1)));
     let number = before_closing.or(last.map(|last| last.number)).or(after_log).unwrap_or_default();
-    Some(Marker { producer, epoch: logged.epoch, outcome, number })
+    Marker { producer, epoch: logged.epoch, outcome, number }
 }
 
 /// A marker below the high watermark, which the metadata may forget.

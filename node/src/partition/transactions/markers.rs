@@ -5,8 +5,10 @@ use crate::error::ServeError;
 use crate::partition::leading::Waiting;
 use crate::partition::{Acks, DeferredActions, Partition, ProduceCall, Produced, RoleState, State};
 use strandline_core::partition::Effects;
-use strandline_core::partition::transactions::{LoggedProducer, MarkerState, marker_state, sweep};
-use strandline_metadata::Image;
+use strandline_core::partition::transactions::{
+    LoggedProducer, MarkerState, marker_state, sweep, sweep_after_election,
+};
+use strandline_metadata::{Image, MetadataVersion};
 use strandline_record::{Marker, Offset, ProducerEpoch, ProducerId};
 use tokio::sync::oneshot;
 
@@ -108,6 +110,10 @@ impl Partition {
         deferred: &mut DeferredActions,
     ) -> Result<Option<LoggedProducer>, ServeError> {
         let mut logged = self.logged(producer)?;
+        let is_old = logged
+            .and_then(|logged| logged.open)
+            .is_some_and(|first| self.precedes_unclean_election(image, first));
+        let sweep = if is_old { sweep_after_election } else { sweep };
         if let Some(marker) = logged.and_then(|logged| sweep(&image.transactions, self.tp, producer, logged))
         {
             let offset = self.append_marker(state, &marker, deferred)?;
@@ -133,6 +139,13 @@ impl Partition {
             self.follow_up(state, Effects::default(), deferred);
         }
         Ok(logged)
+    }
+
+    /// Whether a record was written before an unclean election that has aborted the partition's open transactions.
+    fn precedes_unclean_election(&self, image: &Image, offset: Offset) -> bool {
+        let unclean = image.partition(self.tp).map(|agreed| agreed.unclean_epoch);
+        let unclean = unclean.filter(|epoch| epoch.0 > 0 && image.metadata_version >= MetadataVersion::V8);
+        unclean.is_some_and(|unclean| self.log.epoch_at(offset).is_some_and(|epoch| epoch < unclean))
     }
 
     /// Appends a marker however few replicas are in sync: it takes effect only below the high watermark.

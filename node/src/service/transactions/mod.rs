@@ -11,6 +11,7 @@ use crate::access::Resource;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::group;
+use aws_lc_rs::digest;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,14 +98,21 @@ impl Caller {
                 .await_markers(0, deadline, |image| is_open(image) || !image.transactions.is_closing(id))
                 .await?;
         }
+        let owner = if image.metadata_version >= MetadataVersion::V8 { self.owner() } else { 0 };
         // The image from before the waits, so that a producer that has begun during them is not fenced.
-        let begin = Command::BeginProducer { id: id.clone(), timeout_ms, current, seen: image.index };
+        let begin = Command::BeginProducer { id: id.clone(), timeout_ms, current, seen: image.index, owner };
         let reply = service.propose_unless_outdated(begin).await?;
         // A successor's markers must not delay the answer.
         let is_replaced = |image: &Image| image.transactions.held_by(id, reply.identity).is_err();
         let is_settled = |image: &Image| !image.transactions.is_closing(id) || is_replaced(image);
         service.await_markers(reply.index, deadline, is_settled).await?;
         Ok(reply)
+    }
+
+    /// Identifies the caller's user, with the same value on all nodes.
+    fn owner(&self) -> u64 {
+        let hash = digest::digest(&digest::SHA256, self.identity().principal.as_bytes());
+        u64::from_le_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
     }
 
     /// Opens a transaction if none is open, and adds all of the partitions or none. The front has checked the right to

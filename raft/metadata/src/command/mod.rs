@@ -39,7 +39,7 @@
 use crate::access::{Acl, CredentialChange};
 use crate::consumer_group::ConsumerGroupChange;
 use crate::image::{BrokerEndpoints, BrokerProcess, CommittedOffset, Group, Partition, TopicConfigs};
-use crate::links::{Link, LinkNote, LinkTopicChange, LinkedTopic};
+use crate::links::{Link, LinkChange, LinkNote, LinkTopicChange, LinkedTopic};
 use crate::quotas::QuotaEntity;
 use crate::registry::{NewVersion, ScopeChange, Subject, Versions};
 use crate::transactions::{EndReason, ProducerIdentity, TransactionFlow, TransactionReply, WrittenMarker};
@@ -325,6 +325,9 @@ pub enum Command {
         current: Option<ProducerIdentity>,
         /// Raft index of the proposer's image.
         seen: u64,
+        /// [`ProducerExtras::owner`](crate::transactions::ProducerExtras::owner).
+        #[serde(skip)]
+        owner: u64,
     },
     /// Opens a transaction if none is open, and adds all of the partitions or none. An older client's AddOffsetsToTxn
     /// is this command without partitions.
@@ -336,8 +339,8 @@ pub enum Command {
         identity: ProducerIdentity,
         flow: TransactionFlow,
         partitions: Vec<TopicPartition>,
-        /// The Raft index at which the client's connection was accepted, or that of its last reply about this id if
-        /// it is later. Ignored in the implicit flow.
+        /// The Raft index up to which changes of the id came before the request, as far as its connection tells.
+        /// Ignored in the implicit flow.
         seen: u64,
         now_ms: i64,
     },
@@ -380,7 +383,7 @@ pub enum Command {
         id: Arc<str>,
         producer: ProducerId,
         number: TransactionNumber,
-        /// `Timeout` or `Operator`.
+        /// Neither `Client` nor `Fence`.
         reason: EndReason,
     },
     /// Confirms markers. Those that nobody waits for are skipped, so the answer is always `Done`.
@@ -487,6 +490,22 @@ pub enum Command {
         topic: TopicId,
         set: TopicConfigs,
         unset: BTreeSet<Arc<str>>,
+        seen: u64,
+    },
+    /// Sets the memory that transactions may use. Raft's leader proposes its `transaction.max.bytes`.
+    SetTransactionLimit {
+        max_bytes: u64,
+    },
+    /// Stores for how many milliseconds open transactions have been open at least. Other transactions and lower ages
+    /// are skipped, so the answer is always `Done`.
+    AgeTransactions {
+        ages: Vec<(ProducerId, TransactionNumber, u64)>,
+    },
+    /// Makes a change with which a link follows the other cluster. `Outdated` if the link, or one of its topics that is not
+    /// copying, has changed after `seen`: a view from before a switch or a cutover must not undo a newer one.
+    FollowLink {
+        link: Arc<str>,
+        change: LinkChange,
         seen: u64,
     },
 }

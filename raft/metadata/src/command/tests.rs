@@ -436,7 +436,7 @@ fn commands_responses_and_snapshots_of_version_6_keep_their_bytes() {
     let next = ProducerIdentity { epoch: ProducerEpoch(1), ..identity };
     let (group, offsets) = ("g".into(), vec![(tp, offset)]);
     let commands = [
-        Command::BeginProducer { id: id(), timeout_ms: 9, current: None, seen: 5 },
+        Command::BeginProducer { id: id(), timeout_ms: 9, current: None, seen: 5, owner: 0 },
         Command::AddToTransaction { id: id(), identity, flow, partitions: vec![tp], seen: 5, now_ms: 1 },
         Command::EndTransaction { id: id(), identity, flow, outcome, seen: 5 },
         Command::AddTransactionOffsets {
@@ -492,6 +492,21 @@ fn commands_responses_and_snapshots_of_version_6_keep_their_bytes() {
          7000d804010201016d80a0abfef96200006464640110000000000000000000000000000000700001740000020101",
     ];
     assert_eq!(found, agreed);
+}
+
+#[test]
+fn transaction_commands_of_version_8_keep_their_bytes() {
+    for (command, agreed) in [
+        (
+            Command::BeginProducer { id: "t".into(), timeout_ms: 9, current: None, seen: 5, owner: 3 },
+            "7f09280174090005010103",
+        ),
+        (Command::SetTransactionLimit { max_bytes: 9 }, "3b09"),
+        (Command::AgeTransactions { ages: vec![(ProducerId(1), TransactionNumber(3), 4)] }, "3c01020304"),
+    ] {
+        assert_eq!((command.required_version(), command.encode()), (MetadataVersion::V8, bytes(agreed)));
+        assert_eq!(Command::decode(&bytes(agreed)), Ok(command));
+    }
 }
 
 #[test]

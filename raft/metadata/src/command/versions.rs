@@ -3,6 +3,8 @@
 use super::encoding::{AddedField, DecodeError, added_field, decode_all};
 use super::{Command, Election};
 use crate::access::ResourceType;
+use crate::links::LinkNote;
+use crate::transactions::EndReason;
 use crate::version::MetadataVersion;
 
 impl Command {
@@ -55,6 +57,7 @@ impl Command {
             Command::RegisterSchema { .. }
             | Command::DeleteSchemas { .. }
             | Command::AlterRegistryScope { .. } => MetadataVersion::V5,
+            Command::AbortTransaction { reason: EndReason::Election, .. } => MetadataVersion::V8,
             Command::BeginProducer { .. }
             | Command::AddToTransaction { .. }
             | Command::AddTransactionOffsets { .. }
@@ -62,6 +65,10 @@ impl Command {
             | Command::AbortTransaction { .. }
             | Command::MarkersWritten { .. }
             | Command::ExpireTransactionalIds { .. } => MetadataVersion::V6,
+            Command::FollowLink { .. } => MetadataVersion::V8,
+            Command::AlterLinkNotes { add, remove, .. } => {
+                add.iter().chain(remove).map(LinkNote::since).fold(MetadataVersion::V7, Ord::max)
+            }
             Command::PutLink { .. }
             | Command::DeleteLink { .. }
             | Command::SetLinkTopics { .. }
@@ -69,11 +76,11 @@ impl Command {
             | Command::AddLinkedPartitions { .. }
             | Command::SetLinkGroups { .. }
             | Command::CopyOffsets { .. }
-            | Command::AlterLinkNotes { .. }
             | Command::RewindPartition { .. }
             | Command::EndRewind { .. }
             | Command::DeleteLinkedTopics { .. }
             | Command::AlterLinkedConfigs { .. } => MetadataVersion::V7,
+            Command::SetTransactionLimit { .. } | Command::AgeTransactions { .. } => MetadataVersion::V8,
         }
     }
 
@@ -85,6 +92,7 @@ impl Command {
                 added_field(1, MetadataVersion::V1, metadata_version)
             }
             Command::RegisterBroker { process, .. } => added_field(1, MetadataVersion::V3, process),
+            Command::BeginProducer { owner, .. } => added_field(1, MetadataVersion::V8, owner),
             _ => Vec::new(),
         }
     }
@@ -94,6 +102,7 @@ impl Command {
         match (self, number) {
             (Command::FormCluster { metadata_version, .. }, 1) => *metadata_version = decode_all(value)?,
             (Command::RegisterBroker { process, .. }, 1) => *process = decode_all(value)?,
+            (Command::BeginProducer { owner, .. }, 1) => *owner = decode_all(value)?,
             _ => return Ok(false),
         }
         Ok(true)

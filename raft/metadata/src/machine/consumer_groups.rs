@@ -10,6 +10,8 @@ use crate::command::{Rejection, Response};
 use crate::consumer_group::{ConsumerGroup, ConsumerGroupChange};
 use crate::group_bytes::consumer_cost;
 use crate::image::{Delta, Image};
+use crate::version::MetadataVersion;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) fn alter(
@@ -31,16 +33,32 @@ pub(super) fn alter(
     }
     let empty = ConsumerGroup::empty();
     let before = present.map_or(&empty, |group| group);
-    let next = before.changed(index, change);
+    let mut next = before.changed(index, change);
     check_step(before, change, &next).map_err(Rejection::Invalid)?;
     groups::check_capacity(image, id)?;
     groups::check_bytes(image, id, consumer_cost(id, &next), groups::MAX_GROUP_BYTES)?;
+    if image.metadata_version >= MetadataVersion::V8 {
+        record_assignment_epochs(before, change, &mut next);
+    }
     let key = image.intern_group_id(id);
     image.empty_since.remove_mut(id);
     // An empty group may change its protocol.
     image.put_consumer_group(key, Arc::new(next));
     delta.groups.insert(id.clone());
     Ok(Response::Done)
+}
+
+fn record_assignment_epochs(before: &ConsumerGroup, change: &ConsumerGroupChange, next: &mut ConsumerGroup) {
+    for (id, member) in &change.members {
+        next.assigned_at.remove_mut(id);
+        // A member of the classic protocol may give up all partitions at each rebalance, unknown to the group.
+        let Some(member) = member.as_ref().filter(|member| !member.is_classic()) else { continue };
+        let kept = member.owned().filter_map(|tp| Some((tp, before.owned_since(id, tp)?)));
+        let earlier: BTreeMap<_, _> = kept.filter(|(_, since)| *since < member.epoch).collect();
+        if !earlier.is_empty() {
+            next.assigned_at.insert_mut(id.clone(), earlier);
+        }
+    }
 }
 
 fn check_step(

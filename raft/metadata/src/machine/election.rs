@@ -1,6 +1,7 @@
 //! Leader election ("elect" in `ops/docs/replication.md`), ElectLeader, RecoverPartition and ReplicaDamaged.
 
 use super::store::{Applied, current_broker, find_partition, put_partition, settings, stale};
+use super::transactions::abort_after_election;
 use crate::command::{Election, Rejection, Response};
 use crate::configs::{self, FlushMode};
 use crate::image::{DamageReport, Delta, Image, Partition};
@@ -46,7 +47,10 @@ pub(super) fn elect_leader(
             transfer_leadership(image, &mut partition, preferred)?;
         }
         Election::To(to) => transfer_leadership(image, &mut partition, to)?,
-        Election::Unclean => elect_unclean(image, tp, &mut partition)?,
+        Election::Unclean => {
+            elect_unclean(image, tp, &mut partition)?;
+            abort_after_election(image, tp, delta)?;
+        }
     }
     Ok(Response::Partition(put_partition(image, tp, partition, delta)))
 }
@@ -130,6 +134,7 @@ pub(super) fn recover(
         });
     }
     begin_new_history(&mut partition, leader);
+    abort_after_election(image, tp, delta)?;
     Ok(Response::Partition(put_partition(image, tp, partition, delta)))
 }
 

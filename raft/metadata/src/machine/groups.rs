@@ -7,7 +7,7 @@
 //! ```
 
 use super::store::Applied;
-use crate::command::{Rejection, Response};
+use crate::command::{ProposalOrder, Rejection, Response};
 use crate::group_bytes::classic_cost;
 use crate::image::{Delta, Group, GroupMember, Image};
 use crate::version::MetadataVersion;
@@ -113,16 +113,29 @@ pub(super) fn replace_member(
 }
 
 /// Deletes a group without members, together with its committed offsets. This includes groups that consist
-/// only of offsets (simple consumers). A group with pending offsets of a transaction counts as not empty.
-pub(super) fn delete(image: &mut Image, id: &Arc<str>, delta: &mut Delta) -> Applied {
+/// only of offsets (simple consumers). Pending offsets of transactions are dropped; before metadata version 8, a
+/// group that has some counts as not empty.
+pub(super) fn delete(
+    image: &mut Image,
+    id: &Arc<str>,
+    order: Option<&ProposalOrder>,
+    delta: &mut Delta,
+) -> Applied {
     let group = image.groups.get(id);
     let consumers = image.consumer_groups.get(id);
-    if image.is_group_in_use(id) {
+    let pending: BTreeSet<_> = image.transactions.pending_offsets(id).map(|(tp, _)| tp).collect();
+    if group.is_some_and(|group| !group.members.is_empty())
+        || consumers.is_some_and(|group| !group.members.is_empty())
+        || (!pending.is_empty() && image.metadata_version < MetadataVersion::V8)
+    {
         return Err(Rejection::GroupNotEmpty);
     }
     let offsets: Vec<_> = image.group_offsets(id).map(|(tp, _)| tp).collect();
-    if group.is_none() && consumers.is_none() && offsets.is_empty() {
+    if group.is_none() && consumers.is_none() && offsets.is_empty() && pending.is_empty() {
         return Err(Rejection::UnknownGroup);
+    }
+    for tp in pending {
+        super::transactions::supersede_pending(image, id, tp, order, delta);
     }
     for tp in offsets {
         image.remove_offset(id, tp);

@@ -16,9 +16,10 @@
 //!   node_configs  AlterNodeConfigs
 //!   registry    RegisterSchema  DeleteSchemas  AlterRegistryScope
 //!   transactions  BeginProducer  AddToTransaction  AddTransactionOffsets  EndTransaction  AbortTransaction
-//!                 MarkersWritten  ExpireTransactionalIds
+//!                 MarkersWritten  ExpireTransactionalIds  SetTransactionLimit  AgeTransactions
 //!   links       PutLink  DeleteLink  SetLinkTopics  CreateLinkedTopic  AddLinkedPartitions  SetLinkGroups
 //!               CopyOffsets  AlterLinkNotes  RewindPartition  EndRewind  DeleteLinkedTopics  AlterLinkedConfigs
+//!               FollowLink
 //!   order, access_order  Ordered
 //!   here        FormCluster  AllocateProducerIds  SetMetadataVersion
 //! ```
@@ -162,7 +163,7 @@ fn decide(
         Command::DeleteOffsets { group, partitions } => {
             offsets::delete(image, group, partitions, order, delta)
         }
-        Command::DeleteGroup { group } => groups::delete(image, group, delta),
+        Command::DeleteGroup { group } => groups::delete(image, group, order, delta),
         Command::PutAssignment { group, generation, assignments } => {
             groups::put_assignment(image, group, *generation, assignments, delta)
         }
@@ -191,16 +192,19 @@ fn decide(
         Command::AlterCredentials { changes } => access::alter_credentials(image, changes, order, delta),
         Command::AlterAcls { add, remove } => access::alter_acls(image, add, remove, order, delta),
         Command::RegisterSchema { subject, new, seen, max_bytes } => {
+            links::check_own_registry(image, subject)?;
             registry::register(image, subject, new, *seen, *max_bytes, delta)
         }
         Command::DeleteSchemas { subject, versions, permanent, seen } => {
+            links::check_own_registry(image, subject)?;
             registry::delete(image, subject, *versions, *permanent, *seen, delta)
         }
         Command::AlterRegistryScope { scope, change, seen, max_bytes } => {
+            links::check_own_registry(image, scope)?;
             registry::alter_scope(image, scope, change, *seen, *max_bytes, delta)
         }
-        Command::BeginProducer { id, timeout_ms, current, seen } => {
-            transactions::begin(image, id, *timeout_ms, *current, *seen, delta)
+        Command::BeginProducer { id, timeout_ms, current, seen, owner } => {
+            transactions::begin(image, (id, *owner), *timeout_ms, *current, *seen, delta)
         }
         Command::AddToTransaction { id, identity, flow, partitions, seen, now_ms } => {
             let sender = Sender { id, identity: *identity, flow: *flow };
@@ -221,6 +225,7 @@ fn decide(
             transactions::expire(image, *clock_ms, *elapsed_ms, *expiration_ms, delta)
         }
         Command::PutLink { link, seen } => links::put(image, link, *seen, delta),
+        Command::FollowLink { link, change, seen } => links::follow(image, link, change, *seen, delta),
         Command::DeleteLink { name, seen } => links::delete(image, name, *seen, delta),
         Command::SetLinkTopics { link, changes, seen } => {
             links::set_topics(image, link, changes, *seen, delta)
@@ -256,6 +261,11 @@ fn decide(
             links::check_same_copy(image, *topic, *seen)?;
             topics::alter_configs(image, *topic, set, unset, delta)
         }
+        Command::SetTransactionLimit { max_bytes } => {
+            image.transaction_limit.max_bytes = *max_bytes;
+            Ok(Response::Done)
+        }
+        Command::AgeTransactions { ages } => transactions::store_ages(image, ages, delta),
         Command::Batch(_) | Command::Ordered { .. } => {
             Err(Rejection::Invalid("commands are nested too deeply".to_owned()))
         }

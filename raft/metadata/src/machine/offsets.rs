@@ -104,9 +104,31 @@ pub(super) fn store(
 
 /// Checks the member for which a transaction commits. Unlike a plain commit it need not have its assignment yet:
 /// Kafka's producers treat REBALANCE_IN_PROGRESS as fatal, and the next owner waits for pending offsets.
-pub(super) fn check_member(image: &Image, id: &Arc<str>, member: &CommitMember) -> Result<(), Rejection> {
+///
+/// A producer names the member epoch of its last poll, and cannot repeat the request with a newer one. So any epoch
+/// counts since which the member has owned all of these partitions (KIP-1251).
+pub(super) fn check_member(
+    image: &Image,
+    id: &Arc<str>,
+    member: &CommitMember,
+    offsets: &[(TopicPartition, CommittedOffset)],
+) -> Result<(), Rejection> {
     match image.consumer_groups.get(id) {
-        Some(group) => check_consumer(group, Some(member)),
+        Some(group) => {
+            let epoch = member.generation.0;
+            let has_kept =
+                |tp| group.owned_since(&member.member_id, tp).is_some_and(|since| since.0 <= epoch);
+            match check_consumer(group, Some(member)) {
+                Err(Rejection::StaleMemberEpoch { current })
+                    if image.metadata_version >= MetadataVersion::V8
+                        && epoch < current.0
+                        && offsets.iter().all(|(tp, _)| has_kept(*tp)) =>
+                {
+                    Ok(())
+                }
+                checked => checked,
+            }
+        }
         None => match check_classic(image.groups.get(id), Some(member)) {
             Err(Rejection::RebalanceInProgress) => Ok(()),
             checked => checked,

@@ -16,6 +16,7 @@ mod rejection;
 mod table;
 
 pub use rejection::TransactionRejection;
+pub(crate) use table::IdleId;
 pub use table::Transactions;
 
 use crate::image::{CommitOrigin, CommittedOffset};
@@ -27,8 +28,8 @@ use strandline_record::{ProducerEpoch, ProducerId, TopicPartition, TransactionNu
 
 /// Longest transactional id, in bytes.
 pub const MAX_TRANSACTIONAL_ID_BYTES: usize = 1024;
-/// Most memory that transactions may use on every node ([`Transactions::bytes`]). Beyond it, the ids that have been
-/// idle longest are dropped.
+/// Most memory that transactions may use on every node ([`Transactions::bytes`]), unless
+/// [`TransactionLimit`] has another value.
 pub const MAX_TRANSACTION_BYTES: u64 = 128 << 20;
 /// Highest epoch that a producer gets. The one above it is left for the markers of its last transaction.
 pub const MAX_PRODUCER_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
@@ -64,6 +65,33 @@ pub struct TransactionalProducer {
     pub begun: u64,
     /// Raft index of the last `BeginProducer`, `EndTransaction` or explicit `AddToTransaction`.
     pub changed: u64,
+    #[serde(skip)]
+    pub extras: ProducerExtras,
+}
+
+/// The fields that an id has from metadata version 8 on. Snapshots and the state store keep them beside the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProducerExtras {
+    /// A hash of the user who last took the id; 0 if it is not known.
+    pub owner: u64,
+    /// Time for which the open transaction has been open at least.
+    pub age_ms: u64,
+}
+
+/// The limit of [`Transactions::bytes`], and the idle ids that were dropped to keep it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransactionLimit {
+    pub max_bytes: u64,
+    /// The number of dropped ids.
+    pub dropped: u64,
+    /// The first of the ids that were dropped last.
+    pub example: Option<Arc<str>>,
+}
+
+impl Default for TransactionLimit {
+    fn default() -> Self {
+        TransactionLimit { max_bytes: MAX_TRANSACTION_BYTES, dropped: 0, example: None }
+    }
 }
 
 /// A transaction without an outcome. Its batches carry the identity of its [`TransactionalProducer`].
@@ -109,6 +137,8 @@ pub enum EndReason {
     /// A producer began with the same transactional id, or the cluster was recovered from a copy of its metadata.
     Fence,
     Operator,
+    /// One of its partitions had an unclean election. From metadata version 8 on.
+    Election,
 }
 
 /// An ended transaction whose marker in one partition is not confirmed yet.
@@ -212,6 +242,7 @@ impl EndReason {
             EndReason::Timeout => "timeout",
             EndReason::Fence => "fence",
             EndReason::Operator => "operator",
+            EndReason::Election => "election",
         }
     }
 }

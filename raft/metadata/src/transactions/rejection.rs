@@ -39,7 +39,9 @@ pub enum TransactionRejection {
     /// connection, so that only a live client repeats it.
     #[error("the producer has made another request since this connection's last one; connect again")]
     LateRequest { changed: u64 },
-    /// Open and closing transactions use all of [`MAX_TRANSACTION_BYTES`](super::MAX_TRANSACTION_BYTES).
-    #[error("unfinished transactions have reached their memory limit; retry when some have ended")]
+    /// Open and closing transactions use all of the [`TransactionLimit`](super::TransactionLimit).
+    #[error(
+        "unfinished transactions have reached their memory limit (transaction.max.bytes); retry when some have ended"
+    )]
     Full,
 }

@@ -22,6 +22,15 @@ const FIRST_PARTITION: TopicPartition =
 const FIRST_IDENTITY: ProducerIdentity =
     ProducerIdentity { id: ProducerId(i64::MIN), epoch: ProducerEpoch(i16::MIN) };
 
+/// An id with nothing open or closing.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct IdleId {
+    /// Raft index of its last use.
+    pub used: u64,
+    pub id: Arc<str>,
+    pub owner: u64,
+}
+
 /// All transactional ids, and the transactions whose markers are not confirmed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
@@ -35,7 +44,7 @@ pub struct Transactions {
     /// Group, partition and transactional id of each pending offset.
     pending: Set<(Arc<str>, TopicPartition, Arc<str>)>,
     /// Ids with nothing open or closing, by the Raft index of their last use.
-    idle: Set<(u64, Arc<str>)>,
+    idle: Set<IdleId>,
     bytes: u64,
     idle_bytes: u64,
 }
@@ -217,8 +226,8 @@ impl Transactions {
         self.bytes -= Self::id_bytes(id);
     }
 
-    /// The ids with nothing open or closing, each with the Raft index of its last use, longest idle first.
-    pub(crate) fn idle(&self) -> impl Iterator<Item = &(u64, Arc<str>)> {
+    /// The ids with nothing open or closing, longest idle first.
+    pub(crate) fn idle(&self) -> impl Iterator<Item = &IdleId> {
         self.idle.iter()
     }
 
@@ -290,22 +299,26 @@ impl Transactions {
         PARTITION_BYTES + offset_cost(group, offset)
     }
 
-    fn idle_key(&self, id: &Arc<str>) -> Option<(u64, Arc<str>)> {
+    fn idle_key(&self, id: &Arc<str>) -> Option<IdleId> {
         let (id, producer) = self.producers.get_key_value(id)?;
         self.idle_key_of(id, producer)
     }
 
-    fn idle_key_of(&self, id: &Arc<str>, producer: &TransactionalProducer) -> Option<(u64, Arc<str>)> {
-        (producer.open.is_none() && !self.is_closing(id)).then(|| (producer.used(), id.clone()))
+    fn idle_key_of(&self, id: &Arc<str>, producer: &TransactionalProducer) -> Option<IdleId> {
+        (producer.open.is_none() && !self.is_closing(id)).then(|| IdleId {
+            used: producer.used(),
+            id: id.clone(),
+            owner: producer.extras.owner,
+        })
     }
 
-    fn move_idle(&mut self, from: Option<(u64, Arc<str>)>, to: Option<(u64, Arc<str>)>) {
+    fn move_idle(&mut self, from: Option<IdleId>, to: Option<IdleId>) {
         if let Some(key) = from {
-            self.idle_bytes -= Self::id_bytes(&key.1);
+            self.idle_bytes -= Self::id_bytes(&key.id);
             self.idle.remove_mut(&key);
         }
         if let Some(key) = to {
-            self.idle_bytes += Self::id_bytes(&key.1);
+            self.idle_bytes += Self::id_bytes(&key.id);
             self.idle.insert_mut(key);
         }
     }

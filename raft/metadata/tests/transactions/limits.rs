@@ -9,7 +9,7 @@ use strandline_metadata::transactions::TransactionFlow::Implicit;
 use strandline_metadata::transactions::{
     MAX_TRANSACTION_BYTES, MAX_TRANSACTIONAL_ID_BYTES, TransactionRejection,
 };
-use strandline_metadata::{Command, CommittedOffset, Rejection, Response, machine};
+use strandline_metadata::{Command, CommittedOffset, Rejection, Response, machine, snapshot};
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 
 fn ids(world: &World) -> Vec<&str> {
@@ -22,7 +22,7 @@ fn invalid_ids_and_time_outs_are_refused() {
     for id in [String::new(), "t".repeat(MAX_TRANSACTIONAL_ID_BYTES + 1)] {
         assert!(matches!(world.rejected(begin(&id, None, 0)), Rejection::InvalidName(_)));
     }
-    let instant = Command::BeginProducer { id: "t".into(), timeout_ms: 0, current: None, seen: 0 };
+    let instant = Command::BeginProducer { id: "t".into(), timeout_ms: 0, current: None, seen: 0, owner: 0 };
     assert!(matches!(world.rejected(instant), Rejection::Invalid(_)));
 }
 
@@ -94,4 +94,29 @@ fn at_the_memory_limit_the_longest_idle_ids_go_and_then_additions_are_refused() 
     assert_eq!(world.refused(large.add(&[0, 1, 2])), TransactionRejection::Full);
     large.finish(&mut world, Aborted);
     assert!(world.image.transactions.bytes() < 1_000, "an end needs no room");
+}
+
+#[test]
+fn a_flood_of_ids_displaces_its_own_oldest_ones_and_they_are_counted() {
+    let numbered: fn(u8) -> String = |number| format!("job-{number}");
+    let unrelated: fn(u8) -> String = |number| format!("job-{}", char::from(b'a' + number));
+    for (flooder, name) in [(1, numbered), (2, unrelated)] {
+        let mut world = world();
+        world.done(Command::SetTransactionLimit { max_bytes: 6_600 });
+        let others = ["payments-1", "payments-2"].map(|id| (id.to_owned(), 1));
+        for (id, owner) in others.into_iter().chain((0..20).map(|number| (name(number), flooder))) {
+            world.accepted(Command::BeginProducer {
+                id: id.into(),
+                timeout_ms: 9,
+                current: None,
+                seen: 0,
+                owner,
+            });
+        }
+        assert_eq!(ids(&world)[..8], (12..20).map(name).collect::<Vec<_>>());
+        assert_eq!(ids(&world)[8..], ["payments-1", "payments-2"]);
+        let limit = &world.image.transaction_limit;
+        assert_eq!((limit.dropped, limit.example.as_deref()), (12, Some(&*name(11))));
+        assert_eq!(snapshot::decode(&snapshot::encode(&world.image)), Ok(world.image));
+    }
 }

@@ -1,5 +1,6 @@
 //! Transactions: short functions for their commands, shared by the tests in this directory.
 
+mod elections;
 mod ends;
 mod limits;
 mod offsets;
@@ -30,7 +31,7 @@ struct Client<'a> {
 }
 
 fn begin(id: &str, current: Option<ProducerIdentity>, seen: u64) -> Command {
-    Command::BeginProducer { id: id.into(), timeout_ms: 60_000, current, seen }
+    Command::BeginProducer { id: id.into(), timeout_ms: 60_000, current, seen, owner: 0 }
 }
 
 fn offset(offset: i64) -> CommittedOffset {

@@ -5,7 +5,7 @@ use crate::common::{TOPIC, World, ordered};
 use strandline_metadata::command::tp;
 use strandline_metadata::transactions::TransactionFlow::{Explicit, Implicit};
 use strandline_metadata::transactions::TransactionRejection;
-use strandline_metadata::{Command, CommitMember, Group, GroupMember, Rejection};
+use strandline_metadata::{Command, CommitMember, Group, GroupMember, MetadataVersion, Rejection};
 use strandline_record::Generation;
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 
@@ -126,7 +126,7 @@ fn the_member_must_be_of_the_generation_but_need_not_be_named_or_assigned() {
 }
 
 #[test]
-fn a_group_with_pending_offsets_is_neither_deleted_nor_expired() {
+fn a_group_with_pending_offsets_does_not_expire() {
     let mut world = world();
     let mut client = Client::start(&mut world, "t", Implicit);
     let expire = |world: &mut World| {
@@ -135,12 +135,26 @@ fn a_group_with_pending_offsets_is_neither_deleted_nor_expired() {
     };
     world.done(plain_commit(1));
     world.accepted(client.offset(5));
-    assert_eq!(world.rejected(Command::DeleteGroup { group: "g".into() }), Rejection::GroupNotEmpty);
     (0..3).for_each(|_| expire(&mut world));
     assert_eq!(world.position(), (Some(1), true));
     client.finish(&mut world, Committed);
     expire(&mut world);
     assert_eq!(world.position(), (Some(5), false), "its age counts from the commit");
     expire(&mut world);
+    assert_eq!(world.position(), (None, false));
+}
+
+#[test]
+fn the_deletion_of_a_group_drops_its_pending_offsets_unless_it_is_late() {
+    let (mut world, delete) = (world(), || Command::DeleteGroup { group: "g".into() });
+    let mut client = Client::start(&mut world, "t", Implicit);
+    let seen = world.accepted(ordered(1, 0, 0, client.offset(5))).index;
+    let mut older = world.clone();
+    older.image.metadata_version = MetadataVersion::V7;
+    assert_eq!(older.rejected(delete()), Rejection::GroupNotEmpty);
+    world.done(ordered(2, 0, seen - 1, delete()));
+    assert_eq!(world.position(), (None, true));
+    world.done(ordered(2, 1, seen, delete()));
+    client.finish(&mut world, Committed);
     assert_eq!(world.position(), (None, false));
 }

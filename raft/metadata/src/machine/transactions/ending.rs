@@ -5,12 +5,15 @@ use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::machine::store::Applied;
 use crate::transactions::{
-    ClosingTransaction, EndReason, EndedTransaction, MAX_PRODUCER_EPOCH, ProducerIdentity, TransactionFlow,
-    TransactionRejection, TransactionalProducer, WrittenMarker,
+    ClosingTransaction, EndReason, EndedTransaction, MAX_PRODUCER_EPOCH, OpenTransaction, ProducerIdentity,
+    TransactionFlow, TransactionRejection, TransactionalProducer, WrittenMarker,
 };
+use crate::version::MetadataVersion;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use strandline_record::{ProducerEpoch, ProducerId, TopicId, TransactionNumber, TransactionOutcome};
+use strandline_record::{
+    ProducerEpoch, ProducerId, TopicId, TopicPartition, TransactionNumber, TransactionOutcome,
+};
 
 pub(in crate::machine) fn end(
     image: &mut Image,
@@ -67,7 +70,7 @@ pub(in crate::machine) fn abort(
     reason: EndReason,
     delta: &mut Delta,
 ) -> Applied {
-    if !matches!(reason, EndReason::Timeout | EndReason::Operator) {
+    if !matches!(reason, EndReason::Timeout | EndReason::Operator | EndReason::Election) {
         return Err(Rejection::Invalid(format!("'{}' is not a reason for this abort", reason.name())));
     }
     let is_meant = |producer: &&TransactionalProducer| {
@@ -90,10 +93,33 @@ pub(in crate::machine) fn abort_in_topics(
     topics: &BTreeSet<TopicId>,
     delta: &mut Delta,
 ) -> Result<(), Rejection> {
+    let is_affected = |open: &OpenTransaction| open.partitions.iter().any(|tp| topics.contains(&tp.topic));
+    abort_all(image, &is_affected, EndReason::Operator, delta)
+}
+
+/// Aborts the open transactions of a partition that has an unclean election. Its log may lack their records, or the
+/// markers between them and earlier transactions.
+pub(in crate::machine) fn abort_after_election(
+    image: &mut Image,
+    tp: TopicPartition,
+    delta: &mut Delta,
+) -> Result<(), Rejection> {
+    if image.metadata_version < MetadataVersion::V8 {
+        return Ok(());
+    }
+    abort_all(image, &|open| open.partitions.contains(&tp), EndReason::Election, delta)
+}
+
+fn abort_all(
+    image: &mut Image,
+    is_affected: &dyn Fn(&OpenTransaction) -> bool,
+    reason: EndReason,
+    delta: &mut Delta,
+) -> Result<(), Rejection> {
     let (mut next, mut changed) = (image.clone(), Delta::default());
     for (id, producer, open) in image.transactions.open() {
-        if open.partitions.iter().any(|tp| topics.contains(&tp.topic)) {
-            abort(&mut next, id, (producer.identity.id, open.number), EndReason::Operator, &mut changed)?;
+        if is_affected(open) {
+            abort(&mut next, id, (producer.identity.id, open.number), reason, &mut changed)?;
         }
     }
     *image = next;
@@ -165,6 +191,7 @@ fn close(
 ) -> EndedTransaction {
     let (identity, number) = (producer.identity, producer.next_number());
     if let Some(open) = producer.open.take() {
+        producer.extras.age_ms = 0;
         pending::settle(image, id, &open, outcome, delta);
         let marker_epoch = ProducerEpoch(identity.epoch.0 + i16::from(raised_epoch));
         for tp in &open.partitions {

@@ -8,7 +8,7 @@ mod pending;
 mod removal;
 
 pub use ending::fence_all_producers;
-pub(super) use ending::{abort, abort_in_topics, confirm_markers, end};
+pub(super) use ending::{abort, abort_after_election, abort_in_topics, confirm_markers, end};
 pub(super) use pending::{add_offsets, lower_pending, supersede_pending};
 pub(super) use removal::{expire, remove_topic};
 
@@ -16,12 +16,12 @@ use super::store::Applied;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::transactions::{
-    EndReason, EndedTransaction, OpenTransaction, ProducerIdentity, TransactionFlow, TransactionRejection,
-    TransactionReply, TransactionalProducer, Transactions, check_transactional_id,
+    EndReason, EndedTransaction, OpenTransaction, ProducerExtras, ProducerIdentity, TransactionFlow,
+    TransactionRejection, TransactionReply, TransactionalProducer, Transactions, check_transactional_id,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use strandline_record::{ProducerEpoch, ProducerId, TopicPartition};
+use strandline_record::{ProducerEpoch, ProducerId, TopicPartition, TransactionNumber};
 
 /// The producer that sent a command.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub(super) struct Sender<'a> {
 
 pub(super) fn begin(
     image: &mut Image,
-    id: &Arc<str>,
+    (id, owner): (&Arc<str>, u64),
     timeout_ms: u32,
     current: Option<ProducerIdentity>,
     seen: u64,
@@ -45,7 +45,7 @@ pub(super) fn begin(
     }
     let id = &image.transactions.intern(id);
     let Some(mut producer) = image.transactions.get(id).cloned() else {
-        return create(image, id, timeout_ms, current, delta);
+        return create(image, (id, owner), timeout_ms, current, delta);
     };
     match current {
         None if producer.begun > seen => return Err(Rejection::Outdated { seen, changed: producer.begun }),
@@ -55,6 +55,7 @@ pub(super) fn begin(
     }
     let next = ending::next_identity(image, producer.identity)?;
     let ended = ending::abort_open(image, id, &mut producer, EndReason::Fence, delta);
+    producer.extras.owner = owner;
     let (begun, changed) = (image.index, image.index);
     let producer =
         TransactionalProducer { identity: next, previous: current, timeout_ms, begun, changed, ..producer };
@@ -64,7 +65,7 @@ pub(super) fn begin(
 
 fn create(
     image: &mut Image,
-    id: &Arc<str>,
+    (id, owner): (&Arc<str>, u64),
     timeout_ms: u32,
     current: Option<ProducerIdentity>,
     delta: &mut Delta,
@@ -80,6 +81,7 @@ fn create(
         open: None,
         begun: image.index,
         changed: image.index,
+        extras: ProducerExtras { owner, age_ms: 0 },
     };
     put(image, id, producer, delta);
     removal::make_room(image, id, delta);
@@ -116,6 +118,24 @@ pub(super) fn add_partitions(
     put(image, id, producer, delta);
     removal::make_room(image, id, delta);
     reply(image, identity, None)
+}
+
+pub(super) fn store_ages(
+    image: &mut Image,
+    ages: &[(ProducerId, TransactionNumber, u64)],
+    delta: &mut Delta,
+) -> Applied {
+    for &(producer_id, number, age_ms) in ages {
+        if let Some((id, producer)) = image.transactions.by_producer(producer_id)
+            && producer.open.as_ref().is_some_and(|open| open.number == number)
+            && producer.extras.age_ms < age_ms
+        {
+            let (id, mut producer) = (id.clone(), producer.clone());
+            producer.extras.age_ms = age_ms;
+            put(image, &id, producer, delta);
+        }
+    }
+    Ok(Response::Done)
 }
 
 /// Rejects an older client's request if the client has made another one through another connection since. The

@@ -40,7 +40,7 @@ pub(in crate::machine) fn add_offsets(
     }
     groups::check_group_id(group).map_err(Rejection::InvalidName)?;
     if let Some(member) = member {
-        offsets::check_member(image, group, member)?;
+        offsets::check_member(image, group, member, offsets)?;
     }
     offsets::check_offsets(image.metadata_version, offsets)?;
     let group = image.intern_group_id(group);
