@@ -34,6 +34,7 @@ public final class Counter {
             System.out.println("starts again: " + error.getClass().getSimpleName());
             return StreamThreadExceptionResponse.REPLACE_THREAD;
         });
+        Runtime.getRuntime().addShutdownHook(new Thread(streams::close));
         streams.start();
     }
 
