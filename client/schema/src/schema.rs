@@ -74,7 +74,7 @@ pub enum Policy {
 /// A decoded record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decoded {
-    /// The value as compact JSON. [`Schema::encode`] accepts it.
+    /// The value as compact JSON. [`Schema::encode`] accepts it, unless it breaks a JSON Schema.
     pub json: String,
     /// The full name of the Protobuf message, unless it is the first of its file.
     pub message: Option<String>,
@@ -118,13 +118,14 @@ impl Schema {
     }
 
     /// Applies the rules that hold only for new schemas. [`Schema::parse`] also accepts what older registries took, so
-    /// that such schemas can be imported and read: Avro defaults of the wrong type, and names such as `my-app.Order`.
+    /// that such schemas can be imported and read: Avro defaults of the wrong type and names such as `my-app.Order`,
+    /// one value in two Protobuf enums of a scope, and keywords of JSON Schema whose values have no meaning.
     ///
     /// # Errors
     ///
     /// [`SchemaError::Invalid`] with the first rule that the schema breaks.
     pub fn check_new(&self) -> Result<(), SchemaError> {
-        if let Format::Avro(avro) = &*self.0 { avro.check_new() } else { Ok(()) }
+        dispatch!(self, format => format.check_new())
     }
 
     /// Returns the format.
@@ -145,6 +146,19 @@ impl Schema {
     /// in an order that has no meaning.
     pub fn normalized_text(&self) -> String {
         dispatch!(self, format => format.normalized_text())
+    }
+
+    /// Returns opaque texts for finding a schema that is spelled differently. They may change between releases.
+    ///
+    /// The first is equal for schemas of one type and the same references that have the same normalized text and the
+    /// same records. A Protobuf descriptor has a second one: the first of the text that Confluent's registry makes of
+    /// it, which lacks custom options.
+    pub fn comparison_keys(&self) -> Vec<String> {
+        if let Format::Protobuf(file) = &*self.0 {
+            file.comparison_keys()
+        } else {
+            vec![self.normalized_text()]
+        }
     }
 
     /// Returns the text in a named format, such as `serialized` (Protobuf) or `resolved` (Avro), or `None` if this
@@ -192,7 +206,7 @@ impl Schema {
         dispatch!(self, format => format.encode(json, message))
     }
 
-    /// Decodes the bytes that follow the schema id.
+    /// Decodes the bytes that follow the schema id. JSON is not validated against a JSON Schema.
     ///
     /// # Errors
     ///

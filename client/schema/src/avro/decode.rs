@@ -192,10 +192,16 @@ impl Decoder<'_> {
 
     fn bytes(&mut self, this: &Type, bytes: &[u8]) -> Result<(), String> {
         match (this.logical, Uuid::from_slice(bytes)) {
-            (Some(Logical::Decimal { precision, scale }), _) => {
+            (Some(Logical::Decimal { precision, scale, .. }), _) => {
                 let too_long =
                     || format!("{} bytes are too many for a decimal of {precision} digits", bytes.len());
                 self.out.push_str(&logical::decimal_text(bytes, scale).ok_or_else(too_long)?);
+            }
+            (Some(Logical::BigDecimal), _) => {
+                self.out.push_str(
+                    &logical::big_decimal_text(bytes)
+                        .ok_or("the bytes are not a big-decimal of up to 1000 digits")?,
+                );
             }
             (Some(Logical::Uuid), Ok(uuid)) => write_string(&uuid.to_string(), &mut self.out),
             _ => {

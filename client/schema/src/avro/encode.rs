@@ -307,23 +307,31 @@ fn bytes(this: &Type, json: &Json, source: Source) -> Result<Vec<u8>, String> {
                 json.as_str().and_then(|text| text.chars().map(|byte| u8::try_from(byte).ok()).collect());
             bytes.ok_or_else(|| wrong("a string of the characters U+0000 to U+00FF"))
         }
-        (_, Some(Logical::Decimal { precision, scale })) => {
+        (_, Some(Logical::Decimal { precision, scale, .. })) => {
             let size = if let Kind::Fixed(fixed) = &this.kind { Some(fixed.size) } else { None };
-            let quoted = json.as_str().and_then(|text| Json::parse(text).ok());
-            let text = quoted.as_ref().unwrap_or(json).as_number();
-            text.and_then(|text| logical::decimal_bytes(text, precision, scale, size)).ok_or_else(|| {
-                wrong(&format!(
-                    "a number with at most {} digits before the point and {scale} after it",
-                    precision - scale
-                ))
+            decimal(json, |text| logical::decimal_bytes(text, precision, scale, size)).ok_or_else(|| {
+                wrong(&match usize::try_from(scale).ok().and_then(|scale| precision.checked_sub(scale)) {
+                    Some(whole) => {
+                        format!("a number with at most {whole} digits before the point and {scale} after it")
+                    }
+                    None => format!("an integer of at most {precision} digits times 1E{}", -scale),
+                })
             })
         }
+        (_, Some(Logical::BigDecimal)) => decimal(json, logical::big_decimal_bytes)
+            .ok_or_else(|| wrong("a number with at most 1000 digits")),
         (_, Some(Logical::Uuid)) => Ok(uuid(json)?.as_bytes().to_vec()),
         _ => {
             let bytes = json.as_str().and_then(|text| STANDARD.decode(text).ok());
             bytes.ok_or_else(|| wrong("bytes in base64"))
         }
     }
+}
+
+/// Converts a number, which may be in quotes.
+fn decimal(json: &Json, convert: impl Fn(&str) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
+    let quoted = json.as_str().and_then(|text| Json::parse(text).ok());
+    convert(quoted.as_ref().unwrap_or(json).as_number()?)
 }
 
 fn uuid(json: &Json) -> Result<Uuid, String> {

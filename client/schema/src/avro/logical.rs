@@ -1,14 +1,17 @@
 //! Logical types and their forms in JSON: decimals as exact numbers, dates and times as in RFC 3339.
 
+use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::{BigInt, Sign};
 use jiff::SignedDuration;
 use jiff::civil::{self, Date, DateTime};
 
+use super::decode::Input;
+use super::encode::{write_bytes, write_long};
 use super::model::{Kind, Primitive};
 use super::number;
 use crate::json::Json;
 
-/// Decimals with more digits count as plain bytes. Converting them takes quadratic time.
+/// Most digits of a decimal, and its largest scale. Converting them takes quadratic time.
 const MAX_PRECISION: usize = 1000;
 /// The bytes that are enough for [`MAX_PRECISION`] digits.
 const MAX_DECIMAL_BYTES: usize = 416;
@@ -20,11 +23,15 @@ const SECONDS_PER_DAY: i64 = 86_400;
 pub(super) enum Logical {
     Decimal {
         precision: usize,
-        scale: usize,
+        scale: isize,
+        /// Whether the specification allows these numbers. Kafka Connect also writes others, such as a negative scale.
+        is_standard: bool,
     },
+    /// A decimal whose scale is part of each value.
+    BigDecimal,
     Uuid,
     Temporal(Temporal),
-    /// `duration` and `big-decimal`, which appear as their bytes.
+    /// `duration`, which appears as its bytes.
     Opaque,
 }
 
@@ -46,9 +53,8 @@ impl Logical {
                 return decimal(attributes, size);
             }
             ("uuid", Some(Primitive::String), _) | ("uuid", _, Some(16)) => return Some(Logical::Uuid),
-            ("big-decimal", Some(Primitive::Bytes), _) | ("duration", _, Some(12)) => {
-                return Some(Logical::Opaque);
-            }
+            ("big-decimal", Some(Primitive::Bytes), _) => return Some(Logical::BigDecimal),
+            ("duration", _, Some(12)) => return Some(Logical::Opaque),
             ("date", Some(Primitive::Int), _) => Temporal::Date,
             ("time-millis", Some(Primitive::Int), _) => Temporal::Time { digits: 3 },
             ("time-micros", Some(Primitive::Long), _) => Temporal::Time { digits: 6 },
@@ -68,23 +74,36 @@ impl Logical {
     }
 }
 
+/// Only the scale decides which number the bytes are. As plain bytes, `"1200"` would be taken for base64.
 fn decimal(attributes: &Json, size: Option<usize>) -> Option<Logical> {
-    let integer = |value: &Json| value.as_number()?.parse::<usize>().ok();
-    let precision = integer(attributes.get("precision")?)?;
+    let integer = |value: &Json| value.as_number().or(value.as_str())?.parse::<isize>().ok();
     let scale = attributes.get("scale").map_or(Some(0), integer)?;
-    let fits = |size: usize| {
-        size <= MAX_DECIMAL_BYTES && precision as f64 <= (8.0 * size as f64 - 1.0) * std::f64::consts::LOG10_2
-    };
-    let valid = (1..=MAX_PRECISION).contains(&precision) && scale <= precision && size.is_none_or(fits);
-    valid.then_some(Logical::Decimal { precision, scale })
+    if scale.unsigned_abs() > MAX_PRECISION || size.is_some_and(|size| size > MAX_DECIMAL_BYTES) {
+        return None;
+    }
+    let precision =
+        attributes.get("precision").and_then(integer).and_then(|digits| usize::try_from(digits).ok());
+    let precision = precision.filter(|digits| (1..=MAX_PRECISION).contains(digits));
+    let is_quoted =
+        ["precision", "scale"].iter().any(|name| matches!(attributes.get(name), Some(Json::String(_))));
+    let is_standard = !is_quoted
+        && precision.is_some_and(|digits| {
+            let fits = |size: usize| digits as f64 <= (8.0 * size as f64 - 1.0) * std::f64::consts::LOG10_2;
+            (0..=digits.cast_signed()).contains(&scale) && size.is_none_or(fits)
+        });
+    Some(Logical::Decimal { precision: precision.unwrap_or(MAX_PRECISION), scale, is_standard })
 }
 
 /// Returns the JSON number for a decimal's bytes, or `None` if there are too many.
-pub(super) fn decimal_text(bytes: &[u8], scale: usize) -> Option<String> {
+pub(super) fn decimal_text(bytes: &[u8], scale: isize) -> Option<String> {
     if bytes.len() > MAX_DECIMAL_BYTES {
         return None;
     }
     let unscaled = BigInt::from_signed_bytes_be(bytes);
+    let Ok(scale) = usize::try_from(scale) else {
+        let zeros = if unscaled.sign() == Sign::NoSign { 0 } else { scale.unsigned_abs() };
+        return Some(format!("{unscaled}{}", "0".repeat(zeros)));
+    };
     let mut text = format!("{:0>width$}", unscaled.magnitude().to_string(), width = scale + 1);
     if scale > 0 {
         text.insert(text.len() - scale, '.');
@@ -99,7 +118,7 @@ pub(super) fn decimal_text(bytes: &[u8], scale: usize) -> Option<String> {
 pub(super) fn decimal_bytes(
     text: &str,
     precision: usize,
-    scale: usize,
+    scale: isize,
     size: Option<usize>,
 ) -> Option<Vec<u8>> {
     let unscaled: BigInt = number::scaled_integer(text, scale, precision)?.parse().ok()?;
@@ -107,6 +126,28 @@ pub(super) fn decimal_bytes(
     let padding = size.map_or(Some(0), |size| size.checked_sub(bytes.len()))?;
     let fill = if unscaled.sign() == Sign::Minus { 0xff } else { 0 };
     Some([vec![fill; padding], bytes].concat())
+}
+
+/// Returns the JSON number for the bytes of a `big-decimal`: the unscaled value as `bytes`, then the scale as `int`.
+pub(super) fn big_decimal_text(bytes: &[u8]) -> Option<String> {
+    let mut input = Input(bytes);
+    let (unscaled, scale) = (input.bytes().ok()?, i32::try_from(input.long().ok()?).ok()?);
+    match usize::try_from(scale) {
+        _ if !input.0.is_empty() => None,
+        Ok(scale @ ..=MAX_PRECISION) => decimal_text(unscaled, scale.cast_signed()),
+        _ => Some(format!("{}E{}", decimal_text(unscaled, 0)?, -i64::from(scale))),
+    }
+}
+
+/// Returns the bytes of a `big-decimal` with the digits of a JSON number, or `None` if it has too many.
+pub(super) fn big_decimal_bytes(text: &str) -> Option<Vec<u8>> {
+    let number: BigDecimal = Some(text).filter(|text| text.len() <= 2 * MAX_PRECISION)?.parse().ok()?;
+    let (unscaled, scale) = number.into_bigint_and_exponent();
+    let unscaled = Some(unscaled.to_signed_bytes_be()).filter(|bytes| bytes.len() <= MAX_DECIMAL_BYTES)?;
+    let mut bytes = Vec::new();
+    write_bytes(&unscaled, &mut bytes);
+    write_long(i32::try_from(scale).ok()?.into(), &mut bytes);
+    Some(bytes)
 }
 
 impl Temporal {

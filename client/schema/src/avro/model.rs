@@ -245,7 +245,7 @@ impl Type {
     /// Returns the usual shape of this type's values in JSON. A union has no single shape and counts as an object.
     pub fn shape(&self) -> Shape {
         match (&self.kind, self.logical) {
-            (_, Some(Logical::Decimal { .. })) => Shape::Number,
+            (_, Some(Logical::Decimal { .. } | Logical::BigDecimal)) => Shape::Number,
             (_, Some(_)) => Shape::String,
             (Kind::Primitive(Primitive::Null), _) => Shape::Null,
             (Kind::Primitive(Primitive::Boolean), _) => Shape::Boolean,

@@ -180,6 +180,8 @@ fn reads(reader: &Type, writer: &Type) -> bool {
 fn changes_unit(reader: &Type, writer: &Type) -> bool {
     match (reader.logical, writer.logical) {
         (Some(Logical::Decimal { scale: new, .. }), Some(Logical::Decimal { scale: old, .. })) => new != old,
+        (Some(Logical::Decimal { .. }), Some(Logical::BigDecimal))
+        | (Some(Logical::BigDecimal), Some(Logical::Decimal { .. })) => true,
         (Some(Logical::Temporal(new)), Some(Logical::Temporal(old))) => new != old,
         _ => false,
     }

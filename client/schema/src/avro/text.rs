@@ -111,10 +111,10 @@ impl Printer<'_> {
         let mut properties = self.properties(&this.properties);
         if self.normalize {
             let leading: &[&str] = match this.logical {
+                None | Some(Logical::Decimal { is_standard: false, .. }) => &[],
                 Some(Logical::Decimal { scale: 0, .. }) => &["logicalType", "precision"],
                 Some(Logical::Decimal { .. }) => &["logicalType", "precision", "scale"],
                 Some(_) => &["logicalType"],
-                None => &[],
             };
             properties.sort_by_key(|(name, _)| !leading.contains(&name.as_str()));
         }

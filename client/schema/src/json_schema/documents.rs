@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use jsonschema::{Draft, ReferencingError, Registry, Retrieve, Uri, uri};
 use serde_json::{Map, Value};
 
-use super::{numbers, records, shorten};
+use super::{numbers, records, repair, shorten};
 use crate::Import;
 use crate::json::Json;
 
@@ -25,24 +25,36 @@ pub(super) struct Documents {
     pub draft: Draft,
     /// The address of `root`.
     pub base: Uri<String>,
+    /// The first keyword of `root` whose value has no meaning.
+    pub flaw: Option<String>,
+    /// The same for the references.
+    flaw_of_imports: Option<String>,
     imports: Arc<[(String, Value)]>,
 }
 
 impl Documents {
     pub(super) fn new(tree: &Json, imports: &[Import]) -> Result<Documents, String> {
-        let (root, draft) = prepare(tree, DEFAULT_DRAFT)?;
+        let (root, draft, flaw) = prepare(tree, DEFAULT_DRAFT)?;
         let id = draft.create_resource_ref(&root).id().unwrap_or_default().to_owned();
         let base = uri::from_str(id.split('#').next().unwrap_or_default())
             .map_err(|_| format!("the schema's id '{}' is not a URI", shorten(&id)))?;
         let mut documents = Vec::with_capacity(imports.len());
+        let mut flaw_of_imports = None;
         for Import { name, text } in imports {
-            let (document, _) = Json::parse(text)
+            let in_import = |cause: String| format!("in the reference '{}': {cause}", shorten(name));
+            let (document, _, flaw) = Json::parse(text)
                 .map_err(|error| error.to_string())
                 .and_then(|tree| prepare(&tree, draft))
-                .map_err(|cause| format!("in the reference '{}': {cause}", shorten(name)))?;
-            documents.push((name.trim_end_matches('#').to_owned(), document));
+                .map_err(in_import)?;
+            flaw_of_imports = flaw_of_imports.or(flaw.map(in_import));
+            documents.push((repair::address(name.trim_end_matches('#')), document));
         }
-        Ok(Documents { root, draft, base, imports: documents.into() })
+        Ok(Documents { root, draft, base, flaw, flaw_of_imports, imports: documents.into() })
+    }
+
+    /// Returns the first keyword of any document whose value has no meaning.
+    pub(super) fn any_flaw(&self) -> Option<String> {
+        self.flaw.clone().or_else(|| self.flaw_of_imports.clone())
     }
 
     /// Returns all documents with their addresses, the root last.
@@ -97,12 +109,11 @@ impl Retrieve for ImportsByName {
     }
 }
 
-/// Checks a document against its meta-schema, and returns the copy that the validator works on.
-fn prepare(tree: &Json, default: Draft) -> Result<(Value, Draft), String> {
+/// Returns the copy of a document that the validator works on, its draft, and the flaw that its meta-schema finds.
+fn prepare(tree: &Json, default: Draft) -> Result<(Value, Draft, Option<String>), String> {
     let mut document = numbers::to_value(tree)?;
-    check_paths(&document)?;
     let members = match &mut document {
-        Value::Bool(_) => return Ok((document, default.max(Draft::Draft6))),
+        Value::Bool(_) => return Ok((document, default.max(Draft::Draft6), None)),
         Value::Object(members) => members,
         _ => return Err("a JSON Schema must be an object, true or false".to_owned()),
     };
@@ -119,12 +130,19 @@ fn prepare(tree: &Json, default: Draft) -> Result<(Value, Draft), String> {
         _ => (DEFAULT_DRAFT, "http://json-schema.org/draft-07/schema#"),
     };
     members.insert("$schema".to_owned(), address.into());
-    jsonschema::meta::validate(&document)
-        .map_err(|error| format!("not valid for {address}: {}", records::describe(&error)))?;
+    repair::document(&mut document, draft);
+    check_paths(&document)?;
+    let mut flaw = None;
+    if jsonschema::meta::validate(&document).is_err() {
+        let mut rest = document.clone();
+        repair::remove_obstacles(&mut rest, draft);
+        let error = jsonschema::meta::validate(&rest).err();
+        flaw = error.map(|error| format!("not valid for {address}: {}", records::describe(&error)));
+    }
     if let Value::Object(members) = &mut document {
         alias_definitions(members);
     }
-    Ok((document, draft))
+    Ok((document, draft, flaw))
 }
 
 /// Refuses a document whose paths and ids exceed [`PATHS_MAX_BYTES`].

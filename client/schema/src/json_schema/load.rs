@@ -13,7 +13,7 @@ use super::graph::{
     ArrayShape, Combined, Criterion, Fingerprint, Graph, Node, NodeId, NumberShape, ObjectShape, ROOT, Range,
     Rest, Shape, Step, StringShape,
 };
-use super::{patterns, shorten};
+use super::shorten;
 
 /// The most subschemas of a schema and its references.
 const NODES_MAX: usize = 200_000;
@@ -57,7 +57,7 @@ const KEYWORDS_OF_TYPES: [(&str, &[&str]); 4] = [
 
 type Keywords = Map<String, Value>;
 
-/// Builds the graph. Fails if a `$ref` does not resolve, a pattern is invalid, or a limit is exceeded.
+/// Builds the graph. Fails if a `$ref` does not resolve or a limit is exceeded.
 pub(super) fn load(documents: &Documents) -> Result<Graph, String> {
     let registry = documents.registry()?;
     let mut loader = Loader {
@@ -88,9 +88,6 @@ pub(super) fn load(documents: &Documents) -> Result<Graph, String> {
     let mut patterns: Vec<_> = patterns.into_iter().collect();
     patterns.sort_by_key(|(_, index)| *index);
     let patterns: Vec<String> = patterns.into_iter().map(|(pattern, _)| pattern.to_owned()).collect();
-    if let Some(pattern) = patterns::first_invalid(&patterns) {
-        return Err(format!("the pattern '{}' is not a regular expression", shorten(pattern)));
-    }
     Ok(Graph { nodes, patterns, nesting, reference_levels, anchors })
 }
 

@@ -11,13 +11,14 @@ mod load;
 mod numbers;
 mod patterns;
 mod records;
+mod repair;
 mod scopes;
 
 use std::sync::OnceLock;
 
 use self::documents::Documents;
 use self::graph::Graph;
-use self::records::{RecordValidator, Refusal};
+use self::records::RecordValidator;
 use crate::json::{Json, Options};
 use crate::{DataError, Decoded, Import, Policy, SchemaError};
 
@@ -38,7 +39,8 @@ impl JsonSchema {
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Self, SchemaError> {
         let mut tree = Json::parse(text).map_err(|error| SchemaError::Invalid(error.to_string()))?;
         let documents = Documents::new(&tree, imports).map_err(SchemaError::Invalid)?;
-        let graph = load::load(&documents).map_err(SchemaError::Invalid)?;
+        let graph = load::load(&documents)
+            .map_err(|cause| SchemaError::Invalid(documents.any_flaw().unwrap_or(cause)))?;
         numbers::respell(&mut tree);
         Ok(JsonSchema {
             canonical: tree.compact(),
@@ -47,6 +49,13 @@ impl JsonSchema {
             graph,
             validator: OnceLock::new(),
         })
+    }
+
+    pub(crate) fn check_new(&self) -> Result<(), SchemaError> {
+        let malformed = self.graph.patterns.iter().find(|pattern| patterns::is_malformed(pattern));
+        let malformed = malformed
+            .map(|pattern| format!("the pattern '{}' is not a regular expression", shorten(pattern)));
+        self.documents.flaw.clone().or(malformed).map_or(Ok(()), |flaw| Err(SchemaError::Invalid(flaw)))
     }
 
     pub(crate) fn canonical_text(&self) -> &str {
@@ -89,14 +98,8 @@ impl JsonSchema {
         let text = std::str::from_utf8(body).map_err(|error| {
             DataError::Invalid(format!("the record is not UTF-8 at byte {}", error.valid_up_to()))
         })?;
-        let record = parse_record(text)?;
-        // A record that only other validators can check must not be unreadable.
-        if let Ok(validator) = self.validator()
-            && let Err(Refusal::Invalid(cause)) = validator.validate(&self.graph, &record, text.len())
-        {
-            return Err(DataError::Invalid(cause));
-        }
-        Ok(Decoded { json: record.compact(), message: None })
+        // Serializers need not validate, and validators disagree, so a mismatch must not hide a record.
+        Ok(Decoded { json: parse_record(text)?.compact(), message: None })
     }
 
     /// Returns why no record can be validated with this schema, if that is so.

@@ -2,7 +2,7 @@
 
 use jsonschema::{PatternOptions, Regex, Validator};
 use regex_syntax::ast::parse::Parser;
-use regex_syntax::ast::{AssertionKind, Ast, RepetitionKind, RepetitionRange};
+use regex_syntax::ast::{AssertionKind, Ast, ErrorKind, RepetitionKind, RepetitionRange};
 use serde_json::{Value, json};
 
 /// The memory for all compiled patterns of one schema, in bytes.
@@ -137,14 +137,43 @@ impl States {
     }
 }
 
-/// Returns the first of `patterns` that is no regular expression, neither of ECMA 262 nor of our engine.
-pub(super) fn first_invalid(patterns: &[String]) -> Option<&String> {
-    if patterns.is_empty() {
-        return None;
+/// Escapes a hyphen after a class, as in `[\w-.]`. Java and browsers read it as itself, and our engine refuses it.
+pub(super) fn respelled(pattern: &str) -> String {
+    let mut out = String::with_capacity(pattern.len());
+    let (mut letters, mut in_brackets) = (pattern.chars().peekable(), false);
+    while let Some(letter) = letters.next() {
+        out.push(letter);
+        match letter {
+            '[' | ']' => in_brackets = letter == '[',
+            '\\' => {
+                let escaped = letters.next();
+                out.extend(escaped);
+                if in_brackets
+                    && escaped.is_some_and(|class| "dDsSwW".contains(class))
+                    && letters.peek() == Some(&'-')
+                {
+                    out.push('\\');
+                }
+            }
+            _ => {}
+        }
     }
-    let options = jsonschema::draft202012::options().offline().should_validate_formats(true);
-    let syntax = options.build(&json!({ "format": "regex" })).expect("the schema is valid");
-    patterns.iter().find(|pattern| {
-        !syntax.is_valid(&Value::from(pattern.as_str())) && Pattern::new(pattern, patterns.len()).is_none()
-    })
+    if out == pattern || jsonschema_regex::is_valid_ecma_regex(pattern) { pattern.to_owned() } else { out }
+}
+
+/// Whether a pattern is no regular expression in any dialect, such as one with an open parenthesis.
+pub(super) fn is_malformed(pattern: &str) -> bool {
+    !jsonschema_regex::is_valid_ecma_regex(pattern)
+        && jsonschema_regex::to_rust_regex(pattern).is_err()
+        && Parser::new().parse(pattern).is_err_and(|error| {
+            matches!(
+                error.kind(),
+                ErrorKind::GroupUnclosed
+                    | ErrorKind::GroupUnopened
+                    | ErrorKind::ClassUnclosed
+                    | ErrorKind::ClassRangeInvalid
+                    | ErrorKind::RepetitionMissing
+                    | ErrorKind::EscapeUnexpectedEof
+            )
+        })
 }

@@ -49,6 +49,7 @@ pub(super) struct RecordValidator {
 impl RecordValidator {
     /// Compiles a schema, or says why records cannot be validated with it.
     pub(super) fn new(documents: &Documents, graph: &Graph) -> Result<RecordValidator, String> {
+        documents.any_flaw().map_or(Ok(()), Err)?;
         let above: usize = graph.reference_levels.iter().take(COMPILED_REFERENCES).sum();
         let has_unevaluated = graph.nodes.iter().any(|node| match &node.shape {
             Shape::Object(object) => object.unevaluated.is_some(),
@@ -79,7 +80,7 @@ impl RecordValidator {
                 .find(|pattern| Pattern::new(pattern, graph.patterns.len()).is_none())
             {
                 Some(pattern) => format!(
-                    "the pattern '{}' has look-around or back references, or is too large; use a simpler one",
+                    "the pattern '{}' has look-around or back references, is too large, or is not valid in ECMA 262; use a simpler one",
                     shorten(pattern)
                 ),
                 None => shorten(&error.to_string()),

@@ -225,7 +225,7 @@ fn local_name(message: &MessageDescriptor) -> &str {
 }
 
 fn place(field: &FieldDescriptor) -> String {
-    format!("field {} ({})", field.number(), field.full_name())
+    format!("field {} ({})", field.number(), super::clashes::written(field.full_name()))
 }
 
 fn type_of(field: &FieldDescriptor) -> String {

@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMessage, Value};
 
+use super::clashes::written;
 use super::cost::Budget;
 use crate::json::write_string;
 
@@ -18,6 +19,9 @@ use crate::json::write_string;
 pub(super) const MAX_DEPTH: usize = 60;
 /// Most bytes of JSON for one record. Defaults make it much longer than the record.
 const MAX_JSON_BYTES: usize = 64 << 20;
+
+/// The member of an `Any` that has the bytes of an unknown type, in base64.
+pub(super) const ANY_BYTES: &str = "@bytes";
 
 /// How a message is written in JSON.
 #[derive(PartialEq, Eq)]
@@ -115,7 +119,7 @@ impl Writer {
     fn members(&mut self, message: &DynamicMessage, depth: usize) -> Result<(), String> {
         for field in message.descriptor().fields() {
             if message.has_field(&field) || !field.supports_presence() {
-                self.name(field.name());
+                self.name(written(field.name()));
                 self.value(&message.get_field(&field), &field.kind(), depth)?;
             } else if field.cardinality() == Cardinality::Required {
                 return Err(format!("the record lacks the required field {}", field.full_name()));
@@ -139,7 +143,13 @@ impl Writer {
             self.name("@type");
             write_string(url, &mut self.json);
             self.hidden_work += bytes.len();
-            let content = parse(&packed_type(&any.descriptor(), url)?, bytes, &mut self.budget)?;
+            let Ok(packed) = packed_type(&any.descriptor(), url) else {
+                self.name(ANY_BYTES);
+                write_string(&BASE64_STANDARD.encode(bytes), &mut self.json);
+                self.json.push('}');
+                return Ok(());
+            };
+            let content = parse(&packed, bytes, &mut self.budget)?;
             if Form::of(&content.descriptor()) == Form::Object {
                 check(&content, depth + 1)?;
                 self.members(&content, depth + 1)?;
@@ -176,7 +186,7 @@ impl Writer {
             Value::Bytes(bytes) => write_string(&BASE64_STANDARD.encode(bytes), &mut self.json),
             Value::EnumNumber(0) if is_null_type(kind) => self.json += "null",
             Value::EnumNumber(number) => match kind.as_enum().and_then(|values| values.get_value(*number)) {
-                Some(known) => write_string(known.name(), &mut self.json),
+                Some(known) => write_string(written(known.name()), &mut self.json),
                 None => self.plain(number),
             },
             Value::Message(message) => self.message(message, depth + 1)?,

@@ -15,7 +15,8 @@ use prost_reflect::{
     MessageDescriptor,
 };
 
-use super::decode::{Form, MAX_DEPTH, is_null_type, packed_type};
+use super::clashes::written;
+use super::decode::{ANY_BYTES, Form, MAX_DEPTH, is_null_type, packed_type};
 use crate::json::{Json, Options};
 
 /// Indexes that replace scans of all fields of a descriptor. With them, the work is linear in the JSON.
@@ -24,6 +25,8 @@ pub(super) struct Lookups {
     required: BTreeMap<String, Vec<FieldDescriptor>>,
     /// The extensions, by their names in JSON.
     extensions: BTreeMap<String, ExtensionDescriptor>,
+    /// The linked names of fields and enum values that have a suffix, by their type and their written name.
+    renamed: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Lookups {
@@ -34,7 +37,27 @@ impl Lookups {
             (!fields.is_empty()).then(|| (message.full_name().to_owned(), fields))
         });
         let extensions = pool.all_extensions().map(|extension| (extension.json_name().to_owned(), extension));
-        Lookups { required: required.collect(), extensions: extensions.collect() }
+        let mut renamed: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
+        let mut note = |owner: &str, name: &str| {
+            if written(name) != name {
+                renamed
+                    .entry(owner.to_owned())
+                    .or_default()
+                    .insert(written(name).to_owned(), name.to_owned());
+            }
+        };
+        for message in pool.all_messages() {
+            message.fields().for_each(|field| note(message.full_name(), field.name()));
+        }
+        for definition in pool.all_enums() {
+            definition.values().for_each(|value| note(definition.full_name(), value.name()));
+        }
+        Lookups { required: required.collect(), extensions: extensions.collect(), renamed }
+    }
+
+    /// Returns the name by which the linked type `owner` knows a member.
+    fn linked_name<'a>(&'a self, owner: &str, name: &'a str) -> &'a str {
+        self.renamed.get(owner).and_then(|names| names.get(name)).map_or(name, String::as_str)
     }
 }
 
@@ -163,7 +186,9 @@ fn object(
     let mut encoded = BTreeMap::new();
     let mut oneofs = BTreeSet::new();
     for (name, value) in members {
-        let known = descriptor.get_field_by_name(name).or_else(|| descriptor.get_field_by_json_name(name));
+        let known = descriptor
+            .get_field_by_name(lookups.linked_name(descriptor.full_name(), name))
+            .or_else(|| descriptor.get_field_by_json_name(name));
         let slot = known.as_ref().map(Slot::from);
         let extension = || lookups.extensions.get(name).filter(|of| of.containing_message() == *descriptor);
         let slot = slot.or_else(|| extension().map(Slot::from));
@@ -185,7 +210,7 @@ fn object(
     }
     let mut required = lookups.required.get(descriptor.full_name()).into_iter().flatten();
     if let Some(missing) = required.find(|field| !encoded.contains_key(&field.number())) {
-        return Err(format!("the required field '{}' is missing", missing.name()).into());
+        return Err(format!("the required field '{}' is missing", written(missing.name())).into());
     }
     Ok(encoded.into_values().flatten().collect())
 }
@@ -201,13 +226,16 @@ fn any(
         .get("@type")
         .and_then(Json::as_str)
         .ok_or_else(|| "an Any needs the member '@type'".to_owned())?;
-    let packed = packed_type(descriptor, url)?;
-    let content = match json.get("value") {
-        _ if Form::of(&packed) == Form::Object => {
+    let content = match (json.get(ANY_BYTES), packed_type(descriptor, url), json.get("value")) {
+        (Some(bytes), ..) if members.len() == 2 => content(lookups, &Kind::Bytes, bytes, depth)?,
+        (_, Err(unknown), _) => {
+            return Err(format!("{unknown}; give its bytes in base64 as '{ANY_BYTES}'").into());
+        }
+        (_, Ok(packed), _) if Form::of(&packed) == Form::Object => {
             object(lookups, &packed, &mut members.iter().filter(|(name, _)| name != "@type"), depth + 1)?
         }
-        Some(value) if members.len() == 2 => message(lookups, &packed, value, depth + 1)?,
-        _ => {
+        (_, Ok(packed), Some(value)) if members.len() == 2 => message(lookups, &packed, value, depth + 1)?,
+        (_, Ok(packed), _) => {
             return Err(
                 format!("an Any of {} has the members '@type' and 'value'", packed.full_name()).into()
             );
@@ -297,12 +325,12 @@ fn write(number: u32, wire_type: WireType, content: &[u8], out: &mut Vec<u8>) {
 fn content(lookups: &Lookups, kind: &Kind, json: &Json, depth: usize) -> Result<Vec<u8>, Refusal> {
     match kind {
         Kind::Message(descriptor) => message(lookups, descriptor, json, depth + 1),
-        Kind::Bytes => scalar(kind, json).ok_or_else(|| mismatch("bytes in base64", json)),
-        _ => scalar(kind, json).ok_or_else(|| mismatch(format_args!("a value of {kind:?}"), json)),
+        Kind::Bytes => scalar(lookups, kind, json).ok_or_else(|| mismatch("bytes in base64", json)),
+        _ => scalar(lookups, kind, json).ok_or_else(|| mismatch(format_args!("a value of {kind:?}"), json)),
     }
 }
 
-fn scalar(kind: &Kind, json: &Json) -> Option<Vec<u8>> {
+fn scalar(lookups: &Lookups, kind: &Kind, json: &Json) -> Option<Vec<u8>> {
     let varint = |number: u64| {
         let mut bytes = Vec::new();
         encode_varint(number, &mut bytes);
@@ -331,7 +359,9 @@ fn scalar(kind: &Kind, json: &Json) -> Option<Vec<u8>> {
         Kind::Enum(values) => {
             let number = match json {
                 Json::Null if is_null_type(kind) => 0,
-                Json::String(name) => values.get_value_by_name(name)?.number(),
+                Json::String(name) => {
+                    values.get_value_by_name(lookups.linked_name(values.full_name(), name))?.number()
+                }
                 _ => integer(json)?,
             };
             varint(i64::from(number) as u64)

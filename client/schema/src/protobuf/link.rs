@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_reflect::prost_types::{FileDescriptorProto, UninterpretedOption};
 use prost_reflect::{DescriptorPool, FileDescriptor, Kind, MessageDescriptor};
 
+use super::clashes::Clashes;
 use super::options::{self, Settings};
 use super::source::Source;
 use super::tree::Origin;
@@ -26,6 +27,8 @@ const ROOT_NAME: &str = "default";
 pub(super) struct Linked {
     pub file: FileDescriptor,
     pub undefined_options: Settings,
+    /// The reason to refuse the file as a new schema.
+    pub flaw: Option<String>,
 }
 
 pub(super) struct Linker<'a> {
@@ -35,6 +38,7 @@ pub(super) struct Linker<'a> {
     /// The files whose imports are being linked.
     open: Vec<String>,
     missing: BTreeSet<String>,
+    clashes: Clashes,
 }
 
 /// The files that a file passes on with `import public`, directly or not.
@@ -53,6 +57,7 @@ impl<'a> Linker<'a> {
             reexports: BTreeMap::new(),
             open: Vec::new(),
             missing: BTreeSet::new(),
+            clashes: Clashes::default(),
         }
     }
 
@@ -70,7 +75,7 @@ impl<'a> Linker<'a> {
         self.link_imports(&name, &mut proto)?;
         let undefined_options = options::take_undefined(&mut proto, &self.pool)?;
         let file = self.add(&name, proto)?;
-        Ok(Linked { file, undefined_options })
+        Ok(Linked { file, undefined_options, flaw: self.clashes.flaw.take() })
     }
 
     /// Reads a file that can be imported.
@@ -153,6 +158,7 @@ impl<'a> Linker<'a> {
 
     fn add(&mut self, name: &str, mut proto: FileDescriptorProto) -> Result<FileDescriptor, String> {
         proto.name = Some(name.to_owned());
+        self.clashes.separate(&mut proto);
         proto.source_code_info.take_if(|info| info.location.len() > MAX_POSITIONS);
         self.pool.add_file_descriptor_proto(proto).map_err(|error| {
             let line = error.line().map(|line| format!("line {}: ", line + 1)).unwrap_or_default();

@@ -5,6 +5,7 @@
 //! linked file, in which both are resolved. A descriptor is first turned into a text and then takes the same way.
 
 mod built_in;
+mod clashes;
 mod compare;
 mod cost;
 mod decode;
@@ -18,6 +19,7 @@ mod print;
 mod rewrite;
 mod source;
 mod tree;
+mod words;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
@@ -31,6 +33,7 @@ use crate::{DataError, Decoded, Import, Policy, SchemaError};
 use link::Linker;
 use options::Settings;
 use path::MessageList;
+use rewrite::Extensions;
 use source::Source;
 use tree::Origin;
 
@@ -45,6 +48,9 @@ pub(crate) struct ProtobufSchema {
     records_file: FileDescriptor,
     messages: MessageList,
     record_name: Option<String>,
+    /// The reason to refuse it as a new schema.
+    flaw: Option<String>,
+    is_from_descriptor: bool,
     /// Built for the first record that is encoded.
     lookups: OnceLock<encode::Lookups>,
 }
@@ -58,13 +64,16 @@ impl ProtobufSchema {
     }
 
     fn from_input(input: &str, imports: &[Import]) -> Result<Self, String> {
-        let text = match source::descriptor_bytes(input) {
-            Some(bytes) => &Self::text_of_descriptor(&bytes, imports)?,
+        let descriptor = source::descriptor_bytes(input);
+        let text = match &descriptor {
+            Some(bytes) => &Self::text_of_descriptor(bytes, imports)?,
             None => input,
         };
         let schema = Self::from_text(text, imports)?;
         // The registry stores only the canonical text, so that text decides what the schema means.
-        if schema.canonical == text { Ok(schema) } else { Self::from_text(&schema.canonical, imports) }
+        let schema =
+            if schema.canonical == text { schema } else { Self::from_text(&schema.canonical, imports)? };
+        Ok(ProtobufSchema { is_from_descriptor: descriptor.is_some(), ..schema })
     }
 
     fn text_of_descriptor(bytes: &[u8], imports: &[Import]) -> Result<String, String> {
@@ -105,8 +114,16 @@ impl ProtobufSchema {
             records_file,
             messages,
             record_name,
+            flaw: linked.flaw,
+            is_from_descriptor: false,
             lookups: OnceLock::new(),
         })
+    }
+
+    pub(crate) fn check_new(&self) -> Result<(), SchemaError> {
+        self.flaw
+            .as_ref()
+            .map_or(Ok(()), |flaw| Err(SchemaError::Invalid(format!("invalid Protobuf schema: {flaw}"))))
     }
 
     pub(crate) fn canonical_text(&self) -> &str {
@@ -116,6 +133,18 @@ impl ProtobufSchema {
     pub(crate) fn normalized_text(&self) -> String {
         // A file whose resolved options exceed a limit has no other normal form than its canonical text.
         self.normalized().map_or_else(|_| self.canonical.clone(), |file| print::file(&file))
+    }
+
+    pub(crate) fn comparison_keys(&self) -> Vec<String> {
+        let Ok(mut file) = self.normalized() else { return vec![self.canonical.clone()] };
+        // The normalized text has no map entries, but message paths count those that are written out.
+        let key = |file: &tree::File| print::file(file) + &self.messages.outline();
+        let mut keys = vec![key(&file)];
+        if self.is_from_descriptor {
+            file.remove_custom_options(Extensions::Keep);
+            keys.push(key(&file));
+        }
+        keys
     }
 
     fn normalized(&self) -> Result<tree::File, String> {
@@ -138,7 +167,7 @@ impl ProtobufSchema {
             self.serialized()
         } else if format.eq_ignore_ascii_case("ignore_extensions") {
             let mut file = self.written.clone();
-            file.remove_extensions();
+            file.remove_custom_options(Extensions::Remove);
             Some(print::file(&file))
         } else {
             None
@@ -150,6 +179,7 @@ impl ProtobufSchema {
         let bytes = self.file.encode_to_vec();
         let mut file = DynamicMessage::decode(options::file_type(None), bytes.as_slice()).ok()?;
         file.clear_field_by_name("source_code_info");
+        clashes::restore(&mut file);
         order_as_paths_count(&mut file, "message_type", &self.written.messages);
         Some(BASE64_STANDARD.encode(file.encode_to_vec()))
     }

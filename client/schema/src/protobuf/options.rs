@@ -50,6 +50,9 @@ pub(super) fn written(proto: &mut FileDescriptorProto) -> Result<Settings, Strin
 }
 
 /// Removes and returns the options that neither Google's types, the linked imports nor the file itself define.
+///
+/// The others get a dot in front of a name that can only be a full one. Printed texts lack it, as Confluent's do, and
+/// the linker would look for `shop.pii` in `events.shop` first.
 pub(super) fn take_undefined(
     proto: &mut FileDescriptorProto,
     imports: &DescriptorPool,
@@ -58,16 +61,18 @@ pub(super) fn take_undefined(
         imports.all_extensions().map(|field| field.full_name().to_owned()).collect();
     own_extensions(proto.package(), &proto.extension, &proto.message_type, &mut full_names);
     // A name is relative to some scope, so it can only mean an extension whose full name ends with it.
-    let suffixes: BTreeSet<&str> = full_names
-        .iter()
-        .flat_map(|name| name.match_indices('.').map(|(dot, _)| &name[dot + 1..]).chain([name.as_str()]))
-        .collect();
+    let full_names: BTreeSet<&str> = full_names.iter().map(|name| name.trim_start_matches('.')).collect();
+    let suffixes: BTreeSet<&str> =
+        full_names.iter().flat_map(|name| name.match_indices('.').map(|(dot, _)| &name[dot + 1..])).collect();
     let google = DescriptorPool::global();
     let mut lists = Vec::new();
     for_each_list(proto, &mut |path, type_name, list| {
         let options = google.get_message_by_name(&format!("google.protobuf.{type_name}"));
         let is_defined = |option: &UninterpretedOption| match option.name.first() {
-            Some(first) if first.is_extension => suffixes.contains(first.name_part.trim_start_matches('.')),
+            Some(first) if first.is_extension => {
+                let name = first.name_part.trim_start_matches('.');
+                full_names.contains(name) || suffixes.contains(name)
+            }
             Some(first) => {
                 options.as_ref().is_some_and(|of| of.get_field_by_name(&first.name_part).is_some())
             }
@@ -75,6 +80,11 @@ pub(super) fn take_undefined(
         };
         let (defined, undefined) = std::mem::take(list).into_iter().partition(is_defined);
         *list = defined;
+        for part in list.iter_mut().flat_map(|option| &mut option.name).filter(|part| part.is_extension) {
+            if full_names.contains(part.name_part.as_str()) && !suffixes.contains(part.name_part.as_str()) {
+                part.name_part.insert(0, '.');
+            }
+        }
         lists.push((path.to_vec(), undefined));
     });
     convert_lists(lists)

@@ -29,6 +29,15 @@ impl MessageList {
         }
     }
 
+    /// Returns a text that is equal for lists in which each path names the same message.
+    pub fn outline(&self) -> String {
+        self.0
+            .iter()
+            .map(|(path, message)| format!("{} {}", path.len(), message.name()))
+            .collect::<Vec<_>>()
+            .join(",")
+    }
+
     pub fn first(&self) -> Option<&MessageDescriptor> {
         self.0.first().map(|(_, message)| message)
     }

@@ -3,6 +3,13 @@
 use super::options::Setting;
 use super::tree::{Enum, Extend, Field, File, ImportKind, Message, Ranges};
 
+/// Whether the definitions and ranges of extensions are removed with the custom options.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extensions {
+    Keep,
+    Remove,
+}
+
 impl File {
     /// Whether the file has no statement but its syntax.
     pub fn is_empty(&self) -> bool {
@@ -36,10 +43,10 @@ impl File {
         self.extends.iter_mut().for_each(|extend| normalize_fields(&mut extend.fields));
     }
 
-    /// Removes extensions, their ranges, and custom options other than Confluent's.
-    pub fn remove_extensions(&mut self) {
+    /// Removes custom options other than Confluent's.
+    pub fn remove_custom_options(&mut self, extensions: Extensions) {
         remove_custom(&mut self.options);
-        reduce_scope(&mut self.extends, &mut self.messages, &mut self.enums);
+        reduce_scope(&mut self.extends, &mut self.messages, &mut self.enums, extensions);
         for service in &mut self.services {
             remove_custom(&mut service.options);
             service.methods.iter_mut().for_each(|method| remove_custom(&mut method.options));
@@ -79,24 +86,33 @@ fn remove_custom(options: &mut Vec<Setting>) {
     options.retain(|option| !option.name.starts_with('(') || option.name.starts_with("(confluent."));
 }
 
-fn reduce_scope(extends: &mut Vec<Extend>, messages: &mut [Message], enums: &mut [Enum]) {
-    extends.clear();
-    messages.iter_mut().for_each(reduce_message);
+fn reduce_scope(
+    extends: &mut Vec<Extend>,
+    messages: &mut [Message],
+    enums: &mut [Enum],
+    extensions: Extensions,
+) {
+    extends.retain(|_| extensions == Extensions::Keep);
+    extends
+        .iter_mut()
+        .flat_map(|extend| &mut extend.fields)
+        .for_each(|field| remove_custom(&mut field.options));
+    messages.iter_mut().for_each(|message| reduce_message(message, extensions));
     for definition in enums {
         remove_custom(&mut definition.options);
         definition.values.iter_mut().for_each(|value| remove_custom(&mut value.options));
     }
 }
 
-fn reduce_message(message: &mut Message) {
+fn reduce_message(message: &mut Message, extensions: Extensions) {
     remove_custom(&mut message.options);
-    message.extensions.clear();
+    message.extensions.retain(|_| extensions == Extensions::Keep);
     message.oneofs.iter_mut().for_each(|oneof| remove_custom(&mut oneof.options));
     for field in
         message.fields.iter_mut().chain(message.oneofs.iter_mut().flat_map(|oneof| &mut oneof.fields))
     {
         remove_custom(&mut field.options);
-        field.group.as_deref_mut().into_iter().for_each(reduce_message);
+        field.group.as_deref_mut().into_iter().for_each(|message| reduce_message(message, extensions));
     }
-    reduce_scope(&mut message.extends, &mut message.messages, &mut message.enums);
+    reduce_scope(&mut message.extends, &mut message.messages, &mut message.enums, extensions);
 }

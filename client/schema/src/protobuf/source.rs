@@ -8,7 +8,7 @@ use prost_reflect::prost_types::FileDescriptorProto;
 
 use super::options::{self, Settings};
 use super::tree::{self, Origin};
-use super::{limits, lists};
+use super::{limits, lists, words};
 
 /// A file within the limits, with its names as they were written.
 pub(super) struct Source {
@@ -28,17 +28,11 @@ impl Source {
     pub fn from_text(text: &str) -> Result<Source, String> {
         let text = limits::without_comments(text.strip_prefix('\u{feff}').unwrap_or(text))?;
         let text = lists::wrap(&text);
-        // Only the debug form of the error has the position, as "name:line:column: cause".
-        let file = protox::file::File::from_source("", &text).map_err(|error| {
-            let described = format!("{error:?}");
-            match described.trim_start_matches(':').splitn(3, ':').collect::<Vec<_>>()[..] {
-                [line, column, _] if line.parse::<u32>().is_ok() => {
-                    format!("line {line}, column {column}: {:.300}", error.to_string())
-                }
-                _ => format!("{:.300}", error.to_string()),
-            }
-        })?;
-        let mut proto = FileDescriptorProto::from(file);
+        if text.trim_start().starts_with("edition") {
+            return Err("editions are not supported; use the syntax proto2 or proto3".to_owned());
+        }
+        let mut proto =
+            parse(&text).or_else(|error| words::restore(parse(&words::escape(&text).ok_or(error)?)?))?;
         limits::check(&proto)?;
         let settings = options::written(&mut proto)?;
         lists::expand(&mut proto)?;
@@ -65,6 +59,20 @@ impl Source {
     pub fn tree(&self) -> Result<tree::File, String> {
         tree::build(&self.proto, &self.settings, self.origin)
     }
+}
+
+fn parse(text: &str) -> Result<FileDescriptorProto, String> {
+    // Only the debug form of the error has the position, as "name:line:column: cause".
+    let file = protox::file::File::from_source("", text).map_err(|error| {
+        let described = format!("{error:?}");
+        match described.trim_start_matches(':').splitn(3, ':').collect::<Vec<_>>()[..] {
+            [line, column, _] if line.parse::<u32>().is_ok() => {
+                format!("line {line}, column {column}: {:.300}", error.to_string())
+            }
+            _ => format!("{:.300}", error.to_string()),
+        }
+    })?;
+    Ok(file.into())
 }
 
 /// Returns the bytes if the input is base64. Every statement of a text has a character that base64 lacks.

@@ -7,6 +7,7 @@ use prost_reflect::prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, ServiceDescriptorProto,
 };
 
+use super::clashes;
 use super::options::{self, Literal, Setting, Settings};
 
 /// Field numbers of `descriptor.proto`, of which the paths of elements consist.
@@ -303,18 +304,19 @@ impl<'a> Builder<'a> {
         path: &[i32],
         nested: &mut Nested,
     ) -> Result<Field, String> {
-        let name = proto.name();
+        let name = clashes::written(proto.name());
         let mut options = self.options(path);
         if let Some(default) = proto.default_value.as_ref().filter(|_| !self.proto3) {
             options.push(Setting { name: "default".to_owned(), value: default_value(proto, default)? });
         }
         // Compilers fill in the JSON name of every field.
-        let is_own =
-            |json_name: &&String| self.origin == Origin::Text || **json_name != camel_case(name, false);
-        if let Some(json_name) = proto.json_name.as_ref().filter(is_own) {
+        let is_own = |json_name: &&str| self.origin == Origin::Text || *json_name != camel_case(name, false);
+        let json_name =
+            proto.json_name.as_deref().map(|linked| clashes::written_json_name(proto.name(), linked));
+        if let Some(json_name) = json_name.filter(is_own) {
             options.push(Setting {
                 name: "json_name".to_owned(),
-                value: Literal::Text(json_name.clone().into_bytes()),
+                value: Literal::Text(json_name.as_bytes().to_vec()),
             });
         }
         if self.origin == Origin::Linked {
@@ -434,7 +436,7 @@ impl<'a> Builder<'a> {
                 Range::Numbers(range.start(), Some(range.end()).filter(|last| *last < i32::MAX))
             });
             let values = proto.value.iter().enumerate().map(|(index, value)| EnumValue {
-                name: value.name().to_owned(),
+                name: clashes::written(value.name()).to_owned(),
                 number: value.number(),
                 options: self.options(&child(path, tag::MEMBER, index)),
             });
@@ -486,7 +488,7 @@ fn default_value(field: &FieldDescriptorProto, text: &str) -> Result<Literal, St
 }
 
 /// Removes underscores and writes the letters after them in upper case, as protoc does for JSON names and entries.
-fn camel_case(name: &str, mut upper: bool) -> String {
+pub(super) fn camel_case(name: &str, mut upper: bool) -> String {
     let mut result = String::with_capacity(name.len());
     for letter in name.chars() {
         if letter != '_' {

@@ -132,11 +132,7 @@ fn uuids_are_text_and_invalid_logical_types_are_ignored() {
     assert_eq!(again(&logical("string", "uuid"), uuid), uuid);
     assert_contains(&encode_error(&logical("string", "uuid"), r#""x""#), "expected a UUID");
     assert_coded(&logical("long", "date"), "1", &[2]);
-    assert_coded(
-        r#"{"type":"fixed","name":"D","size":1,"logicalType":"decimal","precision":3}"#,
-        r#""AQ==""#,
-        &[1],
-    );
+    assert_coded(r#"{"type":"fixed","name":"D","size":1,"logicalType":"decimal","precision":3}"#, "1", &[1]);
 }
 
 #[test]
@@ -258,4 +254,24 @@ fn recursion_ends_at_the_same_depth_in_both_directions() {
     let endless = record("Loop", r#"{"name":"again","type":"Loop","default":{}}"#);
     assert_contains(&decode_error(&endless, &[]), "deeper than 128");
     assert_contains(&encode_error(&endless, "{}"), "deeper than 128");
+}
+
+#[test]
+fn decimals_outside_the_specification_and_big_decimals_are_numbers_and_never_base64() {
+    let decimal = |attributes: &str| format!(r#"{{"type":"bytes","logicalType":"decimal",{attributes}}}"#);
+    let (hundreds, big) = (decimal(r#""precision":64,"scale":-2"#), logical("bytes", "big-decimal"));
+    assert_coded(&hundreds, "-1200", &[0xf4]);
+    assert_coded(&hundreds, "0", &[0]);
+    assert_contains(&encode_error(&hundreds, "1250"), "times 1E2");
+    assert_coded(&decimal(r#""precision":2,"scale":3"#), "0.012", &[12]);
+    assert_coded(&big, "1.20", &[2, 120, 4]);
+    assert_coded(&big, "12E999999999", &[2, 12, 0xfd, 0xa7, 0xd6, 0xb9, 7]);
+    assert_contains(&decode_error(&big, &[0xd7, 0x6d, 0x34]), "not a big-decimal");
+    for schema in [hundreds, big, decimal(r#""scale":"0""#)] {
+        assert_eq!(again(&format!(r#"["null",{schema}]"#), r#""1200""#), "1200");
+        assert_contains(&encode_error(&schema, r#""AQ==""#), "expected");
+    }
+    // Stored texts have this order.
+    let text = r#"{"type":"bytes","a":1,"logicalType":"decimal","precision":4,"scale":-2}"#;
+    assert_eq!(avro(text).normalized_text(), text);
 }

@@ -35,7 +35,8 @@ fn long_chains_of_references_need_no_stack() {
 fn deep_schemas_are_compiled_or_refused() {
     let deepest = format!(r#"{{{MODERN},"items":{}}}"#, nest(126, r#"{"items":"#, "{}", "}"));
     assert_eq!(mismatch(&parse(&deepest), "[]"), "");
-    assert_contains(&try_parse(&deepest.replace("{}", r#"{"type":1}"#), &[]).unwrap_err(), "/items/items");
+    let flawed = parse(&deepest.replace("{}", r#"{"type":1}"#));
+    assert_contains(&flawed.check_new().unwrap_err().to_string(), "/items/items");
     assert_contains(&try_parse(&nest(5000, r#"{"not":"#, "{}", "}"), &[]).unwrap_err(), "nested deeper");
     let open = r#"{"additionalProperties":false,"properties":{"a":"#;
     let closed = |depth| parse(&chain(20, |next| nest(depth, open, next, "}}"), "{}"));

@@ -12,6 +12,12 @@ const DRAFTS: [&str; 5] = [
     "http://json-schema.org/draft/2020-12/schema#",
 ];
 
+/// Returns why a text is refused as a new schema.
+#[track_caller]
+fn refusal(text: &str) -> String {
+    try_parse(text, &[]).and_then(|schema| schema.check_new().map_err(|error| error.to_string())).unwrap_err()
+}
+
 #[test]
 fn the_canonical_text_keeps_the_order_and_the_normalized_text_sorts() {
     let schema = parse(
@@ -39,11 +45,11 @@ fn every_draft_is_checked_against_its_meta_schema() {
         let schema = parse(&format!(r#"{{"$schema":"{draft}","properties":{{"kg":{{"minimum":0}}}}}}"#));
         assert_contains(&mismatch(&schema, r#"{"kg":-1}"#), "at /kg: ");
         let wrong = format!(r#"{{"$schema":"{draft}","properties":{{"kg":{{"minimum":"0"}}}}}}"#);
-        assert_contains(&try_parse(&wrong, &[]).unwrap_err(), "at /properties/kg/minimum: ");
+        assert_contains(&refusal(&wrong), "at /properties/kg/minimum: ");
     }
     let exclusive = |draft| format!(r#"{{"$schema":"{draft}","minimum":0,"exclusiveMinimum":true}}"#);
     assert_ne!(mismatch(&parse(&exclusive(DRAFTS[0])), "0"), "");
-    assert_contains(&try_parse(&exclusive(DRAFTS[2]), &[]).unwrap_err(), "/exclusiveMinimum");
+    assert_contains(&refusal(&exclusive(DRAFTS[2])), "/exclusiveMinimum");
 }
 
 #[test]
@@ -68,7 +74,7 @@ fn invalid_schemas_are_refused_with_the_cause() {
         (r##"{"$ref":"#"}"##, "leads back to itself"),
         (r##"{"title":"x","not":{"$ref":"#/title"}}"##, "is used as a schema"),
     ] {
-        assert_contains(&try_parse(text, &[]).unwrap_err(), cause);
+        assert_contains(&refusal(text), cause);
     }
 }
 
@@ -98,7 +104,7 @@ fn references_resolve_by_name_relative_to_the_id_and_through_each_other() {
         assert_eq!(mismatch(&schema, r#"[{"weight":1}]"#), "");
         assert_contains(&mismatch(&schema, r#"[{"weight":"1"}]"#), "at /0/weight: ");
     }
-    let error = try_parse("{}", &[("bad.json", r#"{"type":1}"#)]).unwrap_err();
+    let error = mismatch(&try_parse("{}", &[("bad.json", r#"{"type":1}"#)]).unwrap(), "1");
     assert_contains(&error, "in the reference 'bad.json': ");
 }
 
@@ -144,7 +150,10 @@ fn a_mismatch_names_path_and_reason() {
         (r#"{"id":"p-1"} x"#, "invalid JSON"),
     ] {
         assert_contains(&mismatch(&schema, record), expected);
-        assert_contains(&schema.decode(record.as_bytes()).unwrap_err().to_string(), expected);
+        match schema.decode(record.as_bytes()) {
+            Ok(decoded) => assert!(decoded.json == record && expected != "invalid JSON"),
+            Err(error) => assert_contains(&error.to_string(), "invalid JSON"),
+        }
     }
     assert_contains(&schema.decode(b"\xff\xfe{\0}\0").unwrap_err().to_string(), "not UTF-8");
     assert_contains(&schema.encode("{}", Some("Parcel")).unwrap_err().to_string(), "only Protobuf");
@@ -163,4 +172,50 @@ fn a_pattern_that_is_not_linear_can_be_registered_and_read_but_not_applied() {
     let schema = parse(r#"{"pattern":"^(a+)(?!b)\\1$"}"#);
     assert_contains(&mismatch(&schema, r#""aa""#), "has look-around or back references");
     assert_eq!(schema.decode(br#""aa""#).unwrap().json, r#""aa""#);
+}
+
+#[test]
+fn spellings_that_other_registries_accept_are_kept_and_validate_as_they_are_meant() {
+    for (keywords, good, bad) in [
+        (r#""pattern":"^[\\w-.]+$""#, r#""a-b.c""#, r#""a,b""#),
+        (
+            r##""items":{"$ref":"#/definitions/Größe [5%]"},"definitions":{"Größe [5%]":{"type":"null"}}"##,
+            "[null]",
+            "[1]",
+        ),
+        (
+            r##""items":{"$ref":"#/parts/title"},"parts":{"title":{"$ref":"#/parts/ä"},"ä":{"type":"null"}}"##,
+            "[null]",
+            "[1]",
+        ),
+        (r##""properties":{"title":{"$id":"#/properties/title","type":"null"}}"##, "{}", r#"{"title":1}"#),
+        (r#""required":["a","a"],"examples":"x","description":null"#, r#"{"a":1}"#, "{}"),
+        (r#""required":[],"enum":[{"$ref":"ä"},1,1]"#, r#"{"$ref":"ä"}"#, "2"),
+    ] {
+        for draft in DRAFTS {
+            let text = format!(r#"{{"$schema":"{draft}",{keywords}}}"#);
+            let schema = parse(&text);
+            assert_eq!((schema.canonical_text(), schema.check_new()), (&*text, Ok(())));
+            assert_eq!(mismatch(&schema, good), "", "{text}");
+            assert_ne!(mismatch(&schema, bad), "", "{text}");
+        }
+    }
+    let schema =
+        try_parse(r#"{"items":{"$ref":"Größe 1.json"}}"#, &[("Größe 1.json", r#"{"type":"null"}"#)]).unwrap();
+    assert_contains(&mismatch(&schema, "[1]"), "at /0: ");
+}
+
+#[test]
+fn a_schema_that_cannot_validate_is_still_compared_and_decodes() {
+    for (text, is_accepted_as_new) in [
+        (r#"{"pattern":"(?i)^eur$"}"#, true),
+        (r#"{"patternProperties":{"\\Q(\\E":{}}}"#, true),
+        (r#"{"multipleOf":0,"properties":{"a":{"required":true}}}"#, false),
+    ] {
+        let schema = parse(text);
+        assert_eq!(schema.check_new().is_ok(), is_accepted_as_new, "{text}");
+        assert!(schema.encoding_obstacle().is_some(), "{text}");
+        assert!(!parse("false").problems_reading(&schema, Policy::Strict).is_empty());
+        assert_eq!(schema.decode(b"1").unwrap().json, "1");
+    }
 }

@@ -2,6 +2,7 @@
 
 mod compatibility;
 mod limits;
+mod names;
 mod properties;
 mod records;
 mod texts;
