@@ -2,7 +2,7 @@
 
 use crate::common::transactional::{FLOWS, Transactional, committed_values, init_request};
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster, on_one_node, steady_cluster};
+use crate::common::{Node, channel, client, cluster, on_one_node, steady_cluster};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
@@ -12,6 +12,7 @@ use strandline_kafka::requests::{fetch, metadata_of, produce, produced, text, to
 use strandline_metadata::MetadataVersion;
 use strandline_metadata::transactions::TransactionFlow::{Explicit, Implicit};
 use strandline_testbed::block_on;
+use strandline_wire::v1;
 
 /// Runs a test on one node that has topic `t` with two partitions.
 fn with_topic(test: impl AsyncFnOnce(&Node, &mut Wire)) {
@@ -427,5 +428,98 @@ fn transactions_follow_each_other_at_any_node_and_outlive_it() {
             }
         }
         assert_eq!(committed_values(&mut wire, 0, 84).await, ["0", "10", "last", "0", "10", "last"]);
+    });
+}
+
+/// As kafkajs does, which does not repeat an EndTxn whose connection is closed.
+#[test]
+fn a_producer_follows_its_coordinator_onto_a_connection_that_it_already_has() {
+    let mut nodes = steady_cluster(3, 62);
+    nodes.iter_mut().for_each(|node| node.start());
+    let find = FindCoordinatorRequest::default().with_key_type(1).with_key(text("p"));
+    let coordinator = async |wire: &mut Wire| wire.ask(3, &find).await.node_id.0 as usize - 1;
+    let (first, mut wires, mut producer) = block_on(async {
+        let (mut first, mut wires) = (0, Vec::new());
+        for node in &nodes {
+            client(node, 3).await;
+            let mut three =
+                [Wire::introduced(node).await, Wire::introduced(node).await, Wire::introduced(node).await];
+            for wire in &mut three[..2] {
+                first = coordinator(wire).await;
+            }
+            wires.push(three);
+        }
+        let mut producer = Transactional::new(&nodes[first], "p", Explicit).await;
+        assert_eq!(producer.add_group(3).await, 0);
+        (first, wires, producer)
+    });
+    nodes[first].stop();
+    block_on(async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let next = coordinator(&mut wires[(first + 1) % 3][0]).await;
+        let [used, mut overtaken, mut unused] = wires.remove(next);
+        assert_eq!(unused.try_ask(3, &producer.end_request(true)).await, None);
+        producer.wire = used;
+        producer.end(true).await;
+        assert_eq!(producer.add_group(3).await, 0);
+        assert_eq!(overtaken.try_ask(3, &producer.end_request(true)).await, None);
+    });
+}
+
+#[test]
+fn a_restart_does_not_begin_a_time_out_again() {
+    let mut nodes = cluster(1, 63);
+    let node = &mut nodes[0];
+    node.start();
+    block_on(async {
+        let init = init_request("p").with_transaction_timeout_ms(30_000);
+        assert_eq!(
+            Transactional::on(Wire::introduced(node).await, &init, Explicit).await.add_group(3).await,
+            0
+        );
+        tokio::time::sleep(Duration::from_secs(20)).await;
+    });
+    node.stop();
+    node.start();
+    block_on(async {
+        let mut wire = Wire::introduced(node).await;
+        for state in ["Ongoing", "CompleteAbort"] {
+            tokio::time::sleep(Duration::from_secs(7)).await;
+            assert_eq!(
+                &*wire.ask(0, &ListTransactionsRequest::default()).await.transaction_states[0]
+                    .transaction_state,
+                state
+            );
+        }
+    });
+}
+
+#[test]
+fn ids_beyond_the_configured_memory_are_reported_and_leave_other_applications_alone() {
+    let mut nodes = cluster(1, 64);
+    let node = &mut nodes[0];
+    node.config.transaction_max_bytes = 1 << 20;
+    node.start();
+    block_on(async {
+        let mut payments = Transactional::new(node, "payments", Implicit).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        for number in 0..700 {
+            assert_eq!(
+                payments.wire.ask(4, &init_request(&format!("job-{number:01000}"))).await.error_code,
+                0
+            );
+        }
+        payments.end(true).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let mut operations = v1::operations_client::OperationsClient::new(channel(&node.grpc()));
+        let described = operations.describe_nodes(v1::DescribeNodesRequest { figures: true }).await.unwrap();
+        let report = described.into_inner().nodes.remove(0).report.unwrap();
+        let dropped = report.figures["strandline_transactions_dropped_ids_total"].value;
+        let expected = format!("{dropped} unused transactional ids were dropped");
+        assert!(
+            report.problems.iter().any(|problem| problem.starts_with(&expected)),
+            "{:?}",
+            report.problems
+        );
     });
 }

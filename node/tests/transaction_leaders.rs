@@ -7,10 +7,10 @@ use kafka_protocol::error::ResponseError::{self, *};
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::*;
 use std::time::Duration;
-use strandline_kafka::requests::{create_topic, fetch, metadata_of, produce, produced};
+use strandline_kafka::requests::{create_topic, fetch, metadata_of, produce, produced, topic_name};
 use strandline_metadata::transactions::TransactionFlow::{Explicit, Implicit};
 use strandline_record::TransactionOutcome::{self, Aborted, Committed};
-use strandline_record::{BatchIter, Compression, Marker};
+use strandline_record::{BatchBuilder, BatchIter, Compression, Marker, ProducerEpoch, ProducerStamp};
 use strandline_storage::disk::sim::{SimFault, SimOp};
 use strandline_testbed::block_on;
 use strandline_wire::v1;
@@ -248,4 +248,48 @@ fn the_sweep_restores_a_commit_that_an_unclean_election_has_lost() {
     nodes[0].kill();
     nodes[1].start();
     block_on(async { expect_log(&mut Wire::introduced(&nodes[1]).await, &[DATA, Some(Committed)]).await });
+}
+
+#[test]
+fn a_batch_that_lacks_replicas_opens_no_transaction() {
+    let mut nodes = steady_cluster(3, 61);
+    nodes.iter_mut().for_each(|node| node.start());
+    let mut wire = block_on(with_topic(&nodes, 3, &[("min.insync.replicas", "3")]));
+    nodes[2].stop();
+    block_on(async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let producer = Transactional::new(&nodes[0], "p", Implicit).await;
+        let answer = wire.ask(IMPLICIT, &request(&producer, 0)).await;
+        assert_eq!(produced(&answer).unwrap().error_code, NotEnoughReplicas.code());
+        let describe = DescribeTransactionsRequest::default().with_transactional_ids(vec![producer.name]);
+        assert_eq!(&*wire.ask(0, &describe).await.transaction_states[0].transaction_state, "Empty");
+    });
+}
+
+#[test]
+fn the_producer_of_an_open_transaction_is_described_among_many() {
+    const OTHERS: i64 = 10_000;
+    on_one_node(async |node| {
+        let mut wire = with_topic(std::slice::from_ref(node), 1, &[("flush", "os")]).await;
+        Transactional::new(node, "p", Implicit).await.write(0, "open").await;
+        for first in (0..OTHERS).step_by(20) {
+            for id in (first..first + 20).map(|n| strandline_record::ProducerId(1_000_000 + n)) {
+                let mut builder = BatchBuilder::default();
+                builder.set_producer(Some(ProducerStamp { id, epoch: ProducerEpoch(0), base_sequence: 0 }));
+                builder.append(0, None, None, &[]);
+                wire.send(EXPLICIT, &produce("t", 0, -1, builder.build())).await;
+            }
+            for _ in 0..20 {
+                assert_eq!(
+                    produced(&wire.receive::<ProduceRequest>(EXPLICIT).await.1).unwrap().error_code,
+                    0
+                );
+            }
+        }
+        let topic = describe_producers_request::TopicRequest::default()
+            .with_name(topic_name("t"))
+            .with_partition_indexes(vec![0]);
+        let described = wire.ask(0, &DescribeProducersRequest::default().with_topics(vec![topic])).await;
+        assert_eq!(described.topics[0].partitions[0].active_producers.len() as i64, OTHERS + 1);
+    });
 }

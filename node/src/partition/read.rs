@@ -7,7 +7,6 @@ use strandline_core::partition::{Leader, ReadCheck};
 use strandline_record::{AbortedTransaction, BatchIter, Isolation, LeaderEpoch, Offset};
 use strandline_storage::{KnownProducer, PartitionLog, ReadError};
 
-const MAX_LISTED_PRODUCERS: usize = 10_000;
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
@@ -310,7 +309,7 @@ impl Partition {
 
     /// Lists the idempotent producers that wrote to this replica. As in Kafka, followers answer too.
     pub async fn producers(&self) -> Result<Vec<KnownProducer>, ServeError> {
-        let known = self.on_reader(|log| log.producers(MAX_LISTED_PRODUCERS)).await;
+        let known = self.on_reader(|log| log.producers(usize::MAX)).await;
         known.map_err(|error| self.read_error(error))
     }
 }
@@ -319,6 +318,8 @@ impl Partition {
 ///
 /// A Kafka client skips all batches of a listed producer until it meets the marker. If compaction has removed a
 /// transaction that is still listed, it would skip the producer's next transaction instead.
+///
+/// They are ordered by their first batches in `batches`: kafkajs looks only at the head of the list, once for each record.
 fn retain_present(aborted: &mut Vec<AbortedTransaction>, batches: &[u8]) {
     if aborted.is_empty() {
         return;
@@ -328,10 +329,15 @@ fn retain_present(aborted: &mut Vec<AbortedTransaction>, batches: &[u8]) {
     let mut present: Vec<_> =
         transactional.filter_map(|header| Some((header.producer()?.id, header.base_offset()))).collect();
     present.sort_unstable();
-    aborted.retain(|it| {
+    let first_batch = |it: &AbortedTransaction| {
         let first = present.partition_point(|batch| *batch < (it.producer, it.first_offset));
-        present.get(first).is_some_and(|batch| *batch <= (it.producer, it.marker_offset))
-    });
+        present
+            .get(first)
+            .filter(|batch| **batch <= (it.producer, it.marker_offset))
+            .map(|(_, offset)| *offset)
+    };
+    aborted.retain(|it| first_batch(it).is_some());
+    aborted.sort_by_key(first_batch);
 }
 
 #[cfg(test)]
@@ -359,5 +365,10 @@ mod tests {
         let mut listed = vec![ends, removed, begins, around];
         retain_present(&mut listed, &batches);
         assert_eq!(listed, [ends, begins]);
+
+        let (second, third) = (aborted(1, 2, 30), aborted(3, 1, 20));
+        let mut listed = vec![ends, third, second];
+        retain_present(&mut listed, &batches);
+        assert_eq!(listed, [ends, second, third], "in the order in which a reader meets them");
     }
 }

@@ -114,9 +114,9 @@ class Cluster:
     def pid(self, node: int) -> int:
         return int((self.data(node) / "pid").read_text()) if self.uses_dev else self.servers[node].pid
 
-    def kill(self, node: int) -> None:
+    def kill(self, node: int, how: signal.Signals = signal.SIGKILL) -> None:
         self.killed[node] = self.pid(node)
-        os.kill(self.killed[node], signal.SIGKILL)
+        os.kill(self.killed[node], how)
 
     def has_returned(self, node: int) -> bool:
         """Whether a new process of a killed node serves. It opens its Kafka port when the cluster has accepted it."""
@@ -129,21 +129,21 @@ class Cluster:
         return True
 
     @contextlib.contextmanager
-    def down(self, *nodes: int) -> Iterator[None]:
+    def down(self, *nodes: int, how: signal.Signals = signal.SIGKILL) -> Iterator[None]:
         """Kills nodes, and lets `dev` restart them at the end only."""
         assert self.dev
         self.dev.process.send_signal(signal.SIGSTOP)
         try:
             for node in nodes:
-                self.kill(node)
+                self.kill(node, how)
             yield
         finally:
             self.dev.process.send_signal(signal.SIGCONT)
 
     @contextlib.contextmanager
-    def without(self, node: int) -> Iterator[None]:
+    def without(self, node: int, how: signal.Signals = signal.SIGKILL) -> Iterator[None]:
         """One node is down, and the others know it."""
-        with self.down(node):
+        with self.down(node, how=how):
             wait(f"node {node} to count as dead", lambda: self.fenced() == [node], 60, every=0.2)
             yield
 

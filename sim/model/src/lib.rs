@@ -23,9 +23,11 @@
 //! at a restart, clean stops (a power loss that keeps everything is the same), clocks (any timeout may fire
 //! at any time), sequence numbers of producers, and groups.
 //!
-//! [`transactions`] is a separate, small model of the leaders' rules for transactions.
+//! [`transactions`] is a separate, small model of the leaders' rules for transactions, and [`connections`] one of the
+//! rule against late requests of older clients.
 
 mod actions;
+pub mod connections;
 mod follower;
 mod leader;
 mod log;

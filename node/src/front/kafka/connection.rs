@@ -217,6 +217,7 @@ async fn read(
         }
         let call = Call::parse(&front, &connection, login.rights(), frame)?;
         login.admit(call.key())?;
+        connection.used(call.key(), &front.takeovers);
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
             Box::pin(dispatch::produce(call)).await?
         } else {

@@ -7,12 +7,15 @@
 //!   counts only if nothing has changed the transactional id behind its connection's back ([`Connection::seen`]).
 
 use super::redirects::Redirects;
+use super::takeovers::{MAX_PERIODS, Takeovers};
 use aws_lc_rs::digest;
+use kafka_protocol::messages::ApiKey;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_metadata::transactions::ProducerIdentity;
+use strandline_record::BrokerId;
 
 /// Maximum members remembered. Those with the oldest connections are dropped first.
 const MAX_MEMBERS: usize = 100_000;
@@ -34,6 +37,8 @@ pub struct Connection {
     /// Raft index of this node's image when it accepted the connection.
     accepted_at: u64,
     changes: Mutex<BTreeMap<Box<str>, OwnChange>>,
+    /// Starts of the latest periods of [`Takeovers`] in which the connection was [used](Connection::used).
+    used_in: Mutex<VecDeque<u64>>,
 }
 
 /// A connection's last change of a transactional id.
@@ -47,12 +52,46 @@ struct OwnChange {
 
 impl Connection {
     pub fn new(host: Arc<str>, number: ConnectionNumber, accepted_at: u64) -> Self {
-        Connection { host, number, redirects: Redirects::default(), accepted_at, changes: Mutex::default() }
+        Connection {
+            host,
+            number,
+            redirects: Redirects::default(),
+            accepted_at,
+            changes: Mutex::default(),
+            used_in: Mutex::default(),
+        }
     }
 
     /// The Raft index up to which changes of a transactional id came before the connection's present request.
     pub fn seen(&self, id: &str) -> u64 {
         self.changes.lock().get(id).map_or(0, |own| own.index).max(self.accepted_at)
+    }
+
+    /// Notes a request that shows that the client has the connection for more than its transactional id.
+    pub fn used(&self, key: Option<ApiKey>, takeovers: &Takeovers) {
+        use ApiKey::{FindCoordinator, Metadata, Produce, TxnOffsetCommit};
+        if !matches!(key, Some(Produce | Metadata | FindCoordinator | TxnOffsetCommit)) {
+            return;
+        }
+        let (mut used_in, period) = (self.used_in.lock(), takeovers.present());
+        if used_in.back() != Some(&period) {
+            if used_in.len() == MAX_PERIODS {
+                used_in.pop_front();
+            }
+            used_in.push_back(period);
+        }
+    }
+
+    /// Like [`Connection::seen`], for a client that comes here because `node` has taken the id over; otherwise 0.
+    pub fn seen_by_takeover(&self, id: &str, node: BrokerId, takeovers: &Takeovers) -> u64 {
+        let (changes, used_in) = (self.changes.lock(), self.used_in.lock());
+        let own = match changes.get(id) {
+            Some(own) => own.index,
+            // Its change may have been dropped.
+            None if changes.len() == MAX_TRANSACTIONAL_IDS => return 0,
+            None => 0,
+        };
+        takeovers.last(node, id, &|start| start > own && used_in.contains(&start))
     }
 
     /// Whether the connection's last request about `id` succeeded and left a transaction open.

@@ -25,6 +25,7 @@ pub mod requests;
 mod sasl;
 mod session;
 pub mod shape;
+mod takeovers;
 mod versions;
 
 use crate::context::Context;
@@ -37,6 +38,7 @@ use parking_lot::Mutex;
 use session::Sessions;
 use std::future::Future;
 use std::sync::Arc;
+use takeovers::Takeovers;
 
 /// State shared by all connections.
 pub struct KafkaFront {
@@ -47,6 +49,7 @@ pub struct KafkaFront {
     /// Log lines about disconnected clients.
     notices: Notices,
     late_commits: LateCommits,
+    takeovers: Takeovers,
 }
 
 impl KafkaFront {
@@ -54,7 +57,14 @@ impl KafkaFront {
         let sessions = Mutex::new(Sessions::new(session::Limits::default()));
         let receiving = Budget::new(service.context().config.queued_max_request_bytes as usize);
         let (notices, late_commits) = (Notices::of_ended("Kafka"), LateCommits::default());
-        Arc::new(KafkaFront { service, sessions, receiving, notices, late_commits })
+        Arc::new(KafkaFront {
+            service,
+            sessions,
+            receiving,
+            notices,
+            late_commits,
+            takeovers: Takeovers::default(),
+        })
     }
 
     fn context(&self) -> &Arc<Context> {
@@ -63,6 +73,8 @@ impl KafkaFront {
 
     /// Serves the listener until the node stops.
     pub fn serve(self: Arc<Self>, listener: Box<dyn Listener>) -> impl Future<Output = ()> + Send + use<> {
+        let front = self.clone();
+        crate::env::spawn(async move { front.takeovers.follow(front.context()).await });
         listener::run(self, listener)
     }
 }

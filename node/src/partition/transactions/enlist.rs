@@ -9,7 +9,6 @@ use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use bytes::Bytes;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_metadata::transactions::{ProducerIdentity, TransactionRejection, check_transactional_id};
 use strandline_metadata::{Command, MetadataVersion, Rejection, Response};
@@ -70,9 +69,7 @@ impl Enlistment {
             {
                 continue;
             }
-            let accepts = broker.partition(tp).is_some_and(|partition| {
-                partition.leads() && !partition.deduplicates.load(Ordering::Relaxed)
-            });
+            let accepts = broker.partition(tp).is_some_and(|partition| partition.takes_transactions());
             let accepts = accepts && image.check_writable(tp.topic).is_ok();
             if accepts && missing.as_ref().is_none_or(|(first, _)| *first == identity) {
                 missing.get_or_insert_with(|| (identity, Vec::new())).1.push(tp);

@@ -19,9 +19,10 @@ pub use confirm::Confirmations;
 pub use enlist::Enlistment;
 pub use strandline_metadata::transactions::TransactionFlow;
 
-use super::{Partition, State};
+use super::{Acks, Partition, RoleState, State};
 use crate::error::ServeError;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use strandline_core::partition::transactions::{LoggedProducer, Markers};
 use strandline_metadata::Image;
 use strandline_record::{Offset, ProducerId};
@@ -39,6 +40,13 @@ pub(super) struct LeaderTransactions {
 }
 
 impl Partition {
+    /// Whether the partition may be added to a transaction. One that refuses batches for lack of replicas could not
+    /// confirm the marker either.
+    fn takes_transactions(&self) -> bool {
+        !self.deduplicates.load(Ordering::Relaxed)
+            && matches!(&self.state.lock().role, RoleState::Leader(leading) if leading.core.check_produce(Acks::All).is_ok())
+    }
+
     /// Returns the newest image, if this node leads in the leader epoch that the image shows.
     fn image_of_leadership(&self, state: &mut State) -> Result<Arc<Image>, ServeError> {
         let epoch = self.leading(state, None)?.core.epoch();

@@ -1,12 +1,15 @@
 """Single transactions in a cluster that lacks nodes, and under an operator's hand."""
 import re
+import signal
+import time
 from collections.abc import Callable
 from functools import partial
 
 from .. import check, wire
+from ..clients import CLIENTS, GO, JAVA, JAVASCRIPT, PYTHON
 from ..driver import ClientFailed
 from ..history import History, same
-from ..transactions import Producer, numbers, refused
+from ..transactions import PARTITIONS, Producer, numbers, refused
 from .bed import NODES, PATIENCE, Bed, java
 
 # Settings with which a client gives a record up after 3 s.
@@ -14,6 +17,50 @@ IMPATIENT = {
     "kafka-clients": {"delivery.timeout.ms": 3000, "request.timeout.ms": 2000},
     "confluent-kafka-python": {"message.timeout.ms": 3000},
 }
+ROLLING_ECOSYSTEMS = [PYTHON, JAVASCRIPT, JAVA, GO]
+
+
+def rolling(bed: Bed) -> str:
+    """Each client has a transaction open while a node stops, and another one while it returns. No call may fail."""
+    names = [client.name for client in CLIENTS
+             if not client.no_transactions and any(each in ROLLING_ECOSYSTEMS for each in client.ecosystems)]
+    bed.topics(*names)
+    producers = {name: Producer(bed.driver(name), name, timeout_ms=600_000) for name in names}
+    failures: list[str] = []
+    written = 0
+
+    def go_on(when: str, is_last: bool = False) -> None:
+        """Commits the open transactions, and opens the next ones."""
+        nonlocal written
+        for name, producer in list(producers.items()):
+            try:
+                if written:
+                    producer.call("commit")
+                if not is_last:
+                    producer.call("begin")
+                    # One partition at a time: see "Known faults of clients" in the README.
+                    for number in range(written, written + PARTITIONS):
+                        producer.send(name, [number])
+            except ClientFailed as error:
+                failures.append(f"{name} {when}: {error}")
+                del producers[name]
+        written += 0 if is_last else PARTITIONS
+
+    go_on("at the start")
+    # In the second round, clients return to connections on which they have used their ids before.
+    for node in NODES * 2:
+        bed.fault("nodes restarted", node)
+        with bed.cluster.without(node, signal.SIGTERM):
+            # The node closes its connections a moment after it is fenced.
+            time.sleep(3)
+            go_on(f"without node {node}")
+        bed.cluster.heal(PATIENCE)
+        go_on(f"after the return of node {node}")
+    go_on("at the end", is_last=True)
+    for name in producers:
+        same(numbers(History(bed.cluster, name).settle()), range(written), name)
+    check.require(not failures, "; ".join(failures))
+    return bed.summary(f"{written // PARTITIONS} transactions of each of {len(names)} clients")
 
 
 def outage(bed: Bed) -> str:

@@ -268,7 +268,11 @@ pub fn describe_log_dirs(call: &Call, request: &DescribeLogDirsRequest) -> Descr
     DescribeLogDirsResponse::default().with_results(vec![dir])
 }
 
+/// Producers in one response after which further partitions get an error. A partition's list is never cut.
+const MAX_DESCRIBED_PRODUCERS: usize = 1_000_000;
+
 pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) -> DescribeProducersResponse {
+    let mut described = 0;
     let image = call.context().image();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -278,7 +282,14 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
             let known = async {
                 allowed.clone()?;
                 let tp = partition_of(&image, &topic.name, *number)?;
-                call.service.broker.partition_or_error(tp)?.producers().await
+                if described >= MAX_DESCRIBED_PRODUCERS {
+                    let why =
+                        format!("the response has {described} producers already; ask for fewer partitions");
+                    return Err(ServeError::InvalidRequest(why));
+                }
+                let producers = call.service.broker.partition_or_error(tp)?.producers().await?;
+                described += producers.len();
+                Ok(producers)
             };
             let answer = PartitionResponse::default().with_partition_index(*number);
             partitions.push(match known.await {

@@ -46,7 +46,8 @@ fn sender<'a>(call: &Call, id: &'a str, identity: ProducerIdentity) -> Transacti
     // AddPartitionsToTxn and AddOffsetsToTxn are served in lower versions only.
     let flow =
         if call.version >= IMPLICIT_FLOW { TransactionFlow::Implicit } else { TransactionFlow::Explicit };
-    TransactionSender { id, identity, flow, seen: call.connection.seen(id) }
+    let taken_over = call.connection.seen_by_takeover(id, call.context().id, &call.front.takeovers);
+    TransactionSender { id, identity, flow, seen: call.connection.seen(id).max(taken_over) }
 }
 
 /// Notes on the connection how its request about `id` ended, and returns the producer's identity or the error code.
@@ -174,7 +175,10 @@ pub async fn add_offsets(
     let sender = sender(call, id, identity(request.producer_id, request.producer_epoch));
     // Usually this connection has just added partitions, and a command would change nothing.
     let is_unchanged = |image: &Image| {
-        image.transactions.held_by(id, sender.identity).is_ok_and(|producer| producer.changed <= sender.seen)
+        image
+            .transactions
+            .held_by(id, sender.identity)
+            .is_ok_and(|producer| producer.changed <= call.connection.seen(id))
     };
     if call.connection.has_opened(id) && is_unchanged(&call.context().image()) {
         return answer(NONE);

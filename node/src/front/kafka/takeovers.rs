@@ -1,0 +1,103 @@
+//! The Raft index at which this node took a transactional id over from a coordinator that stopped.
+//!
+//! The producer continues on a connection that it already has to this node, and kafkajs does not survive if that is
+//! closed as late ([`super::late`]). A client that used the connection only for other requests while another node was
+//! the coordinator had not given it up then, and sends its next request about the id after the takeover.
+//! `sim/model/src/connections.rs` checks the rule, and `ops/docs/design/transactions.md` has its limits.
+
+use crate::context::Context;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use strandline_core::group::coordinator_for;
+use strandline_metadata::Image;
+use strandline_record::BrokerId;
+
+/// Most periods remembered, by the node and by each connection. A restart of a node makes two.
+pub const MAX_PERIODS: usize = 64;
+
+/// A time in which the same brokers were unfenced, so that each id had the same coordinator.
+#[derive(Debug)]
+struct Period {
+    /// Raft index of its start.
+    start: u64,
+    unfenced: Vec<BrokerId>,
+}
+
+/// The latest periods that this node has seen.
+#[derive(Debug, Default)]
+pub struct Takeovers {
+    periods: Mutex<VecDeque<Period>>,
+    present: AtomicU64,
+}
+
+impl Takeovers {
+    /// Follows the metadata until the node stops.
+    pub async fn follow(&self, context: &Context) {
+        let (images, mut next) = (context.metadata.images(), 0);
+        while let Some(image) = context.unless_stopping(images.wait_applied(next)).await {
+            self.observe(&image);
+            next = image.index + 1;
+        }
+    }
+
+    fn observe(&self, image: &Image) {
+        let now = || image.brokers.values().filter(|broker| !broker.fenced).map(|broker| broker.id);
+        let mut periods = self.periods.lock();
+        let before = periods.back().map_or(&[][..], |period| &period.unfenced[..]);
+        if now().eq(before.iter().copied()) {
+            return;
+        }
+        let unfenced: Vec<BrokerId> = now().collect();
+        // The image may be many entries past the fence. A new registration fences too, and its index is the epoch.
+        let fenced_at =
+            |id: &BrokerId| image.fenced_at.get(id).copied().or_else(|| Some(image.broker(*id)?.epoch.0));
+        let start = before.iter().filter(|id| !unfenced.contains(id)).filter_map(fenced_at).max();
+        let start = start.unwrap_or(image.index);
+        if periods.len() == MAX_PERIODS {
+            periods.pop_front();
+        }
+        periods.push_back(Period { start, unfenced });
+        self.present.store(start, Ordering::Relaxed);
+    }
+
+    /// The start of the present period.
+    pub fn present(&self) -> u64 {
+        self.present.load(Ordering::Relaxed)
+    }
+
+    /// The Raft index of the last takeover of `id` by `node` that counts for a connection; 0 if there is none.
+    /// `was_used` tells by the start of a period whether the connection had requests in it, and none about the id since.
+    pub fn last(&self, node: BrokerId, id: &str, was_used: &dyn Fn(u64) -> bool) -> u64 {
+        let (mut last, mut counts) = (0, false);
+        for period in &*self.periods.lock() {
+            if !period.unfenced.contains(&node) {
+                // A node that has stalled reads requests that were given up long ago.
+                counts = false;
+            } else if coordinator_for(id, period.unfenced.iter().copied()) != Some(node) {
+                counts |= was_used(period.start);
+            } else if std::mem::take(&mut counts) {
+                last = period.start;
+            }
+        }
+        last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_takeover_counts_only_after_a_use_of_the_connection_under_the_coordinator_before() {
+        let first = coordinator_for("p", [BrokerId(1), BrokerId(2)]).unwrap();
+        let own = BrokerId(3 - first.0);
+        let (both, alone, fenced) = (vec![first, own], vec![own], vec![first]);
+        let history = [&both, &alone, &both, &alone, &both, &fenced, &both, &alone];
+        let periods =
+            (1..).zip(history).map(|(start, unfenced)| Period { start, unfenced: unfenced.clone() });
+        let takeovers = Takeovers { periods: Mutex::new(periods.collect()), ..Takeovers::default() };
+        let found: Vec<u64> = (1..=8).map(|used| takeovers.last(own, "p", &|start| start == used)).collect();
+        assert_eq!(found, [2, 0, 4, 0, 0, 0, 8, 0]);
+    }
+}
