@@ -13,16 +13,16 @@ use strandline_wire::v1::{self, LinkTopicState};
 use tokio::time::Instant;
 
 /// Records of the tests are from 1970.
-const FOR_EVER: &[(&str, &str)] = &[("retention.ms", "-1")];
+pub const FOR_EVER: &[(&str, &str)] = &[("retention.ms", "-1")];
 
-async fn pause(here: &Side, paused: bool) {
+pub async fn pause(here: &Side, paused: bool) {
     let request =
         v1::ChangeLinkRequest { link: LINK.to_owned(), paused: Some(paused), bytes_per_second: None };
     assert_eq!(here.links().await.change_link(request).await.unwrap().into_inner().error, None);
     here.await_partitions("t", |partition| partition.joined != paused).await;
 }
 
-async fn delete_before(there: &Side, offset: i64) {
+pub async fn delete_before(there: &Side, offset: i64) {
     let partition = DeleteRecordsPartition::default().with_offset(offset);
     let topic = DeleteRecordsTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
     let request = DeleteRecordsRequest::default().with_topics(vec![topic]);

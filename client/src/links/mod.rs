@@ -15,12 +15,15 @@ macro_rules! call {
 }
 
 mod check;
+mod compare;
 mod mirror;
 mod records;
 mod settings;
 mod status;
 
 pub use check::{CheckedNode, CheckedTopic, LinkCheck, LinkFinding};
+pub use compare::{Lack, LackKind};
+pub use mirror::{Switch, Switched};
 pub use records::{Difference, LinkPage, LostRange, LostRecords, Verification};
 pub use settings::{Cutover, LinkKind, LinkLogin, LinkSasl, LinkSettings, LinkTls, NameFilter};
 pub use status::{LinkCounters, LinkGroup, LinkPartition, LinkState, LinkStatus, LinkTopic};
@@ -47,6 +50,7 @@ answers!(
     ListLostResponse,
     LinkRecordsResponse,
     AddStraysResponse,
+    CompareLinkResponse,
 );
 
 impl Admin {
@@ -170,7 +174,8 @@ impl Links {
     }
 
     /// Undoes a cutover. Open topics become [returning](LinkState::Returning), and copying by themselves when the other
-    /// side has all records. Returns at once, with the topics whose state it has changed.
+    /// side has all records. Returns at once, with the topics whose state it has changed. [`compare`](Self::compare)
+    /// then says whether the other cluster lacks anything else.
     pub async fn back(&self, link: &str, topics: &[String]) -> Result<Vec<String>> {
         let request = v1::GoBackRequest { link: link.to_owned(), topics: topics.to_vec() };
         Ok(call!(self, "go back".to_owned(), Effect::Idempotent, go_back, request)?.topics)
@@ -179,7 +184,8 @@ impl Links {
     /// Ends a link. Its topics become ordinary ones, and settings that it has changed there are restored.
     ///
     /// # Errors
-    /// Without `force`: `REJECTED` if a topic is not open, or if a change there cannot be undone.
+    /// Without `force`: `REJECTED` if a topic is not open, if a change there cannot be undone, or if a move from Kafka
+    /// [lacks](Self::compare) something here.
     pub async fn finish(&self, link: &str, force: bool) -> Result<()> {
         let request = v1::FinishLinkRequest { link: link.to_owned(), force };
         call!(self, "finish the link".to_owned(), Effect::NotIdempotent, finish_link, request).map(drop)

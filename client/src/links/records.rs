@@ -70,7 +70,8 @@ pub struct LinkPage {
 
 impl Links {
     /// Has the partition's leader read both sides again and compare them: everything, or else the newest 64 MiB and a
-    /// random hundredth of the rest. `progress` is called after each step.
+    /// random hundredth of the rest. A copy that ends before its original and does not catch up is a difference too.
+    /// `progress` is called after each step.
     pub async fn verify(
         &self,
         link: &str,

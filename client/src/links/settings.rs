@@ -214,6 +214,8 @@ pub struct Cutover {
     pub fence: bool,
     /// Whether nothing of these topics is copied back. That cannot be undone once they are open.
     pub no_way_back: bool,
+    /// Whether the rules of an earlier `fence` are removed, for all topics of the link.
+    pub no_fence: bool,
 }
 
 impl Cutover {
@@ -224,6 +226,7 @@ impl Cutover {
             quiet_ms: self.quiet.map(|quiet| millis(quiet).into()),
             fence: self.fence,
             no_way_back: self.no_way_back,
+            no_fence: self.no_fence,
         }
     }
 }

@@ -232,7 +232,8 @@ impl LinkTopic {
     pub fn verified_share(&self) -> Option<f64> {
         let (mut verified, mut all) = (0.0, 0.0);
         for partition in &self.partitions {
-            let offsets = partition.high_watermark.saturating_sub(partition.log_start).max(0) as f64;
+            let end = partition.high_watermark.max(partition.end_there.unwrap_or(0));
+            let offsets = end.saturating_sub(partition.log_start).max(0) as f64;
             (verified, all) = (verified + offsets.min(partition.verified_offsets as f64), all + offsets);
         }
         (all > 0.0).then(|| verified / all)

@@ -19,6 +19,10 @@ pub struct Meters {
     pub kafka: Kafka,
     pub partitions: Roles,
     pub transactions: TransactionMeters,
+    /// Batches that were refused because their partition remembers no more producers.
+    pub refused_producers: Counter,
+    /// Responses that the gateway in this process has dropped within their window.
+    pub evicted_responses: Counter,
     topics: Mutex<BTreeMap<Arc<str>, Arc<TopicMeters>>>,
     listeners: Mutex<Vec<Connections>>,
 }
@@ -236,6 +240,8 @@ const METHODS: &[&str] = &[
     "ReadLost",
     "ReadStrays",
     "AddStrays",
+    "CompareLink",
+    "AcceptLosses",
 ];
 
 impl Grpc {

@@ -6,7 +6,10 @@
 pub mod board;
 pub mod catalog;
 pub mod check;
+pub mod compare;
 mod groups;
+mod last_values;
+mod losses;
 pub mod pull;
 mod push;
 pub mod remote;
@@ -20,6 +23,7 @@ use futures::FutureExt;
 use remote::Remotes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strandline_metadata::links::{LinkNote, LinksDelta};
 use strandline_metadata::{Delta, Image};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
@@ -70,7 +74,11 @@ impl Links {
     /// Takes note of an image that partitions and groups have applied.
     pub fn apply(&self, image: &Image, delta: &Delta) {
         let is_linked = !image.links.is_empty();
-        let of_links = delta.full || !delta.links.is_empty();
+        let LinksDelta { links, topics, rewinds, notes, groups: _ } = &delta.links;
+        // The notes of groups change every second, and no task waits for them.
+        let of_notes = notes.iter().any(|(_, note)| !matches!(note, LinkNote::Offset { .. }));
+        let of_links =
+            delta.full || of_notes || !(links.is_empty() && topics.is_empty() && rewinds.is_empty());
         let of_cluster =
             || !(delta.partitions.is_empty() && delta.topics.is_empty() && delta.brokers.is_empty());
         if of_links || is_linked && of_cluster() {

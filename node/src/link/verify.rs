@@ -1,22 +1,28 @@
 //! Reads a partition again on both sides and compares the records, in bounded steps at its leader here.
 //!
 //! The node keeps nothing between steps: the caller passes a cursor back, so a verification survives a change of leader.
-//! It covers the offsets that both sides had committed when it began.
+//! It covers the offsets that both sides had committed when it began, and the copy must reach the last stable offset
+//! that its original had then. In a compacted topic, a full verification also compares the last value of each key.
 
 use super::Links;
-use super::pull::records::{AnswerComparison, compare_answer, record_bytes, skips_of};
+use super::last_values::{LastValues, Side};
+use super::pull::records::{
+    AnswerComparison, committed_in, compare_answer, off_runtime, record_bytes, skips_of,
+};
 use super::pull::survey::{TAIL_BATCHES, first_record, tail};
 use super::remote::{EARLIEST, Isolation, LATEST, Remote, RemoteError};
 use crate::error::ServeError;
 use crate::partition::{Partition, ReadUpTo};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::fetch_response::PartitionData;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::links::{LinkKind, LinkedTopic};
-use strandline_record::{LeaderEpoch, Offset, TopicPartition};
+use strandline_record::{CommittedBatches, LeaderEpoch, Offset, TopicPartition};
 use strandline_wire::v1::VerifyLinkResponse;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 /// A step ends after this many bytes or this time.
 const STEP_BYTES: u64 = 64 << 20;
@@ -24,13 +30,22 @@ const STEP_TIME: Duration = Duration::from_secs(2);
 /// Size of one read, where everything is compared and where a sample is.
 const READ_BYTES: usize = 4 << 20;
 const SAMPLE_BYTES: usize = 256 << 10;
+/// Smallest read. Reads begin small and grow while the other cluster answers, because a quota refuses large ones for good.
+const READ_BYTES_MIN: usize = 16 << 10;
+/// Longest wait for one read there. With [`STEP_TIME`], it is below the SDK's time-out for a request.
+const READ_TIME: Duration = Duration::from_secs(6);
+/// Most reads in a row that a quota refuses or delays.
+const REFUSALS_MAX: u32 = 60;
+/// Pause when a side lacks records that it should soon have, and the most such pauses in a row.
+const PAUSE: Duration = Duration::from_millis(200);
+const PAUSES_MAX: u32 = 75;
 /// About this many of the newest bytes are always compared.
 const NEWEST_BYTES: u64 = 64 << 20;
 /// Of the older offsets, one in this many is.
 const SAMPLE_EVERY: u64 = 100;
 
 /// The part of a verification that is left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Cursor {
     position: i64,
     /// From this offset on, everything is compared.
@@ -38,9 +53,39 @@ struct Cursor {
     end: i64,
     /// Number of offsets that were compared so far.
     compared: u64,
+    start: i64,
+    /// The offset that the copy must reach.
+    owed: i64,
+    read_bytes: usize,
+    refusals: u32,
+    pauses: u32,
+    last_values: Option<LastValues>,
+    /// The offset up to which the original is read beyond `end`, for records that replace unmatched values.
+    replaced_until: Option<i64>,
+}
+
+/// The result of reading one side.
+enum Read<T> {
+    Records(T),
+    /// The offset is below this log start offset.
+    BeginsAt(Offset),
+    /// The read must be repeated, unless it has found a difference.
+    Nothing,
 }
 
 impl Cursor {
+    /// Pauses, and returns `false` once that has happened too often.
+    async fn pause(&mut self) -> bool {
+        sleep(PAUSE).await;
+        self.pauses = self.pauses.saturating_add(1);
+        self.pauses <= PAUSES_MAX
+    }
+
+    async fn await_records(&mut self, at: Offset) -> Result<(), ServeError> {
+        let why = format!("the two clusters return no records to compare at offset {at}; try again");
+        if self.pause().await { Ok(()) } else { Err(ServeError::OtherCluster(why)) }
+    }
+
     /// Moves past a sample of `width` offsets. `random` chooses how many are left out after it.
     fn leave_out(&mut self, width: u64, random: u64) {
         let left_out = random % width.saturating_mul(2 * (SAMPLE_EVERY - 1)).saturating_add(1);
@@ -57,6 +102,7 @@ struct Verifier<'a> {
     remote: Arc<Remote>,
     /// Whether the two logs should still grow together.
     is_copied: bool,
+    is_paused: bool,
     response: VerifyLinkResponse,
 }
 
@@ -79,26 +125,32 @@ pub async fn step(
         linked: linked.clone(),
         remote: links.remotes.get(link),
         is_copied: linked.state.pulls() || link.kind == LinkKind::Strandline || image.links.pushes(tp.topic),
+        is_paused: link.paused,
         response: VerifyLinkResponse::default(),
     };
+    if !verifier.is_copied && linked.opened_at.len() <= tp.partition.get() as usize {
+        // The partition was added here, and has never had a counterpart.
+        return Ok(verifier.response);
+    }
     let mut cursor = match cursor {
         [] => verifier.begin(all).await?,
         bytes => postcard::from_bytes(bytes).ok().filter(|cursor: &Cursor| cursor.position >= 0).ok_or_else(
             || ServeError::InvalidRequest("the cursor is not that of a verification".to_owned()),
         )?,
     };
-    let (first, until) = (cursor.position, Instant::now() + STEP_TIME);
-    while cursor.position < cursor.end && verifier.response.different_offset.is_none() {
+    let until = Instant::now() + STEP_TIME;
+    while verifier.response.different_offset.is_none() {
         if verifier.response.bytes >= STEP_BYTES || Instant::now() >= until {
-            if cursor.position == first {
-                let why =
-                    format!("the two clusters return no records to compare at offset {first}; try again");
-                return Err(ServeError::OtherCluster(why));
-            }
             verifier.response.cursor = postcard::to_stdvec(&cursor).expect("integers can be encoded").into();
             break;
         }
-        verifier.compare_next(&mut cursor).await?;
+        if cursor.position < cursor.end {
+            verifier.compare_next(&mut cursor).await?;
+        } else if let Some(values) = cursor.last_values.take() {
+            cursor.last_values = verifier.judge_values(values, &mut cursor).await?;
+        } else if verifier.is_complete(&mut cursor).await? {
+            break;
+        }
     }
     links.board.update(tp, verifier.epoch, linked.state, |progress| progress.verified = cursor.compared);
     Ok(verifier.response)
@@ -134,8 +186,16 @@ impl Verifier<'_> {
                 format!("this log ends, but the other one goes on to offset {stable_there}"),
             );
         }
-        let mut cursor =
-            Cursor { position: start.get(), whole_from: start.get(), end: end.get(), compared: 0 };
+        let mut cursor = Cursor {
+            position: start.get(),
+            whole_from: start.get(),
+            end: end.get(),
+            start: start.get(),
+            owed: if self.linked.state.pulls() { stable_there.get() } else { stable_end.get() },
+            read_bytes: SAMPLE_BYTES,
+            last_values: (all && ends.is_compacted).then(LastValues::default),
+            ..Cursor::default()
+        };
         if !all && start < end {
             // The last batches tell about how many bytes an offset has.
             let last = tail(&self.partition, self.epoch, start..end, TAIL_BATCHES).await?;
@@ -151,24 +211,13 @@ impl Verifier<'_> {
     /// Compares one read of both sides.
     async fn compare_next(&mut self, cursor: &mut Cursor) -> Result<(), ServeError> {
         let (tp, from) = (self.partition.tp(), Offset(cursor.position));
-        let is_sample = cursor.position < cursor.whole_from;
-        let max_bytes = if is_sample { SAMPLE_BYTES } else { READ_BYTES };
-        let (topic, number) = (self.partition.topic(), tp.partition.get());
-        let data = match self
-            .remote
-            .fetch(topic, number, from.get(), max_bytes as i32, Isolation::Committed)
-            .await
-        {
-            Ok(data) => data,
-            Err(RemoteError::Code(ResponseError::ThrottlingQuotaExceeded)) => return Ok(()),
-            Err(RemoteError::Code(ResponseError::OffsetOutOfRange)) => {
-                match self.offset_there(EARLIEST, Isolation::Uncommitted).await? {
-                    start if start > from => cursor.position = start.get(),
-                    _ => self.differs(from, "the other log has become shorter".to_owned()),
-                }
+        let data = match self.fetch(from, cursor).await? {
+            Read::Records(data) => data,
+            Read::BeginsAt(start) => {
+                cursor.position = start.get();
                 return Ok(());
             }
-            Err(error) => return Err(other_cluster(error)),
+            Read::Nothing => return Ok(()),
         };
         let bytes = record_bytes(&data);
         let own = match self.partition.read_for_copy(self.epoch, from, 2 * bytes, ReadUpTo::StableEnd).await {
@@ -180,12 +229,29 @@ impl Verifier<'_> {
         };
         let skips = skips_of(&self.linked, tp.partition);
         let AnswerComparison { comparison, unreadable } =
-            compare_answer(&self.links.context, tp.topic, own, data, skips, None).await?;
-        self.response.records += comparison.equal;
+            compare_answer(&self.links.context, tp.topic, own.clone(), data.clone(), skips.clone(), None)
+                .await?;
         self.response.bytes += bytes as u64;
         let reached = comparison.difference.map_or(comparison.end, |it| it.offset).get().min(cursor.end);
         let width = reached.abs_diff(cursor.position);
-        (cursor.position, cursor.compared) = (reached, cursor.compared.saturating_add(width));
+        cursor.position = reached;
+        if !cursor.last_values.as_ref().is_some_and(LastValues::is_repeated) {
+            self.response.records += comparison.equal;
+            cursor.compared = cursor.compared.saturating_add(width);
+        }
+        if let Some(mut values) = cursor.last_values.take() {
+            let take = move || {
+                let sides = [own.committed(), committed_in(&data, from, &skips)];
+                let [here, there] =
+                    sides.map(|it| it.batches.records().take_while(move |it| it.offset.get() < reached));
+                values.take(here, there);
+                values
+            };
+            cursor.last_values = Some(off_runtime(&self.links.context, bytes, take).await?);
+        }
+        if width > 0 {
+            cursor.pauses = 0;
+        }
         match (comparison.difference, unreadable) {
             _ if reached == cursor.end => {}
             (Some(difference), _) => self.differs(difference.offset, difference.kind.to_string()),
@@ -193,10 +259,154 @@ impl Verifier<'_> {
                 self.differs(Offset(reached), format!("on the other cluster, {unreadable}"))
             }
             // A new leader on either side may not show the records yet.
-            (None, None) if width == 0 => tokio::time::sleep(STEP_TIME / 10).await,
+            (None, None) if width == 0 => cursor.await_records(from).await?,
             (None, None) => cursor.leave_out(width, self.links.context.random_u64()),
         }
         Ok(())
+    }
+
+    /// Takes one step with the values that only one side has at the end of a reading. Returns those left to judge.
+    async fn judge_values(
+        &mut self,
+        mut values: LastValues,
+        cursor: &mut Cursor,
+    ) -> Result<Option<LastValues>, ServeError> {
+        let Some((offset, side)) = values.first() else {
+            let rest = values.rest();
+            if rest.is_some() {
+                (cursor.position, cursor.replaced_until) = (cursor.start, None);
+            }
+            return Ok(rest);
+        };
+        // Compaction may have removed a value because of a record that was written after the verification began.
+        let original = if self.linked.state.pulls() { Side::There } else { Side::Here };
+        let until = match cursor.replaced_until {
+            Some(until) => until,
+            None => self.stable_end(original).await?.get(),
+        };
+        cursor.replaced_until = Some(until);
+        if cursor.position < until {
+            match self.read(original, Offset(cursor.position), cursor).await? {
+                Read::Records(batches) => {
+                    cursor.position = batches.end().get();
+                    let bytes = batches.bytes().len();
+                    let replace = move || {
+                        batches.records().for_each(|record| values.replace(&record));
+                        Some(values)
+                    };
+                    return off_runtime(&self.links.context, bytes, replace).await;
+                }
+                Read::BeginsAt(start) => cursor.position = start.get(),
+                Read::Nothing => {}
+            }
+            return Ok(Some(values));
+        }
+        // It may also have removed the value and its tombstone from this side since the value was read.
+        match self.read(side, offset, cursor).await? {
+            Read::Records(batches) => {
+                let (end, bytes) = (batches.end(), batches.bytes().len());
+                let list = move || batches.records().map(|record| record.offset).collect::<BTreeSet<_>>();
+                let present = off_runtime(&self.links.context, bytes, list).await?;
+                if present.contains(&offset) {
+                    let cluster = if side == Side::Here { "this" } else { "the other" };
+                    self.differs(
+                        offset,
+                        format!("only {cluster} cluster has this record, the last value of its key"),
+                    );
+                }
+                values.forget(side, |at| at < end && !present.contains(&at));
+            }
+            Read::BeginsAt(start) => values.forget(side, |at| at < start),
+            Read::Nothing => {}
+        }
+        Ok(Some(values))
+    }
+
+    /// Whether the copy has reached the offset that it owes. One that does not get there soon is a difference.
+    async fn is_complete(&mut self, cursor: &mut Cursor) -> Result<bool, ServeError> {
+        if !self.is_copied || cursor.end >= cursor.owed {
+            return Ok(true);
+        }
+        let end = self.stable_end(if self.linked.state.pulls() { Side::Here } else { Side::There }).await?;
+        if end.get() < cursor.owed && (self.is_paused || !cursor.pause().await) {
+            self.differs(end, format!("the copy ends, but its original goes on to offset {}", cursor.owed));
+        }
+        Ok(end.get() >= cursor.owed)
+    }
+
+    async fn stable_end(&self, side: Side) -> Result<Offset, ServeError> {
+        if side == Side::There {
+            return self.offset_there(LATEST, Isolation::Committed).await;
+        }
+        self.partition.prepare_append().await;
+        self.partition.copy_ends()?.stable_end.ok_or(ServeError::OffsetNotAvailable)
+    }
+
+    /// Reads the committed records of one side.
+    async fn read(
+        &mut self,
+        side: Side,
+        from: Offset,
+        cursor: &mut Cursor,
+    ) -> Result<Read<CommittedBatches>, ServeError> {
+        let (context, skips) = (&self.links.context, skips_of(&self.linked, self.partition.tp().partition));
+        let read = match side {
+            Side::Here => {
+                match self.partition.read_for_copy(self.epoch, from, READ_BYTES, ReadUpTo::StableEnd).await {
+                    Ok(own) => off_runtime(context, own.batches.len(), move || own.committed()).await?,
+                    Err(ServeError::OffsetOutOfRange { log_start, .. }) if log_start > from => {
+                        return Ok(Read::BeginsAt(log_start));
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            Side::There => match self.fetch(from, cursor).await? {
+                Read::Records(data) => {
+                    off_runtime(context, record_bytes(&data), move || committed_in(&data, from, &skips))
+                        .await?
+                }
+                Read::BeginsAt(start) => return Ok(Read::BeginsAt(start)),
+                Read::Nothing => return Ok(Read::Nothing),
+            },
+        };
+        if read.batches.is_empty() {
+            return cursor.await_records(from).await.map(|()| Read::Nothing);
+        }
+        Ok(Read::Records(read.batches))
+    }
+
+    /// Reads there. A throttled response is an order to wait (KIP-219), which the next read obeys.
+    async fn fetch(&mut self, from: Offset, cursor: &mut Cursor) -> Result<Read<PartitionData>, ServeError> {
+        let most = if cursor.position < cursor.whole_from { SAMPLE_BYTES } else { READ_BYTES };
+        let max_bytes = cursor.read_bytes.clamp(READ_BYTES_MIN, most);
+        let (topic, number) = (self.partition.topic(), self.partition.tp().partition.get());
+        let fetch = self.remote.fetch(topic, number, from.get(), max_bytes as i32, Isolation::Committed);
+        let fetched = timeout(READ_TIME, fetch).await;
+        match fetched {
+            Ok(Ok(data)) => {
+                (cursor.read_bytes, cursor.refusals) = (max_bytes + max_bytes / 4, 0);
+                return Ok(Read::Records(data));
+            }
+            Ok(Err(RemoteError::Code(ResponseError::ThrottlingQuotaExceeded))) | Err(_) => {
+                if cursor.refusals >= REFUSALS_MAX {
+                    return Err(ServeError::LinkRefused(format!(
+                        "the other cluster keeps holding back the batch at offset {from}; raise consumer_byte_rate of \
+                         the link's user there"
+                    )));
+                }
+                (cursor.read_bytes, cursor.refusals) = (max_bytes / 2, cursor.refusals + 1);
+                // A quota's window may stay full for much longer than the pause that it names.
+                sleep(PAUSE * cursor.refusals.min(5)).await;
+            }
+            Ok(Err(RemoteError::Code(ResponseError::OffsetOutOfRange))) => {
+                match self.offset_there(EARLIEST, Isolation::Uncommitted).await? {
+                    start if start > from => return Ok(Read::BeginsAt(start)),
+                    _ => self.differs(from, "the other log has become shorter".to_owned()),
+                }
+            }
+            Ok(Err(error)) => return Err(other_cluster(error)),
+        }
+        Ok(Read::Nothing)
     }
 
     async fn offset_there(&self, timestamp: i64, isolation: Isolation) -> Result<Offset, ServeError> {
@@ -227,14 +437,14 @@ mod tests {
     #[test]
     fn samples_cover_a_hundredth_and_never_pass_the_newest_records() {
         let mut rng = StdRng::seed_from_u64(1);
-        let mut cursor = Cursor { position: 0, whole_from: 10_000_000, end: 10_000_100, compared: 0 };
+        let mut cursor = Cursor { position: 0, whole_from: 10_000_000, end: 10_000_100, ..Cursor::default() };
         while cursor.position < cursor.whole_from {
             (cursor.position, cursor.compared) = (cursor.position + 10, cursor.compared + 10);
             cursor.leave_out(10, rng.random());
         }
         assert!((95_000..105_000).contains(&cursor.compared), "{cursor:?}");
         assert!(cursor.position < cursor.whole_from + 10, "{cursor:?}");
-        let before = cursor;
+        let before = cursor.clone();
         cursor.leave_out(u64::MAX, u64::MAX - 1);
         assert_eq!(cursor, before);
     }

@@ -4,8 +4,8 @@
 use super::Caller;
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::link::Links;
 use crate::link::steer::{check, nodes, orders, records, status};
+use crate::link::{Links, compare};
 use std::sync::Arc;
 use strandline_metadata::AclOperation;
 use strandline_wire::v1;
@@ -34,7 +34,10 @@ impl Caller {
         if !request.link.is_empty() {
             image.links.find(&request.link)?;
         }
-        let links = status::gather(&self.service.links, &image, &request.link).await;
+        let mut links = status::gather(&self.service.links, &image, &request.link).await;
+        if request.confirmed && self.sees(AclOperation::Alter, Resource::Cluster) {
+            status::add_transactions(&image, &mut links);
+        }
         Ok(v1::LinkStatusResponse { error: None, cluster_id: nodes::cluster_id(&image), links })
     }
 
@@ -62,7 +65,11 @@ impl Caller {
     }
 
     pub async fn cut_over(&self, request: v1::CutoverRequest) -> Result<Vec<String>, ServeError> {
-        let fence = if request.fence { " with a fence" } else { "" };
+        let fence = match (request.fence, request.no_fence) {
+            (_, true) => " and lift the fence",
+            (true, _) => " with a fence",
+            _ => "",
+        };
         let way_back = if request.no_way_back { " without a way back" } else { "" };
         let change = format!("cut over {}{fence}{way_back}", topics(&request.link, &request.topics));
         self.order(&change)?.cut_over(&request).await
@@ -94,6 +101,22 @@ impl Caller {
         let links = self.order(&format!("return group {} of {}", request.group, named(&request.link)))?;
         let link = orders::find(&*links.newest_image().await?, &request.link)?.name.clone();
         links.return_group(&link, &request.group).await
+    }
+
+    pub async fn compare_link(
+        &self,
+        request: v1::CompareLinkRequest,
+    ) -> Result<v1::CompareLinkResponse, ServeError> {
+        let links = self.order(&format!("compare {}", topics(&request.link, &request.topics)))?;
+        let image = links.newest_image().await?;
+        let lacks =
+            compare::lacks(links, &image, orders::find(&image, &request.link)?, &request.topics).await;
+        Ok(v1::CompareLinkResponse { error: None, lacks })
+    }
+
+    pub async fn accept_losses(&self, request: v1::AcceptLossesRequest) -> Result<(), ServeError> {
+        let change = format!("accept the losses of {}", topics(&request.link, &request.topics));
+        self.order(&change)?.accept_losses(&request).await
     }
 
     pub async fn verify_link(

@@ -85,6 +85,9 @@ fn check_names_obstacles_and_a_cluster_that_does_not_answer() {
     let (code, check) = outcome(&here, &["migrate", "check", "--from", &from]);
     assert_eq!((code, &check["findings"][0]["kind"]), (Some(8), &json!("name-exists")), "{check}");
     here.ok(&["migrate", "check", "--from", &from, "--exclude-topic", "ord*"]);
+    here.refuses(&["migrate", "start", "--from", &from], "", 8, &["'orders' is not copied"]);
+    here.refuses(&["migrate", "verify"], "", 1, &["'orders' is not copied"]);
+    assert_eq!(here.json(&["migrate", "finish", "--force"])["lacks"][0]["topic"], "orders");
     drop(old);
     here.refuses(&["migrate", "check", "--from", &from], "", 4, &["cannot ask the old cluster"]);
     here.refuses(&["migrate", "start", "--from", &from], "", 6, &[]);
@@ -289,4 +292,40 @@ fn a_secured_mirror_gets_users_and_rules_and_shows_no_password() {
     }
     let login = strandline_client::Settings::from_file(&settings).expect("dev has written it");
     assert!(!shown.contains(login.get("STRANDLINE_PASSWORD").expect("it has one")));
+}
+
+#[test]
+fn check_names_missing_rights_and_rules_and_a_fence_that_locks_the_link_out_is_lifted() {
+    let old = Dev::start_with(1, &["--secure", "--", "--allow-everyone-if-no-acl-found", "true"]);
+    let new = Dev::start_with(1, &["--secure"]);
+    let run = |dev: &Dev, line: &str, code: i32| {
+        let mut command = Command::new(BIN);
+        command.current_dir(old.data_dir()).arg("--client-config").arg(dev.data_dir().join("client/env"));
+        command.args(line.split(' '));
+        let output = run_with_input(command, "");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+        text
+    };
+    run(&old, "topic create orders --partitions 1 --config message.timestamp.after.max.ms=1000", 0);
+    run(&old, "group reset billing --topic orders --to 0 --create", 0);
+    run(&old, "acl add --user ann --group billing --allow read", 0);
+    run(&old, "acl add --user demo --cluster --allow alter", 0);
+    let source = format!("--from {} --from-config client/demo/java.properties", kafka(&old));
+    assert_says(
+        &run(&new, &format!("migrate check {source}"), 8),
+        &[
+            "use of topic orders",
+            "lacks Describe on group billing",
+            "lacks ClusterAction",
+            "limits timestamps",
+        ],
+    );
+
+    run(&old, "acl add --user demo --topic * --group * --cluster --allow all", 0);
+    run(&new, &format!("migrate start {source}"), 0);
+    assert_says(&run(&new, "migrate cutover --fence --quiet 0s", 6), &["super user"]);
+    wait_for("the rule to go", || !run(&old, "acl list", 0).to_lowercase().contains("deny"));
+    run(&new, "migrate cutover", 0);
+    run(&new, "migrate back", 0);
 }

@@ -2,8 +2,11 @@
 //! so it continues wherever an earlier attempt has ended.
 
 mod plan;
+mod switch;
 #[cfg(test)]
 mod tests;
+
+pub use switch::{Switch, Switched};
 
 use super::{LinkKind, LinkSettings, LinkState, LinkStatus, Links, only, rejected, service};
 use crate::call::Effect;
@@ -53,15 +56,7 @@ impl Links {
         self.start_with(forth.wire(), primary_id, false).await
     }
 
-    /// Makes this cluster the primary without losing a record: closes the topics on `other`, waits until the copy is
-    /// complete, opens them here, and lets `other` copy from here. Returns the topics that are open here then.
-    ///
-    /// After an error or an interruption, call it again on either cluster: that one becomes the primary. Writes may
-    /// wait on both until then.
-    ///
-    /// # Errors
-    /// [`ErrorKind::TimedOut`](crate::ErrorKind::TimedOut) if it is not done after `timeout`; `REJECTED` if a topic
-    /// is open on both sides or has stopped.
+    /// Like [`switch`](Self::switch), but always aborts open transactions. Returns the topics that are open here then.
     pub async fn switch_here(
         &self,
         other: &Links,
@@ -69,11 +64,26 @@ impl Links {
         topics: &[String],
         timeout: Duration,
     ) -> Result<Vec<String>> {
-        let clusters = Clusters::find(self, other, link, topics).await?;
+        let options = Switch { topics: topics.to_vec(), timeout, abort_transactions: true };
+        Ok(self.switch(other, link, &options).await?.topics)
+    }
+
+    /// Makes this cluster the primary without losing a record: closes the topics on `other`, waits until the copy is
+    /// complete, opens them here, and lets `other` copy from here.
+    ///
+    /// After an error or an interruption, call it again on either cluster: that one becomes the primary. Writes may
+    /// wait on both until then.
+    ///
+    /// # Errors
+    /// [`ErrorKind::TimedOut`](crate::ErrorKind::TimedOut) if it is not done in time. `REJECTED` if a topic is open on
+    /// both sides or has stopped, if this cluster [lacks](Self::compare) something, or if transactions are open.
+    pub async fn switch(&self, other: &Links, link: &str, options: &Switch) -> Result<Switched> {
+        let clusters =
+            Clusters { switch: Some(options), ..Clusters::find(self, other, link, &options.topics).await? };
         if clusters.is_paused {
             return Err(rejected("the link is paused; resume it before the switch"));
         }
-        clusters.run("the switch", timeout, plan::switch).await
+        clusters.run("the switch", options.timeout, plan::switch).await
     }
 
     /// Opens the topics here with the records that they have, because the other cluster is gone. Returns the status
@@ -108,7 +118,7 @@ impl Links {
     pub async fn rejoin(&self, primary: &Links, link: &str, topics: &[String]) -> Result<Vec<String>> {
         let clusters = Clusters::find(self, primary, link, topics).await?;
         let (timeout, is_ordered) = (self.client.inner.options.operation_timeout, !topics.is_empty());
-        clusters.run("the rejoin", timeout, |pairs, _| plan::rejoin(pairs, is_ordered)).await
+        Ok(clusters.run("the rejoin", timeout, |pairs, _| plan::rejoin(pairs, is_ordered)).await?.topics)
     }
 
     /// Returns `given`, or else the Kafka listeners of this cluster.
@@ -151,6 +161,8 @@ struct Clusters<'a> {
     /// Fixed at the start, so that a topic that is created meanwhile keeps no writer waiting.
     topics: BTreeSet<String>,
     is_paused: bool,
+    /// `None` in a rejoin.
+    switch: Option<&'a Switch>,
 }
 
 impl<'a> Clusters<'a> {
@@ -171,7 +183,7 @@ impl<'a> Clusters<'a> {
         let topics = select(topics, own.topics.iter().chain(&other.topics))?;
         let name = |settings: Option<v1::LinkSettings>| settings.unwrap_or_default().name;
         let (here, there) = ((here, name(own.settings)), (there, name(other.settings)));
-        Ok(Clusters { here, there, topics, is_paused: own.paused })
+        Ok(Clusters { here, there, topics, is_paused: own.paused, switch: None })
     }
 
     async fn run(
@@ -179,20 +191,23 @@ impl<'a> Clusters<'a> {
         what: &str,
         timeout: Duration,
         decide: impl Fn(&[Pair], &Claims) -> Plan,
-    ) -> Result<Vec<String>> {
+    ) -> Result<Switched> {
         let (began, mut progress) = (Instant::now(), Progress::default());
         loop {
             let obstacle = match self.look().await {
-                Ok(Some((pairs, groups))) => match decide(&pairs, &progress.claims) {
-                    Plan::Done(topics) => return Ok(topics),
-                    Plan::Refuse(reason) if pairs.iter().any(Pair::is_closed) => {
-                        return Err(rejected(format!(
-                            "{reason}; writes wait until a switch to one of the clusters has succeeded"
-                        )));
+                Ok(Some((pairs, groups))) => {
+                    match self.guard(decide(&pairs, &progress.claims), &pairs, &mut progress).await {
+                        Ok(Plan::Done(topics)) => return Ok(Switched { topics, aborted: progress.aborted }),
+                        Ok(Plan::Refuse(reason)) if pairs.iter().any(Pair::is_closed) => {
+                            return Err(rejected(format!(
+                                "{reason}; writes wait until a switch to one of the clusters has succeeded"
+                            )));
+                        }
+                        Ok(Plan::Refuse(reason)) => return Err(rejected(reason)),
+                        Ok(plan) => self.carry_out(plan, &groups, &mut progress).await,
+                        Err(error) => Err(error),
                     }
-                    Plan::Refuse(reason) => return Err(rejected(reason)),
-                    plan => self.carry_out(plan, &groups, &mut progress).await,
-                },
+                }
                 Ok(None) => Ok(Some("the state of the topics keeps changing".to_owned())),
                 Err(error) => Err(error),
             };
@@ -272,6 +287,10 @@ impl<'a> Clusters<'a> {
 struct Progress {
     claims: Claims,
     has_changed: bool,
+    is_compared: bool,
+    /// Time at which open transactions first held the switch up.
+    transactions_at: Option<Instant>,
+    aborted: Vec<String>,
     /// Time at which the copy was first found complete.
     complete_at: Option<Instant>,
 }

@@ -21,6 +21,12 @@ pub(super) struct Pair {
 }
 
 impl Pair {
+    /// Whether the topic has these states.
+    pub fn is_in(&self, here: LinkTopicState, there: LinkTopicState) -> bool {
+        [&self.here, &self.there].map(|side| side.as_ref().map(LinkTopicInfo::state))
+            == [Some(here), Some(there)]
+    }
+
     /// Whether a switch has closed the topic on one side, and not opened it on the other.
     pub fn is_closed(&self) -> bool {
         let sides = self.here.as_ref().zip(self.there.as_ref());
@@ -199,7 +205,7 @@ fn combine(pairs: &[Pair], next: impl Fn(&Pair) -> Next) -> Plan {
     }
 }
 
-fn step(topic: &LinkTopicInfo, state: LinkTopicState) -> MirrorStep {
+pub(super) fn step(topic: &LinkTopicInfo, state: LinkTopicState) -> MirrorStep {
     MirrorStep {
         topic: topic.name.clone(),
         version: topic.version,
@@ -236,7 +242,9 @@ fn handed_over(own: &LinkTopicInfo, open: &LinkTopicInfo) -> Vec<i64> {
 
 /// Says why the copy is too far behind to close the topic there.
 fn lag(here: &LinkTopicInfo, there: &LinkTopicInfo) -> Option<String> {
-    first_obstacle(here, there, |own, _| match own.behind_ms {
+    first_obstacle(here, there, |own, other| match own.behind_ms {
+        // The records behind an open transaction come only when the closing has aborted it.
+        _ if other.stable_end.is_some_and(|stable_end| own.log_end >= stable_end) => None,
         Some(behind_ms) if behind_ms <= CLOSE_WITHIN_MS => None,
         Some(behind_ms) => Some(format!("is {} s behind", behind_ms / 1000)),
         None => Some("has not been copied to its end yet".to_owned()),

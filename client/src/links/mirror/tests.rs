@@ -176,3 +176,10 @@ fn only_a_switch_hands_records_over() {
         assert!(matches!(&planned, Plan::There(steps, _) if steps[0].ends == expected), "{planned:?}");
     }
 }
+
+#[test]
+fn an_old_transaction_does_not_count_as_lag() {
+    let (mut here, mut there) = (topic(Copying, 1, 4), topic(Open, 1, 9));
+    (here.partitions[0].behind_ms, there.partitions[0].stable_end) = (Some(60_000), Some(4));
+    assert!(matches!(plan::switch(&pair(here, there), &Claims::new()), Plan::Here(_)));
+}

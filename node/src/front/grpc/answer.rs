@@ -39,7 +39,7 @@ replies! {
     ProducerResponse, TransactionsResponse, AbortTransactionResponse,
     // Links.
     CheckLinkResponse, MovedTopicsResponse, LinkStatusResponse, VerifyLinkResponse, ListLostResponse,
-    LinkRecordsResponse, AddStraysResponse,
+    LinkRecordsResponse, AddStraysResponse, CompareLinkResponse,
     // The cluster.
     UpgradeResponse, DescribeQuotasResponse, DescribeNodesResponse, MovesResponse, DescribeReplicationResponse,
     ListMovesResponse, CancelMovesResponse, DescribeElectionResponse, DrainProgressResponse, ListSettingsResponse,

@@ -82,6 +82,16 @@ impl Links for LinksFront {
         self.answer(caller.link_status(request).await)
     }
 
+    async fn compare_link(&self, request: Request<CompareLinkRequest>) -> Answer<CompareLinkResponse> {
+        let (caller, request) = split(request);
+        self.answer(caller.compare_link(request).await)
+    }
+
+    async fn accept_losses(&self, request: Request<AcceptLossesRequest>) -> Answer<AdminResponse> {
+        let (caller, request) = split(request);
+        self.done(caller.accept_losses(request).await)
+    }
+
     async fn verify_link(&self, request: Request<VerifyLinkRequest>) -> Answer<VerifyLinkResponse> {
         let (caller, request) = split(request);
         self.answer(caller.verify_link(request).await)

@@ -141,6 +141,8 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("ReadLost", Login),
             ("ReadStrays", Login),
             ("AddStrays", Login),
+            ("CompareLink", Login),
+            ("AcceptLosses", Login),
         ],
     ),
 ];

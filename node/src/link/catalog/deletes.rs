@@ -1,8 +1,8 @@
 //! The first pass over compacted topics.
 //!
 //! If the pass copies an old value, and compaction there removes the key's deletion before the pass reaches it, the key
-//! stays alive here. That needs a pass that is longer than `delete.retention.ms`. So the link either raises that setting
-//! there meanwhile, or marks the topic when it sees such a pass.
+//! stays alive here. That needs a pass that is longer than `delete.retention.ms`. `--hold-deletes` raises that setting
+//! there until the copy has caught up. The partition's leader marks a copy that is too far behind (`pull::stale`).
 
 use super::describe::{self, DescribedTopics, TOPIC};
 use super::{Failure, Round};
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::link::catalog::settings::{DELETE_RETENTION_MS, SettingsThere};
 use strandline_kafka::requests::text;
-use strandline_metadata::links::{Link, LinkNote, LinkedTopic, TopicMark};
+use strandline_metadata::links::{Link, LinkNote};
 use strandline_metadata::{Command, Image, Topic};
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;
@@ -52,36 +52,31 @@ pub(super) fn held(image: &Image, link: &Link) -> BTreeMap<Arc<str>, Option<Arc<
     held.collect()
 }
 
-/// Updates the passes, holds and releases deletions, and marks topics whose pass takes too long.
+/// Updates the passes, and holds and releases deletions.
 pub(super) async fn watch(
     round: &Round<'_>,
     described: &DescribedTopics,
     passes: &mut Passes,
 ) -> Result<(), Failure> {
-    let compacted = round.topics().filter_map(|(topic, linked)| {
+    let compacted = round.topics().filter(|_| round.link.hold_deletes).filter_map(|(topic, _)| {
         let settings = &described.get(&*topic.name)?.as_ref().ok()?.settings;
-        settings.is_compacted().then_some((&**topic, &**linked, settings))
+        settings.is_compacted().then_some((&**topic, settings))
     });
     let compacted: Vec<_> = compacted.collect();
     passes.retain(|id, _| round.image.links.pulls(*id));
     let topics: Vec<&Topic> = compacted.iter().map(|(topic, ..)| *topic).collect();
     begin_passes(round, &topics, passes).await;
-    let behind = complete_passes(round, &topics, passes).await;
+    complete_passes(round, &topics, passes).await;
 
     let (held, mut outcome) = (held(&round.image, &round.link), Ok(()));
-    for (topic, linked, settings) in compacted {
-        let Some(Pass::Running { since, .. }) = passes.get(&topic.id) else { continue };
+    for (topic, settings) in compacted {
+        let Some(Pass::Running { .. }) = passes.get(&topic.id) else { continue };
         let retention_ms = settings.delete_retention_ms().unwrap_or(u64::MAX);
-        if round.link.hold_deletes && retention_ms < HELD_MS {
+        // A later hold brings no deletion back, and would hide from the leaders that some may be gone.
+        let age_ms = round.context.clock.wall_ms().abs_diff(topic.created_at_ms);
+        let is_in_time = u128::from(age_ms) <= super::THOROUGH_INTERVAL.as_millis().max(retention_ms.into());
+        if is_in_time && retention_ms < HELD_MS {
             outcome = outcome.and(hold(round, topic, settings, held.contains_key(&topic.name)).await);
-        }
-        // A pass that began in this round has not taken any time yet.
-        let is_late =
-            since.elapsed() >= super::THOROUGH_INTERVAL && since.elapsed().as_millis() > retention_ms.into();
-        if is_late && behind.contains(&topic.id) && linked.mark.is_none() {
-            round
-                .set_topic(topic.id, LinkedTopic { mark: Some(TopicMark::StaleKeys), ..linked.clone() })
-                .await?;
         }
     }
     for (name, before) in held {
@@ -110,8 +105,8 @@ async fn begin_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes)
     }
 }
 
-/// Asks the leaders here how far they are. Returns the topics of which a partition is known to be short of its end.
-async fn complete_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes) -> Vec<TopicId> {
+/// Asks the leaders here how far they are. A long pass is followed by another, because the copy is behind by its length.
+async fn complete_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Passes) {
     let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
     let partition = |topic: TopicId, index: usize| {
         let tp = TopicPartition { topic, partition: PartitionId(index as i32) };
@@ -124,20 +119,19 @@ async fn complete_passes(round: &Round<'_>, topics: &[&Topic], passes: &mut Pass
         }
     }
     let sizes = ask_sizes(round.context, &round.image, &by_leader).await;
-    let mut behind = Vec::new();
     for topic in topics {
-        let Some(Pass::Running { ends, .. }) = passes.get(&topic.id) else { continue };
+        let Some(Pass::Running { ends, since }) = passes.get(&topic.id) else { continue };
         let has_reached = |(index, end): (usize, &i64)| {
-            Some(sizes.get(&partition(topic.id, index)?)?.high_watermark.0 >= *end)
+            let size = partition(topic.id, index).and_then(|key| sizes.get(&key));
+            size.is_some_and(|size| size.high_watermark.0 >= *end)
         };
-        let reached: Vec<Option<bool>> = ends.iter().enumerate().map(has_reached).collect();
-        if reached.contains(&Some(false)) {
-            behind.push(topic.id);
-        } else if !reached.contains(&None) {
-            passes.insert(topic.id, Pass::Complete);
+        if ends.iter().enumerate().all(has_reached) {
+            match since.elapsed() < 3 * super::THOROUGH_INTERVAL {
+                true => passes.insert(topic.id, Pass::Complete),
+                false => passes.remove(&topic.id),
+            };
         }
     }
-    behind
 }
 
 async fn hold(

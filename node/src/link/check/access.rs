@@ -5,19 +5,22 @@ use crate::link::catalog::{describe, some_of};
 use crate::link::remote::{RemoteError, Target};
 use futures::StreamExt;
 use kafka_protocol::messages::ListGroupsRequest;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::link::catalog::access::is_copied;
 use strandline_metadata::links::LinkKind;
+use strandline_metadata::{Acl, AclPermission, PatternType, ResourceType};
 
 /// Types of groups whose protocols Strandline lacks (KIP-932, KIP-1071).
 const OTHER_GROUP_TYPES: [&str; 2] = ["share", "streams"];
 const MAPPING_RULES: &str = "ssl.principal.mapping.rules";
+const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 
 impl Survey<'_> {
     pub(super) async fn access(&mut self) {
+        let mut groups = BTreeMap::new();
         let parts = [
-            ("the groups", "Describe", true, self.groups().await),
-            ("the access rules", "Describe", true, self.rules().await),
+            ("the groups", "Describe", true, self.groups(&mut groups).await),
+            ("the access rules", "Describe", true, self.rules(&groups).await),
             ("the quotas", "DescribeConfigs", false, self.quotas().await),
             ("the brokers' settings", "DescribeConfigs", false, self.logins().await),
             match self.link.kind {
@@ -40,18 +43,21 @@ impl Survey<'_> {
         }
     }
 
-    async fn groups(&mut self) -> Result<(), RemoteError> {
+    /// Fills `by_broker` with the groups that would be copied.
+    async fn groups(&mut self, by_broker: &mut BTreeMap<i32, Vec<String>>) -> Result<(), RemoteError> {
         let (remote, request) = (self.remote, &ListGroupsRequest::default());
         let brokers: Vec<i32> = self.there.brokers.keys().copied().collect();
         let answers =
-            futures::stream::iter(brokers).map(|id| remote.call(Target::Broker(id), 0..=5, request));
+            futures::stream::iter(brokers.clone()).map(|id| remote.call(Target::Broker(id), 0..=5, request));
         let (mut copied, mut others) = (BTreeSet::new(), BTreeSet::new());
-        for answer in answers.buffered(BROKERS_AT_ONCE).collect::<Vec<_>>().await {
+        let answers: Vec<_> = answers.buffered(BROKERS_AT_ONCE).collect().await;
+        for (broker, answer) in brokers.into_iter().zip(answers) {
             let answer = answer?;
             RemoteError::check(answer.error_code)?;
             for group in answer.groups.iter().filter(|group| self.link.groups.matches(&group.group_id)) {
                 let is_other =
                     OTHER_GROUP_TYPES.iter().any(|kind| group.group_type.eq_ignore_ascii_case(kind));
+                by_broker.entry(broker).or_default().extend((!is_other).then(|| group.group_id.to_string()));
                 let set = if is_other { &mut others } else { &mut copied };
                 set.insert(group.group_id.escape_debug().to_string());
             }
@@ -68,11 +74,51 @@ impl Survey<'_> {
                 "change them to consumer groups, or exclude them and their topics",
             );
         }
-        Ok(())
+        self.judge_groups(by_broker).await
     }
 
-    async fn rules(&mut self) -> Result<(), RemoteError> {
-        let Some(rules) = describe::rules(self.remote).await? else { return Ok(()) };
+    /// Names the topics and groups that clients may use there without a rule, and could not use here.
+    async fn judge_unruled(&mut self, rules: Option<&BTreeSet<Acl>>, groups: &BTreeMap<i32, Vec<String>>) {
+        if !self.context.access.rules_apply() || self.context.config.allow_everyone_if_no_acl_found {
+            return;
+        }
+        // Kafka hides the value, as it does with all settings of plug-ins.
+        if let Some(id) = self.there.brokers.keys().next().copied().filter(|_| rules.is_some())
+            && describe::broker(self.remote, id).await.is_ok_and(|it| it.get(ALLOW_EVERYONE) == Some("false"))
+        {
+            return;
+        }
+        let all = rules.into_iter().flatten().chain(self.image.acls.iter());
+        let allowing = all.filter(|rule| rule.permission == AclPermission::Allow);
+        let allowed: BTreeSet<_> = allowing.map(|rule| (rule.resource, rule.pattern, &*rule.name)).collect();
+        let topics = self.result.topics.iter().map(|topic| (ResourceType::Topic, "topic", &*topic.name));
+        let groups = groups.values().flatten().map(|name| (ResourceType::Group, "group", &**name));
+        let mut unruled = Vec::new();
+        for (kind, noun, name) in topics.chain(groups) {
+            let prefixes =
+                (1..=name.len()).filter_map(|end| Some((kind, PatternType::Prefixed, name.get(..end)?)));
+            let literals = [name, "*"].map(|name| (kind, PatternType::Literal, name));
+            if !prefixes.chain(literals).any(|key| allowed.contains(&key)) {
+                unruled.push(format!("{noun} {}", name.escape_debug()));
+            }
+        }
+        if !unruled.is_empty() {
+            let message = format!(
+                "no access rule allows the use of {}; the other cluster may need none ({ALLOW_EVERYONE}), but this one does",
+                some_of(&unruled)
+            );
+            self.obstacle(
+                "no-rules",
+                message,
+                "add rules for their clients here, unless only super users use them",
+            );
+        }
+    }
+
+    async fn rules(&mut self, groups: &BTreeMap<i32, Vec<String>>) -> Result<(), RemoteError> {
+        let rules = describe::rules(self.remote).await?;
+        self.judge_unruled(rules.as_ref().map(|rules| &rules.usable), groups).await;
+        let Some(rules) = rules else { return Ok(()) };
         let copied = rules.usable.iter().filter(|rule| is_copied(&self.image, self.link, rule)).count();
         self.result.access_rules = copied as u32;
         if copied > 0 && !self.context.access.rules_apply() {

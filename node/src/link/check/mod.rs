@@ -4,16 +4,20 @@
 //!
 //! * `topics`: sizes, settings and rights of topics, and names that exist here
 //! * `access`: groups, rules, quotas, users and the brokers' logins
+//! * `rights`: the rights for groups, `--hold-deletes` and the way back
 
 mod access;
+mod rights;
 mod topics;
 
+pub use rights::Rights;
+
 use super::Links;
-use super::remote::{Metadata, Remote, Target};
+use super::remote::{Metadata, Remote, RemoteError, Target};
 use crate::context::Context;
 use crate::context::disk::size;
 use futures::StreamExt;
-use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::{DescribeConfigsRequest, FetchRequest, ListOffsetsRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::Image;
@@ -73,8 +77,19 @@ impl Survey<'_> {
             let release =
                 RELEASES.iter().find(|(first, _)| newest >= *first).map_or("", |(_, release)| *release);
             self.result.version = release.to_owned();
-            if newest < 8 {
-                self.obstacle("old-version", "the brokers are older than Kafka 2.0", "upgrade them first");
+        }
+        let needed = [
+            self.remote.version::<FetchRequest>(Target::Any, 5..=12).await,
+            self.remote.version::<ListOffsetsRequest>(Target::Any, 2..=7).await,
+            self.remote.version::<DescribeConfigsRequest>(Target::Any, 1..=4).await,
+        ];
+        for version in needed {
+            if let Err(error @ RemoteError::Unsupported(_)) = version {
+                self.obstacle(
+                    "old-version",
+                    error.to_string(),
+                    "the copy needs that request; upgrade the brokers",
+                );
             }
         }
         self.topics().await;

@@ -6,16 +6,21 @@ use crate::link::catalog::{replicas_of, some_of};
 use crate::link::remote::{EARLIEST, Isolation, LATEST, Remote, RemoteError, Target};
 use futures::StreamExt;
 use kafka_protocol::error::ResponseError::TopicAuthorizationFailed;
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{DescribeLogDirsRequest, FetchRequest, MetadataRequest};
+use kafka_protocol::messages::{DescribeLogDirsRequest, FetchRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::link::catalog::{is_on_every_cluster, selects};
-use strandline_kafka::acl::WRITE;
-use strandline_kafka::requests::{fetch, topic_name};
+use strandline_kafka::requests::fetch;
 use strandline_metadata::configs::checks_schema_ids;
 use strandline_metadata::links::LinkKind;
 use strandline_record::RecordPart;
 use strandline_wire::v1::LinkCheckTopic;
+
+/// The settings with which Kafka refuses records because of their timestamps.
+const TIMESTAMP_LIMITS: [&str; 3] = [
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.difference.max.ms",
+];
 
 /// Bytes by topic and partition.
 type Sizes = BTreeMap<String, BTreeMap<i32, u64>>;
@@ -34,19 +39,22 @@ impl Survey<'_> {
                 "the way back to Redpanda ends at a partition's first transaction or dropped duplicate here";
             self.remark("redpanda", message, "move the groups of such topics before their producers");
         }
-        self.measure(&names).await;
-        match describe::topics(self.context, self.remote, &names).await {
-            Ok(described) => self.judge_settings(&described),
-            Err(error) => self.incomplete("the settings of topics", error),
-        }
-        if let Err(error) = self.judge_rights(&names).await {
+        let described = describe::topics(self.context, self.remote, &names).await.unwrap_or_else(|error| {
+            self.incomplete("the settings of topics", error);
+            DescribedTopics::new()
+        });
+        let mut compacted = names.clone();
+        compacted.retain(|name| matches!(described.get(*name), Some(Ok(it)) if it.settings.is_compacted()));
+        self.measure(&names, &compacted).await;
+        self.judge_settings(&described);
+        if let Err(error) = self.judge_rights(&names, &compacted).await {
             self.incomplete("the rights on topics", error);
         }
     }
 
     /// Returns the topics that the link would copy, or does so already.
     fn select(&mut self) -> Vec<String> {
-        let (mut names, mut taken, mut own) = (Vec::new(), Vec::new(), Vec::new());
+        let [mut names, mut taken, mut own, mut unnamed] = [const { Vec::<String>::new() }; 4];
         for (name, topic) in &self.there.topics {
             let here = self.image.topic_by_name(name);
             let link = here.and_then(|here| self.image.links.of_topic(here.id));
@@ -55,6 +63,9 @@ impl Survey<'_> {
             let is_left_out = self.link.topics.matches(name) && (is_taken || !is_selected);
             match here {
                 _ if is_left_out && is_on_every_cluster(name) => own.push(name.clone()),
+                _ if is_left_out && !is_selected && !topic.is_internal => {
+                    unnamed.push(name.escape_debug().to_string())
+                }
                 _ if topic.is_internal || !is_selected => {}
                 Some(_) if is_taken => taken.push(name.clone()),
                 _ => names.push(name.clone()),
@@ -63,6 +74,12 @@ impl Survey<'_> {
         if !taken.is_empty() {
             let message = format!("topics of these names exist here: {}", some_of(&taken));
             self.obstacle("name-exists", message, "delete them here, or exclude them from the link");
+        }
+        if !unnamed.is_empty() {
+            let message =
+                format!("these topics look like the brokers' own, and are not copied: {}", some_of(&unnamed));
+            let remedy = "if an application needs one, as MSK Connect does its offsets, add --topic with its full name";
+            self.remark("internal-topics", message, remedy);
         }
         if !own.is_empty() {
             let message =
@@ -74,8 +91,9 @@ impl Survey<'_> {
         names
     }
 
-    /// Counts records and bytes. With `since`, a partition's bytes shrink in proportion to its offsets.
-    async fn measure(&mut self, names: &[&str]) {
+    /// Counts records and bytes. With `since`, a partition's bytes shrink in proportion to its offsets, unless its topic
+    /// is one of `compacted`, which are in order.
+    async fn measure(&mut self, names: &[&str], compacted: &[&str]) {
         let (remote, there) = (self.remote, &self.there);
         let topics: Vec<_> =
             names.iter().filter_map(|name| Some((*name, there.topics.get(*name)?))).collect();
@@ -100,6 +118,7 @@ impl Survey<'_> {
                     offline.push(format!("{name}/{index}"));
                     continue;
                 };
+                let first = if compacted.binary_search(&name).is_ok() { start } else { first };
                 let count = |from: i64| if from < 0 { 0 } else { (end.offset - from).max(0) as u64 };
                 let bytes = sizes.get(name).and_then(|of| of.get(&index)).copied().unwrap_or(0);
                 let share = u128::from(bytes) * u128::from(count(first.offset))
@@ -121,7 +140,8 @@ impl Survey<'_> {
     }
 
     fn judge_settings(&mut self, described: &DescribedTopics) {
-        let [mut denied, mut tiered, mut stale, mut validated] = [const { Vec::<&String>::new() }; 4];
+        let [mut denied, mut tiered, mut stale, mut validated, mut timed] =
+            [const { Vec::<&String>::new() }; 5];
         let (mut dropped, mut is_strandline) = (BTreeSet::new(), true);
         let pass_ms = self.result.bytes.saturating_mul(1000) / super::speed(self.link);
         for (name, described) in described {
@@ -139,6 +159,9 @@ impl Survey<'_> {
             // Twice the estimate, which knows nothing of the real network.
             let is_short = settings.delete_retention_ms().is_some_and(|ms| ms < pass_ms.saturating_mul(2));
             stale.extend((settings.is_compacted() && is_short && !self.link.hold_deletes).then_some(name));
+            let limits =
+                |key| settings.get(key).and_then(|ms| ms.parse::<i64>().ok()).is_some_and(|ms| ms < i64::MAX);
+            timed.extend(TIMESTAMP_LIMITS.into_iter().any(limits).then_some(name));
             let checks = |part| checks_schema_ids(&wanted.configs, part);
             validated.extend((checks(RecordPart::Key) || checks(RecordPart::Value)).then_some(name));
             dropped.extend(wanted.dropped.iter().map(|key| key.escape_debug().to_string()));
@@ -169,6 +192,15 @@ impl Survey<'_> {
                 "import the schemas here before the cutover; a link does not copy them",
             );
         }
+        if self.link.kind == LinkKind::Kafka && !timed.is_empty() {
+            let message = format!(
+                "only the other cluster limits timestamps, so a producer's wrong clock can stop the way back of {}",
+                some_of(&timed)
+            );
+            let remedy =
+                "raise message.timestamp.after.max.ms and the like on these topics there, before the cutover";
+            self.remark("timestamp-limits", message, remedy);
+        }
         if !dropped.is_empty() {
             let message =
                 format!("these topic settings are not copied: {}", some_of(&Vec::from_iter(dropped)));
@@ -176,7 +208,7 @@ impl Survey<'_> {
         }
     }
 
-    async fn judge_rights(&mut self, names: &[&str]) -> Result<(), RemoteError> {
+    async fn judge_rights(&mut self, names: &[&str], compacted: &[&str]) -> Result<(), RemoteError> {
         // A broker checks the right before it looks for the partition, so any broker will do and no record is read.
         let topics = names.iter().flat_map(|name| fetch(name, i32::MAX, 0).topics).collect();
         let request = FetchRequest::default().with_max_bytes(1).with_session_epoch(-1).with_topics(topics);
@@ -188,40 +220,7 @@ impl Survey<'_> {
             "Read",
             &denied.map(|topic| topic.topic.escape_debug().to_string()).collect::<Vec<_>>(),
         );
-        if self.link.kind != LinkKind::Kafka {
-            return Ok(());
-        }
-        let topics =
-            names.iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
-        let request = MetadataRequest::default()
-            .with_topics(Some(topics.collect()))
-            .with_allow_auto_topic_creation(false)
-            .with_include_topic_authorized_operations(true);
-        let response = match self.remote.call(Target::Any, 8..=12, &request).await {
-            // Brokers before Kafka 2.3 do not tell.
-            Err(RemoteError::Unsupported(_)) => return Ok(()),
-            response => response?,
-        };
-        let lacks_write = |operations: i32| operations >= 0 && operations & (1 << WRITE) == 0;
-        let denied = response.topics.iter().filter(|topic| lacks_write(topic.topic_authorized_operations));
-        let denied: Vec<_> =
-            denied.filter_map(|topic| Some(topic.name.as_ref()?.escape_debug().to_string())).collect();
-        if !denied.is_empty() {
-            let message = format!("the link's user lacks Write on {}", some_of(&denied));
-            self.remark(
-                "no-way-back",
-                message,
-                "grant it before the cutover, or cut over with --no-way-back",
-            );
-        }
-        Ok(())
-    }
-
-    fn lacks_right(&mut self, right: &str, topics: &[impl std::fmt::Display]) {
-        if !topics.is_empty() {
-            let message = format!("the link's user lacks {right} on {}", some_of(topics));
-            self.obstacle("missing-right", message, "grant it on the other cluster, or exclude the topics");
-        }
+        self.judge_changes(names, compacted).await
     }
 }
 

@@ -6,6 +6,7 @@
 use super::partition::{Step, hindrance_of};
 use super::session::{Answers, FetchSession, Position, TOPIC_IDS};
 use super::{Puller, records, survey};
+use crate::link::catalog::tags::STATE_TAG;
 use crate::link::remote::{LATEST, Remote, RemoteError, Session};
 use futures::{StreamExt, stream};
 use kafka_protocol::error::ResponseError;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_core::link::pull::{EndsThere, Pull, Want};
+use strandline_metadata::LinkKind;
 use strandline_record::Offset;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -192,7 +194,10 @@ impl Fetcher {
             (step.copy.key(), position)
         };
         let (wanted, limit) = (fetches.iter().map(position).collect(), self.response_limit());
-        let request = self.fetch_session.request(version, wanted);
+        let mut request = self.fetch_session.request(version, wanted);
+        if version >= TOPIC_IDS && self.puller.link().is_some_and(|link| link.kind == LinkKind::Strandline) {
+            request.unknown_tagged_fields.insert(STATE_TAG, bytes::Bytes::new());
+        }
         let request = request.with_max_bytes(limit as i32).with_max_wait_ms(wait.as_millis() as i32);
         let (began, asked_at_ms) = (Instant::now(), self.puller.links.context.now_ms());
         let response = session.call(version, &request, FETCH_TIMEOUT).await;
@@ -202,7 +207,11 @@ impl Fetcher {
         };
         let next = if is_too_large { limit / 2 } else { self.response_bytes + self.response_bytes / 8 };
         self.response_bytes = next.clamp(RESPONSE_BYTES_MIN, RESPONSE_BYTES_MAX);
-        let Answers { mut partitions, omits_unchanged } = self.fetch_session.answered(response?)?;
+        let response = response?;
+        if let Some(mark) = response.unknown_tagged_fields.get(&STATE_TAG) {
+            self.puller.schemas.pass(&self.puller.links, &self.puller.name, mark).await?;
+        }
+        let Answers { mut partitions, omits_unchanged } = self.fetch_session.answered(response)?;
         let bytes: usize = partitions.values().map(records::record_bytes).sum();
         self.puller.throttle.spend(bytes as u64, 0);
         // A broker may not even look at the partitions for which its response has no room.

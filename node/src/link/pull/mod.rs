@@ -5,6 +5,7 @@
 //! * `fetcher`: one task and one connection for each broker there; `session` builds its requests
 //! * `survey`: the offsets of both logs with which a join begins
 //! * `records`: compares and appends what was fetched
+//! * `stale`: notices when deletions of keys may be missed
 //! * `rewind`: confirms a divergence with the other cluster, and proposes the cut
 //! * `explain`: details for the status that cost a read
 
@@ -15,9 +16,11 @@ pub mod records;
 pub mod rewind;
 mod session;
 mod sources;
+mod stale;
 pub mod survey;
 
 use super::board::Counters;
+use super::catalog::SchemaGate;
 use super::{Links, pass_on_panic};
 use crate::context::throttle::Throttle;
 use crate::env::clock::every;
@@ -29,7 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_metadata::links::Link;
-use strandline_record::{PartitionId, TopicPartition};
+use strandline_record::{PartitionId, TopicId, TopicPartition};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -48,7 +51,10 @@ struct Puller {
     /// This node's share of the link's rate, in bytes per second; 0: no limit.
     rate: AtomicU64,
     throttle: Throttle,
+    schemas: SchemaGate,
     counters: Arc<Counters>,
+    /// `delete.retention.ms` there of compacted topics, and the time at which it was read.
+    delete_retentions: Mutex<BTreeMap<TopicId, (u64, u64)>>,
 }
 
 /// Copies the topics of a link until the future is dropped.
@@ -60,8 +66,10 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
         copies: Mutex::default(),
         by_broker: Mutex::default(),
         doubts: Notify::new(),
+        delete_retentions: Mutex::default(),
         rate: AtomicU64::new(0),
         throttle: Throttle::new(0),
+        schemas: SchemaGate::default(),
     });
     let mut tasks = JoinSet::new();
     tasks.spawn(sources::run(puller.clone()).boxed());
@@ -155,6 +163,7 @@ impl Puller {
         self.throttle.limit(rate);
         if has_changed {
             *self.copies.lock() = copies;
+            self.delete_retentions.lock().retain(|id, _| image.links.pulls(*id));
             self.assign();
             self.doubts.notify_one();
         }

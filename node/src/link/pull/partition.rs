@@ -39,6 +39,8 @@ pub struct State {
     pub dated_at: Option<Offset>,
     /// Stands in for [`Pull::complete_at_ms`] until that is known.
     pub dated_ms: Option<i64>,
+    /// The last time at which the copy had no record to keep.
+    pub empty_at_ms: Option<u64>,
     /// First offset and description of the open transaction there that holds the copy up.
     pub blocker: Option<(Offset, String)>,
 }

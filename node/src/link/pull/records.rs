@@ -1,9 +1,10 @@
 //! Compares fetched records with those here, and appends them.
 
-use super::Puller;
 use super::partition::Step;
+use super::{Puller, stale};
 use crate::context::Context;
 use crate::error::ServeError;
+use crate::link::losses;
 use crate::partition::{OwnBatches, ReadUpTo};
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -110,7 +111,7 @@ pub fn record_bytes(data: &PartitionData) -> usize {
 }
 
 /// Runs a job that decompresses `bytes` on another thread, unless it is small. The runtime also sends heartbeats.
-async fn off_runtime<T: Send + 'static>(
+pub async fn off_runtime<T: Send + 'static>(
     context: &Context,
     bytes: usize,
     job: impl FnOnce() -> T + Send + 'static,
@@ -156,12 +157,16 @@ pub(super) async fn compare(step: &Step, from: Offset, records_end: Offset, data
 pub(super) async fn append(puller: &Puller, step: &Step, from: Offset, data: PartitionData) {
     let (topic, number) = step.copy.key();
     let skips = skips_of(&step.copy.linked, PartitionId(number));
+    let fetched = data.records.clone().unwrap_or_default();
     let converted =
         off_runtime(&puller.links.context, record_bytes(&data), move || committed_in(&data, from, &skips));
     let Conversion { batches, unreadable } = match converted.await {
         Ok(conversion) => conversion,
         Err(error) => return step.wait(error),
     };
+    if let Err(error) = stale::check(puller, &step.copy, &fetched, &batches).await {
+        return step.wait(error);
+    }
     let bytes = batches.bytes().len() as u64;
     if write(step, batches).await {
         puller.counters.bytes_in.fetch_add(bytes, Ordering::Relaxed);
@@ -185,6 +190,15 @@ pub(super) async fn fill(puller: &Puller, step: &Step, offsets: Range<Offset>, m
             return step.fail(Hindrance::Stopped(format!("the other log begins too far ahead: {error}")));
         }
     };
+    let (context, lost) =
+        (&puller.links.context, Offset(offsets.end.get().saturating_sub_unsigned(missed))..offsets.end);
+    if missed > 0
+        && let Err(error) = losses::note_missed(context, step.copy.partition.tp(), lost, false).await
+    {
+        return step.wait(error);
+    }
+    // The log start is about to pass all earlier records.
+    step.copy.inspect(|state| state.empty_at_ms = Some(context.now_ms()));
     if write(step, fillers).await && missed > 0 {
         puller.counters.missed_records.fetch_add(missed, Ordering::Relaxed);
         let (topic, partition) = step.copy.key();

@@ -12,6 +12,7 @@ use super::gaps::Gaps;
 use super::outbox::{Ask, PRODUCE_VERSIONS, UNANSWERED};
 use super::{Failure, HOLD_MAX_MS, READ_BYTES_MAX, WayBack, compute, fetch, log_start};
 use crate::link::board::Progress;
+use crate::link::losses;
 use crate::link::remote::{Remote, RemoteError, Target};
 use crate::partition::{CopyEnds, OwnBatches, Partition, ReadUpTo};
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use strandline_core::link::pull::Lag;
 use strandline_core::link::push::{Divergence, Outgoing, OwnLog, SequenceRefusal, Sequencer, Shape, Survey};
+use strandline_metadata::Image;
 use strandline_metadata::links::LinkState;
 use strandline_metadata::transactions::ProducerIdentity;
 use strandline_record::{CommittedBatches, LeaderEpoch, Offset, TopicPartition};
@@ -204,6 +206,10 @@ impl Copier {
                 self.position
             )));
         }
+        let context = &self.way.links.context;
+        if !is_consumed(&context.image(), self.of.tp, log_start) {
+            losses::note_missed(context, self.of.tp, self.position..log_start, true).await?;
+        }
         let filled = self.fill(partition, count).await?;
         self.way.counters.missed_records.fetch_add(filled as u64, Relaxed);
         Ok(())
@@ -363,6 +369,13 @@ impl Copier {
     fn now_ms(&self) -> u64 {
         self.way.links.context.now_ms()
     }
+}
+
+/// Whether the partition has groups, and all have passed `offset`. Kafka Streams deletes such records from its
+/// repartition topics at once, and will not miss them there.
+fn is_consumed(image: &Image, tp: TopicPartition, offset: Offset) -> bool {
+    let committed = image.groups_with_offsets().filter_map(|group| image.offsets.get(&(group.clone(), tp)));
+    committed.map(|committed| committed.offset).min().is_some_and(|lowest| lowest >= offset)
 }
 
 fn differs_at(offset: Offset) -> Failure {

@@ -1,12 +1,15 @@
 //! `cutover --fence`: a rule there denies everybody writes to each topic that is not copying. Only super users, such as
-//! the link's, are exempt from it.
+//! the link's, are exempt from it. No request tells a super user beforehand, so the link reads its rights once the rule
+//! stands. If it has locked itself out, it lifts the fence and takes the cutover back.
 //!
 //! A rule is noted before it is added, and its note is removed after it. A rule that was there without a note belongs to
 //! an operator, and stays.
 
 use super::steward::{CHANGES_MAX, Round, RoundError};
-use crate::link::catalog::describe;
+use crate::link::catalog::{describe, some_of};
+use crate::link::check::Rights;
 use crate::link::remote::{Remote, RemoteError, Target};
+use crate::link::steer::orders::set_topics;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest};
 use std::collections::BTreeSet;
@@ -14,12 +17,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_kafka::acl::{self, DENY, LITERAL, TOPIC, WRITE};
 use strandline_kafka::requests::text;
-use strandline_metadata::links::{LinkNote, LinkState};
-use strandline_metadata::{Acl, AclOperation, AclPermission, Command, PatternType, ResourceType};
+use strandline_metadata::links::{Link, LinkNote, LinkState, LinkTopicChange};
+use strandline_metadata::{Acl, AclOperation, AclPermission, Command, Image, PatternType, ResourceType};
 use tokio::time::Instant;
 
 /// Interval at which rules that seem to be in place are looked at again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The key on the board of the reason why the fence was lifted. It stays until the next cutover.
+pub(super) const LIFTED: &str = "lifted fence";
 
 type Topics = BTreeSet<Arc<str>>;
 
@@ -29,6 +35,9 @@ pub(super) type Checked = Option<(Topics, Topics, Instant)>;
 /// Adds and removes rules there until they match the link.
 pub(super) async fn maintain(round: &Round<'_>, checked: &mut Checked) -> Result<(), RoundError> {
     let (image, link) = (&round.image, &round.link);
+    if link.fence || image.links.topics_of(&link.name).any(|(_, it)| it.state == LinkState::Closing) {
+        round.links.board.set_problem(&link.name, LIFTED, None);
+    }
     let closed =
         image.links.topics_of(&link.name).filter(|(_, it)| link.fence && it.state != LinkState::Copying);
     let wanted: Topics = closed.filter_map(|(id, _)| Some(image.topics.get(&id)?.name.clone())).collect();
@@ -62,19 +71,60 @@ pub(super) async fn maintain(round: &Round<'_>, checked: &mut Checked) -> Result
         }
         add(round, &missing).await?;
     } else if surplus.is_empty() {
+        let locked = locked_out(image, &round.remote, &wanted).await?;
+        if !locked.is_empty() {
+            return lift(round, locked).await;
+        }
         *checked = Some((wanted, noted, Instant::now()));
     }
     Ok(())
 }
 
-/// Returns those of the topics whose rule is in place there.
-pub async fn fenced(remote: &Remote, topics: &[&str]) -> Result<Topics, RemoteError> {
+/// Returns those of the topics whose rule is in place there, and does not end their way back.
+pub async fn fenced(image: &Image, remote: &Remote, topics: &[&str]) -> Result<Topics, RemoteError> {
     let Some(rules) = describe::rules(remote).await? else { return Ok(Topics::new()) };
-    Ok(topics
+    let fenced: Topics = topics
         .iter()
         .map(|topic| Arc::from(*topic))
         .filter(|topic| rules.usable.contains(&rule(topic)))
-        .collect())
+        .collect();
+    let locked = locked_out(image, remote, &fenced).await?;
+    Ok(&fenced - &locked)
+}
+
+/// Returns those of the topics that have a way back, and to which the link's user may not write.
+async fn locked_out(image: &Image, remote: &Remote, topics: &Topics) -> Result<Topics, RemoteError> {
+    let goes_back = |name: &str| {
+        let place = image.topic_by_name(name).and_then(|topic| image.links.of_topic(topic.id));
+        place.is_some_and(|(link, linked)| link.way_back && linked.way_back)
+    };
+    let names: Vec<&str> = topics.iter().map(|name| &**name).filter(|name| goes_back(name)).collect();
+    let rights = Rights::ask(remote, &names).await?;
+    Ok(rights.iter().flat_map(|rights| rights.topics_without(WRITE)).map(Arc::from).collect())
+}
+
+/// Ends the fence. Closing topics go back to copying first, so that none opens without the fence that was ordered.
+async fn lift(round: &Round<'_>, locked: Topics) -> Result<(), RoundError> {
+    let (image, link, now_ms) = (&round.image, &round.link, round.links.context.clock.wall_ms());
+    let mut changes = Vec::new();
+    for (id, linked) in image.links.topics_of(&link.name).filter(|(_, it)| it.state == LinkState::Closing) {
+        changes.push(LinkTopicChange::new(id, Some(linked.in_state(LinkState::Copying, now_ms))));
+    }
+    let mut commands = set_topics(image, link, changes);
+    commands.push(Command::PutLink {
+        link: Box::new(Link { fence: false, ..Link::clone(link) }),
+        seen: image.index,
+    });
+    for command in commands {
+        round.propose(command).await?;
+    }
+    let problem = format!(
+        "the fence was lifted, because the link's own user could not write to {}; make it a super user there, or cut \
+         over without --fence",
+        some_of(&Vec::from_iter(locked))
+    );
+    round.links.board.set_problem(&link.name, LIFTED, Some(problem));
+    Ok(())
 }
 
 fn rule(topic: &Arc<str>) -> Acl {

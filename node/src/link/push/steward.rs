@@ -1,12 +1,12 @@
 //! The work that the metadata's leader does for the way back of a whole link: it gets the producer id, maintains the
-//! fence, and creates there the topics and partitions that were created here after the cutover.
+//! fence, creates there the topics and partitions that were created here, and looks for writes that no copy would notice.
 
 use super::fence;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
-use crate::link::Links;
 use crate::link::catalog::some_of;
 use crate::link::remote::{Isolation, LATEST, Metadata, Remote, RemoteError, Target};
+use crate::link::{Links, compare};
 use kafka_protocol::error::ResponseError::{InvalidPartitions, TopicAlreadyExists};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::{CreatePartitionsRequest, InitProducerIdRequest};
@@ -19,7 +19,7 @@ use strandline_metadata::links::{Link, LinkKind, LinkState, LinkTopicChange, Lin
 use strandline_metadata::transactions::ProducerIdentity;
 use strandline_metadata::{Command, Image, Rejection, Topic};
 use strandline_record::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicId, TopicPartition};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Most rules or topics that one round changes there.
 pub(super) const CHANGES_MAX: usize = 200;
@@ -28,18 +28,21 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Time for which the other cluster may work on a new topic or partition.
 const CREATE_TIMEOUT_MS: i32 = 5_000;
+/// Interval between looks for writes there that no copy would notice, and the time for one.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The parts of a round: the key of each problem on the board, and the beginning of its text.
-const PARTS: [(&str, &str); 4] = [
+const PARTS: [(&str, &str); 5] = [
     ("producer id", "records cannot be copied back without a producer id"),
     ("fence", "the rule that denies writes there cannot be changed"),
     ("topics from here", "topics that were created here have no way back"),
     ("partitions from here", "partitions that were added here have no way back"),
+    ("writes there", "the other cluster may have records that this one lacks"),
 ];
 
 /// One look at a link.
 pub(super) struct Round<'a> {
-    links: &'a Links,
+    pub links: &'a Links,
     pub image: Arc<Image>,
     pub link: Arc<Link>,
     pub remote: Arc<Remote>,
@@ -60,6 +63,7 @@ pub(super) enum RoundError {
 #[derive(Default)]
 struct Memory {
     fence: fence::Checked,
+    watched_at: Option<Instant>,
     /// The number of partitions that each grown topic is known to have there.
     grown: BTreeMap<TopicId, i32>,
 }
@@ -75,6 +79,7 @@ pub(super) async fn run(links: &Links, name: &Arc<str>) {
         } else {
             drop(image);
             memory = Memory::default();
+            links.board.set_problem(name, fence::LIFTED, None);
             PARTS.iter().for_each(|(key, _)| links.board.set_problem(name, key, None));
         }
         sleep(PAUSE_MIN).await;
@@ -84,7 +89,7 @@ pub(super) async fn run(links: &Links, name: &Arc<str>) {
 
 impl Round<'_> {
     async fn run(&self, memory: &mut Memory) {
-        let [producer, fence, topics, partitions] = PARTS;
+        let [producer, fence, topics, partitions, writes] = PARTS;
         self.report(fence, fence::maintain(self, &mut memory.fence).await);
         if self.link.way_back && !self.link.paused {
             self.report(producer, self.get_producer().await);
@@ -92,6 +97,19 @@ impl Round<'_> {
             self.report(partitions, self.create_partitions(&mut memory.grown).await);
         } else {
             [producer, topics, partitions].into_iter().for_each(|part| self.report(part, Ok(())));
+        }
+        if self.image.links.topics_of(&self.link.name).all(|(_, linked)| linked.state.pulls()) {
+            self.report(writes, Ok(()));
+        } else if !self.link.paused && memory.watched_at.is_none_or(|at| at.elapsed() >= WATCH_INTERVAL) {
+            // Without an answer the problem stays as it was. The catalog reports a cluster that is unreachable.
+            let watch = compare::unwatched_writes(self.links, &self.image, &self.link);
+            if let Ok(Ok(found)) = timeout(WATCH_INTERVAL, watch).await {
+                self.report(
+                    writes,
+                    if found.is_empty() { Ok(()) } else { Err(RoundError::Lasting(some_of(&found))) },
+                );
+            }
+            memory.watched_at = Some(Instant::now());
         }
     }
 

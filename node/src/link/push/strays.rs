@@ -44,13 +44,31 @@ pub async fn read(
     tp: TopicPartition,
     from: Option<Offset>,
 ) -> Result<v1::LinkRecordsResponse, ServeError> {
-    let found = find(links, image, tp, from).await?;
+    let found = find(links, image, tp, from, None).await?;
     let batches: Vec<Bytes> = found.batches.into_iter().map(|(_, batch)| batch).collect();
     Ok(v1::LinkRecordsResponse {
         error: None,
         batches: batches.concat().into(),
         next_offset: found.next.map(Offset::get),
     })
+}
+
+/// Returns the first of `offsets` there that has a stray which was not added, or an open transaction. Any node can ask.
+pub async fn first(
+    links: &Links,
+    image: &Image,
+    tp: TopicPartition,
+    offsets: std::ops::Range<Offset>,
+) -> Result<Option<Offset>, ServeError> {
+    let mut from = offsets.start;
+    loop {
+        let found = find(links, image, tp, Some(from), Some(offsets.end)).await?;
+        match (found.batches.first(), found.next) {
+            (Some((header, _)), _) => return Ok(Some(header.base_offset())),
+            (None, Some(next)) if next > from => from = next,
+            (None, blocked) => return Ok(blocked),
+        }
+    }
 }
 
 /// Appends the next strays here, and records that. A call that is repeated after a failure sends the same batches with
@@ -60,7 +78,7 @@ pub async fn add(
     image: &Image,
     tp: TopicPartition,
 ) -> Result<v1::AddStraysResponse, ServeError> {
-    let found = find(links, image, tp, None).await?;
+    let found = find(links, image, tp, None, None).await?;
     let (Some(next), Some(linked)) = (found.next, image.links.topic(tp.topic)) else {
         return Ok(v1::AddStraysResponse::default());
     };
@@ -113,11 +131,13 @@ async fn append(links: &Links, partition: &Partition, batch: Bytes) -> Result<()
     }
 }
 
+/// With `until`, the search ends at that offset, and an open transaction before it is the place to continue.
 async fn find(
     links: &Links,
     image: &Image,
     tp: TopicPartition,
     from: Option<Offset>,
+    until: Option<Offset>,
 ) -> Result<Found, ServeError> {
     let (Some((link, linked)), Some(topic), Some(agreed)) =
         (image.links.of_topic(tp.topic), image.topics.get(&tp.topic), image.partition(tp))
@@ -135,6 +155,9 @@ async fn find(
     let search = async {
         let (mut from, deadline) = (first, Instant::now() + SEARCH_TIME);
         while Instant::now() < deadline {
+            if until.is_some_and(|until| from >= until) {
+                return Ok(Found { batches: Vec::new(), next: None });
+            }
             let (fetched, committed) = match fetch(links, &remote, there, from).await {
                 Err(RemoteError::Code(ResponseError::OffsetOutOfRange)) => {
                     match log_start(&remote, there).await? {
@@ -148,7 +171,7 @@ async fn find(
                 fetched => fetched?,
             };
             if committed.is_empty() {
-                return Ok(Found { batches: Vec::new(), next: None });
+                return Ok(Found { batches: Vec::new(), next: until.and(Some(from)) });
             }
             let batches: Vec<_> = strays_in(&fetched, &committed, writer).take(BATCHES_MAX).collect();
             if let Some(next) = batches.last().map(|(header, _)| header.next_offset()) {

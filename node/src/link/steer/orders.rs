@@ -3,9 +3,9 @@
 use super::{mirror, settings};
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
-use crate::link::Links;
 use crate::link::catalog::selects;
 use crate::link::remote::{Metadata, Remote};
+use crate::link::{Links, compare, losses};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,8 +65,8 @@ impl Links {
                 ..link
             };
             let is_empty = image.links.topics_of(&link.name).next().is_none();
-            if request.is_primary && link.kind == LinkKind::Strandline && is_empty {
-                let topics = mirror::adoptions(image, &link, i64::MIN, wanted.created_at_ms);
+            if link.kind == LinkKind::Strandline && is_empty {
+                let topics = mirror::begin(image, &link, request.is_primary, wanted.created_at_ms);
                 // One entry, so that the primary never looks like a mirror that has no topics yet.
                 let commands = put(image, link).into_iter().chain(topics).collect();
                 return Ok((vec![Command::Batch(commands)], ()));
@@ -127,7 +127,7 @@ impl Links {
             let has_opened = image.links.topics_of(&link.name).any(|(_, topic)| !topic.state.pulls());
             let options = Link {
                 quiet_ms: request.quiet_ms.unwrap_or(link.quiet_ms),
-                fence: request.fence || link.fence && has_opened,
+                fence: !request.no_fence && (request.fence || link.fence && has_opened),
                 way_back: !request.no_way_back || link.way_back && !request.topics.is_empty(),
                 ..Link::clone(link)
             };
@@ -166,6 +166,7 @@ impl Links {
     }
 
     pub async fn step_mirror(&self, request: &v1::StepMirrorRequest) -> Result<(), ServeError> {
+        mirror::prepare_steps(self, request).await?;
         let now_ms = self.context.clock.wall_ms();
         self.decide(|image| {
             let link = find(image, &request.link)?;
@@ -203,6 +204,9 @@ impl Links {
         }
         let image = self.newest_image().await?;
         let link = find(&image, &request.link)?;
+        if let Some(command) = crate::link::catalog::revive(&image, link, &request.topics) {
+            return self.propose_all(vec![command]).await;
+        }
         let names: Vec<&str> =
             members(&image, link, &request.topics)?.iter().map(|(t, _)| &*t.name).collect();
         let there = ask_metadata(&self.remotes.get(link), &names).await?;
@@ -228,7 +232,19 @@ impl Links {
         .await
     }
 
-    pub async fn finish_link(&self, request: &v1::FinishLinkRequest) -> Result<(), ServeError> {
+    pub async fn accept_losses(&self, request: &v1::AcceptLossesRequest) -> Result<(), ServeError> {
+        self.decide(|image| {
+            let link = find(image, &request.link)?;
+            let topics = match request.topics.is_empty() {
+                true => image.links.topics_of(&link.name).map(|(id, _)| id).collect(),
+                false => members(image, link, &request.topics)?.iter().map(|(topic, _)| topic.id).collect(),
+            };
+            Ok((losses::accept(image, link, &topics), ()))
+        })
+        .await
+    }
+
+    pub async fn finish_link(self: &Arc<Self>, request: &v1::FinishLinkRequest) -> Result<(), ServeError> {
         let finishable = |image: &Image| {
             let link = find(image, &request.link)?.clone();
             let closed = movable(image, &link, &[])?.into_iter().find(|(_, t)| t.state != LinkState::Open);
@@ -240,6 +256,18 @@ impl Links {
                 ))),
             }
         };
+        let image = self.newest_image().await?;
+        let link = finishable(&image)?;
+        // The old cluster is shut down next. A primary needs nothing from its mirror, which may be gone.
+        if link.kind == LinkKind::Kafka && !request.force {
+            let here = compare::needed_there(self, &image, &link).await;
+            if !here.is_empty() {
+                let named = crate::link::catalog::some_of(&here);
+                return Err(refused(format!(
+                    "the move is not complete: {named}; --force ends it all the same"
+                )));
+            }
+        }
         // The tasks that made changes there undo them once the link no longer asks for them.
         let name = self
             .decide(|image| {
@@ -327,7 +355,8 @@ fn mirror_change(
         if state == linked.state { LinkedTopic::clone(linked) } else { linked.in_state(state, now_ms) };
     if state.pulls() != linked.state.pulls() {
         // These were about copying from the other side's earlier history.
-        (next.mark, next.since_ms, next.skipped) = (None, None, BTreeSet::new());
+        (next.since_ms, next.skipped) = (None, BTreeSet::new());
+        next.mark = next.mark.filter(|mark| *mark == TopicMark::StaleKeys);
     }
     if !step.topic_id_there.is_empty() {
         let id = Uuid::from_slice(&step.topic_id_there);

@@ -3,8 +3,9 @@
 
 use super::nodes::{self, Kind};
 use super::{partitions_of, settings};
-use crate::link::Links;
 use crate::link::board::{Counters, GroupProgress};
+use crate::link::catalog::some_of;
+use crate::link::{Links, losses};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,9 @@ use strandline_metadata::Image;
 use strandline_metadata::links::{Link, LinkKind, LinkNote, LinkState, LinkedTopic};
 use strandline_record::{BrokerId, Offset, TopicId, TopicPartition};
 use strandline_wire::v1;
+
+/// Most open transactions that are named for one topic.
+const TRANSACTIONS_MAX: usize = 100;
 
 /// Returns the links of `image` with their progress: all, or the named one.
 pub async fn gather(links: &Arc<Links>, image: &Image, link: &str) -> Vec<v1::LinkInfo> {
@@ -29,6 +33,21 @@ pub async fn gather(links: &Arc<Links>, image: &Image, link: &str) -> Vec<v1::Li
         v1::LinkInfo { silent_nodes: silent.clone(), ..merge(image, link, parts.collect()) }
     };
     selected(image, link).map(merge_link).collect()
+}
+
+/// Names the transactions that are open in each topic.
+pub fn add_transactions(image: &Image, links: &mut [v1::LinkInfo]) {
+    let mut ids: BTreeMap<TopicId, BTreeSet<&Arc<str>>> = BTreeMap::new();
+    for (id, _, open) in image.transactions.open() {
+        for tp in open.partitions.iter() {
+            ids.entry(tp.topic).or_default().insert(id);
+        }
+    }
+    for topic in links.iter_mut().flat_map(|link| &mut link.topics) {
+        let open =
+            image.topic_by_name(&topic.name).and_then(|topic| ids.remove(&topic.id)).unwrap_or_default();
+        topic.open_transactions = open.into_iter().take(TRANSACTIONS_MAX).map(ToString::to_string).collect();
+    }
 }
 
 fn selected<'a>(image: &'a Image, name: &'a str) -> impl Iterator<Item = &'a Arc<Link>> {
@@ -64,9 +83,12 @@ fn merge(image: &Image, link: &Link, parts: Vec<(BrokerId, v1::LinkInfo)>) -> v1
         let unreported = || v1::LinkGroupInfo { name: name.to_string(), ..Default::default() };
         groups.entry(name.to_string()).or_insert_with(unreported).runs_here = true;
     }
-    let mut topics = Vec::new();
+    let (mut topics, mut missed) = (Vec::new(), losses::missed(image, &link.name));
     for (id, linked) in image.links.topics_of(&link.name) {
         let mut topic = describe_topic(image, id, linked);
+        let lost = missed.remove(&id).into_iter().flatten().map(|(_, text)| text);
+        let notes: Vec<_> = std::iter::once(topic.note).filter(|note| !note.is_empty()).chain(lost).collect();
+        topic.note = some_of(&notes);
         for tp in partitions_of(image, id) {
             let Some(agreed) = image.partition(tp) else { continue };
             // A report counts only for the epoch, and so the state, that this image has.
@@ -112,6 +134,7 @@ fn describe_topic(image: &Image, id: TopicId, linked: &LinkedTopic) -> v1::LinkT
         stopped,
         note,
         partitions: Vec::new(),
+        open_transactions: Vec::new(),
         fenced_there: image.links.has_note(&linked.link, &LinkNote::Fence { topic: name }),
     }
 }
@@ -200,6 +223,7 @@ pub fn report_partition(
         waiting: progress.waiting.unwrap_or_default(),
         verified_offsets: progress.verified,
         opened_at: None,
+        stable_end: ends.stable_end.map(|end| end.0),
         writers_there: Vec::new(),
     })
 }

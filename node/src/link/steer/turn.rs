@@ -144,10 +144,16 @@ impl Turns {
         let metadata =
             remote.metadata(Some(&names)).await.map_err(|error| format!("topics cannot open: {error}"))?;
         if link.fence {
-            let fenced = push::fenced(&remote, &names).await;
+            let fenced = push::fenced(image, &remote, &names).await;
             let fenced =
                 fenced.map_err(|error| format!("topics cannot open without their fence: {error}"))?;
             ready.retain(|(topic, _)| fenced.contains(&*topic.info.name));
+        }
+        let opening: Vec<String> = ready.iter().map(|(topic, _)| topic.info.name.clone()).collect();
+        if !opening.is_empty() {
+            crate::link::catalog::hand_over(links, link, &opening)
+                .await
+                .map_err(|why| format!("topics cannot open: {why}"))?;
         }
         let asked = keys(ready.iter().map(|(topic, _)| *topic));
         let mut listed = remote.list_offsets(&asked, LATEST, Isolation::Uncommitted).await.into_iter();

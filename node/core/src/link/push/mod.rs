@@ -18,7 +18,7 @@ mod topics;
 
 pub use outgoing::{Outgoing, Shape};
 pub use survey::{Divergence, OwnLog, Survey, Surveyed, strays_in};
-pub use topics::{created_here, settings_there};
+pub use topics::{created_here, only_here, settings_there};
 
 use strandline_metadata::transactions::ProducerIdentity;
 use strandline_record::{Offset, ProducerEpoch, ProducerStamp, sequence_plus};

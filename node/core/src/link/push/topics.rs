@@ -1,4 +1,4 @@
-//! Topics that were created here after the cutover. They get a way back too, because applications that return to the
+//! Topics that were created here during a move. They get a way back too, because applications that return to the
 //! other cluster need them.
 
 use crate::link::catalog::{is_on_every_cluster, selects};
@@ -18,16 +18,22 @@ const SETTINGS: [&str; 7] = [
     "retention.ms",
 ];
 
-/// Returns the topics that should join the link: it selects them, and they were created after its first topic opened.
-/// There are none until all of its topics are open. Of several links that select a topic, the first one gets it.
+/// Returns the topics that should join the link now: those of [`only_here`], while a topic is open and copied back.
 pub fn created_here<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &'a Arc<Topic>> {
-    let running = || image.links.topics_of(&link.name).filter(|(_, topic)| !topic.is_stopped());
-    let is_open = running().all(|(_, topic)| topic.state == LinkState::Open);
-    let pushed = running().filter(|(id, _)| is_open && image.links.pushes(*id));
-    let opened_ms = pushed.map(|(_, topic)| topic.state_since_ms).min();
+    let mut running = image.links.topics_of(&link.name).filter(|(_, topic)| !topic.is_stopped());
+    let is_due = running.any(|(id, topic)| topic.state == LinkState::Open && image.links.pushes(id));
+    only_here(image, link).filter(move |_| is_due)
+}
+
+/// Returns the topics that need a way back and have none: the link selects them, and they were created after it. There
+/// are none until a topic has opened with a way back. Of several links that select a topic, the first one gets it.
+pub fn only_here<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &'a Arc<Topic>> {
+    let has_opened = link.way_back
+        && image.links.topics_of(&link.name).any(|(_, topic)| topic.way_back && !topic.opened_at.is_empty());
     let is_wanted = move |topic: &&Arc<Topic>| {
         let selecting = |other: &&Arc<Link>| other.kind == LinkKind::Kafka && selects(other, &topic.name);
-        opened_ms.is_some_and(|opened_ms| topic.created_at_ms >= opened_ms)
+        has_opened
+            && topic.created_at_ms > link.created_at_ms
             && image.links.topic(topic.id).is_none()
             && !is_on_every_cluster(&topic.name)
             && image.links.iter().find(selecting).is_some_and(|first| first.name == link.name)

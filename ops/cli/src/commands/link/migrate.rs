@@ -4,14 +4,14 @@ use super::records::{LostArgs, StraysArgs};
 use super::settings::{CopyArgs, KafkaLoginArgs, parse_address};
 use super::status::StatusArgs;
 use super::verify::VerifyArgs;
-use super::{FinishArgs, LinkName, ResumeArgs, Session, SkipArgs, check, interruptible, users, wait};
+use super::{FinishArgs, LinkName, ResumeArgs, Session, SkipArgs, check, interruptible, lacks, users, wait};
 use crate::cli::{Global, parse_time};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_client::links::{Cutover, LinkKind, LinkSettings, LinkState, LinkStatus};
+use strandline_client::links::{Cutover, Lack, LackKind, LinkKind, LinkSettings, LinkState, LinkStatus};
 
 /// Name of a link that `--link` does not name.
 const DEFAULT_NAME: &str = "kafka";
@@ -40,7 +40,7 @@ Examples:
     strandline migrate start --from kafka-1:9093 --from-config client.properties --since 7d --rate 100MB
     strandline migrate start --again orders                  deletes the copy of a topic and copies it anew
 
-Exits with 6 if the link is refused, and with 8 if a partition has stopped.")]
+Exits with 6 if the link is refused, and with 8 if a topic is left out or a partition has stopped.")]
     Start(StartArgs),
     /// Show the state of each topic, how far its copy is behind, and where each group runs
     #[command(after_help = "\
@@ -51,13 +51,13 @@ Examples:
 
 Exits with 8 if a partition has stopped, and with 3 if there is no link.")]
     Status(StatusArgs),
-    /// Read the records of both clusters again and compare them
+    /// List both clusters again, and compare their topics, records, group offsets, settings and rights
     #[command(after_help = "\
 Examples:
     strandline migrate verify
     strandline migrate verify --all orders
 
-Exits with 1 at the first difference.")]
+Exits with 1 if a cluster lacks something or records differ, and with 4 if a part cannot be compared.")]
     Verify(VerifyArgs),
     /// Let producers write here, and copy their records back to the old cluster
     ///
@@ -79,7 +79,7 @@ Examples:
     strandline migrate back
     strandline migrate back orders
 
-Exits with 6 if there is no way back, and with 8 if a partition has stopped.")]
+Exits with 6 if there is no way back, and with 8 if a partition has stopped or the old cluster lacks something.")]
     Back(BackArgs),
     /// Show where a consumer group runs, or return it to the old cluster
     ///
@@ -140,7 +140,7 @@ Examples:
     strandline migrate finish
     strandline migrate finish --force                        gives up a move, and keeps what was copied
 
-Exits with 6 if a topic is not open.")]
+Exits with 6 if a topic is not open, or if this cluster lacks something that the old one has.")]
     Finish(FinishArgs),
 }
 
@@ -182,6 +182,9 @@ pub struct CutoverArgs {
     /// Deny all writes to these topics in the old cluster until `back`; the link's user must be a super user there
     #[arg(long)]
     fence: bool,
+    /// Remove the rules of an earlier --fence, for all topics
+    #[arg(long, conflicts_with = "fence")]
+    no_fence: bool,
     /// Copy nothing back, so that `back` is not possible
     #[arg(long)]
     no_way_back: bool,
@@ -275,19 +278,44 @@ async fn cutover(session: &Session, args: CutoverArgs) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Refused, message).hint("`strandline migrate status` says why"));
     }
     let topics = moving(&before, &args.topics)?;
+    // Once producers write here, a topic cannot be copied anew. Nothing holds up the end of a `back` that cannot succeed.
+    let is_in = |state| topics.iter().filter_map(|name| before.topic(name)).any(|topic| topic.state == state);
+    if is_in(LinkState::Copying) && !is_in(LinkState::Returning) {
+        let matters = |lack: &Lack| !lack.there && matches!(lack.kind, LackKind::Topic | LackKind::StaleKeys);
+        let lacking = session.lacks(&before.settings.name, &args.topics, lacks::PATIENCE, matters).await?;
+        lacks::refuse(&lacking, Exit::Refused, "the cutover has not begun")?;
+    }
+    let topics = moving(&session.find(&args.name).await?, &args.topics)?;
     let mut options = Cutover::default();
     (options.topics, options.quiet) = (args.topics, args.quiet);
-    (options.fence, options.no_way_back) = (args.fence, args.no_way_back);
+    (options.fence, options.no_fence, options.no_way_back) = (args.fence, args.no_fence, args.no_way_back);
     session.links.cutover(&before.settings.name, &options).await?;
-    let change = wait::Change { via: LinkState::Closing, to: LinkState::Open };
+    let change = wait::Change {
+        via: LinkState::Closing,
+        to: LinkState::Open,
+        named: &options.topics,
+        fence: args.fence && !before.fence,
+    };
     wait::show_change(session, &before.settings.name, &topics, change, args.no_wait).await
 }
 
 async fn back(session: &Session, args: BackArgs) -> Result<(), Failure> {
     let before = session.find(&args.name).await?;
-    let topics = moving(&before, &args.topics)?;
+    // A topic that cannot return would refuse writes here, and lack records there.
+    let matters = |lack: &Lack| {
+        lack.there && matches!(lack.kind, LackKind::Topic | LackKind::Partitions | LackKind::Stopped)
+    };
+    let lacking = session.lacks(&before.settings.name, &args.topics, lacks::PATIENCE, matters).await?;
+    lacks::refuse(
+        &lacking,
+        Exit::Warning,
+        "producers still write here, because the old cluster cannot get every record",
+    )
+    .map_err(|failure| failure.hint("remove the cause, or name the other topics"))?;
+    let topics = moving(&session.find(&args.name).await?, &args.topics)?;
     session.links.back(&before.settings.name, &args.topics).await?;
-    let change = wait::Change { via: LinkState::Returning, to: LinkState::Copying };
+    let change =
+        wait::Change { via: LinkState::Returning, to: LinkState::Copying, named: &args.topics, fence: false };
     wait::show_change(session, &before.settings.name, &topics, change, args.no_wait).await
 }
 

@@ -13,7 +13,7 @@ use crate::output::Output;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_client::links::{LinkKind, LinkSettings, LinkState, LinkStatus, Links};
+use strandline_client::links::{LinkKind, LinkSettings, LinkState, LinkStatus, Links, Switch};
 
 /// Name of a link that `--link` does not name.
 const DEFAULT_NAME: &str = "mirror";
@@ -46,13 +46,13 @@ Examples:
 
 Exits with 8 if a partition has stopped, and with 3 if there is no link.")]
     Status(StatusArgs),
-    /// Read the records of both clusters again and compare them
+    /// List both clusters again, and compare their topics, records, group offsets, settings and rights
     #[command(after_help = "\
 Examples:
     strandline mirror verify
     strandline mirror verify --all orders
 
-Exits with 1 at the first difference.")]
+Exits with 1 if a cluster lacks something or records differ, and with 4 if a part cannot be compared.")]
     Verify(VerifyArgs),
     /// Make this mirror the primary, and the primary its mirror, without losing a record
     ///
@@ -166,6 +166,9 @@ pub struct SwitchArgs {
     /// Longest wait for the copy to be complete
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_time)]
     wait: Duration,
+    /// Abort the transactions that are open in the primary; without it, they make the switch fail
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     name: LinkName,
 }
@@ -258,14 +261,22 @@ async fn switch(session: &Session, args: SwitchArgs, global: &Global) -> Result<
     let primary = args.primary.connect(global).await?;
     let progress =
         session.out.progress(None).with_message("closing the primary's topics and completing the copy");
-    let switched = session.links.switch_here(&primary, &link, &args.topics, args.wait).await;
+    let mut options = Switch::default();
+    (options.topics, options.timeout, options.abort_transactions) = (args.topics, args.wait, args.yes);
+    let switched = session.links.switch(&primary, &link, &options).await;
     progress.finish_and_clear();
-    let topics = switched.map_err(|error| match Failure::from(error) {
+    let switched = switched.map_err(|error| match Failure::from(error) {
         refused if refused.exit == crate::exit::Exit::Refused => refused,
         failure => failure.hint(REPEAT_SWITCH),
     })?;
-    session.out.show(&json!({ "link": link, "topics": topics, "state": "open" }), || {
-        format!("this cluster is the primary of {}; point their clients here", plural(topics.len(), "topic"))
+    let (topics, aborted) = (switched.topics, switched.aborted);
+    session.out.show(&json!({ "link": link, "topics": topics, "state": "open", "aborted": aborted }), || {
+        let aborted =
+            status::lines("aborted transaction", aborted.iter().map(|id| id.escape_debug().to_string()));
+        format!(
+            "{aborted}this cluster is the primary of {}; point their clients here",
+            plural(topics.len(), "topic")
+        )
     })
 }
 

@@ -5,6 +5,7 @@
 
 mod check;
 mod document;
+mod lacks;
 pub mod migrate;
 pub mod mirror;
 mod records;
@@ -20,8 +21,9 @@ use crate::output::{Output, grouped, human_bytes};
 use crate::signals::Signals;
 use serde_json::json;
 use std::future::Future;
-use strandline_client::TopicPartition;
-use strandline_client::links::{LinkKind, LinkStatus, LinkTopic, Links};
+use std::time::Duration;
+use strandline_client::links::{LackKind, LinkKind, LinkStatus, LinkTopic, Links};
+use strandline_client::{Reason, TopicPartition};
 
 const NODES_GO_ON: &str = "the nodes go on; `strandline migrate status` shows how far they are";
 const MAY_HAVE_HAPPENED: &str = "the operation may have taken effect";
@@ -57,7 +59,7 @@ pub struct SkipArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct FinishArgs {
-    /// Also if topics are not open, or if changes to the other cluster cannot be undone
+    /// Also if topics are not open, if this cluster lacks something, or if changes to the other cluster cannot be undone
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -126,8 +128,10 @@ impl Session {
 
     async fn copy_again(&self, name: &LinkName, topics: &[String], no_wait: bool) -> Result<(), Failure> {
         let status = self.find(name).await?;
-        select(&status, topics)?;
-        self.links.copy_again(&status.settings.name, topics).await?;
+        // A topic that was deleted here after its cutover is not in the status.
+        if let Err(error) = self.links.copy_again(&status.settings.name, topics).await {
+            return select(&status, topics).and(Err(error.into()));
+        }
         if !no_wait {
             wait::until_copying(self, &status.settings.name, topics).await?;
         }
@@ -138,7 +142,20 @@ impl Session {
     async fn show_first_pass(&self, link: &str, no_wait: bool) -> Result<(), Failure> {
         let status = wait::for_first_pass(self, link, no_wait).await?;
         status::show(self, &status, false)?;
-        status::check_running(&status.topics)
+        status::check_running(&status.topics)?;
+        if no_wait || status.paused { Ok(()) } else { self.check_topics(link).await }
+    }
+
+    /// Fails if a topic that the link selects has no copy. A user who may only see the status has its problems.
+    async fn check_topics(&self, link: &str) -> Result<(), Failure> {
+        let left_out =
+            match self.links.compare(link, &[], lacks::PATIENCE, |lack| lack.kind == LackKind::Topic).await {
+                Err(error) if error.is_access_denied() || error.reason() == Some(Reason::Unsupported) => {
+                    Vec::new()
+                }
+                lacks => lacks?,
+            };
+        lacks::refuse(&left_out, Exit::Warning, "the copy is not complete")
     }
 }
 
@@ -180,10 +197,24 @@ impl FinishArgs {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let status = session.find_own(&self.name).await?;
         let (link, topics) = (&status.settings.name, names(&status, &[])?);
+        // The nodes decide. This gives the link time for the last offsets, and tells what --force gives up.
+        let wait = if self.force { Duration::ZERO } else { lacks::PATIENCE };
+        let lacking = match self.force || session.kind == LinkKind::Kafka {
+            true => session.lacks(link, &[], wait, |lack| !lack.there).await.unwrap_or_default(),
+            false => Vec::new(),
+        };
         session.links.finish(link, self.force).await?;
-        session.out.show(&json!({ "link": link, "finished": true, "topics": topics }), || {
-            format!("finished link {link}; this cluster keeps its {}", plural(topics.len(), "topic"))
-        })
+        let lacking = if self.force { lacking } else { Vec::new() };
+        session.out.show(
+            &json!({ "link": link, "finished": true, "topics": topics, "lacks": lacks::document(&lacking) }),
+            || {
+                let given_up = status::lines("given up", lacking.iter().map(|lack| lack.message.clone()));
+                format!(
+                    "{given_up}finished link {link}; this cluster keeps its {}",
+                    plural(topics.len(), "topic")
+                )
+            },
+        )
     }
 }
 

@@ -1,6 +1,6 @@
 //! The subcommands `lost` and `strays`, for records that only one side has.
 
-use super::{LinkName, Session, partitions_of, plural, select};
+use super::{LinkName, Session, lacks, partitions_of, plural, select};
 use crate::commands::consume::writer::{Writer, standard_output};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, human_bytes};
@@ -9,7 +9,7 @@ use crate::table::{list, table};
 use serde_json::{Value, json};
 use std::fs::File;
 use strandline_client::TopicPartition;
-use strandline_client::links::{LinkPage, LinkState, LostRange};
+use strandline_client::links::{Lack, LackKind, LinkPage, LinkState, LostRange};
 
 const DEFAULT_FORMAT: &str = "%t %p %o %k %v";
 
@@ -103,8 +103,11 @@ impl StraysArgs {
         let mut topics = select(&status, &self.topics)?;
         topics.retain(|topic| matches!(topic.state, LinkState::Open | LinkState::Returning));
         let partitions: Vec<_> = topics.into_iter().flat_map(partitions_of).collect();
+        let is_hiding = |lack: &Lack| lack.kind == LackKind::Partitions && !lack.may_pass;
+        let hidden = session.lacks(link, &self.topics, lacks::PATIENCE, is_hiding).await?;
+        let complete = lacks::refuse(&hidden, Exit::Warning, "there may be more strays");
         if self.add {
-            return add_strays(session, link, &partitions).await;
+            return add_strays(session, link, &partitions).await.and(complete);
         }
         let (mut writer, mut count) = (writer(self.format, session.out)?, 0);
         for partition in &partitions {
@@ -119,7 +122,7 @@ impl StraysArgs {
             }
         }
         session.out.remark(&format!("{} written there after the cutover", plural(count, "record")));
-        Ok(())
+        complete
     }
 }
 

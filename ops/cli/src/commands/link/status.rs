@@ -50,7 +50,8 @@ impl StatusArgs {
             status = wait::until_copied(session, &status.settings.name, limit).await?;
         }
         show(session, &status, self.partitions)?;
-        check_running(&status.topics)
+        check_running(&status.topics)?;
+        if self.wait.is_some() { session.check_topics(&status.settings.name).await } else { Ok(()) }
     }
 
     async fn watch(&self, session: &Session, mut status: LinkStatus) -> Result<(), Failure> {
@@ -283,7 +284,7 @@ fn losses(status: &LinkStatus) -> impl Iterator<Item = String> {
 }
 
 /// The first [`MAX_REMARKS`] texts, each on a line that begins with `label`.
-fn lines(label: &str, mut texts: impl Iterator<Item = String>) -> String {
+pub(super) fn lines(label: &str, mut texts: impl Iterator<Item = String>) -> String {
     let shown: String = texts.by_ref().take(MAX_REMARKS).map(|text| format!("{label}: {text}\n")).collect();
     match texts.count() {
         0 => shown,

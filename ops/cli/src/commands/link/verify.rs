@@ -1,11 +1,13 @@
 //! The subcommand `verify`.
 
-use super::{LinkName, Session, partitions_of, plural, select};
+use super::{LinkName, Session, lacks, partitions_of, plural, select, status};
 use crate::exit::{Exit, Failure};
 use crate::output::human_bytes;
 use futures::{StreamExt, TryStreamExt};
 use serde_json::json;
 use std::cell::Cell;
+use std::collections::BTreeSet;
+use strandline_client::links::LackKind;
 
 /// Number of partitions that are compared at the same time.
 const CONCURRENCY: usize = 4;
@@ -18,6 +20,9 @@ pub struct VerifyArgs {
     /// Compare every record, not only the newest 64 MiB and a random 1 % of each partition
     #[arg(long)]
     all: bool,
+    /// First let the link forget its warnings of offsets that were deleted before they were copied, and of deleted keys
+    #[arg(long)]
+    accept_losses: bool,
     #[command(flatten)]
     name: LinkName,
 }
@@ -26,7 +31,22 @@ impl VerifyArgs {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let status = session.find(&self.name).await?;
         let link = &status.settings.name;
-        let partitions: Vec<_> = select(&status, &self.topics)?.into_iter().flat_map(partitions_of).collect();
+        if self.accept_losses {
+            session.links.accept_losses(link, &self.topics).await?;
+        }
+        let found = session.lacks(link, &self.topics, lacks::PATIENCE, |_| true).await?;
+        let (deleted, lacking): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|lack| lack.kind == LackKind::Deleted);
+        if lacking.iter().any(|lack| lack.kind == LackKind::Unknown) {
+            return lacks::refuse(&lacking, Exit::Unreachable, "the comparison is not complete");
+        }
+        // Topics may have joined the link meanwhile. The records of those that the other cluster lacks cannot be read.
+        let newest = session.find(&self.name).await?;
+        let absent =
+            lacking.iter().filter(|lack| matches!(lack.kind, LackKind::Topic | LackKind::Partitions));
+        let absent: BTreeSet<_> = absent.chain(&deleted).filter_map(|lack| lack.topic.as_ref()).collect();
+        let topics = select(&newest, &self.topics)?.into_iter().filter(|topic| !absent.contains(&topic.name));
+        let partitions: Vec<_> = topics.flat_map(partitions_of).collect();
         let bar = session.out.progress(Some(partitions.len() as u64));
         let bar = &bar.with_finish(indicatif::ProgressFinish::AndClear);
         let bytes = &Cell::new(0_u64);
@@ -37,7 +57,13 @@ impl VerifyArgs {
                 counted = so_far.bytes;
                 bar.set_message(format!("partitions, {}", human_bytes(bytes.get() as f64)));
             });
-            verified.await.map(|verified| (partition, verified))
+            verified.await.map(|verified| (partition, verified)).map_err(|error| match Failure::from(error) {
+                failure if failure.exit == Exit::Unreachable => failure.hint(format_args!(
+                    "both clusters must answer; `{} status` shows which does not",
+                    session.command()
+                )),
+                failure => failure,
+            })
         });
         let mut results = compare.buffer_unordered(CONCURRENCY);
         let (mut done, mut records, mut first) = (0_u64, 0_u64, None);
@@ -57,18 +83,21 @@ impl VerifyArgs {
         });
         let document = json!({
             "link": link, "all": self.all, "partitions": done, "records": records, "bytes": bytes.get(),
-            "difference": difference,
+            "difference": difference, "lacks": lacks::document(&lacking), "deleted": lacks::document(&deleted),
         });
         session.out.show(&document, || {
             let (records, size) = (plural(records, "record"), human_bytes(bytes.get() as f64));
-            let result = if first.is_none() { "no difference" } else { "they differ" };
-            format!("compared {records} ({size}) in {}: {result}", plural(done, "partition"))
+            let result = if first.is_none() && lacking.is_empty() { "no difference" } else { "they differ" };
+            let notes = status::lines("note", deleted.iter().map(|lack| lack.message.clone()));
+            format!("{notes}compared {records} ({size}) in {}: {result}", plural(done, "partition"))
         })?;
-        first.map_or(Ok(()), |(tp, difference)| {
-            let message = format!("{tp} differs at offset {}: {}", difference.offset, difference.message);
-            let again = format!("`{} start --again {}`", session.command(), tp.topic);
-            Err(Failure::new(Exit::Failure, message)
-                .hint(format_args!("while it is copying, {again} copies it anew")))
-        })
+        let Some((tp, difference)) = first else {
+            return lacks::refuse(&lacking, Exit::Failure, "the clusters differ");
+        };
+        let message = format!("{tp} differs at offset {}: {}", difference.offset, difference.message);
+        lacks::refuse(&lacking, Exit::Failure, &format!("{message}; also"))?;
+        let again = format!("`{} start --again {}`", session.command(), tp.topic);
+        Err(Failure::new(Exit::Failure, message)
+            .hint(format_args!("while it is copying, {again} copies it anew")))
     }
 }

@@ -1,12 +1,12 @@
 //! Waiting for a link, with a line of progress and the reasons for a delay.
 
-use super::{LinkName, Session, plural, status};
+use super::{LinkName, Session, lacks, plural, status};
 use crate::exit::{Exit, Failure};
 use crate::output::human_bytes;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use strandline_client::links::{LinkKind, LinkState, LinkStatus, LinkTopic};
+use strandline_client::links::{Lack, LackKind, LinkKind, LinkState, LinkStatus, LinkTopic};
 use tokio::time::Instant;
 
 /// Interval between two requests for the status.
@@ -15,6 +15,11 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
 /// Time within which the link should have removed its fence.
 const UNFENCED_WITHIN: Duration = Duration::from_secs(30);
+/// Time within which the link should have noticed that its fence locks it out.
+const FENCE_TESTED_WITHIN: Duration = Duration::from_secs(3);
+/// Time within which the old cluster should accept the offsets of groups. Members that have stopped without leaving, as
+/// those of Kafka Streams do, refuse them until their sessions end: 45 s by default.
+const OFFSETS_SENT_WITHIN: Duration = Duration::from_secs(60);
 /// Time within which a new link should have listed the topics there.
 const LISTED_WITHIN: Duration = Duration::from_secs(30);
 /// Time without a new topic after which a new link is taken to have all of them.
@@ -22,9 +27,13 @@ const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
 /// A change of topics that the nodes complete by themselves.
 #[derive(Clone, Copy)]
-pub(super) struct Change {
+pub(super) struct Change<'a> {
     pub via: LinkState,
     pub to: LinkState,
+    /// The topics that the operator has named.
+    pub named: &'a [String],
+    /// Whether the order has asked for a fence that the link did not have.
+    pub fence: bool,
 }
 
 /// Waits until the topics have completed a change, unless `no_wait`, and says so.
@@ -32,7 +41,7 @@ pub(super) async fn show_change(
     session: &Session,
     link: &str,
     topics: &[String],
-    Change { via, to }: Change,
+    Change { via, to, named, fence }: Change<'_>,
     no_wait: bool,
 ) -> Result<(), Failure> {
     let count = plural(topics.len(), "topic");
@@ -43,12 +52,18 @@ pub(super) async fn show_change(
             .show(&document, || format!("{via}: {count}; `strandline migrate status` shows the rest"));
     }
     let mut as_expected = Instant::now();
-    poll(session, link, |status, _| {
+    poll(session, link, |status, elapsed| {
+        if fence && !status.fence && elapsed > KNOWN_WITHIN {
+            let message =
+                "the fence was lifted, because the link's own user could not write to the old cluster";
+            return Err(Failure::new(Exit::Refused, message)
+                .hint("make it a super user there, or cut over without --fence"));
+        }
         let found = among(status, topics);
         let pending: Vec<_> = found.iter().copied().filter(|topic| topic.state != to).collect();
         if found.len() == topics.len() && pending.iter().all(|topic| topic.state == via) {
             as_expected = Instant::now();
-        } else if as_expected.elapsed() > KNOWN_WITHIN {
+        } else if as_expected.elapsed() > KNOWN_WITHIN && (status.fence || !fence) {
             return Err(Failure::new(
                 Exit::Failure,
                 "another command has changed or deleted a topic meanwhile",
@@ -56,11 +71,23 @@ pub(super) async fn show_change(
             .hint("`strandline migrate status` shows the states"));
         }
         status::check_running(pending.iter().copied())?;
-        Ok(pending.is_empty() && found.len() == topics.len())
+        // Topics that were open already show no other sign of the fence.
+        let is_fenced = !fence || status.fence && elapsed > FENCE_TESTED_WITHIN;
+        Ok(pending.is_empty() && found.len() == topics.len() && is_fenced)
     })
     .await?;
     if to == LinkState::Copying {
         until_unfenced(session, link, topics).await?;
+        let matters = |lack: &Lack| lack.there || matches!(lack.kind, LackKind::Offsets | LackKind::Unknown);
+        let mut lacking = session.lacks(link, named, OFFSETS_SENT_WITHIN, matters).await?;
+        for deleted in lacking.extract_if(.., |lack| lack.kind == LackKind::Deleted) {
+            session.out.remark(&deleted.message);
+        }
+        lacks::refuse(
+            &lacking,
+            Exit::Warning,
+            "the topics are copying, but the old cluster is not complete",
+        )?;
     }
     session.out.show(&json!({ "link": link, "topics": topics, "state": to.to_string() }), || match to {
         LinkState::Open => format!("open: {count}; producers write here now"),

@@ -1,0 +1,142 @@
+//! Names the groups whose newest offsets one side lacks, for the commands that compare both sides.
+
+use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, Unequal};
+use super::there;
+use crate::error::ServeError;
+use crate::link::Links;
+use futures::future::BoxFuture;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_metadata::Image;
+use strandline_metadata::links::{Link, LinkKind, LinkState};
+use strandline_record::{Offset, TopicPartition};
+
+/// Time between two comparisons, in which the link can copy an offset.
+const SETTLE: Duration = Duration::from_millis(1200);
+
+/// A sentence for each partition and offset that one side lacks; under `None`, the reason why they are unknown.
+/// Each comes with whether only the other side lacks it.
+type Lacks = BTreeMap<Option<(TopicPartition, Offset)>, (bool, String)>;
+
+/// Lists the groups of both sides afresh, and returns a sentence for each that lacks an offset in these topics (all, if
+/// none is named). A group that keeps committing is always a little ahead, so only offsets that stay the same count.
+pub fn differences<'a>(
+    links: &'a Arc<Links>,
+    image: &'a Arc<Image>,
+    link: &'a Arc<Link>,
+    topics: &'a [String],
+) -> BoxFuture<'a, Result<Vec<(bool, String)>, ServeError>> {
+    Box::pin(async move {
+        if !links.arrivals.has_groups(image, link) {
+            return Ok(Vec::new());
+        }
+        let (mut groups, listing) =
+            there::list(&links.remotes.get(link), |group| link.groups.matches(group)).await;
+        listing.map_err(|why| ServeError::OtherCluster(format!("cannot list the groups there: {why}")))?;
+        groups
+            .extend(image.links.groups_here(&link.name).filter(|group| link.groups.matches(group)).cloned());
+        let first = compare(links, link, groups, topics).await?;
+        if first.is_empty() {
+            return Ok(Vec::new());
+        }
+        tokio::time::sleep(SETTLE).await;
+        let second = compare(links, link, first.keys().cloned().collect(), topics).await?;
+        let lasting = second.into_iter().filter_map(|(group, lacks)| {
+            let before = &first[&group];
+            let is_lasting =
+                |key: &Option<_>| key.is_none() || before.contains_key(&None) || before.contains_key(key);
+            lacks
+                .into_iter()
+                .filter(|(key, _)| is_lasting(key))
+                .min_by_key(|(_, (there, _))| *there)
+                .map(|(_, (there, lack))| (there, format!("group '{group}' {lack}")))
+        });
+        Ok(lasting.collect())
+    })
+}
+
+async fn compare(
+    links: &Arc<Links>,
+    link: &Link,
+    groups: BTreeSet<Arc<str>>,
+    topics: &[String],
+) -> Result<BTreeMap<Arc<str>, Lacks>, ServeError> {
+    links.context.metadata.linearize().await?;
+    let (groups, mut found) = (Vec::from_iter(groups), BTreeMap::new());
+    for part in groups.chunks(GROUPS_AT_ONCE) {
+        let exchange = Exchange::new(links, &link.name)?;
+        for (group, compared) in part.iter().zip(exchange.compare(part, Purpose::Count).await) {
+            let lacks = match compared {
+                Ok(compared) => lacks(&exchange, &compared, topics).await,
+                Err(why) => unreadable(&why),
+            };
+            found.extend((!lacks.is_empty()).then(|| (group.clone(), lacks)));
+        }
+    }
+    Ok(found)
+}
+
+fn unreadable(why: &Unequal) -> Lacks {
+    [(None, (false, format!("cannot be compared: {why}")))].into()
+}
+
+async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]) -> Lacks {
+    let (Exchange { image, link, .. }, Comparison { group, merge, copy, .. }) = (exchange, compared);
+    let state = |tp: &TopicPartition| image.links.state(tp.topic);
+    // A group that is running moves by itself later, unless a switch is about to end the copying.
+    let is_switching =
+        |tp: &TopicPartition| link.kind == LinkKind::Strandline && state(tp) == Some(LinkState::Closing);
+    let mut all = Vec::new();
+    if exchange.may_copy(compared) {
+        let mut offsets = copy.offsets(0);
+        offsets.retain(|(tp, _)| !compared.has_members_there() || is_switching(tp));
+        let partitions: Vec<_> = offsets.iter().map(|(tp, _)| *tp).collect();
+        for ((tp, wanted), end) in offsets.into_iter().zip(exchange.ends_there(&partitions).await) {
+            // An offset beyond the end of the log is copied as that end.
+            let offset = end.map_or(wanted.offset, |end| wanted.offset.min(end));
+            if image.committed_offset(group, tp).is_none_or(|here| here.offset != offset) {
+                all.push((tp, offset, "on the other cluster, but not on this one"));
+            }
+        }
+    }
+    let lacking_here = all.len();
+    // Members there refuse the offsets, also dead ones. That matters once the applications are to go back.
+    let goes_back = |tp: &TopicPartition| {
+        let topic = image.links.topic(tp.topic).filter(|_| link.kind == LinkKind::Kafka);
+        topic.is_some_and(|topic| topic.state != LinkState::Open && !topic.opened_at.is_empty())
+    };
+    let has_members = compared.has_members_there();
+    let place = match has_members {
+        true => "on this cluster; the other one takes it when the sessions of its members there have ended",
+        false => "on this cluster, but not on the other one",
+    };
+    let due: BTreeSet<_> = merge
+        .sends
+        .keys()
+        .copied()
+        .filter(|tp| !is_switching(tp) && (!has_members || goes_back(tp)))
+        .collect();
+    let ends = exchange.ends_here(due.clone()).await;
+    for tp in due {
+        let (here, there) = &merge.sends[&tp];
+        if here.offset <= *there || ends.get(&tp) != Some(there) {
+            all.push((tp, here.offset, place));
+        }
+    }
+    if !image.is_group_in_use(group) {
+        let held = merge.held.iter().filter(|(tp, _)| goes_back(tp));
+        let advice =
+            "after a reset on this cluster; `strandline migrate group NAME --back` resets it there too";
+        all.extend(held.map(|(tp, (here, _))| (*tp, here.offset, advice)));
+    }
+    let sentences = all.into_iter().enumerate().filter_map(|(index, (tp, offset, place))| {
+        let (topic, number) = exchange.name_of(tp);
+        let has = if offset < Offset::ZERO { "no offset".to_owned() } else { format!("offset {offset}") };
+        let is_meant = topics.is_empty() || topics.iter().any(|name| name == topic);
+        is_meant.then(|| {
+            (Some((tp, offset)), (index >= lacking_here, format!("has {has} in {topic}-{number} {place}")))
+        })
+    });
+    sentences.collect()
+}
