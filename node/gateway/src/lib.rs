@@ -22,6 +22,7 @@ pub mod extension;
 pub mod http;
 pub mod input;
 mod keep_alive;
+mod lanes;
 mod live;
 pub mod metrics;
 mod private_producers;

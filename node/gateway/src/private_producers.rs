@@ -3,15 +3,14 @@
 //! A node refuses a batch as a whole. The shared producer gathers the records of all callers into batches, so one
 //! caller's wrong schema id would fail the records of others. And a producer has one transaction at a time.
 
+use crate::draft::Draft;
 use crate::http::problem::Problem;
+use crate::lanes::{Lanes, Topics};
 use axum::http::StatusCode;
 use parking_lot::Mutex;
 use std::time::Duration;
 use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, TopicDescription, Transaction};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Most requests that have their own producer at one time.
-const PRODUCERS_MAX: usize = 32;
 /// Longest time for which the transaction of a gateway that has died holds up consumers.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -21,19 +20,23 @@ pub(crate) fn checks_schema_ids(topic: &TopicDescription) -> bool {
     is_set("confluent.value.schema.validation") || is_set("confluent.key.schema.validation")
 }
 
+pub(crate) fn topics_of(records: &[Draft]) -> Topics {
+    records.iter().map(|record| record.topic.clone()).collect()
+}
+
 #[derive(Debug)]
 pub(crate) struct PrivateProducers {
     builder: ProducerBuilder,
     /// Longest wait for a producer.
     patience: Duration,
-    free: Semaphore,
+    lanes: Lanes,
     idle: Mutex<Vec<Producer>>,
 }
 
 impl PrivateProducers {
     /// Producers are built when they are first needed.
     pub(crate) fn new(builder: ProducerBuilder, patience: Duration) -> Self {
-        PrivateProducers { builder, patience, free: Semaphore::new(PRODUCERS_MAX), idle: Mutex::default() }
+        PrivateProducers { builder, patience, lanes: Lanes::new(), idle: Mutex::default() }
     }
 
     /// Lends a producer to `write`, which must wait for the results of all its records.
@@ -42,9 +45,14 @@ impl PrivateProducers {
     /// 503 if no producer becomes free in time. `write` has not run then.
     pub(crate) async fn lend<F: Future>(
         &self,
+        topics: Topics,
         write: impl FnOnce(Producer) -> F,
     ) -> Result<F::Output, Problem> {
-        let _permit = self.permit("writes to topics that check schema ids").await?;
+        let lent = self.lanes.run(topics, self.patience, Box::pin(self.lend_now(write))).await;
+        lent.ok_or_else(|| not_ready("too many writes to topics that check schema ids wait for the cluster"))?
+    }
+
+    async fn lend_now<F: Future>(&self, write: impl FnOnce(Producer) -> F) -> Result<F::Output, Problem> {
         let idle = self.idle.lock().pop();
         let producer = idle.map_or_else(|| self.builder.clone().build(), Ok)?;
         // If the request is cancelled here, the producer may still hold records. It delivers them and ends.
@@ -60,9 +68,18 @@ impl PrivateProducers {
     pub(crate) async fn transact<F: Future>(
         &self,
         client: &Client,
+        topics: Topics,
         write: impl FnOnce(Transaction) -> F,
     ) -> Result<F::Output, Problem> {
-        let _permit = self.permit("atomic writes").await?;
+        let ended = self.lanes.run(topics, self.patience, Box::pin(self.transact_now(client, write))).await;
+        ended.ok_or_else(|| not_ready("too many atomic writes to these topics wait for the cluster"))?
+    }
+
+    async fn transact_now<F: Future>(
+        &self,
+        client: &Client,
+        write: impl FnOnce(Transaction) -> F,
+    ) -> Result<F::Output, Problem> {
         // Random, because gateways that share a name would fence each other.
         let build = || {
             let id = format!("strandline-gateway-{:016x}", client.fork_seed());
@@ -87,13 +104,6 @@ impl PrivateProducers {
             Ok(Err(_)) | Err(_) => return Err(not_ready("the cluster did not begin a transaction in time")),
         };
         Ok(write(transaction).await)
-    }
-
-    async fn permit(&self, writes: &str) -> Result<SemaphorePermit<'_>, Problem> {
-        match tokio::time::timeout(self.patience, self.free.acquire()).await {
-            Ok(Ok(permit)) => Ok(permit),
-            _ => Err(not_ready(format!("too many {writes} wait for the cluster"))),
-        }
     }
 }
 

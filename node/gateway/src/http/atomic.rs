@@ -7,6 +7,7 @@ use super::produce::failed;
 use crate::app::App;
 use crate::draft::Draft;
 use crate::extension::Rejections;
+use crate::private_producers::topics_of;
 use axum::http::StatusCode;
 use std::time::Duration;
 use strandline_client::{Delivery, Error, ErrorCode, Transaction};
@@ -24,8 +25,9 @@ pub(super) async fn write(
     if let Some((index, rejection)) = rejections.pop_first() {
         return Err(rejection.with("event", index).may_have_happened(false));
     }
-    let written =
-        app.transactional_producers.transact(&app.client, |transaction| commit(transaction, records));
+    let written = app
+        .transactional_producers
+        .transact(&app.client, topics_of(&records), |transaction| commit(transaction, records));
     written.await?.map_err(|error| problem(app, topic, error))
 }
 
