@@ -1,23 +1,63 @@
-//! What the routes for OpenTelemetry's exporters share (OTLP/HTTP with JSON). An exporter appends `/v1/logs` to the
+//! The shared parts of the routes for OpenTelemetry's exporters (OTLP/HTTP). An exporter appends `/v1/logs` to the
 //! address that it is given.
 
+mod protobuf;
+
 use super::cloudevents::essence;
+use super::extract::WriteRequest;
 use super::problem::Problem;
-use axum::http::{HeaderMap, StatusCode};
+use crate::app::AppState;
+use crate::input::otlp::MAX_SPLIT_BYTES;
+use axum::body::{Body, to_bytes};
+use axum::http::HeaderValue;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::response::{IntoResponse, Response};
 use serde::Serialize;
+use serde_json::Value;
 use utoipa::ToSchema;
 
-/// Refuses an export in Protobuf, which many exporters send unless they are told otherwise.
-///
-/// # Errors
-/// 415, with the setting to change.
-pub fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
-    if !essence(headers).contains("protobuf") {
-        return Ok(());
+/// An export as JSON may have this many times `http.max.body.bytes`. Usual ones grow to three times their size.
+const MAX_GROWTH: usize = 8;
+
+/// Serves an export in either encoding with a handler for JSON, and answers in the encoding of the request.
+pub async fn in_any_encoding<F>(
+    app: &AppState,
+    mut request: WriteRequest,
+    handle: impl FnOnce(WriteRequest) -> F,
+) -> Response
+where
+    F: Future<Output: IntoResponse>,
+{
+    let is_protobuf = essence(&request.headers).contains("protobuf");
+    if is_protobuf && let Err(problem) = convert_request(app, &mut request) {
+        return convert_response(problem.into_response()).await;
     }
-    let detail = "logs of OpenTelemetry are read only as JSON";
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", detail)
-        .hint("set `encoding: json` in the collector's exporter, or OTEL_EXPORTER_OTLP_PROTOCOL=http/json"))
+    let response = handle(request).await.into_response();
+    if is_protobuf { convert_response(response).await } else { response }
+}
+
+fn convert_request(app: &AppState, request: &mut WriteRequest) -> Result<(), Problem> {
+    let most = app.config.max_body_bytes.saturating_mul(MAX_GROWTH).min(MAX_SPLIT_BYTES);
+    let json = protobuf::to_json(&request.body, most).map_err(|why| {
+        Problem::invalid(format!("cannot read the export of logs in Protobuf: {why}"))
+            .hint("nothing was written")
+    })?;
+    app.admission.grow(&mut request.permit, json.len().min(app.config.max_inflight_bytes / 2))?;
+    request.body = json.into();
+    request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(())
+}
+
+/// Encodes a [`LogsExported`] or a problem in Protobuf. The status and headers such as `Retry-After` stay.
+async fn convert_response(response: Response) -> Response {
+    let (mut parts, body) = response.into_parts();
+    let body = to_bytes(body, MAX_SPLIT_BYTES).await.unwrap_or_default();
+    let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let body =
+        if parts.status.is_success() { protobuf::response(&document) } else { protobuf::status(&document) };
+    parts.headers.remove(CONTENT_LENGTH);
+    parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
+    Response::from_parts(parts, Body::from(body))
 }
 
 /// The answer to an export of logs. It is empty if all log records were accepted.

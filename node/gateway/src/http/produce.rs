@@ -15,7 +15,7 @@ use super::cloudevents::{self, essence};
 use super::event::{self, Event, EventBody};
 use super::extract::{PathParams, QueryParams, Upload, WriteRequest, text_of};
 use super::idempotency::{CachedResponse, Key, Outcome, digest_of, key_of, once};
-use super::logs::{LogsExported, require_json};
+use super::logs::{LogsExported, in_any_encoding};
 use super::problem::Problem;
 use super::sender_id;
 use super::typed::{self, Unencoded};
@@ -24,7 +24,7 @@ use crate::app::{App, AppState, check_topic_name};
 use crate::draft::Draft;
 use crate::extension::Rejections;
 use crate::input::otlp;
-use crate::private_producers::checks_schema_ids;
+use crate::private_producers::{checks_schema_ids, topics_of};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -178,8 +178,8 @@ pub(crate) async fn produce_to(
 
 /// Write logs of OpenTelemetry to a topic
 ///
-/// OTLP/HTTP with JSON. Each log record becomes a record, together with its resource and scope. Give the exporter
-/// the address without `/v1/logs`.
+/// OTLP/HTTP with Protobuf or JSON. Each log record becomes a record in JSON, together with its resource and scope.
+/// Give the exporter the address without `/v1/logs`.
 #[utoipa::path(
     post,
     path = "/v1/topics/{topic}/v1/logs",
@@ -194,7 +194,7 @@ pub(crate) async fn export_logs(
     Upload(request): Upload,
 ) -> Response {
     let target = Target { topic: topic.into(), is_fixed: true, content: Content::Logs, is_atomic: false };
-    answer(app, target, request).await
+    in_any_encoding(&app, request, |request| answer(app.clone(), target, request)).await
 }
 
 async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Response {
@@ -258,7 +258,7 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
         }
         let record =
             records.into_iter().next().ok_or_else(|| Problem::invalid("the body contains no event"))?;
-        let written = write_one(app, record.into()).await?.map_err(|error| failed(app, topic, error))?;
+        let written = write_one(app, record).await?.map_err(|error| failed(app, topic, error))?;
         app.meters.wrote(1);
         return Ok(CachedResponse::new(StatusCode::OK, &ProduceResult::from(written)));
     }
@@ -270,19 +270,23 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
     }
     match is_checked {
         true => {
+            let topics = topics_of(&records);
             let write =
                 |producer| async move { write_all(app, &producer, target, records, rejections).await };
-            app.private_producers.lend(write).await?
+            app.private_producers.lend(topics, write).await?
         }
         false => write_all(app, &app.producer, target, records, rejections).await,
     }
 }
 
 /// Writes one record. If its batch is refused as invalid, perhaps for another caller's record, it is sent alone.
-async fn write_one(app: &App, record: Record) -> Result<Result<Delivery, Error>, Problem> {
+async fn write_one(app: &App, draft: Draft) -> Result<Result<Delivery, Error>, Problem> {
+    let (topic, record): (_, Record) = (draft.topic.clone(), draft.into());
     match app.producer.send_and_wait(record.clone()).await {
         Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
-            app.private_producers.lend(|producer| async move { producer.send_and_wait(record).await }).await
+            app.private_producers
+                .lend([topic].into(), |producer| async move { producer.send_and_wait(record).await })
+                .await
         }
         written => Ok(written),
     }
@@ -328,7 +332,6 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
         return Ok(Parsed { records: records.collect(), single: is_single, partitions, unencoded });
     }
     if target.content == Content::Logs {
-        require_json(headers)?;
         let logs = log_records(&text_of(headers, body)?)
             .map_err(|why| Problem::invalid(why).hint("nothing was written"))?;
         let records = logs.into_iter().map(|log| Draft::to(topic.clone()).value(log));

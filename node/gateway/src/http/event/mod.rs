@@ -66,8 +66,8 @@ pub(crate) struct Event<'a> {
     #[serde(default)]
     #[schema(value_type = Option<SchemaChoice>)]
     key_schema: Option<Box<SchemaChoice>>,
-    /// Any JSON.
-    #[serde(borrow, deserialize_with = "present")]
+    /// Any JSON. It may also be named `payload`.
+    #[serde(borrow, alias = "payload", deserialize_with = "present")]
     #[schema(value_type = serde_json::Value, required = true)]
     value: Option<&'a RawValue>,
     #[serde(default)]

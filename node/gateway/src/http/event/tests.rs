@@ -203,3 +203,10 @@ proptest! {
         again(&consumed(key.as_deref(), value.as_deref(), &headers));
     }
 }
+
+#[test]
+fn payload_is_another_name_of_value() {
+    let written = records(r#"{"key":"order-123","payload":{"total":5}}"#).unwrap();
+    assert_eq!(written[0].value.as_deref(), Some(&br#"{"total":5}"#[..]));
+    assert!(records(r#"{"value":1,"payload":2}"#).is_err_and(|why| why.contains("duplicate")));
+}
