@@ -22,6 +22,7 @@ use crate::time::{TIME_UNKNOWN, age_ms};
 use crate::transactions::Transactions;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_record::{
     BatchHeader, Offset, ProducerEpoch, ProducerId, ProducerStamp, TimestampType, TransactionNumber,
     sequence_plus,
@@ -92,6 +93,9 @@ pub struct Producers {
     uses: u64,
     #[serde(skip)]
     uptime_ms: i64,
+    /// Producers that were forgotten to make room, and are not in the store's count yet.
+    #[serde(skip)]
+    evicted: u64,
     /// Stored separately in an index, and only if the log has transactions.
     #[serde(skip)]
     pub transactions: Transactions,
@@ -273,6 +277,14 @@ impl Producers {
                 return;
             }
             self.forget_unless_needed(id, may_grow);
+            self.evicted += u64::from(!self.known.contains_key(&id));
+        }
+    }
+
+    /// Adds the producers that were forgotten to make room since the last call to `total`.
+    pub fn count_evicted(&mut self, total: &AtomicU64) {
+        if self.evicted > 0 {
+            total.fetch_add(std::mem::take(&mut self.evicted), Ordering::Relaxed);
         }
     }
 
@@ -480,5 +492,8 @@ mod tests {
         offer(&mut producers, new).unwrap();
         assert_eq!((producers.len(), producers.by_use.len()), (PRODUCERS_MAX, PRODUCERS_MAX));
         assert!(!producers.known.contains_key(&0) && producers.known.contains_key(&7));
+        let total = AtomicU64::new(0);
+        (0..2).for_each(|_| producers.count_evicted(&total));
+        assert_eq!(total.into_inner(), 1);
     }
 }

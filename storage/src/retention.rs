@@ -86,6 +86,7 @@ impl Inner {
     fn expire_producers(&mut self, shared: &Shared) {
         if let Some(loaded) = &mut self.loaded {
             loaded.producers.set_uptime(shared.uptime_ms());
+            loaded.producers.count_evicted(&shared.evicted_producers);
             loaded.producers.transactions.decide_to(self.transactions.decided_to);
             loaded.producers.expire(shared.config.producer_id_expiration_ms);
         }

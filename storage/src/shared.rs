@@ -113,6 +113,8 @@ pub(crate) struct Shared {
     pub time_known: AtomicBool,
     /// See [`crate::Store::set_uptime`].
     pub uptime_ms: AtomicI64,
+    /// See [`crate::Store::evicted_producers`].
+    pub evicted_producers: AtomicU64,
     pub high_watermarks: SavedHighWatermarks,
     garbage: Mutex<Vec<Garbage>>,
     /// Bytes appended without the journal since the last checkpoint.
@@ -170,6 +172,7 @@ impl Shared {
             timestamps_count_from_ms: AtomicI64::new(0),
             time_known: AtomicBool::new(parts.time_known),
             uptime_ms: AtomicI64::new(0),
+            evicted_producers: AtomicU64::new(0),
             high_watermarks: SavedHighWatermarks::default(),
             garbage: Mutex::default(),
             unjournaled: AtomicU64::new(0),

@@ -296,6 +296,16 @@ impl Store {
         self.shared.cache.used()
     }
 
+    /// The number of idempotent producers that logs have forgotten before their expiry, to make room for others.
+    pub fn evicted_producers(&self) -> u64 {
+        self.shared.evicted_producers.load(Ordering::Relaxed)
+    }
+
+    /// [`DedupStats::forgotten_early`](crate::DedupStats::forgotten_early), without a visit to each log.
+    pub fn evicted_keys(&self) -> u64 {
+        self.shared.dedup.forgotten_early() as u64
+    }
+
     /// Sets how long the process has been running, by a monotonic clock; call it about every second. Idle
     /// producers are forgotten by this time, which no change of the wall clock affects.
     pub fn set_uptime(&self, uptime: Duration) {

@@ -67,6 +67,11 @@ impl Inspect {
             })
     }
 
+    /// Counts a response for an `Idempotency-Key` that the gateway in this process has dropped for lack of room.
+    pub fn response_evicted(&self) {
+        self.context.meters.evicted_responses.inc();
+    }
+
     /// Voters and learners of the metadata, as this node knows them.
     pub fn membership(&self) -> strandline_raft::Membership {
         self.context.raft.membership()

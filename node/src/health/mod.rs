@@ -3,5 +3,6 @@
 pub mod cluster_log;
 pub mod disk;
 pub mod inspect;
+pub mod limits;
 pub mod metrics;
 pub mod report;

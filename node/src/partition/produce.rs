@@ -174,6 +174,10 @@ impl Partition {
             error @ AppendError::ProducerFenced { .. } => ServeError::ProducerFenced(error.to_string()),
             error @ AppendError::TransactionOpen { .. } => ServeError::NotInTransaction(error.to_string()),
             AppendError::TransactionWithDedup => ServeError::TransactionWithDedup,
+            error @ AppendError::TooManyProducers { .. } => {
+                self.context.meters.refused_producers.inc();
+                ServeError::Storage(error.to_string())
+            }
             AppendError::StorageFull => ServeError::StorageFull,
             AppendError::KeysNotRead => ServeError::KeysNotRead,
             AppendError::Damaged { from } => ServeError::Damaged(from),

@@ -202,6 +202,7 @@ async fn run_node(
             tasks.spawn("compaction", paced::compact(context.clone()));
             tasks.spawn("markers", broker.confirmations().run(context.clone()));
             tasks.spawn("transactions", transactions::watch(context.clone()));
+            tasks.spawn("limits", crate::health::limits::watch(context.clone()));
             tasks.spawn("links", links.clone().run());
             tasks.spawn("cluster log", cluster_log::run(context.clone()));
             tasks.spawn("log ends", background::read_log_ends(context.clone(), broker.clone()));

@@ -21,6 +21,12 @@ impl strandline_gateway::OwnNode for OwnNode {
         self.0.get().is_some_and(Inspect::in_sync)
     }
 
+    fn response_evicted(&self) {
+        if let Some(node) = self.0.get() {
+            node.response_evicted();
+        }
+    }
+
     fn metadata_index(&self) -> Option<u64> {
         self.0.get().map(|node| node.image().index)
     }

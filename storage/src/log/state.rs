@@ -237,6 +237,7 @@ impl Inner {
         }
         let loaded = self.loaded.as_mut().expect("it was just set");
         loaded.producers.set_uptime(shared.uptime_ms());
+        loaded.producers.count_evicted(&shared.evicted_producers);
         loaded.producers.transactions.decide_to(self.transactions.decided_to);
         Ok(loaded)
     }

@@ -14,7 +14,7 @@
 use super::access;
 use super::extract::WriteRequest;
 use super::problem::Problem;
-use crate::app::App;
+use crate::app::{App, OwnNode};
 use axum::Json;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -40,6 +40,8 @@ const PROBLEM_BYTES: usize = 4;
 const MAX_PROBLEM: usize = 64 << 10;
 /// Maximum length of a key, in bytes.
 const MAX_KEY: usize = 255;
+/// Shortest interval between log lines about evicted answers.
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A successful response, serialized so that it can be repeated.
 #[derive(Clone, Debug)]
@@ -92,6 +94,33 @@ struct Known {
     /// Entries with an answer, ordered by the time of the answer.
     done: VecDeque<(Instant, Key)>,
     bytes: usize,
+    evictions: Evictions,
+}
+
+/// Answers that were dropped within their window, for lack of room.
+#[derive(Debug, Default)]
+struct Evictions {
+    total: u64,
+    /// The node that reports them. A gateway without one writes to the log itself.
+    node: Option<Arc<dyn OwnNode>>,
+    warned: Option<Instant>,
+}
+
+impl Evictions {
+    fn add(&mut self, now: Instant) {
+        self.total += 1;
+        if let Some(node) = &self.node {
+            node.response_evicted();
+        } else if self.warned.is_none_or(|at| now >= at + WARNING_INTERVAL) {
+            self.warned = Some(now);
+            tracing::warn!(
+                total = self.total,
+                "responses for an Idempotency-Key are dropped before their window ends, so a retry is carried out again; \
+                 they are limited by http.idempotency.max.keys and to 32 MiB: shorten http.idempotency.window.ms, or use a \
+                 topic with dedup.key"
+            );
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -122,6 +151,17 @@ struct OutcomeTicket {
 impl IdempotencyCache {
     pub(crate) fn new(window: Duration, max_keys: usize) -> IdempotencyCache {
         IdempotencyCache { window, max_keys, known: Mutex::default() }
+    }
+
+    /// Lets the node in this process report evicted answers.
+    pub(crate) fn reporting_to(mut self, node: Option<Arc<dyn OwnNode>>) -> Self {
+        self.known.get_mut().evictions.node = node;
+        self
+    }
+
+    /// The number of answers that were dropped within their window.
+    pub(crate) fn evicted(&self) -> u64 {
+        self.known.lock().evictions.total
     }
 
     fn begin(&self, key: Key, digest: Digest) -> Lookup {
@@ -182,6 +222,9 @@ impl Known {
             }
             let (_, key) = self.done.pop_front().expect("front() returned an entry");
             self.remove(&key);
+            if !old {
+                self.evictions.add(now);
+            }
         }
     }
 
@@ -394,6 +437,7 @@ mod tests {
         for name in ["a", "b", "c"] {
             answers.finish(first(&answers, name), told("1"));
         }
+        assert_eq!(answers.evicted(), 1);
         assert!(again(&answers, "c").await.is_ok());
         first(&answers, "a");
         assert_eq!(answers.known.lock().entries.len(), 2);

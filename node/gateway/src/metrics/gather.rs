@@ -12,6 +12,7 @@ impl Source for App {
         let records = self.meters.records();
         page.add(&RECORDS, &[&"in"], records.written);
         page.add(&RECORDS, &[&"out"], records.read);
+        page.add(&KEYS_FORGOTTEN, &[], self.idempotency.evicted());
         self.host.extensions.iter().for_each(|extension| extension.gather(page));
     }
 }

@@ -22,6 +22,8 @@ table! {
         "Records written (in) and read (out) over HTTP");
     REFUSED = counter("strandline_http_refused_total", &["reason"],
         "Requests refused with 429, by the limit that they exceeded");
+    KEYS_FORGOTTEN = counter("strandline_http_idempotency_keys_forgotten_total", &[],
+        "Responses for an Idempotency-Key dropped within their window, beyond http.idempotency.max.keys or 32 MiB");
     IN_FLIGHT = gauge("strandline_http_in_flight_requests", &["class"], "Requests in flight");
     IN_FLIGHT_MAX = gauge("strandline_http_in_flight_requests_max", &["class"],
         "Maximum number of requests in flight (http.max.inflight.requests, http.max.inflight.reads)");

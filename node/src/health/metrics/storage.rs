@@ -40,6 +40,8 @@ pub(super) fn gather(context: &Context, page: &mut Page) {
     page.add(&DEDUP_KEYS, &[], dedup.keys);
     page.add(&DEDUP_BYTES, &[], dedup.bytes);
     page.add(&DEDUP_FORGOTTEN, &[], dedup.forgotten_early);
+    page.add(&PRODUCERS_FORGOTTEN, &[], store.evicted_producers());
+    page.add(&PRODUCERS_REFUSED, &[], context.meters.refused_producers.get());
 
     let compaction = store.compaction_stats();
     page.add(&COMPACTION_PASSES, &[&"completed"], compaction.passes);

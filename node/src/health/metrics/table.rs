@@ -111,8 +111,12 @@ table! {
         "Transactional ids by state, according to the metadata of this node: open (a transaction is open), closing (its markers are not confirmed) or idle");
     TRANSACTIONS_BYTES = gauge("strandline_transactions_memory_bytes", &[],
         "Approximate memory used for transactional ids and their transactions");
+    TRANSACTIONS_BYTES_MAX = gauge("strandline_transactions_memory_max_bytes", &[],
+        "Limit of the memory for transactional ids and their transactions (transaction.max.bytes)");
+    TRANSACTIONAL_IDS_DROPPED = counter("strandline_transactions_dropped_ids_total", &[],
+        "Unused transactional ids that the cluster dropped before they expired, because of transaction.max.bytes");
     TRANSACTIONS_OLDEST = gauge("strandline_transactions_oldest_seconds", &[],
-        "Time for which this node has seen the oldest open transaction of the cluster");
+        "Age of the oldest open transaction of the cluster");
     TRANSACTIONS_OVERDUE = gauge("strandline_transactions_overdue_seconds", &[],
         "Longest time for which an open transaction of the cluster has been past its time-out");
     TRANSACTIONS_ENDED = counter("strandline_transactions_ended_total", &["outcome", "reason"],
@@ -211,6 +215,10 @@ table! {
     DEDUP_BYTES = gauge("strandline_dedup_memory_bytes", &[], "Memory used for idempotency keys");
     DEDUP_FORGOTTEN = counter("strandline_dedup_keys_forgotten_total", &[],
         "Idempotency keys forgotten before their window ended, because there were more than dedup.max.keys");
+    PRODUCERS_FORGOTTEN = counter("strandline_producers_forgotten_total", &[],
+        "Idempotent producers that a partition forgot before they expired, because it had 50000");
+    PRODUCERS_REFUSED = counter("strandline_producers_refused_total", &[],
+        "Batches of new idempotent producers that were refused, because 50000 wrote to the partition within 10 minutes");
     COMPACTION_PASSES = counter("strandline_compaction_passes_total", &["outcome"],
         "Compaction passes over a partition, by outcome");
     COMPACTION_READ = counter("strandline_compaction_read_bytes_total", &[], "Bytes read by compaction");

@@ -16,6 +16,8 @@ pub(super) fn gather(context: &Context, page: &mut Page) {
         page.add(&TRANSACTIONS, &[&state], count);
     }
     page.add(&TRANSACTIONS_BYTES, &[], agreed.bytes());
+    page.add(&TRANSACTIONS_BYTES_MAX, &[], image.transaction_limit.max_bytes);
+    page.add(&TRANSACTIONAL_IDS_DROPPED, &[], image.transaction_limit.dropped);
     let seconds = |ms: &AtomicU64| ms.load(Ordering::Relaxed) as f64 / 1000.0;
     page.add(&TRANSACTIONS_OLDEST, &[], seconds(&meters.oldest_ms));
     page.add(&TRANSACTIONS_OVERDUE, &[], seconds(&meters.overdue_ms));
