@@ -7,6 +7,7 @@ use strandline_core::group::GroupError;
 use strandline_metadata::links::LinkRejection;
 use strandline_metadata::{AclOperation, Rejection, ResourceType};
 use strandline_record::{BrokerId, InvalidRecord, LeaderEpoch, Offset};
+use strandline_wire::shell;
 use uuid::Uuid;
 
 fn not_leader(leader: Option<BrokerId>) -> &'static str {
@@ -26,19 +27,19 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
         }
         name_of_operation.push(letter.to_ascii_lowercase());
     }
-    // The command is pasted into a shell, and the names are the client's.
-    let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
-    let is_plain = user.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
-    let (who, which) = (if is_plain { user.to_owned() } else { quoted(user) }, quoted(name));
+    let who = shell::option("--user", user);
+    // Rules take patterns, so the name always has quotes.
+    let quoted = Some(shell::word(name)).filter(|word| word != name).unwrap_or_else(|| format!("'{name}'"));
+    let which = format!("{}{quoted}", if name.starts_with('-') { '=' } else { ' ' });
     let (thing, option) = match resource {
-        ResourceType::Topic => (format!("topic {name}"), format!("--topic {which}")),
-        ResourceType::Group => (format!("group {name}"), format!("--group {which}")),
+        ResourceType::Topic => (format!("topic {name}"), format!("--topic{which}")),
+        ResourceType::Group => (format!("group {name}"), format!("--group{which}")),
         ResourceType::Cluster => ("the cluster".to_owned(), "--cluster".to_owned()),
         ResourceType::TransactionalId => {
-            (format!("transactional id {name}"), format!("--transactional-id {which}"))
+            (format!("transactional id {name}"), format!("--transactional-id{which}"))
         }
-        ResourceType::Subject => (format!("subject {name}"), format!("--subject {which}")),
-        ResourceType::User => (format!("user {name}"), format!("--user-principal {which}")),
+        ResourceType::Subject => (format!("subject {name}"), format!("--subject{which}")),
+        ResourceType::User => (format!("user {name}"), format!("--user-principal{which}")),
     };
     // Consumers and producers ask where a group or topic is before anything else, and need more than that.
     let (needed, others) = match (operation, resource) {
@@ -51,7 +52,7 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
         _ => (&*name_of_operation, ""),
     };
     format!(
-        "user {user} may not {name_of_operation} {thing}; `strandline acl add --user {who} {option} --allow {needed}` \
+        "user {user} may not {name_of_operation} {thing}; `strandline acl add {who} {option} --allow {needed}` \
          allows it{others}, unless another rule denies it"
     )
 }

@@ -4,7 +4,6 @@ use super::Admin;
 use crate::call::{Effect, Via};
 use crate::commits::{CommittedOffset, parse_commit};
 use crate::error::{Error, Result};
-use crate::isolation::Isolation;
 use crate::types::{OffsetAndMetadata, OffsetSpec, TopicPartition, id_from};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -110,7 +109,7 @@ impl Admin {
         })
     }
 
-    /// Deletes a group and its committed offsets. The group must not have members.
+    /// Deletes a group with its committed and pending offsets. The group must not have members.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY`, `GROUP_NOT_FOUND`.
@@ -212,11 +211,7 @@ impl Admin {
     ) -> Result<BTreeMap<TopicPartition, i64>> {
         let all = |spec| partitions.iter().map(move |tp| (tp.clone(), spec)).collect::<Vec<_>>();
         let found = self.list_offsets(all(to)).await?;
-        // An offset that is named may lie among the records of open transactions.
-        let isolation = match to {
-            OffsetSpec::Offset(_) => Isolation::Uncommitted,
-            _ => self.client.isolation,
-        };
+        let isolation = self.client.isolation_for(to);
         let ends = self.with_isolation(isolation).list_offsets(all(OffsetSpec::Latest)).await?;
         let starts = match to {
             OffsetSpec::Offset(_) => self.list_offsets(all(OffsetSpec::Earliest)).await?,
@@ -234,21 +229,24 @@ impl Admin {
 
     /// Deletes the offsets that a group has committed for these partitions.
     pub async fn delete_group_offsets(&self, group: &str, partitions: Vec<TopicPartition>) -> Result<()> {
-        let topics = self.client.inner.by_topic_id(&partitions).await?;
-        self.client
-            .inner
-            .call(
-                format!("delete offsets of group {group}"),
-                Via::Coordinator(group),
-                Effect::Idempotent,
-                |mut wire, _| {
-                    let request =
-                        v1::DeleteOffsetsRequest { group: group.to_owned(), topics: topics.clone() };
-                    wire.delete_offsets(request)
-                },
-            )
-            .await
-            .map(drop)
+        let steps = async {
+            let topics = self.client.inner.by_topic_id(&partitions).await?;
+            self.client
+                .inner
+                .call(
+                    format!("delete offsets of group {group}"),
+                    Via::Coordinator(group),
+                    Effect::Idempotent,
+                    |mut wire, _| {
+                        let request =
+                            v1::DeleteOffsetsRequest { group: group.to_owned(), topics: topics.clone() };
+                        wire.delete_offsets(request)
+                    },
+                )
+                .await
+                .map(drop)
+        };
+        self.client.inner.operation(steps).await
     }
 }
 

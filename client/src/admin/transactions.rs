@@ -29,7 +29,7 @@ pub struct TransactionDescription {
     pub timeout: Duration,
     /// Start of the open transaction in milliseconds since the Unix epoch; `None` if none is open.
     pub start_time_ms: Option<i64>,
-    /// Cause of the last transaction's end: `client`, `timeout`, `fence` or `operator`.
+    /// Cause of the last transaction's end: `client`, `timeout`, `fence`, `operator` or `election`.
     pub end_reason: Option<String>,
     /// Partitions of the open transaction, or those that wait for a marker. Empty in a list.
     pub partitions: Vec<TopicPartition>,
@@ -55,8 +55,27 @@ impl Admin {
     /// # Errors
     /// `REJECTED` if the nodes are of a release without transactions.
     pub async fn list_transactions(&self) -> Result<Vec<TransactionDescription>> {
+        self.matching_transactions(v1::ListTransactionsRequest::default()).await
+    }
+
+    /// Describes the open transactions that have pending offsets of a group, if the user may describe their ids. A
+    /// consumer of the group starts none of these partitions until the transaction ends.
+    ///
+    /// # Errors
+    /// `REJECTED` if the nodes are of a release without transactions.
+    pub async fn group_transactions(&self, group: &str) -> Result<Vec<TransactionDescription>> {
+        let request = v1::ListTransactionsRequest { only_open: true, group: Some(group.to_owned()) };
+        let mut all = self.matching_transactions(request).await?;
+        all.retain(|one| one.offsets.iter().any(|pending| pending.group == group));
+        Ok(all)
+    }
+
+    pub(crate) async fn matching_transactions(
+        &self,
+        request: v1::ListTransactionsRequest,
+    ) -> Result<Vec<TransactionDescription>> {
         let listed = self.call_transactions("list transactions".to_owned(), Effect::ReadOnly, |channel| {
-            service(channel).list_transactions(v1::ListTransactionsRequest {})
+            service(channel).list_transactions(request.clone())
         });
         let mut all: Vec<_> = listed.await?.transactions.into_iter().map(parse).collect();
         all.sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));

@@ -141,7 +141,7 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
         let intended = replication.into_iter().map(|(topic, known)| (topic, known.intended)).collect();
         let minimums = minimums(admin, &topics).await;
         let (groups, transactions) = futures::join!(
-            part("consumer groups", &skipped, groups::gather(admin, &status.brokers, &topics)),
+            part("consumer groups", &skipped, groups::gather(admin, &status.brokers, &topics, &skipped)),
             part("transactions", &skipped, transactions::gather(admin))
         );
         let skipped = skipped.into_inner();

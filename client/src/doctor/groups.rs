@@ -9,6 +9,7 @@ use crate::read::{Page, ReadOptions};
 use crate::types::{OffsetSpec, TopicPartition};
 use futures::StreamExt;
 use std::time::Duration;
+use strandline_wire::shell;
 
 /// Maximum number of groups that are examined, the first ones by name.
 const MAX_GROUPS: usize = 500;
@@ -47,10 +48,16 @@ pub(super) async fn gather(
     admin: &Admin,
     brokers: &[Broker],
     topics: &[TopicDescription],
+    skipped: &parking_lot::Mutex<Vec<String>>,
 ) -> Result<Vec<GroupFacts>> {
     let groups = admin.list_groups().await?;
     if groups.is_empty() {
         return Ok(Vec::new());
+    }
+    if groups.len() > MAX_GROUPS {
+        skipped
+            .lock()
+            .push(format!("consumer groups: those after the first {MAX_GROUPS} of {}", groups.len()));
     }
     let ends = admin.high_watermarks(brokers, topics, ENDS_TIMEOUT).await;
     let now_ms = admin.client.now_ms();
@@ -112,13 +119,13 @@ async fn read_one(admin: &Admin, partition: &TopicPartition, offset: i64) -> Opt
 
 pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
     let examined = groups.iter().filter_map(|group| {
-        let name = &group.name;
+        let (name, operand) = (shell::word(&group.name), shell::operand(&group.name));
         if !group.has_members {
             return Some(Finding {
                 kind: &GROUP_ABANDONED,
                 what: format!("group {name} has no members and is {} records behind", group.lag),
                 cure: format!(
-                    "Start its consumers. If the group is no longer needed, delete it: `strandline group delete {name}`"
+                    "Start its consumers. If the group is no longer needed, delete it: `strandline group delete {operand}`"
                 ),
                 nodes: Vec::new(),
             });
@@ -134,7 +141,7 @@ pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
                 waiting.offset, waiting.partition, group.lag
             ),
             cure: format!(
-                "`strandline group describe {name}` names the member that reads this partition: read its log. Often it \
+                "`strandline group describe {operand}` names the member that reads this partition: read its log. Often it \
                  fails at one record again and again, or waits for another service"
             ),
             nodes: Vec::new(),

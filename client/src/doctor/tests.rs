@@ -414,3 +414,9 @@ fn a_topic_that_refuses_writes_at_each_restart_is_named_while_all_nodes_run() {
 fn nodes_are_listed_as_a_sentence() {
     assert_eq!([nodes(&[]), nodes(&[2]), nodes(&[1, 2, 3])], ["no node", "node 2", "nodes 1, 2 and 3"]);
 }
+
+#[test]
+fn advice_quotes_the_name_of_a_group() {
+    let group = GroupFacts { name: "old team>x".to_owned(), has_members: false, lag: 1, waiting: None };
+    assert!(examine(&[group], 0)[0].cure.ends_with("`strandline group delete 'old team>x'`"));
+}

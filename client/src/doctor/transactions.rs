@@ -5,6 +5,7 @@ use super::kinds::TRANSACTION_OVERDUE;
 use crate::admin::Admin;
 use crate::error::{ErrorCode, Result};
 use std::time::Duration;
+use strandline_wire::{shell, v1};
 
 /// Time after its time-out within which a transaction ends, even if a node fails just then.
 const GRACE: Duration = Duration::from_secs(30);
@@ -18,11 +19,13 @@ pub(super) struct TransactionFacts {
 }
 
 pub(super) async fn gather(admin: &Admin) -> Result<Vec<TransactionFacts>> {
-    let all = match admin.list_transactions().await {
-        // Nodes of an older release have none.
-        Err(error) if error.code() == Some(ErrorCode::Rejected) => Vec::new(),
-        all => all?,
-    };
+    let all =
+        match admin.matching_transactions(v1::ListTransactionsRequest { only_open: true, group: None }).await
+        {
+            // Nodes of an older release have none.
+            Err(error) if error.code() == Some(ErrorCode::Rejected) => Vec::new(),
+            all => all?,
+        };
     let open = all.into_iter().filter_map(|it| {
         Some(TransactionFacts { start_ms: it.start_time_ms?, timeout: it.timeout, id: it.transactional_id })
     });
@@ -43,13 +46,13 @@ pub(super) fn examine(open: &[TransactionFacts], now_ms: i64) -> Option<Finding>
         what: format!(
             "the transaction of {} has been open for {} s, with a time-out of {} s{others}; readers of committed \
              records wait behind it",
-            oldest.id,
+            shell::word(&oldest.id),
             age(oldest).as_secs(),
             oldest.timeout.as_secs()
         ),
         cure: format!(
             "`strandline txn describe {0}` shows its partitions, and `strandline txn abort {0}` ends it",
-            oldest.id
+            shell::operand(&oldest.id)
         ),
         nodes: Vec::new(),
     })
@@ -68,6 +71,8 @@ mod tests {
         };
         let all = [open("patient", 0, 900), open("b", 2_000, 60), open("a", 1_000, 60)];
         assert_eq!(examine(&all, 91_000), None);
+        let cure = examine(&[open("a; b", 0, 1)], 100_000).unwrap().cure;
+        assert!(cure.contains("`strandline txn abort 'a; b'`"), "{cure}");
         let what = examine(&all, 100_000).unwrap().what;
         assert!(
             what.contains("of a has been open for 99 s, with a time-out of 60 s (1 more overdue)"),

@@ -1,17 +1,24 @@
-//! Messages and services of Strandline's gRPC protocols, generated from the .proto files: [`v1`] for clients
-//! and [`peer`] between nodes.
+//! Messages and services of Strandline's gRPC protocols, which `cargo xtask proto` generates from the .proto files:
+//! [`v1`] for clients and `peer` between nodes.
 
 pub mod assign;
 pub mod codec;
 pub mod produce;
 pub mod rpc;
+#[cfg(feature = "scram")]
 #[doc(hidden)]
 pub mod scram;
+#[doc(hidden)]
+pub mod shell;
+
+/// Header with the id of the cluster that a call is meant for. A node of another cluster refuses the call, and returns
+/// its own cluster's id in the same header.
+pub const CLUSTER_HEADER: &str = "strandline-cluster-id";
 
 /// The protocol between clients and brokers (`strandline.v1`).
 #[allow(clippy::all, clippy::disallowed_methods, missing_docs)]
 pub mod v1 {
-    tonic::include_proto!("strandline.v1");
+    include!("generated/strandline.v1.rs");
 
     /// Shows no password.
     impl std::fmt::Debug for LinkLogin {
@@ -29,7 +36,8 @@ pub mod v1 {
 }
 
 /// The protocol between nodes (`strandline.peer.v1`).
+#[cfg(feature = "server")]
 #[allow(clippy::all, clippy::disallowed_methods, missing_docs)]
 pub mod peer {
-    tonic::include_proto!("strandline.peer.v1");
+    include!("generated/strandline.peer.v1.rs");
 }

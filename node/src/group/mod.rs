@@ -386,10 +386,12 @@ impl Groups {
                 members: Vec::new(),
             },
         })?;
+        let (image, id) = (self.context.image(), Arc::from(group));
         if described.phase == GroupPhase::Dead
-            && self.context.image().group_offsets(&Arc::from(group)).next().is_some()
+            && (image.group_offsets(&id).next().is_some()
+                || image.transactions.pending_offsets(&id).next().is_some())
         {
-            // The group never had members, but offsets were committed for it.
+            // The group never had members, but offsets were committed for it or are pending.
             described.phase = GroupPhase::Empty;
         }
         Ok(described)

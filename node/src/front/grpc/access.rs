@@ -18,6 +18,7 @@ use strandline_metadata::{
     Acl, AclOperation as Operation, AclPermission as Permission, Command, CredentialChange, MetadataVersion,
     PatternType, Rejection, ResourceType, ScramCredential as Credential, ScramMechanism as Mechanism,
 };
+use strandline_wire::shell;
 use strandline_wire::v1::access_server::Access;
 use strandline_wire::v1::{self, *};
 use tonic::{Request, Response};
@@ -59,12 +60,14 @@ impl AccessFront {
         }
         if must_exist && !exists {
             return Err(rejected(format!(
-                "there is no user {name}; add it with `strandline user add {name}`"
+                "there is no user {name}; add it with `strandline user add {}`",
+                shell::operand(&name)
             )));
         }
         if must_be_new && exists {
             return Err(rejected(format!(
-                "user {name} exists; `strandline user password {name}` changes its password"
+                "user {name} exists; `strandline user password {}` changes its password",
+                shell::operand(&name)
             )));
         }
         if credentials.is_empty() {

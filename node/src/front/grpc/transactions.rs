@@ -4,7 +4,9 @@ use super::answer::{Answer, Answers};
 use super::login::split;
 use super::{check_listed, convert, groups};
 use crate::error::ServeError;
-use crate::service::transactions::{OffsetOwner, TransactionSender, TransactionSummary};
+use crate::service::transactions::{
+    OffsetOwner, TransactionDescription, TransactionSender, TransactionSummary,
+};
 use crate::service::{Caller, Service};
 use std::sync::Arc;
 use strandline_metadata::transactions::{ProducerIdentity, TransactionFlow, TransactionReply};
@@ -67,13 +69,8 @@ impl Transactions for TransactionsFront {
         &self,
         request: Request<ListTransactionsRequest>,
     ) -> Answer<TransactionsResponse> {
-        let listed = split(request).0.list_transactions().await;
-        self.answer(
-            listed.map(|all| TransactionsResponse {
-                error: None,
-                transactions: all.iter().map(info).collect(),
-            }),
-        )
+        let (caller, request) = split(request);
+        self.answer(list(&caller, request).await)
     }
 
     async fn describe_transaction(
@@ -111,6 +108,21 @@ async fn add_offsets(caller: &Caller, request: AddTransactionOffsetsRequest) -> 
 async fn describe(caller: &Caller, id: &str) -> Result<TransactionsResponse, ServeError> {
     let image = caller.image_to_describe(&[id]).await?;
     let found = caller.describe_transaction(&image, id)?;
+    Ok(TransactionsResponse { error: None, transactions: vec![described(&found)] })
+}
+
+async fn list(caller: &Caller, request: ListTransactionsRequest) -> Result<TransactionsResponse, ServeError> {
+    let transactions = match &request.group {
+        Some(group) => caller.group_transactions(group).await?.iter().map(described).collect(),
+        None => {
+            let all = caller.list_transactions().await?;
+            all.iter().filter(|one| !request.only_open || one.started_at_ms.is_some()).map(info).collect()
+        }
+    };
+    Ok(TransactionsResponse { error: None, transactions })
+}
+
+fn described(found: &TransactionDescription) -> TransactionInfo {
     let partitions = found
         .partitions
         .iter()
@@ -121,12 +133,7 @@ async fn describe(caller: &Caller, id: &str) -> Result<TransactionsResponse, Ser
         partition: partition.0,
         offset: offset.0,
     });
-    let info = TransactionInfo {
-        partitions: partitions.collect(),
-        offsets: offsets.collect(),
-        ..info(&found.summary)
-    };
-    Ok(TransactionsResponse { error: None, transactions: vec![info] })
+    TransactionInfo { partitions: partitions.collect(), offsets: offsets.collect(), ..info(&found.summary) }
 }
 
 fn info(summary: &TransactionSummary) -> TransactionInfo {

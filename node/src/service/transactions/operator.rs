@@ -88,6 +88,15 @@ impl Caller {
         Ok(visible.map(|(id, producer)| summary(&image, id, producer)).collect())
     }
 
+    /// Describes the open transactions that have offsets of a group, as far as the client may describe them.
+    pub async fn group_transactions(&self, group: &str) -> Result<Vec<TransactionDescription>, ServeError> {
+        self.may(Describe, Resource::Group(group))?;
+        let image = self.service.newest_image().await?;
+        let ids: BTreeSet<_> = image.transactions.pending_offsets(&group.into()).map(|(_, id)| id).collect();
+        let visible = ids.into_iter().filter(|id| self.sees(Describe, Resource::TransactionalId(id)));
+        visible.map(|id| self.describe_transaction(&image, id)).collect()
+    }
+
     /// Returns the image in which to describe these ids. A client without rights causes no round of Raft.
     pub async fn image_to_describe(&self, ids: &[&str]) -> Result<Arc<Image>, ServeError> {
         if ids.iter().any(|id| self.sees(Describe, Resource::TransactionalId(id))) {

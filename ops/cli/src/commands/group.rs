@@ -10,7 +10,7 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use strandline_client::{
-    Admin, CommittedOffset, Error, ErrorCode, GroupDescription, Isolation, OffsetSpec, TopicPartition,
+    Admin, CommittedOffset, Error, ErrorCode, GroupDescription, Isolation, OffsetSpec, TopicPartition, shell,
 };
 
 /// Number of partitions whose end is looked up at the same time.
@@ -81,7 +81,10 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
         GroupCommand::Describe { group } => {
             let description = admin.describe_group(&group).await?;
             let progress = progress(&admin, &description).await?;
-            out.show(&document(&description, &progress), || page(&description, &progress))
+            let pending = pending_offsets(&admin, &group).await?;
+            let mut document = document(&description, &progress);
+            document["pending_offsets"] = pending.iter().map(Pending::document).collect();
+            out.show(&document, || page(&description, &progress) + pending_table(&pending).as_str())
         }
         GroupCommand::Reset { group, topic, partitions, to, create } => {
             if !create {
@@ -94,6 +97,60 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             out.show(&json!({ "group": group, "deleted": true }), || format!("deleted group {group}"))
         }
     }
+}
+
+/// An offset of a group in an open transaction.
+pub(super) struct Pending {
+    pub partition: TopicPartition,
+    offset: i64,
+    transactional_id: String,
+}
+
+impl Pending {
+    fn document(&self) -> Value {
+        json!({
+            "topic": &*self.partition.topic, "partition": self.partition.partition, "offset": self.offset,
+            "transactional_id": self.transactional_id,
+        })
+    }
+
+    /// Says what the offset means for a consumer.
+    pub(super) fn remark(&self) -> String {
+        format!(
+            "a consumer that starts on {} waits for the transaction that has an offset for it; `strandline txn describe {}` \
+             shows that transaction",
+            self.partition,
+            shell::operand(&self.transactional_id)
+        )
+    }
+}
+
+pub(super) async fn pending_offsets(admin: &Admin, group: &str) -> Result<Vec<Pending>, Failure> {
+    let transactions = match admin.group_transactions(group).await {
+        // Nodes of an older release have none.
+        Err(error) if error.code() == Some(ErrorCode::Rejected) => Vec::new(),
+        found => found?,
+    };
+    let mut all = Vec::new();
+    for transaction in transactions {
+        for pending in transaction.offsets.into_iter().filter(|pending| pending.group == group) {
+            let transactional_id = transaction.transactional_id.clone();
+            all.push(Pending { partition: pending.partition, offset: pending.offset, transactional_id });
+        }
+    }
+    Ok(all)
+}
+
+fn pending_table(pending: &[Pending]) -> String {
+    let Some(first) = pending.first() else { return String::new() };
+    let rows = pending.iter().map(|Pending { partition: tp, offset, transactional_id }| {
+        [tp.topic.to_string(), tp.partition.to_string(), offset.to_string(), transactional_id.clone()]
+    });
+    format!(
+        "\n\n{}\n\n{}",
+        table(["topic", "partition", "pending offset", "transactional id"], rows),
+        first.remark()
+    )
 }
 
 /// Fails if the group does not exist, so that a mistyped name does not create one.

@@ -8,6 +8,7 @@ use crate::output::{Output, time_of_ms};
 use crate::table::{facts, list, table};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use strandline_client::shell;
 use strandline_client::{AclFilter, Admin};
 
 /// Characters of generated passwords: letters and digits that are hard to confuse, and need no quotes
@@ -138,8 +139,9 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             })?;
             if may_do_nothing(&admin).await {
                 out.remark(&format!(
-                    "{name} may do nothing yet; allow something with `strandline acl add --user {name} --topic 'orders.*' \
-                     --allow read,write`"
+                    "{name} may do nothing yet; allow something with `strandline acl add {} --topic 'orders.*' \
+                     --allow read,write`",
+                    shell::option("--user", &name)
                 ));
             }
             Ok(())
@@ -173,7 +175,8 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             if denying > 0 {
                 out.remark(&format!(
                     "rules that still deny {name} something: {denying}; they apply to certificates and tokens of this name. \
-                     `strandline acl remove --user {name}` removes them"
+                     `strandline acl remove {}` removes them",
+                    shell::option("--user", &name)
                 ));
             }
             Ok(())

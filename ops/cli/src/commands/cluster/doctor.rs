@@ -109,7 +109,13 @@ fn sentence(text: &str) -> String {
 fn wrapped(text: &str, indent: &str) -> String {
     let mut lines = String::new();
     let mut line = String::new();
-    for word in text.split_whitespace() {
+    // A command stays in one line, so that it can be pasted.
+    let mut is_command = false;
+    let words = text.split(|c: char| {
+        is_command ^= c == '`';
+        c.is_whitespace() && !is_command
+    });
+    for word in words.filter(|word| !word.is_empty()) {
         if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > WIDTH - indent.len() {
             lines += &format!("{indent}{line}\n");
             line.clear();
@@ -133,6 +139,8 @@ mod tests {
         assert!(text.starts_with("          Word word"));
         assert_eq!(sentence("/data is full"), "/data is full.");
         assert_eq!(sentence("wait."), "Wait.");
+        let command = "`strandline group delete 'old team'`";
+        assert!((0..30).all(|words| wrapped(&("word ".repeat(words) + command), INDENT).contains(command)));
     }
 
     #[test]

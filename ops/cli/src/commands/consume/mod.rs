@@ -22,6 +22,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use strandline_client::shell;
 use strandline_client::{
     Assignor, AutoOffsetReset, Client, Consumer, ErrorCode, ErrorKind, Isolation, OffsetSpec, TopicPartition,
 };
@@ -215,7 +216,14 @@ async fn check_group(args: &ConsumeArgs, group: &str, client: &Client, out: Outp
                 "stop the members first, leave out --partition to join the group, or leave out --group to read without it",
             ))
         }
-        Ok(_) => Ok(()),
+        Ok(_) => {
+            // Only a remark depends on it, so a failure does not stop the command.
+            let pending = super::group::pending_offsets(&admin, group).await.unwrap_or_default();
+            if let Some(first) = pending.iter().find(|pending| *pending.partition.topic == *args.topic) {
+                out.remark(&first.remark());
+            }
+            Ok(())
+        }
         Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Ok(()),
         Err(error) => Err(Failure::from(error)),
     }
@@ -247,8 +255,9 @@ fn start(args: &ConsumeArgs, client: &Client, partitions: &[TopicPartition]) -> 
         _ => {
             return Err(Failure::usage("with --group, --from must be `earliest` or `latest`").hint(
                 format_args!(
-                    "to begin elsewhere, run `strandline group reset {group} --topic {} --to POSITION` first",
-                    args.topic
+                    "to begin elsewhere, run `strandline group reset {} --to POSITION {}` first",
+                    shell::option("--topic", &args.topic),
+                    shell::operand(group)
                 ),
             ));
         }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use strandline_client::Client;
 use strandline_client::schemas::Version;
 use strandline_client::schemas::codec::{Codec, CodecError, ResolvedSchema};
+use strandline_client::shell;
 
 /// The schemas with which keys and values are encoded.
 #[derive(Debug, clap::Args)]
@@ -58,7 +59,8 @@ impl Encoder {
             let schema = codec.by_subject(&subject, version.number()).await.map_err(|error| match error {
                 CodecError::Registry(error) => Failure::from(error),
                 CodecError::UnknownSchema(why) => Failure::new(Exit::NotFound, why).hint(format_args!(
-                    "`strandline schema list` shows the subjects, `strandline schema register {subject} FILE` adds one"
+                    "`strandline schema list` shows the subjects, `strandline schema register {} FILE` adds one",
+                    shell::operand(&subject)
                 )),
                 error => Failure::new(Exit::Failure, error),
             })?;
