@@ -20,6 +20,8 @@ struct Node {
     is_old: bool,
     /// The changes that have arrived.
     changes: Arc<Mutex<Vec<&'static str>>>,
+    /// The answer to requests for a schema, in place of a refusal.
+    answer: Arc<Mutex<Option<v1::GetSchemaResponse>>>,
 }
 
 fn refusal(code: v1::ErrorCode, message: &str) -> Option<v1::Error> {
@@ -28,6 +30,9 @@ fn refusal(code: v1::ErrorCode, message: &str) -> Option<v1::Error> {
 
 impl Registry for Node {
     async fn get_schema(&self, request: Request<v1::GetSchemaRequest>) -> Reply<v1::GetSchemaResponse> {
+        if let Some(answer) = self.answer.lock().clone() {
+            return Ok(Response::new(answer));
+        }
         let asker = request.into_inner().caller.map(|caller| caller.authorization).unwrap_or_default();
         Ok(Response::new(v1::GetSchemaResponse {
             error: refusal(v1::ErrorCode::Rejected, &format!("nothing for '{asker}'")),
@@ -140,4 +145,29 @@ async fn arguments_that_mean_something_else_on_the_wire_are_not_sent() {
     let options = RegisterOptions { id: Some(0), ..RegisterOptions::default() };
     assert!(schemas.register_with("s", &SchemaContent::default(), &options).await.is_err());
     assert!(node.changes.lock().is_empty());
+}
+
+#[cfg(feature = "schemas")]
+#[tokio::test(start_paused = true)]
+async fn a_serializer_keeps_its_schema_without_a_majority_but_not_after_a_refusal() {
+    let node = Node::default();
+    let (client, _servers) = start(std::slice::from_ref(&node));
+    let serializer = codec::Serializer::latest(&codec::Codec::new(client.schemas()));
+    let found = |id| {
+        let content =
+            v1::SchemaContent { schema_type: "AVRO".into(), text: r#""int""#.into(), ..Default::default() };
+        let guid = uuid::Uuid::nil().to_string();
+        let schema = v1::SchemaEntry { id, version: 1, guid, content: Some(content), ..Default::default() };
+        Some(v1::GetSchemaResponse { schema: Some(schema), ..Default::default() })
+    };
+    let error = refusal(v1::ErrorCode::ClusterNotReady, "no majority");
+    let unavailable =
+        Some(v1::GetSchemaResponse { error, registry_code: code::STORE_FAILED, ..Default::default() });
+    for (answer, id) in [(found(1), Some(1)), (unavailable, Some(1)), (found(2), Some(2)), (None, None)] {
+        *node.answer.lock() = answer;
+        for _ in 0..2 {
+            assert_eq!(serializer.serialize("t", &7).await.ok().map(|payload| payload[4]), id);
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(61)).await;
+    }
 }

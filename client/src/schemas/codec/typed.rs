@@ -11,10 +11,13 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
 /// Most topics whose schema a serializer remembers.
 const MAX_TOPICS: usize = 10_000;
+/// Longest wait for the registry if the topic has a schema already.
+const REFRESH_WAIT: Duration = Duration::from_secs(2);
 
 /// How the subject of a schema is named. The variants are Confluent's strategies of the same names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,7 +41,8 @@ enum Source {
 
 /// Turns values of `T` into keys or values of records.
 ///
-/// It asks the cluster for the first record of each topic, and again once a minute. Tasks can share it in an `Arc`.
+/// It asks the cluster for the first record of each topic, and again once a minute. While the registry is
+/// unavailable, it keeps the schema that it has. Tasks can share it in an `Arc`.
 /// Bytes are strings in base64, and dates and times are strings as in RFC 3339.
 ///
 /// ```no_run
@@ -132,10 +136,36 @@ impl<T: Serialize + ?Sized> Serializer<T> {
     }
 
     async fn schema_of(&self, topic: &str) -> Result<ResolvedSchema, CodecError> {
-        let known = self.topics.lock().get(topic).filter(|(_, expires)| Instant::now() < *expires).cloned();
-        if let Some((schema, _)) = known {
-            return Ok(schema);
+        let now = Instant::now();
+        let previous = match self.topics.lock().get_mut(topic) {
+            Some((schema, expires)) if now < *expires => return Ok(schema.clone()),
+            Some((schema, expires)) => {
+                // Other tasks continue while this one asks.
+                *expires = now + LIFETIME;
+                Some(schema.clone())
+            }
+            None => None,
+        };
+        let Some(previous) = previous else { return self.fetch(topic).await };
+        match timeout(REFRESH_WAIT, self.fetch(topic)).await {
+            Ok(Ok(schema)) => Ok(schema),
+            Ok(Err(CodecError::Registry(error))) if error.is_retriable() => Ok(previous),
+            Err(_) => {
+                tracing::warn!(
+                    topic,
+                    "the registry did not answer within {REFRESH_WAIT:?}; keeping the schema"
+                );
+                Ok(previous)
+            }
+            Ok(Err(error)) => {
+                self.topics.lock().remove(topic);
+                Err(error)
+            }
         }
+    }
+
+    /// Asks the cluster for the schema of a topic, and remembers it.
+    async fn fetch(&self, topic: &str) -> Result<ResolvedSchema, CodecError> {
         let subject = self.codec.qualified(&self.subject(topic).await?);
         // The registry's text decides, because readers count Protobuf's messages in it.
         let query = match &self.source {
@@ -148,7 +178,7 @@ impl<T: Serialize + ?Sized> Serializer<T> {
         };
         let schema = self.codec.by_query(query).await?;
         let mut topics = self.topics.lock();
-        if topics.len() >= MAX_TOPICS {
+        if topics.len() >= MAX_TOPICS && !topics.contains_key(topic) {
             topics.clear();
         }
         topics.insert(topic.to_owned(), (schema.clone(), Instant::now() + LIFETIME));
