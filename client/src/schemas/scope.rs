@@ -78,6 +78,8 @@ pub struct ScopeSettings {
     pub validate_fields: Option<bool>,
     /// Confluent's `validateRules`.
     pub validate_rules: Option<bool>,
+    /// Whether new versions must pass the checks that imported ones are spared. Unless it is set, they must.
+    pub validate_new_schemas: Option<bool>,
     /// Metadata, as JSON, to which that of a new version is added.
     pub default_metadata: Option<String>,
     /// Metadata, as JSON, that is added to that of a new version.
@@ -98,6 +100,7 @@ impl ScopeSettings {
             alias: self.alias,
             validate_fields: self.validate_fields,
             validate_rules: self.validate_rules,
+            validate_new_schemas: self.validate_new_schemas,
             default_metadata: self.default_metadata,
             override_metadata: self.override_metadata,
             default_rule_set: self.default_rule_set,
@@ -115,6 +118,7 @@ impl ScopeSettings {
             alias: wire.alias,
             validate_fields: wire.validate_fields,
             validate_rules: wire.validate_rules,
+            validate_new_schemas: wire.validate_new_schemas,
             default_metadata: wire.default_metadata,
             override_metadata: wire.override_metadata,
             default_rule_set: wire.default_rule_set,
@@ -164,7 +168,14 @@ impl Schemas {
     pub async fn set_settings(&self, name: &str, settings: &ScopeSettings, unset: &[&str]) -> Result<Scope> {
         let mut request = request(name, Some(Change::SetSettings(settings.clone().wire())));
         request.unset = unset.iter().map(ToString::to_string).collect();
-        self.call_scope("change the settings", Effect::Idempotent, request).await
+        let scope = self.call_scope("change the settings", Effect::Idempotent, request).await?;
+        // A node of an earlier release skips the field.
+        if settings.validate_new_schemas.is_some() && scope.settings_in_force.validate_new_schemas.is_none() {
+            return Err(Error::protocol(
+                "the node has ignored validateNewSchemas; upgrade all nodes and set it again",
+            ));
+        }
+        Ok(scope)
     }
 
     /// Removes all own settings of a scope, and returns the scope as it was before.

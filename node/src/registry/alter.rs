@@ -9,7 +9,7 @@ use std::sync::Arc;
 use strandline_metadata::registry::{
     Mode, Refusal, Registry, Scope, ScopeChange, Settings, Subject, Versions,
 };
-use strandline_metadata::{AclOperation, Command, Response};
+use strandline_metadata::{AclOperation, Command, MetadataVersion, Response};
 
 /// A change of a scope, as a client asks for it.
 #[derive(Debug)]
@@ -126,6 +126,16 @@ impl Call<'_> {
                 self.may_alter_scope(&target, &format!("target of the alias '{scope}'"))?;
             }
             let after = ScopeView::of(&rehearsed.registry, scope.clone());
+            // Nodes of earlier releases would neither apply this setting nor show it to a backup.
+            if image.metadata_version < MetadataVersion::V8
+                && after.own.settings.contains_key(settings::key::VALIDATE_NEW_SCHEMAS)
+            {
+                return Err(Code::NotPermitted.because(format!(
+                    "validateNewSchemas needs metadata version {}: run `strandline cluster upgrade` when all nodes \
+                     run this release",
+                    MetadataVersion::V8
+                )));
+            }
             let is_needed = after.own != before.own || matches!(edit, ScopeEdit::DeleteContext);
             if !is_needed || attempts.propose(&scope, command).await?.is_some() {
                 let removes = matches!(edit, ScopeEdit::RemoveSettings | ScopeEdit::RemoveMode);

@@ -6,11 +6,13 @@ use super::settings::InForce;
 use super::stored::{self, MAX_REFERENCES, MAX_SCHEMA_BYTES};
 use super::{Call, Job};
 use aws_lc_rs::digest;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_metadata::registry::{Digest, Refusal, Registry, SchemaReference, StoredSchema, Subject};
+use strandline_metadata::registry::{
+    Digest, Mode, Refusal, Registry, SchemaKey, SchemaReference, StoredSchema, Subject,
+};
 use strandline_schema::identity::{self, Identity};
-use strandline_schema::json::Json;
+use strandline_schema::json::{Json, java_order};
 use strandline_schema::{Schema, SchemaType};
 
 /// Longest name of a record that the metadata keeps, in bytes. No subject has a longer one.
@@ -113,12 +115,26 @@ impl Call<'_> {
     }
 }
 
-/// A parsed schema for a subject.
+/// The versions that count as equal to a schema although their texts differ.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tolerance {
+    None,
+    /// Those with the same normalized text and references.
+    Spelling,
+    /// Also the text that Confluent's registry has made of the same descriptor.
+    Imported,
+}
+
+/// A schema for a subject. One that cannot be parsed can only be imported, and found by its exact text.
 pub(super) struct Candidate<'a> {
+    job: &'a Job,
     registry: &'a Registry,
     subject: &'a Subject,
     pub settings: InForce,
-    pub schema: Schema,
+    kind: SchemaType,
+    /// The text as it was sent.
+    text: &'a str,
+    schema: Result<Schema, RegistryError>,
     references: Vec<SchemaReference>,
     /// Metadata and rules as they were sent.
     sent: Contract,
@@ -129,7 +145,7 @@ impl<'a> Candidate<'a> {
     pub fn parse(
         job: &'a Job,
         subject: &'a Subject,
-        content: &Content,
+        content: &'a Content,
         references: Vec<SchemaReference>,
     ) -> Result<Self, RegistryError> {
         let registry = &job.image.registry;
@@ -139,16 +155,36 @@ impl<'a> Candidate<'a> {
             name => excerpt(name).parse().map_err(invalid_schema)?,
         };
         let (schema, references) = match (content.text.trim().is_empty(), latest(registry, subject)) {
-            (false, _) => (job.parse(&subject.context, kind, &content.text, &references)?.0, references),
+            (false, _) => match job.parse(&subject.context, kind, &content.text, &references) {
+                Err(error @ RegistryError::Refused(Code::InvalidSchema, _)) => (Err(error), references),
+                parsed => (Ok(parsed?.0), references),
+            },
             (true, Some(number)) if sent != Contract::default() => {
                 let (key, previous) = stored::at(registry, subject, number)?;
-                (job.parsed(&key, previous)?, previous.references.clone())
+                (Ok(job.parsed(&key, previous)?), previous.references.clone())
             }
             (true, _) => return Err(invalid_schema("the text is empty")),
         };
         let settings = InForce::of(registry, subject);
         let normalize = content.normalize || settings.normalizes();
-        Ok(Candidate { registry, subject, settings, schema, references, sent, normalize })
+        let (kind, text) = (schema.as_ref().map_or(kind, Schema::kind), &content.text);
+        Ok(Candidate { job, registry, subject, settings, kind, text, schema, references, sent, normalize })
+    }
+
+    pub fn schema(&self) -> Result<&Schema, RegistryError> {
+        self.schema.as_ref().map_err(Clone::clone)
+    }
+
+    /// Applies the rules for new schemas, unless the settings turn them off.
+    pub fn check_new(&self) -> Result<(), RegistryError> {
+        if !self.settings.validates_new_schemas() {
+            return Ok(());
+        }
+        self.schema()?.check_new().map_err(|why| {
+            invalid_schema(format!(
+                "{why}; to accept it as it is, set validateNewSchemas=false for the subject"
+            ))
+        })
     }
 
     /// Metadata and rules of a new version: those that were sent, or else those of the latest version, between the
@@ -159,95 +195,162 @@ impl<'a> Candidate<'a> {
             None => Contract::default(),
         };
         let (defaults, overrides) = self.settings.contracts()?;
-        Ok(defaults.overlaid(self.sent.clone().or(previous)).overlaid(overrides).without_empty_parts())
+        let merged =
+            defaults.overlaid(self.sent.clone().or(previous)).overlaid(overrides).without_empty_parts();
+        // An empty rule set that was sent is part of the guid in Confluent's registry.
+        Ok(merged.or(Contract { metadata: None, rule_set: self.sent.rule_set.clone() }))
     }
 
     /// Finds the version that has this schema, for a client that only asks. `numbers` has the latest first.
     pub fn look_up(&self, numbers: &[u32]) -> Result<Option<u32>, RegistryError> {
-        let (canonical, normalized) = (self.schema.canonical_text(), self.schema.normalized_text());
-        let texts = if self.normalize { [&*normalized, canonical] } else { [canonical, &*normalized] };
-        self.find(&texts, &[self.sent.clone(), self.merged()?], numbers)
+        self.find(Some(&self.sent), Tolerance::Imported, numbers)
     }
 
     /// Finds the version that makes a registration unnecessary. `numbers` has the latest first.
     pub fn registered(&self, numbers: &[u32]) -> Result<Option<u32>, RegistryError> {
-        let normalized = self.normalize.then(|| self.schema.normalized_text());
-        let texts: Vec<&str> =
-            normalized.as_deref().into_iter().chain([self.schema.canonical_text()]).collect();
+        let tolerance = match self.registry.mode(self.subject) {
+            // Confluent's registry compares parsed Avro schemas, and the texts of the others.
+            Mode::ReadWrite if self.normalize || self.kind == SchemaType::Avro => Tolerance::Spelling,
+            Mode::ReadWrite => Tolerance::None,
+            // No version can be added, so the client only asks.
+            _ => Tolerance::Imported,
+        };
         // Defaults and overrides that are newer than a version make another one.
         let is_plain = self.settings.contracts()? == Default::default();
-        let contracts: Vec<Contract> =
-            is_plain.then(|| self.sent.clone()).into_iter().chain([self.merged()?]).collect();
-        self.find(&texts, &contracts, numbers)
+        self.find(is_plain.then_some(&self.sent), tolerance, numbers)
     }
 
+    /// Finds a version by its stored digests, and only then by parsing. Its metadata and rules are `sent` or the
+    /// merged ones. Fails if there is none and the schema cannot be parsed.
     fn find(
         &self,
-        texts: &[&str],
-        contracts: &[Contract],
+        sent: Option<&Contract>,
+        tolerance: Tolerance,
         numbers: &[u32],
     ) -> Result<Option<u32>, RegistryError> {
         let is_meant = |number: &&u32| self.sent.version().is_none_or(|named| named == number.to_string());
-        let digests: Vec<Digest> =
-            texts.iter().map(|text| self.text_digest(text, &self.references)).collect();
-        for contract in contracts {
-            let wanted = contract.clone().essence();
-            for digest in &digests {
-                for number in numbers.iter().filter(is_meant) {
-                    let (_, schema) = stored::at(self.registry, self.subject, *number)?;
-                    let has_text = schema.text_digest == *digest || schema.resolved_digest == Some(*digest);
-                    if has_text && stored::contract(schema)?.essence() == wanted {
-                        return Ok(Some(*number));
-                    }
+        let merged = self.merged()?.essence();
+        let best = |rank_of_text: &dyn Fn(&SchemaKey, &Arc<StoredSchema>) -> Option<usize>| {
+            let mut found = Vec::new();
+            for &number in numbers.iter().filter(is_meant) {
+                self.job.go_on()?;
+                let (key, stored) = stored::at(self.registry, self.subject, number)?;
+                if let Some(text) = rank_of_text(&key, stored)
+                    && let Some(contract) = rank_of_contract(stored::contract(stored)?, sent, &merged)
+                {
+                    found.push(((contract, text), number));
                 }
             }
+            Ok::<_, RegistryError>(found.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, number)| number))
+        };
+        let digests = self.text_digests(tolerance);
+        let exact = best(&|_, stored| {
+            digests
+                .iter()
+                .position(|digest| stored.text_digest == *digest || stored.resolved_digest == Some(*digest))
+        })?;
+        if exact.is_some() {
+            return Ok(exact);
         }
-        Ok(None)
+        let schema = self.schema()?;
+        if tolerance == Tolerance::None || numbers.is_empty() {
+            return Ok(None);
+        }
+        let mut digests = stored::comparison_digests(schema);
+        if tolerance == Tolerance::Spelling {
+            digests.truncate(1);
+        }
+        let references = reference_set(&self.references);
+        best(&|key, stored| {
+            if stored.kind != stored::kind(self.kind) || reference_set(&stored.references) != references {
+                return None;
+            }
+            let digest = self.job.comparison_digest(key, stored)?;
+            digests.iter().position(|own| *own == digest)
+        })
     }
 
-    /// The schema as an import stores it: with the text, metadata and rules that the other registry has.
+    /// The digests of the texts with which this schema may be stored, the preferred one first.
+    fn text_digests(&self, tolerance: Tolerance) -> Vec<Digest> {
+        let digest = |text: &str| self.text_digest(text, &self.references);
+        let Ok(schema) = &self.schema else { return vec![digest(self.text)] };
+        let mut digests = vec![digest(schema.canonical_text())];
+        if tolerance != Tolerance::None {
+            digests.insert(usize::from(!self.normalize), digest(&schema.normalized_text()));
+        }
+        digests
+    }
+
+    /// The schema as an import stores it: with the text, metadata and rules that the other registry has. Its records
+    /// exist, and their consumers parse the text themselves, so it is stored even if this node cannot parse it.
     pub fn as_imported(&self) -> Result<StoredSchema, RegistryError> {
-        self.to_stored(self.schema.canonical_text(), &self.sent)
+        self.to_stored(
+            self.schema.as_ref().map_or(self.text, Schema::canonical_text),
+            &self.references,
+            &self.sent,
+        )
     }
 
     /// The schema as a registration stores it.
     pub fn as_registered(&self, contract: &Contract) -> Result<StoredSchema, RegistryError> {
-        match self.normalize {
-            true => self.to_stored(&self.schema.normalized_text(), contract),
-            false => self.to_stored(self.schema.canonical_text(), contract),
+        let schema = self.schema()?;
+        if !self.normalize {
+            return self.to_stored(schema.canonical_text(), &self.references, contract);
         }
+        let text = schema.normalized_text();
+        check_size(text.len())?;
+        let mut sorted = self.references.clone();
+        sorted.sort_by(|a, b| java_order(&a.subject, &b.subject).then(a.version.cmp(&b.version)));
+        sorted.dedup();
+        // A text that cannot be read back would block its subject. Avro's references may depend on their order.
+        let reads_back = |references: &[SchemaReference]| {
+            self.job.parse(&self.subject.context, self.kind, &text, references)
+        };
+        if reads_back(&sorted).is_ok() {
+            return self.to_stored(&text, &sorted, contract);
+        }
+        reads_back(&self.references).map_err(|why| {
+            Code::InvalidSchema.because(format!(
+                "the normalized text cannot be parsed, so register the schema without normalize: {why}"
+            ))
+        })?;
+        self.to_stored(&text, &self.references, contract)
     }
 
-    fn to_stored(&self, text: &str, contract: &Contract) -> Result<StoredSchema, RegistryError> {
+    fn to_stored(
+        &self,
+        text: &str,
+        references: &[SchemaReference],
+        contract: &Contract,
+    ) -> Result<StoredSchema, RegistryError> {
         let (metadata, rule_set) = (contract.metadata_text(), contract.rule_set_text());
         // Merged rules may clash, and a schema that cannot be read back would block its subject.
         Contract::parse(metadata.as_deref(), rule_set.as_deref())?;
         let tree =
             |text: &Option<Arc<str>>| text.as_deref().map(Json::parse).transpose().map_err(invalid_schema);
         let (metadata_tree, rule_tree) = (tree(&metadata)?, tree(&rule_set)?);
-        let references = identity_references(&self.references);
         let identity = Identity {
-            kind: self.schema.kind(),
+            kind: self.kind,
             text,
-            references: &references,
+            references: &identity_references(references),
             metadata: metadata_tree.as_ref(),
             rule_set: rule_tree.as_ref(),
         };
-        let resolves = !self.references.is_empty() && self.schema.kind() == SchemaType::Avro;
-        let resolved = resolves.then(|| self.schema.formatted("resolved")).flatten();
+        let parsed = self.schema.as_ref().ok();
+        let resolves = !references.is_empty() && self.kind == SchemaType::Avro;
+        let resolved = parsed.filter(|_| resolves).and_then(|schema| schema.formatted("resolved"));
         let schema = StoredSchema {
-            kind: stored::kind(self.schema.kind()),
+            kind: stored::kind(self.kind),
             text: stored::compress(text),
-            references: self.references.clone(),
+            references: references.to_vec(),
             digest: with_contract(identity.digest(), [&metadata, &rule_set]),
             metadata,
             rule_set,
-            text_digest: self.text_digest(text, &self.references),
+            text_digest: self.text_digest(text, references),
             resolved_digest: resolved.map(|text| self.text_digest(&text, &[])),
             guid: identity.guid(),
-            record_name: self
-                .schema
-                .record_name()
+            record_name: parsed
+                .and_then(Schema::record_name)
                 .filter(|name| name.len() <= MAX_RECORD_NAME_BYTES)
                 .map(Arc::from),
         };
@@ -257,8 +360,24 @@ impl<'a> Candidate<'a> {
 
     fn text_digest(&self, text: &str, references: &[SchemaReference]) -> Digest {
         let references = &identity_references(references);
-        Identity { kind: self.schema.kind(), text, references, metadata: None, rule_set: None }.digest()
+        Identity { kind: self.kind, text, references, metadata: None, rule_set: None }.digest()
     }
+}
+
+/// Ranks a version's metadata and rules for a request, in the order in which Confluent's registry searches. 0 is the
+/// best, and `None` no match.
+fn rank_of_contract(stored: Contract, sent: Option<&Contract>, merged_essence: &Contract) -> Option<usize> {
+    let is_exact = sent == Some(&stored);
+    let has_same_rules = sent.is_some_and(|sent| sent.rule_set == stored.rule_set);
+    let essence = stored.essence();
+    let is_as_sent = sent.is_some_and(|sent| sent.clone().essence() == essence);
+    [is_exact, is_as_sent && has_same_rules, essence == *merged_essence, is_as_sent]
+        .iter()
+        .position(|holds| *holds)
+}
+
+fn reference_set(references: &[SchemaReference]) -> BTreeSet<(&str, &str, u32)> {
+    references.iter().map(|reference| (&*reference.name, &*reference.subject, reference.version)).collect()
 }
 
 /// Adds the texts of metadata and rules to a digest. [`Identity`] leaves out members that it does not know, but they

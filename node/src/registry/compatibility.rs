@@ -1,7 +1,7 @@
 //! The levels of compatibility: which versions a new schema is compared with, and in which direction.
 
 use super::contract::Contract;
-use super::error::RegistryError;
+use super::error::{Code, RegistryError};
 use super::settings::{InForce, key};
 use super::{Job, stored};
 use strandline_metadata::registry::Subject;
@@ -61,7 +61,14 @@ pub(super) fn problems(
         {
             continue;
         }
-        let old = job.parsed(&key, old)?;
+        let old = match job.parsed(&key, old) {
+            Err(RegistryError::Refused(Code::InvalidSchema, why)) => {
+                return Ok(vec![format!(
+                    "version {number} cannot be compared, so delete it or set the level NONE: {why}"
+                )]);
+            }
+            old => old?,
+        };
         let mut found = Vec::new();
         if level.backward {
             let problems = new.problems_reading(&old, policy).into_iter();

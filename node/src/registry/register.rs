@@ -112,9 +112,9 @@ impl Call<'_> {
         let judge = move |job: &Job| {
             let candidate = Candidate::parse(job, &subject, &content, references)?;
             if !job.image.registry.mode(&subject).imports() {
-                candidate.schema.check_new().map_err(invalid_schema)?;
+                candidate.check_new()?;
             }
-            let new = (&candidate.schema, &candidate.merged()?);
+            let new = (candidate.schema()?, &candidate.merged()?);
             let problems =
                 compatibility::problems(job, &subject, &candidate.settings, new, numbers.into_iter())?;
             Ok(Verdict { problems, level: candidate.settings.level().name })
@@ -154,7 +154,11 @@ fn plan(
         schema.guid = request.guid.as_deref().map_or(Ok(schema.guid), imported_guid)?;
         return match imported(registry, subject, id, &schema, &meant) {
             Some(number) => Ok(Plan::Present(number)),
-            None => propose(schema),
+            None => propose(schema).inspect(|_| {
+                if let Err(error) = candidate.schema() {
+                    tracing::warn!(%subject, id, error = ?error.to_string(), "importing a schema that this node cannot parse; only clients can use it");
+                }
+            }),
         };
     }
     if request.guid.is_some() {
@@ -168,10 +172,15 @@ fn plan(
         contract.set_version(registry.subjects().get(subject).map_or(1, |state| state.next_version()));
     }
     let plan = propose(candidate.as_registered(&contract)?)?;
-    candidate.schema.check_new().map_err(invalid_schema)?;
+    candidate.check_new()?;
     let settings = &candidate.settings;
-    let problems =
-        compatibility::problems(job, subject, settings, (&candidate.schema, &contract), living.into_iter())?;
+    let problems = compatibility::problems(
+        job,
+        subject,
+        settings,
+        (candidate.schema()?, &contract),
+        living.into_iter(),
+    )?;
     if !problems.is_empty() {
         return Err(Code::Incompatible.because(format!(
             "the schema is incompatible with an earlier schema of subject '{subject}', whose level is {}: {}",

@@ -16,6 +16,7 @@ pub mod key {
     pub const ALIAS: &str = "alias";
     pub const VALIDATE_FIELDS: &str = "validateFields";
     pub const VALIDATE_RULES: &str = "validateRules";
+    pub const VALIDATE_NEW_SCHEMAS: &str = "validateNewSchemas";
     pub const DEFAULT_METADATA: &str = "defaultMetadata";
     pub const OVERRIDE_METADATA: &str = "overrideMetadata";
     pub const DEFAULT_RULE_SET: &str = "defaultRuleSet";
@@ -55,6 +56,10 @@ impl InForce {
 
     pub fn normalizes(&self) -> bool {
         self.get(key::NORMALIZE) == Some("true")
+    }
+
+    pub fn validates_new_schemas(&self) -> bool {
+        self.get(key::VALIDATE_NEW_SCHEMAS) != Some("false")
     }
 
     /// The metadata and rules that go under and over those of a new schema.

@@ -3,12 +3,13 @@
 use super::Job;
 use super::contract::Contract;
 use super::error::{Code, RegistryError, invalid_schema};
+use aws_lc_rs::digest;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use strandline_metadata::registry::{
-    Refusal, Registry, SchemaKey, SchemaKind, SchemaReference, StoredSchema, Subject,
+    Digest, Refusal, Registry, SchemaKey, SchemaKind, SchemaReference, StoredSchema, Subject,
 };
 use strandline_record::Compression;
 use strandline_schema::{Import, Schema, SchemaType};
@@ -25,6 +26,8 @@ const MAX_REFERENCED_BYTES: usize = 2 << 20;
 const CACHE_BYTES: usize = 4 << 20;
 /// Least share of [`CACHE_BYTES`] that a schema takes.
 const CACHE_ENTRY_BYTES: usize = 1 << 10;
+/// Most digests of comparison keys in the cache. Each takes about 150 bytes.
+const CACHE_DIGESTS: usize = 100_000;
 
 pub fn schema_type(kind: SchemaKind) -> SchemaType {
     match kind {
@@ -59,6 +62,14 @@ pub fn text(schema: &StoredSchema) -> Result<String, RegistryError> {
 
 pub fn contract(schema: &StoredSchema) -> Result<Contract, RegistryError> {
     Contract::parse(schema.metadata.as_deref(), schema.rule_set.as_deref())
+}
+
+/// The digests of [`Schema::comparison_keys`].
+pub fn comparison_digests(schema: &Schema) -> Vec<Digest> {
+    let sum = |key: &String| {
+        digest::digest(&digest::SHA256, key.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+    };
+    schema.comparison_keys().iter().map(sum).collect()
 }
 
 /// Size of a schema with this text, in bytes.
@@ -150,6 +161,8 @@ pub struct Cache(Mutex<Entries>);
 struct Entries {
     /// An import can give a removed schema's id to another one, so a hit must be the same allocation.
     parsed: BTreeMap<SchemaKey, (Arc<StoredSchema>, Schema)>,
+    /// Results of [`Job::comparison_digest`], by the id and the digest of the stored schema.
+    digests: BTreeMap<(SchemaKey, Digest), Option<Digest>>,
     order: VecDeque<(SchemaKey, usize)>,
     bytes: usize,
 }
@@ -196,7 +209,23 @@ impl Job {
         Ok((Schema::parse(kind, text, &imports).map_err(invalid_schema)?, bytes))
     }
 
-    /// Returns a stored schema, parsed.
+    /// Returns the first of a stored schema's [`comparison_digests`], or `None` if its text cannot be parsed.
+    pub(super) fn comparison_digest(&self, key: &SchemaKey, stored: &Arc<StoredSchema>) -> Option<Digest> {
+        let entry = (key.clone(), stored.digest);
+        if let Some(known) = self.parsed.0.lock().digests.get(&entry) {
+            return *known;
+        }
+        let digest =
+            self.parsed(key, stored).ok().and_then(|schema| comparison_digests(&schema).first().copied());
+        let mut entries = self.parsed.0.lock();
+        if entries.digests.len() >= CACHE_DIGESTS {
+            entries.digests.clear();
+        }
+        entries.digests.insert(entry, digest);
+        digest
+    }
+
+    /// Returns a stored schema, parsed. An import may have stored a text for which this fails.
     pub(super) fn parsed(
         &self,
         key: &SchemaKey,

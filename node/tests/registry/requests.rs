@@ -115,7 +115,7 @@ fn a_schema_is_found_in_any_spelling_and_with_its_references_written_out() {
         let (sorted, unsorted) = (attributes(r#""a":1,"b":2"#), attributes(r#""b":2,"a":1"#));
         assert_eq!(client.register("plain", sorted.clone()).await, Ok(1));
         assert_eq!(client.find("plain", By::Content(unsorted.clone())).await, Ok(1));
-        assert_eq!(client.register("plain", unsorted.clone()).await, Ok(2));
+        assert_eq!(client.register("plain", unsorted.clone()).await, Ok(1));
         client
             .alter("", set(RegistrySettings { normalize: Some(true), ..Default::default() }))
             .await

@@ -60,7 +60,7 @@ fn fixed(size: usize) -> Value {
 fn fill(source: &Registry) {
     let reference = |name: &str, subject: &str| json!([{"name": name, "subject": subject, "version": 1}]);
     source.call("PUT", "/config/:.__GLOBAL:", json!({"compatibility": "NONE"}));
-    source.call("PUT", "/config", json!({"normalize": true}));
+    source.call("PUT", "/config", json!({"normalize": true, "validateNewSchemas": false}));
     // Each referrer's name comes before that of its reference.
     source.register(
         "z-money",
@@ -133,7 +133,7 @@ fn an_import_keeps_everything_can_be_repeated_and_overwrites_nothing() {
     fill(&source);
     let (cli, url, original) = (&target.node.cli, source.url(), source.export("export"));
     source.node.cli.refuses(&["schema", "export", &source.path("export")], "", 2, &["exists"]);
-    assert_eq!(counts(&import(cli, &["--from", &url])), [8, 3, 4, 0]);
+    assert_eq!(counts(&import(cli, &["--from", &url])), [8, 3, 5, 0]);
     assert_eq!(target.export("first"), original);
     for from in [&url, &source.path("export")] {
         let report = import(cli, &["--from", from]);
@@ -186,10 +186,14 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
     source.call("PUT", "/config/:.other:", json!({"compatibility": "FORWARD"}));
     source.call("PUT", "/config/:.other:pinned", json!({"compatibility": "FORWARD"}));
     for subject in ["orders-2", ":.other:orders"] {
-        source.call("PUT", &format!("/config/{subject}"), json!({"normalize": true}));
+        source.call(
+            "PUT",
+            &format!("/config/{subject}"),
+            json!({"normalize": true, "validateNewSchemas": false}),
+        );
     }
     let (cli, url) = (&target.node.cli, source.url());
-    assert_eq!(counts(&import(cli, &["--from", &url])), [5, 1, 6, 0]);
+    assert_eq!(counts(&import(cli, &["--from", &url])), [5, 1, 8, 0]);
     assert_eq!(counts(&import(cli, &["--from", &url])), [0, 0, 0, 5]);
     assert_eq!(target.export("export"), source.export("export"));
     target.call("PUT", "/config", json!({"compatibility": "NONE"}));
@@ -261,7 +265,8 @@ fn a_topic_of_another_registry_is_replayed() {
         schema("a", 1, 21, r#"{ "type": "string" }"#),
         schema("a", 3, 22, r#""long""#),
         schema("b", 1, 23, r#""long""#),
-        schema("broken", 1, 24, "{"),
+        schema("broken", 1, 24, ""),
+        schema("unparsed", 1, 25, "{"),
         schema("c", 1, 40, r#""int""#),
         (schema("c", 1, 40, "").0, Value::Null),
         (key("DELETE_SUBJECT", json!("a")), json!({"subject": "a", "version": 1})),
@@ -281,25 +286,28 @@ fn a_topic_of_another_registry_is_replayed() {
         }
     });
     // The second run compares texts that the registry has spelled differently.
-    for _ in 0..2 {
+    for note in ["only clients can use it: version 1 of unparsed", ""] {
         cli.refuses(
             &["schema", "import", "--from-topic", "_schemas"],
             "",
             8,
-            &["version 1 of broken: ", "1 difference"],
+            &["version 1 of broken: ", "1 difference", note],
         );
     }
     let exported = target.export("export");
     let row = |entry: &Value| json!([entry["subject"], entry["version"], entry["id"], entry["deleted"]]);
     let rows: Value = exported["versions"].as_array().unwrap().iter().map(row).collect();
-    assert_eq!(rows, json!([["a", 1, 21, true], ["a", 3, 22, false], ["b", 1, 23, false]]));
+    assert_eq!(
+        rows,
+        json!([["a", 1, 21, true], ["a", 3, 22, false], ["b", 1, 23, false], ["unparsed", 1, 25, false]])
+    );
     assert_eq!(
         exported["scopes"],
         json!({"": {"settings": {"compatibilityLevel": "FORWARD"}}, "b": {"mode": "READONLY"}})
     );
     assert_eq!(target.register("c", fixed(1)), 41);
     cli.produce_ok(&["_schemas"], "no registry's record\n");
-    cli.refuses(&["schema", "import", "--from-topic", "_schemas"], "", 1, &["offset 12 of _schemas"]);
+    cli.refuses(&["schema", "import", "--from-topic", "_schemas"], "", 1, &["offset 13 of _schemas"]);
 }
 
 #[test]
@@ -414,7 +422,12 @@ fn a_minimal_source_is_read_with_a_token_and_a_broken_one_is_refused() {
                 "/busy/subjects" => ("503 Service Unavailable", "busy"),
                 "/large/subjects" => return ("200 OK", " ".repeat(33 << 20)),
                 _ if !head.contains("authorization: Bearer t0ken") => ("401 Unauthorized", ""),
-                "/api/subjects" => ("200 OK", r#"["s"]"#),
+                "/api/subjects" => ("200 OK", r#"["s",".."]"#),
+                "/api/subjects/%2E%2E/versions" => ("200 OK", "[1]"),
+                "/api/subjects/%2E%2E/versions/1" => {
+                    ("200 OK", r#"{"subject":"..","version":1,"id":8,"schema":"\"long\""}"#)
+                }
+                "/api/config/%2E%2E" => ("200 OK", r#"{"compatibilityLevel":"FULL"}"#),
                 "/api/subjects/s/versions" => ("200 OK", "[4]"),
                 "/api/subjects/s/versions/4" => {
                     ("200 OK", r#"{"subject":"s","version":4,"id":7,"schema":"\"int\"","references":null}"#)
@@ -433,11 +446,14 @@ fn a_minimal_source_is_read_with_a_token_and_a_broken_one_is_refused() {
     refuses(&format!("http://{address}/large"), "60s", 1, "exceeds");
     refuses(&format!("http://{address}/busy"), "3s", 4, "503");
     refuses(&format!("http://me:secret@{address}"), "60s", 2, "--from-password-file");
+    refuses(&format!("http://{address}x"), "60s", 2, "is not a URL");
     refuses(&format!("ftp://{address}"), "60s", 2, "is not a URL");
     refuses(&target.path("nothing"), "60s", 1, "schemas.json");
     std::fs::write(&token, "t0ken\n").unwrap();
     import(cli, &["--from", &format!("http://{address}/api/"), "--from-token-file", &token]);
     assert_eq!(target.get("/subjects/s/versions/4")["id"], 7);
+    assert_eq!(target.get("/subjects/%2E%2E/versions/1")["id"], 8);
+    assert_eq!(target.get("/config/%2E%2E")["compatibilityLevel"], "FULL");
     drop(TcpStream::connect(address));
     server.join().unwrap();
 }

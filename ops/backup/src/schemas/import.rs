@@ -35,6 +35,9 @@ pub struct Report {
     pub modes: Vec<String>,
     /// A sentence for each thing that is not as in the source.
     pub differences: Vec<String>,
+    /// A sentence for each added version that only clients can use, because the cluster cannot parse it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unparsed: Vec<String>,
     /// Those of the differences that are versions which the cluster lacks, or changes that it has refused. In the
     /// others, the cluster has kept its own setting, mode, guid or deletion.
     #[serde(skip)]
@@ -208,7 +211,10 @@ impl Importer {
                 continue;
             }
             match present {
-                None => report.versions += 1,
+                None => {
+                    report.versions += 1;
+                    report.unparsed.extend(self.parse_error(entry).await);
+                }
                 Some(other) if other.deleted && !entry.deleted => {
                     report.differences.push(format!("{}: it is deleted here", name(entry)));
                 }
@@ -240,6 +246,13 @@ impl Importer {
         (options.id, options.version) = (Some(entry.id), Some(entry.version));
         options.guid = entry.guid.as_deref().and_then(|guid| guid.parse().ok());
         self.schemas.register_with(&entry.subject, &entry.content()?, &options).await.map(drop)
+    }
+
+    /// Returns why the cluster cannot parse an imported version. It parses a schema for any named format.
+    async fn parse_error(&self, entry: &Entry) -> Option<String> {
+        let error =
+            self.schemas.get(SchemaQuery::id_in(&entry.subject, entry.id).format("canonical")).await.err()?;
+        (error.registry_code() == Some(code::INVALID_SCHEMA)).then(|| format!("{}: {error}", name(entry)))
     }
 
     /// Sets a scope to IMPORT if it is READWRITE. A read-only scope stays so, and refuses what is missing.

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 use strandline_client::schemas::ScopeSettings;
 
 /// The settings, by their names in the HTTP API and in the SDK.
-pub const KEYS: [(&str, &str); 11] = [
+pub const KEYS: [(&str, &str); 12] = [
     ("compatibility", "compatibility"),
     ("compatibilityPolicy", "compatibility_policy"),
     ("compatibilityGroup", "compatibility_group"),
@@ -12,6 +12,7 @@ pub const KEYS: [(&str, &str); 11] = [
     ("alias", "alias"),
     ("validateFields", "validate_fields"),
     ("validateRules", "validate_rules"),
+    ("validateNewSchemas", "validate_new_schemas"),
     ("defaultMetadata", "default_metadata"),
     ("overrideMetadata", "override_metadata"),
     ("defaultRuleSet", "default_rule_set"),
@@ -29,6 +30,7 @@ pub fn values(settings: &ScopeSettings) -> Vec<(&'static str, Value)> {
         json!(settings.alias),
         json!(settings.validate_fields),
         json!(settings.validate_rules),
+        json!(settings.validate_new_schemas),
         object(&settings.default_metadata),
         object(&settings.override_metadata),
         object(&settings.default_rule_set),
@@ -74,6 +76,7 @@ pub fn with_one(name: &str, value: &Value) -> Result<ScopeSettings, String> {
         "alias" => settings.alias = Some(text()?.to_owned()),
         "validateFields" => settings.validate_fields = flag()?,
         "validateRules" => settings.validate_rules = flag()?,
+        "validateNewSchemas" => settings.validate_new_schemas = flag()?,
         "defaultMetadata" => settings.default_metadata = Some(value.to_string()),
         "overrideMetadata" => settings.override_metadata = Some(value.to_string()),
         "defaultRuleSet" => settings.default_rule_set = Some(value.to_string()),

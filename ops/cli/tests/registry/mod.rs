@@ -48,6 +48,12 @@ fn settings_are_inherited_and_shape_registrations() {
 }
 
 #[test]
+fn clients_and_schemas_of_another_registry_keep_working() {
+    let (_node, address) = start(&[]);
+    transcript::run(&address, "moving");
+}
+
+#[test]
 fn contexts_have_their_own_ids_and_modes() {
     let (_node, address) = start(&[]);
     transcript::run(&address, "contexts");

@@ -16,8 +16,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// The client of a transcript, unless it says otherwise. It gets the shortest answers.
-pub const OLD_JAVA: &str = "user-agent: Java/1.8.0";
+/// The header of a transcript, unless it has another one. It gets the shortest answers.
+const SHORT_ANSWERS: &str = "confluent-accept-unknown-properties: false";
 
 /// The header that logs in a user whose password is `x`.
 pub fn login(user: &str) -> String {
@@ -48,8 +48,8 @@ pub fn run(address: &str, name: &str) {
                 let (request, expected) = rest.split_once(" => ").expect("REQUEST => ANSWER");
                 let (path, body) = request.split_once(' ').unwrap_or((request, ""));
                 let mut headers: Vec<&str> = header.iter().chain(&user).map(String::as_str).collect();
-                if !headers.iter().any(|header| header.starts_with("user-agent:")) {
-                    headers.push(OLD_JAVA);
+                if header.is_none() {
+                    headers.push(SHORT_ANSWERS);
                 }
                 let answer = http::request(address, method, path, &headers, body);
                 requests += 1;

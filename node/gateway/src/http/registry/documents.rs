@@ -9,20 +9,18 @@ use strandline_client::schemas::{RegisteredSchema, SchemaContent, SchemaReferenc
 /// The members that a client can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Audience {
-    /// It may be an old Java client, which refuses members that it does not know.
+    /// It has said that it refuses unknown members, as Java clients before 6.2 do.
     Strict,
-    /// It ignores unknown members.
+    /// Any other client. Serializers take the guid and the rules from the answer to their registration.
     Tolerant,
 }
 
 impl Audience {
     pub fn of(headers: &HeaderMap) -> Audience {
-        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        // Clients in other languages need the guid without sending the header.
-        let is_java =
-            ["Java", "Apache-HttpClient"].into_iter().any(|name| text("user-agent").starts_with(name));
-        let is_new = text("confluent-accept-unknown-properties").eq_ignore_ascii_case("true");
-        if is_java && !is_new { Audience::Strict } else { Audience::Tolerant }
+        match headers.get("confluent-accept-unknown-properties") {
+            Some(value) if value.as_bytes().eq_ignore_ascii_case(b"false") => Audience::Strict,
+            _ => Audience::Tolerant,
+        }
     }
 }
 

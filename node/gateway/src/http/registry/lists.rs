@@ -25,8 +25,15 @@ fn narrowed(call: &Call, filter: SchemaFilter) -> Result<SchemaFilter> {
 }
 
 pub(super) async fn subjects(call: Call) -> Result<Value> {
-    let filter = SchemaFilter::prefix(&call.parameters.subject_prefix(ALL_CONTEXTS));
-    Ok(call.registry.subjects(narrowed(&call, filter)?).await?.into())
+    let (prefix, window) = (call.parameters.subject_prefix(ALL_CONTEXTS), call.parameters.window()?);
+    let filter = SchemaFilter::prefix(&prefix).deleted(deleted(&call)?);
+    if !prefix.starts_with(ALL_CONTEXTS) || call.registry.contexts("").await?.len() == 1 {
+        return Ok(call.registry.subjects(window.on(filter)).await?.into());
+    }
+    // Nodes list context by context, and Confluent's registry by the qualified name.
+    let mut names = call.registry.subjects(filter).await?;
+    names.sort();
+    Ok(window.of(names).collect())
 }
 
 pub(super) async fn versions(call: Call) -> Result<Value> {

@@ -205,6 +205,7 @@ async fn run(app: &AppState, operation: Operation, call: Call) -> Result<String>
         O::RemoveMode => scopes::remove_mode(call).await?,
         O::Types => json!(["JSON", "PROTOBUF", "AVRO"]),
         O::Associations => json!([]),
+        O::Deployment => json!({"attributes": []}),
         O::ClusterId => cluster_id(app).await?,
         O::ProgramVersion => json!({"version": env!("CARGO_PKG_VERSION"), "commitId": "unknown"}),
     };

@@ -37,6 +37,7 @@ pub(super) enum Operation {
     Associations,
     ClusterId,
     ProgramVersion,
+    Deployment,
 }
 
 #[derive(Debug)]
@@ -158,6 +159,8 @@ pub(super) const ROUTES: &[Route] = {
               "Read the id of the cluster", "", "The id, in `scope.clusters`"),
         route(("GET", "/v1/metadata/version"), ProgramVersion,
               "Read the version of the program", "", "`version` and `commitId`"),
+        route(("GET", "/v1/metadata/deployment"), Deployment,
+              "Read the attributes of the deployment", "", "`attributes`, which is empty"),
     ]
 };
 
@@ -223,6 +226,7 @@ const SETTINGS_BODY: Members = &[
     ("alias", Type::String, "Another subject, for which this one stands"),
     ("validateFields", Type::Boolean, "Stored and returned"),
     ("validateRules", Type::Boolean, "Stored and returned"),
+    ("validateNewSchemas", Type::Boolean, "`false` accepts new schemas that only older registries took"),
     ("defaultMetadata", Type::Object, "Metadata to which that of a new schema is added"),
     ("overrideMetadata", Type::Object, "Metadata that is added to that of a new schema"),
     ("defaultRuleSet", Type::Object, "Rules to which those of a new schema are added"),

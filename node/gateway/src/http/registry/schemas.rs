@@ -29,7 +29,22 @@ fn number(call: &mut Call, name: &str, unset: &[i64], code: u32) -> Result<Optio
     }
 }
 
+/// Refuses a request to change tags. Rules select fields by their tags, so ignoring it could leave a field in clear.
+fn refuse_tags(call: &mut Call) -> Result<()> {
+    for name in ["schemaTagsToAdd", "schemaTagsToRemove", "propagateSchemaTags"] {
+        if documents::take(&mut call.body, name)
+            .is_some_and(|value| ![json!(false), json!([])].contains(&value))
+        {
+            let message =
+                format!("{name} is not supported; write the tags into the schema or into metadata.tags");
+            return Err(RegistryError::new(code::INVALID_SCHEMA, message));
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn register(mut call: Call) -> Result<Value> {
+    refuse_tags(&mut call)?;
     let subject = call.parameters.subject()?;
     let content = documents::content(&mut call.body)?;
     let mut options = RegisterOptions::default();

@@ -14,7 +14,7 @@ const NO_SETTINGS: u32 = 40408;
 const NO_MODE: u32 = 40409;
 
 /// Names of the settings in requests, and in the SDK.
-const SETTINGS: [(&str, &str); 11] = [
+const SETTINGS: [(&str, &str); 12] = [
     ("compatibility", "compatibility"),
     ("compatibilityPolicy", "compatibility_policy"),
     ("compatibilityGroup", "compatibility_group"),
@@ -22,6 +22,7 @@ const SETTINGS: [(&str, &str); 11] = [
     ("alias", "alias"),
     ("validateFields", "validate_fields"),
     ("validateRules", "validate_rules"),
+    ("validateNewSchemas", "validate_new_schemas"),
     ("defaultMetadata", "default_metadata"),
     ("overrideMetadata", "override_metadata"),
     ("defaultRuleSet", "default_rule_set"),
@@ -57,25 +58,32 @@ pub(super) async fn remove_settings(call: Call) -> Result<Value> {
 /// The scope's own settings, or else the inherited ones. Clients expect a level in both.
 fn document_of(scope: Scope) -> Value {
     let inherited_level = scope.settings_in_force.compatibility;
-    let settings = scope.settings.unwrap_or(scope.settings_in_force);
+    let mut settings = scope.settings.unwrap_or(scope.settings_in_force);
+    settings.compatibility = settings.compatibility.or(inherited_level);
+    Value::Object(members_of(settings, "compatibilityLevel"))
+}
+
+/// The settings that are set. The level has one name in answers to `PUT`, and another in the rest.
+fn members_of(settings: ScopeSettings, level_name: &str) -> Map<String, Value> {
     let json = |text: Option<String>| text.as_deref().map(stored);
     let members = [
-        ("compatibilityLevel", settings.compatibility.or(inherited_level).map(|level| level.as_str().into())),
+        (level_name, settings.compatibility.map(|level| level.as_str().into())),
         ("compatibilityPolicy", settings.compatibility_policy.map(|policy| policy.as_str().into())),
         ("compatibilityGroup", settings.compatibility_group.map(Value::from)),
         ("normalize", settings.normalize.map(Value::from)),
         ("alias", settings.alias.map(Value::from)),
         ("validateFields", settings.validate_fields.map(Value::from)),
         ("validateRules", settings.validate_rules.map(Value::from)),
+        ("validateNewSchemas", settings.validate_new_schemas.map(Value::from)),
         ("defaultMetadata", json(settings.default_metadata)),
         ("overrideMetadata", json(settings.override_metadata)),
         ("defaultRuleSet", json(settings.default_rule_set)),
         ("overrideRuleSet", json(settings.override_rule_set)),
     ];
-    Value::Object(members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
+    members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }
 
-/// Answers with the members that it has changed. `null` or an empty string removes a setting.
+/// Answers with the scope's own settings and the removed ones. `null` or an empty string removes a setting.
 pub(super) async fn set_settings(mut call: Call) -> Result<Value> {
     let (mut settings, mut unset, mut changed) = (ScopeSettings::default(), Vec::new(), Map::new());
     for (name, field) in SETTINGS {
@@ -95,10 +103,8 @@ pub(super) async fn set_settings(mut call: Call) -> Result<Value> {
             format!("the body has none of the settings {names}"),
         ));
     }
-    call.registry.set_settings(&call.parameters.scope(), &settings, &unset).await?;
-    if let Some(level) = settings.compatibility {
-        changed.insert("compatibility".to_owned(), level.as_str().into());
-    }
+    let scope = call.registry.set_settings(&call.parameters.scope(), &settings, &unset).await?;
+    changed.extend(members_of(scope.settings.unwrap_or_default(), "compatibility"));
     Ok(Value::Object(changed))
 }
 
@@ -119,6 +125,7 @@ fn set(settings: &mut ScopeSettings, name: &str, value: Value) -> Result<()> {
         "alias" => settings.alias = Some(string(value, name, 400)?),
         "validateFields" => settings.validate_fields = flag(value)?,
         "validateRules" => settings.validate_rules = flag(value)?,
+        "validateNewSchemas" => settings.validate_new_schemas = flag(value)?,
         "defaultMetadata" => settings.default_metadata = Some(object(value, name, INVALID_SCHEMA)?),
         "overrideMetadata" => settings.override_metadata = Some(object(value, name, INVALID_SCHEMA)?),
         "defaultRuleSet" => settings.default_rule_set = Some(object(value, name, INVALID_RULE_SET)?),

@@ -51,6 +51,9 @@ pub struct CheckArgs {
     /// Policy for --against with JSON Schema: strict or lenient [default: strict]
     #[arg(long, value_name = "POLICY", requires = "against")]
     policy: Option<CompatibilityPolicy>,
+    /// Without a subject: accept what a subject with validateNewSchemas=false accepts
+    #[arg(long, conflicts_with = "subject")]
+    no_validate_new_schemas: bool,
     /// File that the checked files use, in place of --reference; may be repeated, dependencies first
     #[arg(long = "import", value_name = "NAME=FILE", value_parser = parse_import)]
     imports: Vec<(String, PathBuf)>,
@@ -129,7 +132,11 @@ async fn with_files(args: &CheckArgs, content: &SchemaContent) -> Result<Verdict
         imports.push(Import { name: name.clone(), text: file::read(path).await? });
     }
     let new = parse(content.kind, &content.text, &imports, &args.schema.file)?;
-    new.check_new().map_err(|error| invalid(content.kind, &args.schema.file, &error))?;
+    if !args.no_validate_new_schemas {
+        new.check_new().map_err(|error| {
+            invalid(content.kind, &args.schema.file, &error).hint("--no-validate-new-schemas accepts it")
+        })?;
+    }
     let mut earlier = Vec::new();
     for path in &args.against {
         earlier.push((file::name(path), parse(content.kind, &file::read(path).await?, &imports, path)?));

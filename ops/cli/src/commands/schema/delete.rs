@@ -8,6 +8,7 @@ use crate::table::{or_dash, table};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use strandline_client::schemas::{Deleted, RegisteredSchema, SchemaFilter, Schemas, Version};
+use strandline_client::shell;
 
 /// Mark the versions of a subject as deleted, or remove those that are marked
 ///
@@ -104,8 +105,10 @@ fn select(args: &DeleteArgs, mut versions: Vec<RegisteredSchema>) -> Result<Vec<
         versions.retain(|version| version.version == number);
     }
     if versions.is_empty() {
-        return Err(Failure::new(Exit::NotFound, format_args!("{what} does not exist"))
-            .hint(format_args!("`strandline schema describe {}` lists the versions", args.subject)));
+        return Err(Failure::new(Exit::NotFound, format_args!("{what} does not exist")).hint(format_args!(
+            "`strandline schema describe {}` lists the versions",
+            shell::operand(&args.subject)
+        )));
     }
     if !args.permanent {
         versions.retain(|version| !version.deleted);

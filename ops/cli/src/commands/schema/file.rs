@@ -91,7 +91,7 @@ pub fn name(path: &Path) -> String {
 
 fn text_of(input: impl Read) -> io::Result<String> {
     let mut text = Vec::new();
-    let checked = CheckedReader::new(DecodingReader::new(input), "save it as UTF-8");
+    let checked = CheckedReader::new(DecodingReader::new(input), "remove that character");
     checked.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)?;
     if text.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("it has more than {} MiB", FILE_BYTES_MAX >> 20)));
@@ -167,7 +167,10 @@ mod tests {
         }
         assert_eq!(text_of(&b"// a\rmessage A {}"[..]).unwrap(), "// a\nmessage A {}");
         let refusal = |bytes: &[u8]| text_of(bytes).unwrap_err().to_string();
-        assert!(refusal(b"{\"doc\":\"Gr\xf6\xdfe\"}").contains("save it as UTF-8"));
+        assert!(
+            refusal(b"{\"doc\":\"Gr\xf6\xdfe\"}")
+                .ends_with("save the text as UTF-8, or remove that character")
+        );
         assert_eq!(refusal(b" \n"), "it is empty");
     }
 }

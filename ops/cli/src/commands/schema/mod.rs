@@ -14,6 +14,7 @@ use crate::output::Output;
 use file::SchemaArgs;
 use serde_json::json;
 use strandline_client::schemas::{RegisterOptions, Registration, code};
+use strandline_client::shell;
 
 /// Register, show, check and delete schemas
 ///
@@ -70,19 +71,17 @@ async fn register(args: &RegisterArgs, global: &Global, out: Output) -> Result<(
     let mut options = RegisterOptions::default();
     options.normalize = args.schema.normalize();
     let schemas = connect(global).await?.schemas();
-    let Registration { schema, created, .. } = match schemas
-        .register_with(&args.subject, &content, &options)
-        .await
-    {
-        Ok(registration) => registration,
-        Err(error) if error.registry_code() == Some(code::INCOMPATIBLE) => {
-            return Err(Failure::from(error).hint(format_args!(
-                "change the schema, or the level with `strandline schema config --subject {} --compatibility LEVEL`",
-                args.subject
+    let Registration { schema, created, .. } =
+        match schemas.register_with(&args.subject, &content, &options).await {
+            Ok(registration) => registration,
+            Err(error) if error.registry_code() == Some(code::INCOMPATIBLE) => {
+                return Err(Failure::from(error).hint(format_args!(
+                "change the schema, or the level with `strandline schema config {} --compatibility LEVEL`",
+                shell::option("--subject", &args.subject)
             )));
-        }
-        Err(error) => return Err(error.into()),
-    };
+            }
+            Err(error) => return Err(error.into()),
+        };
     let (subject, version, id) = (&schema.subject, schema.version, schema.id);
     let document = json!({
         "subject": subject, "version": version, "id": id, "guid": schema.guid.to_string(),

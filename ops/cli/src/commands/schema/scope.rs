@@ -121,6 +121,7 @@ fn set(settings: &mut ScopeSettings, field: &str, value: &str) -> Result<(), Fai
         "alias" => settings.alias = text,
         "validate_fields" => settings.validate_fields = flag()?,
         "validate_rules" => settings.validate_rules = flag()?,
+        "validate_new_schemas" => settings.validate_new_schemas = flag()?,
         "default_metadata" => settings.default_metadata = text,
         "override_metadata" => settings.override_metadata = text,
         "default_rule_set" => settings.default_rule_set = text,

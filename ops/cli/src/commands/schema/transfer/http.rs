@@ -1,13 +1,19 @@
 //! An HTTP client that reads JSON from one server. It uses no proxy and follows no redirects, so the login
-//! reaches no other server.
+//! reaches no other server. It sends paths as they are; reqwest would drop the subject `%2E` from them.
 
 use crate::exit::{Exit, Failure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty};
+use hyper::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
+use hyper::{Request, StatusCode, Uri};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{self, Client};
+use hyper_util::rt::TokioExecutor;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue};
-use reqwest::{Certificate, StatusCode, Url, redirect};
-use rustls::RootCertStore;
+use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
@@ -57,7 +63,7 @@ enum Login {
 pub struct HttpClient {
     /// Without a slash at the end.
     url: String,
-    http: reqwest::Client,
+    http: Client<HttpsConnector<HttpConnector>, Empty<Bytes>>,
     login: Login,
     /// Time for one request with all its attempts.
     timeout: Duration,
@@ -84,23 +90,23 @@ impl HttpClient {
                 "`{url}` is not a URL such as https://HOST:PORT or http://HOST:PORT/PATH"
             ))
         };
-        let parsed = Url::parse(url).ok().filter(|url| url.query().is_none() && url.fragment().is_none());
-        let trusted = match parsed.as_ref().map(Url::scheme) {
+        let parsed = url.parse::<Uri>().ok().filter(|uri| !url.contains(['?', '#']) && has_valid_port(uri));
+        let trusted = match parsed.as_ref().and_then(Uri::scheme_str) {
             Some("http") if args.from_ca_file.is_some() => {
                 return Err(Failure::usage("--from-ca-file needs a URL with https"));
             }
-            Some("http") => Vec::new(),
+            Some("http") => RootCertStore::empty(),
             Some("https") => authorities(args.from_ca_file.as_deref())?,
             _ => return Err(invalid()),
         };
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .redirect(redirect::Policy::none())
-            .http1_only()
-            .tls_certs_only(trusted)
-            .user_agent(concat!("strandline/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .map_err(|error| Failure::new(Exit::Failure, root_cause(&error)))?;
+        let tls = ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| Failure::new(Exit::Failure, error))?
+            .with_root_certificates(trusted)
+            .with_no_client_auth();
+        let connector =
+            HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
+        let http = Client::builder(TokioExecutor::new()).build(connector);
         let login = match (&args.from_user, &args.from_password_file, &args.from_token_file) {
             (Some(user), Some(file), _) => {
                 let encoded = BASE64_STANDARD.encode(format!("{user}:{}", secret(file)?));
@@ -175,9 +181,8 @@ impl HttpClient {
     }
 
     async fn attempt(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Fault> {
-        let mut request = self
-            .http
-            .get(format!("{}{path}", self.url))
+        let mut request = Request::get(format!("{}{path}", self.url))
+            .header(USER_AGENT, concat!("strandline/", env!("CARGO_PKG_VERSION")))
             .header(ACCEPT, "application/vnd.schemaregistry.v1+json, application/json")
             // Without it, Confluent's registry leaves out the guids.
             .header("confluent-accept-unknown-properties", "true");
@@ -188,10 +193,14 @@ impl HttpClient {
                 request = request.header(AUTHORIZATION, bearer(file).map_err(Fault::Lasting)?)
             }
         }
-        let mut response = request.send().await?;
+        let request =
+            request.body(Empty::new()).map_err(|error| Fault::Lasting(Failure::new(Exit::Failure, error)))?;
+        let mut response = self.http.request(request).await?;
         let too_large = |what: String| Fault::Lasting(Failure::new(Exit::Failure, what));
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await? {
+        while let Some(frame) = response.body_mut().frame().await {
+            let frame = frame.map_err(|error| Fault::Temporary(root_cause(&error).to_string()))?;
+            let chunk = frame.into_data().unwrap_or_default();
             if body.len() + chunk.len() > ANSWER_MAX_BYTES {
                 return Err(too_large(format!("the answer exceeds {ANSWER_MAX_BYTES} bytes")));
             }
@@ -204,17 +213,22 @@ impl HttpClient {
     }
 }
 
-impl From<reqwest::Error> for Fault {
-    fn from(error: reqwest::Error) -> Fault {
+impl From<legacy::Error> for Fault {
+    fn from(error: legacy::Error) -> Fault {
         match root_cause(&error) {
             cause if error.is_connect() && cause.is::<rustls::Error>() => Fault::Lasting(
                 Failure::new(Exit::Failure, format_args!("TLS failed: {cause}"))
                     .hint("name the authority of the source's certificate with --from-ca-file, or use http:// if it has none"),
             ),
-            cause if error.is_builder() => Fault::Lasting(Failure::new(Exit::Failure, cause)),
             cause => Fault::Temporary(cause.to_string()),
         }
     }
+}
+
+/// Whether the port is absent or a number. The connector would replace any other with the scheme's default.
+fn has_valid_port(uri: &Uri) -> bool {
+    uri.authority()
+        .is_some_and(|authority| authority.port().is_some() || authority.as_str() == authority.host())
 }
 
 fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
@@ -226,7 +240,7 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
 }
 
 /// Reads the CA certificates of a file, or else those of the system.
-fn authorities(file: Option<&Path>) -> Result<Vec<Certificate>, Failure> {
+fn authorities(file: Option<&Path>) -> Result<RootCertStore, Failure> {
     let (found, if_none) = match file {
         Some(path) => {
             let unusable =
@@ -240,10 +254,9 @@ fn authorities(file: Option<&Path>) -> Result<Vec<Certificate>, Failure> {
                 .hint("name one with --from-ca-file"),
         ),
     };
-    // reqwest would refuse all for one that rustls cannot parse.
-    let usable = found.into_iter().filter(|der| RootCertStore::empty().add(der.clone()).is_ok());
-    let usable: Vec<_> = usable.filter_map(|der| Certificate::from_der(&der).ok()).collect();
-    if usable.is_empty() { Err(if_none) } else { Ok(usable) }
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found);
+    if roots.is_empty() { Err(if_none) } else { Ok(roots) }
 }
 
 /// Returns the content of a file, without a byte order mark and the line break at its end.
@@ -272,11 +285,10 @@ fn quoted(text: &[u8]) -> String {
 /// Escapes a name for a path or a query.
 pub fn escaped(name: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'.');
-    let context = if is_dot_segment(name) { ":.:" } else { "" };
-    utf8_percent_encode(&format!("{context}{name}"), RESERVED).to_string()
+    utf8_percent_encode(name, if is_dot_segment(name) { NON_ALPHANUMERIC } else { RESERVED }).to_string()
 }
 
-/// Whether URLs drop this name from a path, even if escaped. Such a subject is named with its context.
+/// Whether servers and proxies may drop this name from a path.
 pub fn is_dot_segment(name: &str) -> bool {
     matches!(name, "." | "..")
 }

@@ -176,6 +176,10 @@ pub async fn import(args: &ImportArgs, global: &Global, out: Output) -> Result<(
 
 fn show(report: &Report, out: Output) -> Result<(), Failure> {
     report.differences.iter().for_each(|difference| out.remark(&format!("differs: {difference}")));
+    report
+        .unparsed
+        .iter()
+        .for_each(|version| out.remark(&format!("imported, but only clients can use it: {version}")));
     out.show(report, || {
         let mut text = format!(
             "imported {}, {} and {}; {} here already",

@@ -39,10 +39,11 @@ impl Remote {
 
         let this = &*self;
         let read = stream::iter(subjects).map(|subject| async move {
-            let own = this.scope(&subject, "").await?;
+            let name = this.name_in_paths(&subject).await?;
+            let own = this.scope(&name, "").await?;
             let versions = match own.settings.contains_key("alias") {
                 true => this.versions_behind_alias(&subject).await?,
-                false => this.versions(&subject).await?,
+                false => this.versions(&subject, &name).await?,
             };
             Ok::<_, Failure>((versions, subject, own))
         });
@@ -94,14 +95,25 @@ impl Remote {
         }
     }
 
-    async fn versions(&self, subject: &str) -> Result<Vec<Entry>, Failure> {
-        let path = format!("/subjects/{}/versions", escaped(subject));
+    /// Returns the name by which paths reach a subject. Some servers refuse `.` and `..` even if they are escaped, and
+    /// registries without contexts do not know `:.:.`.
+    async fn name_in_paths(&self, subject: &str) -> Result<String, Failure> {
         if is_dot_segment(subject) {
-            // A source without contexts must not seem to have no versions of it.
-            self.http.required::<Value>(&format!("{path}?deleted=true")).await.map_err(|failure| {
-failure.hint(format_args!("a URL can name the subject `{subject}` only with its context; if the source has no contexts, use --from-topic"))
-})?;
+            let versions = |name: &str| format!("/subjects/{}/versions?deleted=true", escaped(name));
+            let qualified = format!(":.:{subject}");
+            if self.http.required::<Vec<u32>>(&versions(&qualified)).await.is_ok_and(|all| !all.is_empty()) {
+                return Ok(qualified);
+            }
+            // Behind a proxy that shortens paths, the subject must not seem to have no versions.
+            let hint =
+                format!("the source lists the subject `{subject}`, but no path reaches it; use --from-topic");
+            self.http.required::<Vec<u32>>(&versions(subject)).await.map_err(|failure| failure.hint(hint))?;
         }
+        Ok(subject.to_owned())
+    }
+
+    async fn versions(&self, subject: &str, name_in_paths: &str) -> Result<Vec<Entry>, Failure> {
+        let path = format!("/subjects/{}/versions", escaped(name_in_paths));
         // In this order, a version that is registered in between is not taken for a deleted one.
         let all: BTreeSet<u32> =
             self.http.optional(&format!("{path}?deleted=true")).await?.unwrap_or_default();
@@ -187,6 +199,7 @@ fn without_inherited_level(mut subject: OwnScope, inherited: Option<&Value>) -> 
 fn without_inherited(mut scope: OwnScope, outer: &OwnScope) -> OwnScope {
     let defaults = json!({
         "compatibilityLevel": "BACKWARD", "compatibilityPolicy": "STRICT", "normalize": false, "validateFields": false,
+        "validateNewSchemas": true,
     });
     scope.settings.retain(|name, value| outer.settings.get(name).or(defaults.get(name)) != Some(&*value));
     scope.mode.take_if(|mode| mode == outer.mode.as_deref().unwrap_or("READWRITE"));
