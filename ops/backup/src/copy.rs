@@ -1,72 +1,23 @@
 //! Copies the committed records of one partition, as batches that belong to no transaction.
 
-use crate::count;
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use crate::format::{BatchWriter, PartitionBackup};
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_client::{Admin, ErrorKind, Isolation, OffsetSpec, TopicPartition};
+use strandline_client::{Admin, ErrorKind, OffsetSpec, TopicPartition};
 use strandline_record::{
     BatchError, BatchLimits, SharedBatchIter, clear_transactional, stamp_producer, validate_batch,
 };
-use tokio::time::Instant;
 
 /// Bytes that are asked for at a time.
 const READ_BYTES: u32 = 4 << 20;
 /// Pause before the cluster is asked again for something that the backup waits for.
 pub(crate) const PAUSE: Duration = Duration::from_millis(300);
 
-/// The offsets that decide how far a partition is copied.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
-    /// The high watermark when the backup began.
-    high_watermark: i64,
-    /// A later stable end, at which the copy ends.
-    pub(crate) stable: i64,
-}
-
-impl End {
-    /// Whether an open transaction keeps records that existed at the beginning out of the copy.
-    pub(crate) fn is_held(&self) -> bool {
-        self.stable < self.high_watermark
-    }
-}
-
-/// Returns the end of a partition, after waiting until `deadline` for the transactions that are open in it now. They
-/// hide acknowledged records, including those of committed transactions whose group offsets the backup already has.
-pub(crate) async fn end_of(admin: &Admin, tp: &TopicPartition, deadline: Instant) -> Result<End, Failure> {
-    let high_watermark = latest(&admin.with_isolation(Isolation::Uncommitted), tp).await?;
-    loop {
-        let end = End { high_watermark, stable: latest(admin, tp).await? };
-        if !end.is_held() || Instant::now() >= deadline {
-            return Ok(end);
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-}
-
-async fn latest(admin: &Admin, tp: &TopicPartition) -> Result<i64, Failure> {
+pub(crate) async fn latest(admin: &Admin, tp: &TopicPartition) -> Result<i64, Failure> {
     let latest = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await?;
     Ok(latest[tp].offset.unwrap_or(0))
-}
-
-/// Warns of the partitions whose transactions did not end within `waited`.
-pub(crate) fn warn_of_open_transactions(
-    ends: &BTreeMap<TopicPartition, Result<End, Failure>>,
-    waited: Duration,
-) -> Option<String> {
-    let mut held =
-        ends.iter().filter_map(|(tp, end)| Some((tp, end.as_ref().ok().filter(|end| end.is_held())?)));
-    let (tp, end) = held.next()?;
-    Some(format!(
-        "the backup of {} ends where a transaction begins that was still open after {waited:?}: {tp} lacks the \
-         offsets {} to {}; `strandline txn list` shows open transactions",
-        count(held.count() + 1, "partition"),
-        end.stable,
-        end.high_watermark - 1
-    ))
 }
 
 /// Copies the records of a partition below `end`, its stable end, or a later one if it is being

@@ -5,6 +5,7 @@ use crate::common::{Dev, Gateway, Single, assert_says, partitions, wait_for};
 use crate::ingest_archive::{config, set_rules};
 use serde_json::{Value, json};
 use std::time::Duration;
+use strandline_backup::{MemoryDirectory, Options, Progress};
 use strandline_client::{
     AutoOffsetReset, Client, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, ReadOptions, Record,
     TopicPartition, Transaction,
@@ -89,6 +90,13 @@ async fn the_sdk_reads_committed_records_and_its_commits_pass_the_rest() {
     assert_eq!(read(&client, 11).await, (vec![], 11));
     assert_eq!(read(&all, 0).await, (vec![0, 1, 3, 4, 6, 8, 10, 11], 12));
     assert_eq!((latest(&client, &tp()).await, latest(&all, &tp()).await), (10, 12));
+    let future = OffsetSpec::Timestamp(i64::MAX);
+    assert_eq!(
+        client.admin().reset_targets(&[tp()], future).await.unwrap()[&tp()],
+        12,
+        "a time is not held back"
+    );
+    assert_eq!(client.read(&tp(), future, ReadOptions::default()).await.unwrap().next_offset, 12);
     let one_batch = ReadOptions { max_bytes: 1, ..ReadOptions::default() };
     assert_eq!(client.read(&tp(), OffsetSpec::Offset(2), one_batch).await.unwrap().records[0].offset, 6);
 
@@ -144,6 +152,8 @@ async fn a_consumer_starts_only_when_the_pending_offsets_of_its_partition_are_de
         .with_producer_epoch(init.producer_epoch)
         .with_topics(vec![topic]);
     assert_eq!(wire.call(5, &commit, LIMIT).await.unwrap().topics[0].partitions[0].error_code, 0);
+    let pending = json!([{ "topic": "t", "partition": 0, "offset": 2, "transactional_id": "pending" }]);
+    assert_eq!(single.cli.json(&["group", "describe", "g"])["pending_offsets"], pending);
 
     let builder = client.consumer().group("g").auto_offset_reset(AutoOffsetReset::Earliest);
     let mut consumer = builder.auto_commit(false).build().unwrap();
@@ -240,28 +250,53 @@ async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_
     let held = hold(&client).await;
     client.admin().set_group_offsets("ahead", [(tp(), OffsetAndMetadata::new(12))].into()).await.unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let [cut, whole] = ["cut", "whole"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
-    let said = cli.json(&["--timeout", "3s", "cluster", "backup", &cut]);
-    assert_says(said["warnings"][0].as_str().unwrap(), &["t-0 lacks the offsets 10 to 11"]);
-
+    let path = directory.path().join("backup").to_str().unwrap().to_owned();
     let backup = tokio::task::spawn_blocking({
-        let (cli, whole) = (cli.clone(), whole.clone());
-        move || cli.json(&["cluster", "backup", &whole])
+        let (cli, path) = (cli.clone(), path.clone());
+        move || cli.json(&["--timeout", "3s", "cluster", "backup", &path])
     });
-    tokio::time::sleep(QUIET).await;
+    // The wait outlasts `--timeout`.
+    tokio::time::sleep(Duration::from_secs(5)).await;
     held.commit().await.unwrap();
     assert_eq!(backup.await.unwrap()["warnings"], json!([]));
 
-    for (backup, offsets, end, group) in
-        [(cut, vec![0, 1, 6], 10, 10), (whole, vec![0, 1, 6, 10, 11], 13, 12)]
-    {
-        let new = Single::start(&[]);
-        new.cli.ok(&["cluster", "restore", &backup]);
-        let all = self::client(&new.cli.bootstrap).with_isolation(Isolation::Uncommitted);
-        assert_eq!(read(&all, 0).await, (offsets, end));
-        assert_eq!(latest(&all.with_isolation(Isolation::Committed), &tp()).await, end);
-        assert_eq!(all.admin().group_offsets("ahead").await.unwrap()[&tp()].position.offset, group);
+    let new = Single::start(&[]);
+    new.cli.ok(&["cluster", "restore", &path]);
+    let all = self::client(&new.cli.bootstrap).with_isolation(Isolation::Uncommitted);
+    assert_eq!(read(&all, 0).await, (vec![0, 1, 6, 10, 11], 13));
+    assert_eq!(latest(&all.with_isolation(Isolation::Committed), &tp()).await, 13);
+    assert_eq!(all.admin().group_offsets("ahead").await.unwrap()[&tp()].position.offset, 12);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_does_not_wait_for_transactions_that_begin_after_it() {
+    const PARTITIONS: i32 = 20;
+    let single = Single::start(&[]);
+    let client = client(&single.cli.bootstrap);
+    client.admin().create_topic(NewTopic::new("t").partitions(PARTITIONS)).await.unwrap();
+    let earlier = open(&client, &tp(), &["earlier"]).await;
+    for partition in 1..PARTITIONS {
+        earlier
+            .send_with_handle(Record::to("t").partition(partition).value("x"))
+            .await
+            .unwrap()
+            .await
+            .unwrap();
     }
+    let (directory, options, waits) =
+        (MemoryDirectory::default(), Options::default(), tokio::sync::Notify::new());
+    let progress = |_: Progress<'_>| waits.notify_one();
+    let backup = strandline_backup::create(&client, &directory, &options, Duration::from_secs(2), &progress);
+    let (report, later) = tokio::join!(backup, async {
+        waits.notified().await;
+        let later = open(&client, &TopicPartition::new("t", PARTITIONS - 1), &["later"]).await;
+        earlier.commit().await.unwrap();
+        later
+    });
+    let manifest = report.unwrap().manifest;
+    let topic = manifest.topics.iter().find(|topic| topic.name == "t").unwrap();
+    assert!(topic.partitions.iter().all(|partition| partition.records == 1 && partition.missing.is_none()));
+    later.commit().await.expect("it has not timed out");
 }
 
 /// The pipeline's topics refuse transactions as long as they have their `dedup.key`.
