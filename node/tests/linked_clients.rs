@@ -64,7 +64,7 @@ async fn write(wire: &mut Wire, sequence: i32) -> (i16, i64) {
     (answer.error_code, answer.base_offset)
 }
 
-async fn commit(wire: &mut Wire, offset: i64) {
+pub async fn commit(wire: &mut Wire, offset: i64) {
     let place = OffsetCommitRequestPartition::default().with_committed_offset(offset);
     let topic = OffsetCommitRequestTopic::default().with_name(topic_name("t")).with_partitions(vec![place]);
     let request = OffsetCommitRequest::default().with_group_id(GroupId(text("g"))).with_topics(vec![topic]);
@@ -75,12 +75,12 @@ async fn commit(wire: &mut Wire, offset: i64) {
     .await;
 }
 
-async fn committed(wire: &mut Wire) -> Option<i64> {
+pub async fn committed(wire: &mut Wire) -> Option<i64> {
     let request = OffsetFetchRequest::default().with_group_id(GroupId(text("g"))).with_topics(None);
     Some(wire.ask(7, &request).await.topics.first()?.partitions[0].committed_offset)
 }
 
-async fn beat(wire: &mut Wire, epoch: i32) -> i16 {
+pub async fn beat(wire: &mut Wire, epoch: i32) -> i16 {
     let beat = ConsumerGroupHeartbeatRequest::default()
         .with_group_id(GroupId(text("g")))
         .with_member_id(text("member"))
@@ -168,6 +168,7 @@ fn a_group_moves_here_with_its_newest_offset_and_returns_with_its_last() {
 
         commit(&mut sides.new, 4).await;
         until("the offset is sent", async || committed(&mut sides.old).await == Some(4)).await;
+        assert_eq!(beat(&mut sides.new, 0).await, 0);
         commit(&mut sides.old, 0).await;
         assert_eq!(beat(&mut sides.old, 0).await, 0);
         let is_shown =
@@ -175,6 +176,7 @@ fn a_group_moves_here_with_its_newest_offset_and_returns_with_its_last() {
         until("the members there are shown", is_shown).await;
         assert_eq!(committed(&mut sides.new).await, Some(4), "nothing comes from there any more");
         assert_eq!(beat(&mut sides.old, -1).await, 0);
+        assert_eq!(beat(&mut sides.new, -1).await, 0);
 
         commit(&mut sides.new, 5).await;
         assert_eq!(sides.return_group().await, None);

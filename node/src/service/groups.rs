@@ -21,8 +21,20 @@ impl Caller {
 
     pub async fn join_group(&self, group: &str, request: JoinRequest) -> Result<JoinAnswer, ServeError> {
         self.may(Read, Resource::Group(group))?;
-        self.take_group(&self.context().image(), group).await?;
+        match request.member_id.is_empty() {
+            true => self.admit_member(group).await?,
+            false => self.take_group(&self.context().image(), group).await?,
+        }
         self.service.groups.join(group, request).await
+    }
+
+    /// Like [`Self::take_group`], before a new member joins.
+    pub async fn admit_member(&self, group: &str) -> Result<(), ServeError> {
+        let image = self.context().image();
+        if image.links.is_empty() || coordinator(&image, group) != Some(self.context().id) {
+            return Ok(());
+        }
+        self.service.links.admit_member(&image, group).await
     }
 
     /// Makes a group of a link run here before a member joins or commits, if this node coordinates it. The caller has
@@ -47,6 +59,7 @@ impl Caller {
         generation: i32,
     ) -> Result<(), ServeError> {
         self.may(Read, Resource::Group(group))?;
+        self.service.links.note_heartbeat(group);
         self.service.groups.heartbeat(group, member, instance, Generation(generation))
     }
 

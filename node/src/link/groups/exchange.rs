@@ -1,17 +1,17 @@
 //! One pass of copying groups' offsets here, or of sending them there.
 
+use super::gate::Gate;
 use super::there;
-use crate::context::Context;
 use crate::controller::log_ends::ask_sizes;
 use crate::error::ServeError;
 use crate::link::Links;
 use crate::link::remote::{Isolation, LATEST, Remote, RemoteError};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::link::groups::{OffsetCopy, Positions, offsets_to_send};
-use strandline_metadata::links::{Link, LinkRejection};
+use strandline_core::link::groups::{Circumstances, Merge, NoteChanges, OffsetCopy, has_run_here};
+use strandline_metadata::links::{Link, LinkKind, LinkRejection};
 use strandline_metadata::{Command, Image, Rejection};
 use strandline_record::{BrokerId, Offset, TopicPartition};
 
@@ -19,6 +19,8 @@ use strandline_record::{BrokerId, Offset, TopicPartition};
 const STEP_DEADLINE: Duration = Duration::from_secs(3);
 /// Most offsets in one proposal or commit.
 const OFFSETS_PER_STEP: usize = 1000;
+/// Most groups in one request, and most whose proposals are under way at once.
+pub const GROUPS_AT_ONCE: usize = 256;
 
 /// Reason why a group's offsets are not the same on both sides.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +31,18 @@ pub enum Unequal {
         "one of its offsets cannot be copied yet: the partition has no leader here, or a transaction is open there"
     )]
     Missing,
+    #[error(
+        "its offsets wait until the copy of {topic}-{partition} has the records that were written before them"
+    )]
+    AwaitsRecords { topic: String, partition: usize },
+    #[error(
+        "it has committed other offsets on the other cluster since it moved here; the link leaves them as they are"
+    )]
+    NewerThere,
+    #[error(
+        "it was set back here; the link does not lower the offsets that it has committed on the other cluster"
+    )]
+    SetBack,
     #[error("it has members on both clusters, so each side keeps its own offsets; stop it on one of them")]
     MembersOnBoth,
     #[error("it has moved here, but has members on the other cluster, so each side keeps its own offsets")]
@@ -41,9 +55,37 @@ pub enum Unequal {
     Here(#[from] ServeError),
 }
 
+/// The occasion of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// Members there are counted only for the groups that have run here.
+    Follow,
+    /// Members there are counted for all groups.
+    Count,
+    /// The group moves here, and waits for transactions there.
+    Arrive,
+    /// An operator returns the group.
+    Return,
+}
+
+/// One group on both sides.
+pub struct Comparison {
+    pub group: Arc<str>,
+    pub merge: Merge,
+    /// Counts only if [`Exchange::may_copy`].
+    pub copy: OffsetCopy,
+    pub members_there: Option<u32>,
+}
+
+impl Comparison {
+    pub fn has_members_there(&self) -> bool {
+        self.members_there.is_some_and(|members| members > 0)
+    }
+}
+
 /// A link, as one image shows it.
 pub struct Exchange<'a> {
-    context: &'a Context,
+    pub links: &'a Arc<Links>,
     pub remote: Arc<Remote>,
     /// Taken before anything is read there, so that `apply` can refuse offsets that are older than those it has.
     pub image: Arc<Image>,
@@ -51,37 +93,117 @@ pub struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    pub fn new(links: &'a Links, link: &str) -> Result<Self, LinkRejection> {
+    pub fn new(links: &'a Arc<Links>, link: &str) -> Result<Self, LinkRejection> {
         let image = links.context.image();
         let link = image.links.find(link)?.clone();
-        Ok(Exchange { context: &links.context, remote: links.remotes.get(&link), image, link })
+        Ok(Exchange { links, remote: links.remotes.get(&link), image, link })
     }
 
-    /// Copies the offsets of groups that run there. `stable` as in [`there::offsets`].
-    pub async fn copy(&self, groups: &[Arc<str>], stable: bool) -> Vec<Result<(), Unequal>> {
-        let plans: Vec<_> = groups.iter().map(|group| self.plan(group, stable)).collect();
-        let plans = join_all(plans).await;
-        let advancing: BTreeSet<_> = plans.iter().flatten().flat_map(OffsetCopy::advancing).collect();
-        let ends = self.ends_here(advancing).await;
-        let stores: Vec<_> =
-            groups.iter().zip(plans).map(|(group, plan)| self.store(group, plan, &ends)).collect();
-        join_all(stores).await
+    /// Reads at most [`GROUPS_AT_ONCE`] groups there, and compares them. The results are in their order.
+    pub fn compare<'b>(
+        &'b self,
+        groups: &'b [Arc<str>],
+        purpose: Purpose,
+    ) -> BoxFuture<'b, Vec<Result<Comparison, Unequal>>> {
+        Box::pin(async move {
+            let Exchange { remote, image, link, .. } = self;
+            let mut counted = groups.to_vec();
+            counted.retain(|group| purpose == Purpose::Count || has_run_here(image, link, group));
+            let (mut offsets, mut members) = futures::join!(
+                there::offsets(remote, groups, purpose == Purpose::Arrive),
+                there::members(remote, &counted)
+            );
+            let compare = |group: &Arc<str>| {
+                let there = offsets.remove(group).ok_or(Unequal::NoAnswer)??;
+                let members_there = members.remove(group).and_then(Result::ok);
+                let circumstances = Circumstances {
+                    has_members_there: members_there > Some(0),
+                    is_ordered: purpose == Purpose::Return,
+                };
+                let merge = Merge::plan(image, link, group, &there, circumstances);
+                let copy = OffsetCopy::plan(image, link, group, &there).without_kept(&merge);
+                Ok(Comparison { group: group.clone(), merge, copy, members_there })
+            };
+            groups.iter().map(compare).collect()
+        })
     }
 
-    async fn plan(&self, group: &Arc<str>, stable: bool) -> Result<OffsetCopy, Unequal> {
-        let there = in_time(there::offsets(&self.remote, group, stable)).await?;
-        Ok(OffsetCopy::plan(&self.image, &self.link, group, &there))
+    /// Whether the group takes offsets from there, once [`Exchange::record`] has stored the comparison.
+    pub fn may_copy(&self, Comparison { group, merge, .. }: &Comparison) -> bool {
+        merge.has_left
+            || !(self.image.links.runs_here(&self.link.name, group) || self.image.is_group_in_use(group))
+    }
+
+    /// Stores a comparison, and the side on which the group runs.
+    pub async fn record(&self, Comparison { group, merge, .. }: &Comparison) -> Result<(), ServeError> {
+        // First, because the notes protect the offsets that the group has committed here.
+        self.alter_notes(merge.note_changes()).await?;
+        if merge.has_left {
+            self.move_group(group, false).await?;
+            tracing::info!(link = %self.link.name, %group, "the group runs on the other cluster again");
+        }
+        Ok(())
+    }
+
+    pub async fn alter_notes(&self, mut changes: NoteChanges) -> Result<(), ServeError> {
+        while changes != NoteChanges::default() {
+            let add = changes.add.split_off(changes.add.len().saturating_sub(OFFSETS_PER_STEP));
+            let remove = changes.remove.split_off(changes.remove.len().saturating_sub(OFFSETS_PER_STEP));
+            let command = Command::AlterLinkNotes { link: self.link.name.clone(), add, remove };
+            self.links.context.metadata.propose(command, STEP_DEADLINE).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies offsets from there, as far as the records here allow. The results are in the order of `copies`.
+    pub fn copy<'b>(
+        &'b self,
+        gate: &'b mut Gate,
+        copies: &'b mut [(Arc<str>, OffsetCopy)],
+    ) -> BoxFuture<'b, Vec<Result<(), Unequal>>> {
+        Box::pin(async move {
+            let mut waits = Ok(());
+            // The topics of a link to Kafka open only when they have every record.
+            if self.link.kind == LinkKind::Strandline {
+                waits = gate.limit(self, copies).await;
+            }
+            let advancing: BTreeSet<_> = copies.iter().flat_map(|(_, copy)| copy.advancing()).collect();
+            let (ends, mut outcomes) = (self.ends_here(advancing).await, Vec::new());
+            for part in copies.chunks_mut(GROUPS_AT_ONCE) {
+                let stores: Vec<_> =
+                    part.iter_mut().map(|(group, copy)| self.store(group, copy, &ends)).collect();
+                outcomes.extend(join_all(stores).await);
+            }
+            let explain =
+                |outcome| if outcome == Err(Unequal::Behind) { waits.clone().and(outcome) } else { outcome };
+            outcomes.into_iter().map(explain).collect()
+        })
+    }
+
+    /// A partition as the other cluster names it.
+    pub fn name_of(&self, tp: TopicPartition) -> (&str, i32) {
+        (self.image.topics.get(&tp.topic).map_or("", |topic| &topic.name), tp.partition.0)
+    }
+
+    /// The high watermarks there, in the order of the partitions.
+    pub async fn ends_there(&self, partitions: &[TopicPartition]) -> Vec<Result<Offset, Unequal>> {
+        let names: Vec<_> = partitions.iter().map(|tp| self.name_of(*tp)).collect();
+        let ends = self.remote.list_offsets(&names, LATEST, Isolation::Uncommitted);
+        match tokio::time::timeout(STEP_DEADLINE, ends).await {
+            Ok(ends) => ends.into_iter().map(|end| Ok(Offset(end?.offset))).collect(),
+            Err(_) => vec![Err(Unequal::NoAnswer); partitions.len()],
+        }
     }
 
     /// Asks the leaders for their high watermarks.
-    async fn ends_here(&self, partitions: BTreeSet<TopicPartition>) -> BTreeMap<TopicPartition, Offset> {
+    pub async fn ends_here(&self, partitions: BTreeSet<TopicPartition>) -> BTreeMap<TopicPartition, Offset> {
         let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
         for tp in partitions {
             if let Some(leader) = self.image.partition(tp).and_then(|partition| partition.leader) {
                 by_leader.entry(leader).or_default().push(tp);
             }
         }
-        let sizes = ask_sizes(self.context, &self.image, &by_leader).await;
+        let sizes = ask_sizes(&self.links.context, &self.image, &by_leader).await;
         // A leader that has yet to cut its log reports the old end.
         let cut = |tp| self.image.links.rewind(tp).map_or(Offset(i64::MAX), |rewind| rewind.offset);
         sizes.into_iter().map(|((tp, _), size)| (tp, size.high_watermark.min(cut(tp)))).collect()
@@ -90,16 +212,15 @@ impl<'a> Exchange<'a> {
     async fn store(
         &self,
         group: &Arc<str>,
-        plan: Result<OffsetCopy, Unequal>,
+        copy: &mut OffsetCopy,
         ends: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), Unequal> {
-        let mut copy = plan?;
         copy.limit(|tp| ends.get(&tp).copied());
-        let offsets = copy.offsets(self.context.clock.wall_ms());
+        let offsets = copy.offsets(self.links.context.clock.wall_ms());
         for part in offsets.chunks(OFFSETS_PER_STEP) {
-            let (link, group, seen) = (self.link.name.clone(), group.clone(), self.image.index);
+            let (link, group, seen) = (self.link.name.clone(), group.clone(), copy.seen);
             let command = Command::CopyOffsets { link, group, offsets: part.to_vec(), seen };
-            match self.context.metadata.propose(command, STEP_DEADLINE).await {
+            match self.links.context.metadata.propose(command, STEP_DEADLINE).await {
                 Err(ServeError::Rejected(Rejection::Outdated { .. })) => {
                     copy.is_complete = false;
                     break;
@@ -113,30 +234,28 @@ impl<'a> Exchange<'a> {
         if copy.is_complete { Ok(()) } else { Err(Unequal::Behind) }
     }
 
-    /// Sends the offsets of a group that runs here, as far as they differ from `sent`, and adds them to it.
-    pub async fn send(&self, group: &Arc<str>, sent: &mut Positions) -> Result<(), Unequal> {
-        let own = offsets_to_send(&self.image, &self.link, group);
-        sent.retain(|tp, _| own.contains_key(tp));
-        let mut changed = Vec::new();
-        for (tp, position) in own.into_iter().filter(|(tp, position)| sent.get(tp) != Some(position)) {
-            changed.extend(self.image.topics.get(&tp.topic).map(|topic| (&*topic.name, tp, position)));
+    /// Sends the offsets whose newest commits were made here, and notes that in the comparison.
+    pub async fn send(&self, compared: &mut Comparison) -> Result<(), Unequal> {
+        if compared.has_members_there() {
+            return if self.may_copy(compared) { Ok(()) } else { Err(self.members_there(&compared.group)) };
         }
-        let mut outcome = Ok(());
+        let Comparison { group, merge, .. } = compared;
+        let changed: Vec<_> = merge.sends.keys().copied().collect();
+        let mut outcome = if merge.held.is_empty() { Ok(()) } else { Err(Unequal::SetBack) };
         for part in changed.chunks(OFFSETS_PER_STEP) {
-            let names: Vec<_> = part.iter().map(|(name, tp, _)| (*name, tp.partition.0)).collect();
-            let ends = self.remote.list_offsets(&names, LATEST, Isolation::Uncommitted);
-            let ends = tokio::time::timeout(STEP_DEADLINE, ends).await.map_err(|_| Unequal::NoAnswer)?;
             let (mut partitions, mut offsets) = (Vec::new(), Vec::new());
-            for ((name, tp, position), end) in part.iter().zip(ends) {
+            for (tp, end) in part.iter().zip(self.ends_there(part).await) {
                 // A consumer that starts above the end there resets its position, and may skip records.
-                let Ok(end) = end.map_err(|error| outcome = Err(error.into())) else { continue };
-                let reachable = position.clone().at_most(Offset(end.offset));
-                if reachable != *position {
+                let Ok(end) = end.map_err(|why| outcome = Err(why)) else { continue };
+                let (position, replaced) = &merge.sends[tp];
+                if end < position.offset {
                     outcome = outcome.and(Err(Unequal::Behind));
                 }
-                if sent.get(tp) != Some(&reachable) {
+                // An end that is too low, as at a new leader, must not take the group back.
+                if end >= position.offset || end > *replaced {
+                    let (name, number) = self.name_of(*tp);
                     partitions.push(*tp);
-                    offsets.push((*name, tp.partition.0, reachable));
+                    offsets.push((name, number, position.clone().at_most(end)));
                 }
             }
             if offsets.is_empty() {
@@ -145,7 +264,7 @@ impl<'a> Exchange<'a> {
             let results = in_time(there::commit(&self.remote, group, &offsets)).await?;
             for ((tp, (.., position)), result) in partitions.into_iter().zip(offsets).zip(results) {
                 match result {
-                    Ok(()) => drop(sent.insert(tp, position)),
+                    Ok(()) => merge.sent(tp, position.offset),
                     Err(error) if there::has_members(&error) => return Err(self.members_there(group)),
                     Err(error) => outcome = Err(error.into()),
                 }
@@ -155,7 +274,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// The problem of a group that runs here and has members there.
-    pub fn members_there(&self, group: &Arc<str>) -> Unequal {
+    fn members_there(&self, group: &Arc<str>) -> Unequal {
         if self.image.is_group_in_use(group) { Unequal::MembersOnBoth } else { Unequal::MembersThere }
     }
 
@@ -163,7 +282,8 @@ impl<'a> Exchange<'a> {
     pub async fn move_group(&self, group: &Arc<str>, is_here: bool) -> Result<(), ServeError> {
         let (link, moved) = (self.link.name.clone(), vec![group.clone()]);
         let (here, there) = if is_here { (moved, Vec::new()) } else { (Vec::new(), moved) };
-        self.context
+        self.links
+            .context
             .metadata
             .propose(Command::SetLinkGroups { link, here, there }, STEP_DEADLINE)
             .await

@@ -1,17 +1,19 @@
 //! The task that keeps the offsets of the groups that this node coordinates equal on both sides of one link.
 
-use super::exchange::{Exchange, Unequal, in_time};
+use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, Unequal, in_time};
+use super::gate::Gate;
 use super::there;
 use crate::group::coordinator;
 use crate::link::Links;
 use crate::link::board::GroupProgress;
+use crate::link::remote::Target;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::link::groups::Positions;
+use strandline_core::link::groups::{NoteChanges, OffsetCopy, has_run_here};
 use strandline_metadata::Image;
-use strandline_metadata::links::LinkKind;
+use strandline_metadata::links::{LinkKind, LinkNote, LinkState};
 use tokio::time::{Instant, sleep_until};
 
 /// Interval between two rounds over all groups, and the shortest pause after a long round.
@@ -19,10 +21,6 @@ const ROUND: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// Interval at which the groups there are listed, and their members counted.
 const COUNT_INTERVAL_MS: u64 = 5_000;
-/// Groups whose requests are under way at once.
-const GROUPS_AT_ONCE: usize = 64;
-/// Time without members and commits after which a group leaves the closed side of a mirror.
-const IDLE_MS: u64 = 10_000;
 /// Key of this task's problem on the board.
 const PROBLEM: &str = "groups";
 
@@ -30,10 +28,14 @@ const PROBLEM: &str = "groups";
 #[derive(Default)]
 struct Followed {
     progress: GroupProgress,
-    /// The offsets that the other side has accepted since the group came here.
-    sent: Positions,
-    /// Time at which the group was last seen in use here.
-    used_at_ms: Option<u64>,
+    /// Its offsets there have been read.
+    is_read: bool,
+    /// It runs there, and its offsets were unchanged at the last look.
+    is_idle: bool,
+    /// The link's user may not read it.
+    is_denied: bool,
+    /// It has run here, and has newer commits there.
+    is_overtaken: bool,
 }
 
 struct Follower {
@@ -44,12 +46,19 @@ struct Follower {
     /// The reason why that list lacks the groups of some broker.
     listing: Result<(), Unequal>,
     count_at_ms: u64,
+    gate: Gate,
 }
 
 /// Runs until it is dropped.
 pub async fn run(links: Arc<Links>, link: Arc<str>) {
-    let mut follower =
-        Follower { links, groups: BTreeMap::new(), listed: BTreeSet::new(), listing: Ok(()), count_at_ms: 0 };
+    let mut follower = Follower {
+        links,
+        groups: BTreeMap::new(),
+        listed: BTreeSet::new(),
+        listing: Ok(()),
+        count_at_ms: 0,
+        gate: Gate::default(),
+    };
     loop {
         let start = Instant::now();
         let problem = follower.round(&link).await.err();
@@ -66,50 +75,117 @@ impl Follower {
         let links = self.links.clone();
         let Ok(exchange) = Exchange::new(&links, link) else { return Ok(()) };
         if !links.arrivals.has_groups(&exchange.image, &exchange.link) {
-            self.groups.clear();
+            (self.groups, self.gate, self.count_at_ms) = Default::default();
+            self.tell_arrivals(&exchange);
+            self.remove_unused_notes(&exchange).await;
             return Ok(());
         }
         let counts = links.context.now_ms() >= self.count_at_ms;
-        let reached = if exchange.link.paused { Ok(()) } else { self.reach(&exchange, counts).await };
+        let reached = if exchange.link.paused { Ok(true) } else { self.reach(&exchange, counts).await };
         self.choose_groups(&exchange);
-        reached?;
+        let takes_many = reached?;
         if exchange.link.paused {
             return Ok(());
         }
-        let mut groups: Vec<_> = self.groups.iter_mut().collect();
-        for part in groups.chunks_mut(GROUPS_AT_ONCE) {
-            // Each part begins with the newest image, because a round may be long.
-            let Ok(exchange) = Exchange::new(&links, link) else { return Ok(()) };
-            follow(&exchange, part, counts, links.context.now_ms()).await;
-        }
+        // Groups that cost a request each, and are unlikely to have changed, are read less often.
+        let is_due = |group: &Followed| counts || !group.is_denied && (takes_many || !group.is_idle);
+        let due = self
+            .groups
+            .iter()
+            .filter(|(name, group)| is_due(group) || has_run_here(&exchange.image, &exchange.link, name));
+        let due: Vec<_> = due.map(|(name, _)| name.clone()).collect();
+        self.follow(link, &due, if counts { Purpose::Count } else { Purpose::Follow }).await;
+        self.tell_arrivals(&exchange);
         if counts {
+            self.remove_unused_notes(&exchange).await;
             self.count_at_ms = links.context.now_ms() + COUNT_INTERVAL_MS;
         }
         self.listing.clone()
     }
 
     /// Checks that some broker answers, so that not each group has to find out. With `lists`, lists the groups there.
-    async fn reach(&mut self, exchange: &Exchange<'_>, lists: bool) -> Result<(), Unequal> {
+    /// Returns whether one request can read many groups.
+    async fn reach(&mut self, exchange: &Exchange<'_>, lists: bool) -> Result<bool, Unequal> {
         let Exchange { remote, image, link, .. } = exchange;
-        let brokers: Vec<i32> = in_time(remote.metadata(Some(&[]))).await?.brokers.into_keys().collect();
+        in_time(remote.metadata(Some(&[]))).await?;
         let own = Some(self.links.context.id);
         let is_wanted = |group: &str| link.groups.matches(group) && coordinator(image, group) == own;
-        if lists {
-            (self.listed, self.listing) = there::list(remote, &brokers, is_wanted).await;
+        // A switch must not wait for a new group.
+        if lists
+            || link.kind == LinkKind::Strandline
+                && image.links.topics_of(&link.name).any(|(_, topic)| topic.state == LinkState::Closing)
+        {
+            (self.listed, self.listing) = there::list(remote, is_wanted).await;
         }
-        Ok(())
+        there::takes_many_groups(remote, Target::Any).await
     }
 
-    /// Follows the groups that are listed there, have moved here, or have offsets that came from there.
+    /// Exchanges the offsets of these groups.
+    async fn follow(&mut self, link: &str, names: &[Arc<str>], purpose: Purpose) {
+        let (links, mut copies) = (self.links.clone(), Vec::new());
+        let began_ms = links.context.now_ms();
+        let mut sent = Vec::new();
+        for part in names.chunks(GROUPS_AT_ONCE) {
+            // Each part begins with the newest image, because a round may be long.
+            let Ok(exchange) = Exchange::new(&links, link) else { return };
+            let mut calls = Vec::new();
+            for (name, compared) in part.iter().zip(exchange.compare(part, purpose).await) {
+                self.groups.entry(name.clone()).or_default().see(&compared, purpose);
+                calls.push(send(&exchange, compared));
+            }
+            for (name, (outcome, copy)) in part.iter().zip(join_all(calls).await) {
+                match copy {
+                    Some(copy) => {
+                        copies.push((name.clone(), copy));
+                        sent.push(outcome);
+                    }
+                    None => self.groups.entry(name.clone()).or_default().note(outcome, began_ms),
+                }
+            }
+        }
+        let Ok(exchange) = Exchange::new(&links, link) else { return };
+        let copied = exchange.copy(&mut self.gate, &mut copies).await;
+        for (((name, _), sent), copied) in copies.into_iter().zip(sent).zip(copied) {
+            self.groups.entry(name).or_default().note(sent.and(copied), began_ms);
+        }
+    }
+
+    fn tell_arrivals(&self, Exchange { image, link, .. }: &Exchange<'_>) {
+        let unread =
+            self.listed.iter().filter(|name| self.groups.get(*name).is_some_and(|group| !group.is_read));
+        let overtaken =
+            self.groups.iter().filter(|(name, group)| group.is_overtaken && image.is_group_in_use(name));
+        self.links.arrivals.of_link(image, link, |known| {
+            known.unread = unread.cloned().collect();
+            known.overtaken =
+                overtaken.map(|(name, _)| (name.clone(), known.overtaken.remove(name).flatten())).collect();
+        });
+    }
+
+    /// Removes the notes of this node's groups that the link no longer follows.
+    async fn remove_unused_notes(&self, exchange: &Exchange<'_>) {
+        let Exchange { image, link, .. } = exchange;
+        let is_unused = |note: &&LinkNote| {
+            matches!(note, LinkNote::Offset { group, .. }
+                if !self.groups.contains_key(group) && coordinator(image, group) == Some(self.links.context.id))
+        };
+        let remove = image.links.notes_of(&link.name).filter(is_unused).cloned().collect();
+        if let Err(error) = exchange.alter_notes(NoteChanges { add: Vec::new(), remove }).await {
+            tracing::debug!(link = %link.name, %error, "cannot remove the notes of groups yet");
+        }
+    }
+
+    /// Follows the groups that are listed there, have run here, or have offsets that came from there.
     fn choose_groups(&mut self, exchange: &Exchange<'_>) {
         let Exchange { image, link, .. } = exchange;
         let own = Some(self.links.context.id);
         let is_own = |group: &&Arc<str>| link.groups.matches(group) && coordinator(image, group) == own;
         let has_copies = |group: &&Arc<str>| {
             let mut offsets = image.group_offsets(group);
-            offsets.any(|(tp, offset)| {
-                offset.origin.is_copied() && image.links.shares_offsets(&link.name, tp.topic)
-            })
+            has_run_here(image, link, group)
+                || offsets.any(|(tp, offset)| {
+                    offset.origin.is_copied() && image.links.shares_offsets(&link.name, tp.topic)
+                })
         };
         let known = self.listed.iter().chain(image.links.groups_here(&link.name)).filter(is_own);
         let names: BTreeSet<&Arc<str>> =
@@ -121,62 +197,35 @@ impl Follower {
     }
 }
 
-/// Exchanges the offsets of some groups. `counts`: their members there are counted too.
-async fn follow(
+/// Sends a group's newest offsets there, and stores the comparison. Returns the outcome and the offsets to copy here.
+async fn send(
     exchange: &Exchange<'_>,
-    groups: &mut [(&Arc<str>, &mut Followed)],
-    counts: bool,
-    now_ms: u64,
-) {
-    let Exchange { image, link, .. } = exchange;
-    let (mut names, mut copied, mut sends) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, group) in groups.iter_mut() {
-        if image.links.runs_here(&link.name, name) || image.is_group_in_use(name) {
-            sends.push(group.send(exchange, name, now_ms));
-        } else {
-            (group.sent, group.used_at_ms) = (Positions::new(), None);
-            names.push(Arc::clone(name));
-            copied.push(group);
-        }
-    }
-    let (outcomes, _) = futures::join!(exchange.copy(&names, false), join_all(sends));
-    copied.into_iter().zip(outcomes).for_each(|(group, outcome)| group.note(outcome, now_ms));
-    if counts {
-        let mut calls = Vec::new();
-        for (name, group) in groups.iter_mut() {
-            calls.push(group.count_members(exchange, name));
-        }
-        join_all(calls).await;
+    compared: Result<Comparison, Unequal>,
+) -> (Result<(), Unequal>, Option<OffsetCopy>) {
+    let mut compared = match compared {
+        Ok(compared) => compared,
+        Err(why) => return (Err(why), None),
+    };
+    let sent = exchange.send(&mut compared).await;
+    match exchange.record(&compared).await {
+        Err(error) => (Err(error.into()), None),
+        Ok(()) if exchange.may_copy(&compared) => (sent, Some(compared.copy)),
+        Ok(()) if compared.merge.newer_there.is_empty() => (sent, None),
+        Ok(()) => (sent.and(Err(Unequal::NewerThere)), None),
     }
 }
 
 impl Followed {
-    async fn count_members(&mut self, exchange: &Exchange<'_>, name: &str) {
-        self.progress.members_there = in_time(there::members(&exchange.remote, name)).await.ok();
-    }
-
-    async fn send(&mut self, exchange: &Exchange<'_>, name: &Arc<str>, now_ms: u64) {
-        // The members that the group had there before it moved are no problem.
-        if self.progress.members_there.is_some_and(|members| members > 0) {
-            self.count_members(exchange, name).await;
+    fn see(&mut self, compared: &Result<Comparison, Unequal>, purpose: Purpose) {
+        let counted = compared.as_ref().ok().and_then(|compared| compared.members_there);
+        if counted.is_some() || purpose == Purpose::Count {
+            self.progress.members_there = counted;
         }
-        let before = self.sent.clone();
-        let mut outcome = exchange.send(name, &mut self.sent).await;
-        let is_in_use = exchange.image.is_group_in_use(name);
-        if is_in_use || self.sent != before {
-            self.used_at_ms = None;
-        }
-        let is_idle = now_ms >= *self.used_at_ms.get_or_insert(now_ms) + IDLE_MS;
-        let is_sent = outcome.is_ok();
-        if is_sent && self.progress.members_there.is_some_and(|members| members > 0) {
-            outcome = Err(exchange.members_there(name));
-        }
-        // The open side of a mirror does not take groups over. Without this, its offsets would never come here again.
-        let has_left = outcome == Err(Unequal::MembersThere) || is_sent && is_idle;
-        if exchange.link.kind == LinkKind::Strandline && has_left {
-            outcome = exchange.move_group(name, false).await.map_err(Unequal::Here);
-        }
-        self.note(outcome, now_ms);
+        self.is_read |= compared.is_ok();
+        self.is_overtaken = compared.as_ref().is_ok_and(|one| !one.merge.newer_there.is_empty());
+        self.is_denied = matches!(compared, Err(Unequal::Remote(error)) if error.is_denied());
+        self.is_idle =
+            self.progress.members_there == Some(0) && compared.as_ref().is_ok_and(|one| one.copy.is_empty());
     }
 
     /// Notes the outcome of an exchange that began at `now_ms`.

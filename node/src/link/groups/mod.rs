@@ -3,23 +3,28 @@
 //! ```text
 //!   runs there ── first join or commit here (Links::take_group) ──► runs here
 //!       ▲                                                               │
-//!       └──── Links::return_group; in a mirror also when it is idle ────┘
+//!       └──── members or a newer commit there; Links::return_group ─────┘
 //! ```
 
+mod differences;
 mod exchange;
 mod follow;
+mod gate;
 mod there;
 
+pub(super) use differences::differences;
 pub(super) use follow::run;
 
 use super::Links;
+use super::remote::RemoteError;
 use crate::error::ServeError;
-use exchange::{Exchange, Unequal};
+use exchange::{Comparison, Exchange, Purpose, Unequal};
+use gate::Gate;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use strandline_core::link::groups::Positions;
+use strandline_core::link::groups::{arrival_notes, has_run_here};
 use strandline_metadata::links::{Link, LinkKind};
 use strandline_metadata::machine::check_group_id;
 use strandline_metadata::{Image, Rejection};
@@ -27,7 +32,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// Time for which a group that moves waits for its newest offsets. After it, the last known ones count.
 const MOVE_DEADLINE: Duration = Duration::from_secs(5);
-/// Pause between two attempts within that time.
+/// Time for which a group that has moved here already waits to learn whether it has run there since.
+const RECHECK_DEADLINE: Duration = Duration::from_secs(2);
+/// Time for which a heartbeat shows that a group has a live member.
+const ALIVE_MS: u64 = 10_000;
+/// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// State that the requests of arriving groups share.
@@ -37,9 +46,28 @@ pub struct Arrivals {
     moving: Mutex<BTreeMap<Arc<str>, Weak<tokio::sync::Mutex<()>>>>,
     /// The links that pull a topic, so that a commit need not look at every topic.
     pulling: Mutex<(strandline_metadata::links::Links, BTreeSet<Arc<str>>)>,
+    /// By link.
+    known: Mutex<BTreeMap<Arc<str>, KnownThere>>,
+}
+
+/// Findings about the other side of a link that arriving groups need too.
+#[derive(Default)]
+struct KnownThere {
+    /// The listed groups whose offsets this node has never been able to read.
+    unread: BTreeSet<Arc<str>>,
+    /// The groups that have members here and newer commits there, each with the time of its last heartbeat since.
+    overtaken: BTreeMap<Arc<str>, Option<u64>>,
+    /// The time at which each topic was first seen outside the primary's link.
+    unlinked_since_ms: BTreeMap<String, u64>,
 }
 
 impl Arrivals {
+    fn of_link<T>(&self, image: &Image, link: &Link, access: impl FnOnce(&mut KnownThere) -> T) -> T {
+        let mut known = self.known.lock();
+        known.retain(|name, _| image.links.get(name).is_some());
+        access(known.entry(link.name.clone()).or_default())
+    }
+
     /// Whether groups move across this link. Every group is at home on the open side of a mirror.
     fn has_groups(&self, image: &Image, link: &Link) -> bool {
         if link.kind == LinkKind::Kafka {
@@ -63,9 +91,43 @@ impl Arrivals {
 }
 
 impl Links {
-    /// Makes a group run here, with its newest offsets from there. Call it before a join or a commit. Returns at once
+    /// Makes a group run here, with its newest offsets from there. Call it before a commit. Returns at once
     /// if the group has moved already or belongs to no link.
-    pub async fn take_group(&self, image: &Image, group: &str) -> Result<(), ServeError> {
+    pub async fn take_group(self: &Arc<Self>, image: &Image, group: &str) -> Result<(), ServeError> {
+        self.take(image, group, false).await
+    }
+
+    /// Like [`Links::take_group`], before a new member joins. The group may have run there since the last round.
+    pub async fn admit_member(self: &Arc<Self>, image: &Image, group: &str) -> Result<(), ServeError> {
+        // Members that stop without leaving, as those of Kafka Streams do, keep newer offsets out until their sessions end.
+        let now_ms = self.context.now_ms();
+        let is_silent = |known: &mut KnownThere| {
+            known
+                .overtaken
+                .get(group)
+                .is_some_and(|heard_ms| heard_ms.is_none_or(|at_ms| now_ms > at_ms + ALIVE_MS))
+        };
+        if image.is_group_in_use(&group.into())
+            && image.links.iter().any(|link| self.arrivals.of_link(image, link, is_silent))
+        {
+            return Err(ServeError::ClusterNotReady(format!(
+                "group '{group}' has newer offsets on the other cluster, and gets them when the sessions of its \
+                 former members here have ended; try again"
+            )));
+        }
+        self.take(image, group, true).await
+    }
+
+    /// Notes that a member of the group is alive.
+    pub fn note_heartbeat(&self, group: &str) {
+        for known in self.arrivals.known.lock().values_mut() {
+            if let Some(heard_ms) = known.overtaken.get_mut(group) {
+                *heard_ms = Some(self.context.now_ms());
+            }
+        }
+    }
+
+    async fn take(self: &Arc<Self>, image: &Image, group: &str, is_join: bool) -> Result<(), ServeError> {
         // The caller refuses an invalid id.
         if image.links.is_empty() || check_group_id(group).is_err() {
             return Ok(());
@@ -73,59 +135,92 @@ impl Links {
         let group: Arc<str> = group.into();
         let must_move = |link: &&Arc<Link>| {
             link.groups.matches(&group)
-                && !image.links.runs_here(&link.name, &group)
+                && must_ask(image, &link.name, &group, is_join)
                 && self.arrivals.has_groups(image, link)
         };
         let links: Vec<Arc<str>> =
             image.links.iter().filter(must_move).map(|link| link.name.clone()).collect();
         for link in links {
             // Boxed, so that other requests do not carry this future.
-            Box::pin(self.move_here(&link, &group)).await?;
+            Box::pin(self.move_here(&link, &group, is_join)).await?;
         }
         Ok(())
     }
 
-    async fn move_here(&self, link: &Arc<str>, group: &Arc<str>) -> Result<(), ServeError> {
-        let deadline = Instant::now() + MOVE_DEADLINE;
+    async fn move_here(
+        self: &Arc<Self>,
+        link: &Arc<str>,
+        group: &Arc<str>,
+        is_join: bool,
+    ) -> Result<(), ServeError> {
+        let (deadline, recheck_deadline) =
+            (Instant::now() + MOVE_DEADLINE, Instant::now() + RECHECK_DEADLINE);
         let lock = self.arrivals.lock_of(group);
         let busy =
             |_| ServeError::ClusterNotReady(format!("group '{group}' is still moving here; try again"));
         let _turn = timeout_at(deadline + MOVE_DEADLINE, lock.lock()).await.map_err(busy)?;
-        let mut outcome = Err(Unequal::NoAnswer);
-        let exchange = loop {
+        let (mut outcome, mut gate, mut is_read) = (Err(Unequal::NoAnswer), Gate::default(), false);
+        loop {
             let Ok(exchange) = Exchange::new(self, link) else { return Ok(()) };
-            if exchange.image.links.runs_here(link, group) {
+            if !must_ask(&exchange.image, link, group, is_join) {
                 return Ok(());
             }
             // Members that are here already have their positions.
             if exchange.image.is_group_in_use(group) {
                 outcome = Ok(());
-            } else if let Ok(mut copied) =
-                timeout_at(deadline, exchange.copy(std::slice::from_ref(group), true)).await
-            {
-                outcome = match copied.pop() {
-                    // A failure to ask again does not bring the offset that is missing.
-                    Some(Err(Unequal::NoAnswer | Unequal::Remote(_))) if outcome == Err(Unequal::Missing) => {
-                        outcome
-                    }
-                    newest => newest.unwrap_or(outcome),
-                };
+                break;
             }
+            let runs_here = exchange.image.links.runs_here(link, group);
+            let until = if runs_here { recheck_deadline } else { deadline };
+            let compared = timeout_at(until, compare(&exchange, group, Purpose::Arrive)).await;
+            let compared = compared.unwrap_or(Err(Unequal::NoAnswer));
+            if runs_here && !compared.as_ref().is_ok_and(|compared| !compared.merge.newer_there.is_empty()) {
+                return Ok(());
+            }
+            is_read |= compared.is_ok();
+            // This stands if the time runs out during the copy.
+            if compared.as_ref().is_ok_and(|compared| compared.copy.new_partitions().next().is_some()) {
+                outcome = Err(Unequal::Missing);
+            }
+            let copied = async {
+                let compared = compared?;
+                if compared.merge.has_left {
+                    exchange.record(&compared).await?;
+                    self.context.metadata.linearize().await?;
+                }
+                let mut copies = [(group.clone(), compared.copy)];
+                exchange.copy(&mut gate, &mut copies).await.remove(0)
+            };
+            outcome = match timeout_at(deadline, copied).await.unwrap_or(Err(Unequal::NoAnswer)) {
+                // A failure to ask again does not bring the offset that is missing.
+                Err(Unequal::NoAnswer | Unequal::Remote(_)) if outcome == Err(Unequal::Missing) => outcome,
+                Err(Unequal::NoAnswer) => outcome,
+                newest => newest,
+            };
             // A paused link still fetches the offsets, but its copy will not catch up with them.
             let is_final = exchange.link.paused && outcome == Err(Unequal::Behind)
                 || matches!(&outcome, Err(Unequal::Remote(error)) if error.is_denied());
             if outcome.is_ok() || is_final || Instant::now() + RETRY >= deadline {
-                break exchange;
+                break;
             }
             sleep(RETRY).await;
-        };
-        // No offset is copied after the move, so the client must ask again.
-        if let Err(why @ Unequal::Missing) = &outcome {
+        }
+        // The notes must have the copied offsets.
+        self.context.metadata.linearize().await?;
+        let Ok(exchange) = Exchange::new(self, link) else { return Ok(()) };
+        // No offset is copied to a group with members, so the client must ask again.
+        if let Err(why) = &outcome
+            && (*why == Unequal::Missing || !is_read && is_unread(&exchange, group, why).await)
+        {
             return Err(ServeError::ClusterNotReady(format!(
-                "group '{group}' cannot move here: {why}; try again"
+                "group '{group}' cannot move here without its offsets: {why}; try again, or exclude it from the link"
             )));
         }
-        match exchange.move_group(group, true).await {
+        let moved = async {
+            exchange.move_group(group, true).await?;
+            exchange.alter_notes(arrival_notes(&exchange.image, &exchange.link, group)).await
+        };
+        match moved.await {
             // The link has ended meanwhile.
             Err(ServeError::Rejected(Rejection::Link(_))) => return Ok(()),
             moved => moved?,
@@ -140,7 +235,7 @@ impl Links {
     }
 
     /// Lets a group without members here run there again, after its last offsets have arrived there.
-    pub async fn return_group(&self, link: &str, group: &str) -> Result<(), ServeError> {
+    pub async fn return_group(self: &Arc<Self>, link: &str, group: &str) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
         let (group, deadline): (Arc<str>, _) = (group.into(), Instant::now() + MOVE_DEADLINE);
         let exchange = Exchange::new(self, link)?;
@@ -149,16 +244,24 @@ impl Links {
                 "group '{group}' has members or an open transaction on this cluster; stop its consumers here first"
             )));
         }
-        if !exchange.image.links.runs_here(&exchange.link.name, &group) {
+        if !has_run_here(&exchange.image, &exchange.link, &group) {
             return Ok(());
         }
-        let mut sent = Positions::new();
         loop {
             let is_last = Instant::now() + RETRY >= deadline;
             let failure = |why: Unequal| format!("cannot send the offsets of group '{group}' back: {why}");
-            match exchange.send(&group, &mut sent).await {
-                // Its members there have their positions already.
-                Ok(()) | Err(Unequal::MembersThere) => break,
+            match self.send_back(link, &group).await {
+                Ok(()) => break,
+                Err(why @ Unequal::MembersThere) if is_last => {
+                    let why = failure(why);
+                    return Err(ServeError::LinkRefused(format!(
+                        "{why}; stop them, and try again when their sessions have ended"
+                    )));
+                }
+                Err(why @ Unequal::SetBack) => {
+                    tracing::warn!(link, %group, %why, "the group continues at its offsets on the other cluster");
+                    break;
+                }
                 Err(Unequal::Behind) if is_last => {
                     tracing::warn!(link, %group, "the group returns before all of its records; it will read some again");
                     break;
@@ -175,4 +278,36 @@ impl Links {
         }
         exchange.move_group(&group, false).await
     }
+
+    async fn send_back(self: &Arc<Self>, link: &str, group: &Arc<str>) -> Result<(), Unequal> {
+        let exchange = Exchange::new(self, link).map_err(ServeError::from)?;
+        if exchange.link.kind == LinkKind::Kafka && !exchange.link.way_back {
+            return Ok(());
+        }
+        let mut compared = compare(&exchange, group, Purpose::Return).await?;
+        let sent = exchange.send(&mut compared).await;
+        exchange.alter_notes(compared.merge.note_changes()).await?;
+        sent
+    }
+}
+
+/// Whether a join or a commit must first look at the group's offsets there.
+fn must_ask(image: &Image, link: &Arc<str>, group: &Arc<str>, is_join: bool) -> bool {
+    !image.links.runs_here(link, group) || is_join && !image.is_group_in_use(group)
+}
+
+async fn compare(exchange: &Exchange<'_>, group: &Arc<str>, purpose: Purpose) -> Result<Comparison, Unequal> {
+    exchange.compare(std::slice::from_ref(group), purpose).await.remove(0)
+}
+
+/// Whether a group whose offsets cannot be read exists there, and has none here. It would start as its
+/// `auto.offset.reset` says. Other groups may start, so that new ones do not depend on the other cluster.
+async fn is_unread(exchange: &Exchange<'_>, group: &Arc<str>, why: &Unequal) -> bool {
+    let Exchange { links, image, link, remote } = exchange;
+    if image.group_offsets(group).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic)) {
+        return false;
+    }
+    let answers = matches!(why, Unequal::Remote(RemoteError::Code(_)));
+    links.arrivals.of_link(image, link, |known| known.unread.contains(group))
+        || answers && !there::list(remote, |name| *name == **group).await.0.is_empty()
 }

@@ -1,34 +1,45 @@
 //! Requests about groups to the other cluster.
 
 use super::exchange::{Unequal, in_time};
-use crate::link::remote::{Remote, RemoteError, Target};
+use crate::link::remote::{LATEST, Metadata, Remote, RemoteError, Target};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
-    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest, OffsetCommitRequest,
-    OffsetFetchRequest,
+    BrokerId, ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
+    ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_core::link::groups::{OffsetsThere, Position};
+use strandline_core::link::groups::{Ends, OffsetsThere, Position};
 use strandline_kafka::requests::{text, topic_name};
 use strandline_metadata::machine::{MAX_GROUPS, check_group_id};
+use strandline_record::Offset;
 
 /// From this version of OffsetFetch on, a partition whose offset a transaction is about to change has an error.
 const STABLE_OFFSETS: i16 = 7;
+/// The first version of OffsetFetch that takes many groups (KIP-709).
+const MANY_GROUPS: i16 = 8;
+
+/// The answers about some groups. One that is missing was not answered.
+pub type Answers<T> = BTreeMap<Arc<str>, Result<T, Unequal>>;
 
 /// Lists the groups that `is_wanted` selects. The error is that of a broker whose groups are missing.
 pub async fn list(
     remote: &Remote,
-    brokers: &[i32],
     is_wanted: impl Fn(&str) -> bool,
 ) -> (BTreeSet<Arc<str>>, Result<(), Unequal>) {
+    let brokers = match in_time(remote.metadata(Some(&[]))).await {
+        Ok(metadata) => metadata.brokers,
+        Err(why) => return (BTreeSet::new(), Err(why)),
+    };
     let request = ListGroupsRequest::default();
     let calls: Vec<_> =
-        brokers.iter().map(|id| in_time(remote.call(Target::Broker(*id), 1..=4, &request))).collect();
+        brokers.keys().map(|id| in_time(remote.call(Target::Broker(*id), 1..=4, &request))).collect();
     let (mut groups, mut outcome) = (BTreeSet::new(), Ok(()));
     for answer in join_all(calls).await {
         match answer.and_then(|answer| Ok(RemoteError::check(answer.error_code).map(|()| answer)?)) {
@@ -44,45 +55,183 @@ pub async fn list(
     (groups, outcome)
 }
 
-/// Reads all offsets of a group. With `stable`, those that a transaction is about to change count as unreadable.
-pub async fn offsets(remote: &Remote, group: &str, stable: bool) -> Result<OffsetsThere, RemoteError> {
+/// Whether one request can read the offsets of many groups.
+pub async fn takes_many_groups(remote: &Remote, target: Target<'_>) -> Result<bool, Unequal> {
+    Ok(in_time(remote.version::<OffsetFetchRequest>(target, 2..=MANY_GROUPS)).await? == MANY_GROUPS)
+}
+
+/// Reads all offsets of groups. With `stable`, those that a transaction is about to change count as unreadable.
+pub async fn offsets(remote: &Remote, groups: &[Arc<str>], stable: bool) -> Answers<OffsetsThere> {
+    ask_coordinators(remote, groups, |broker, groups| offsets_at(remote, broker, groups, stable)).await
+}
+
+/// Counts the members of groups of either protocol.
+pub async fn members(remote: &Remote, groups: &[Arc<str>]) -> Answers<u32> {
+    ask_coordinators(remote, groups, |broker, groups| in_time(members_at(remote, broker, groups))).await
+}
+
+/// Calls `ask` once for each coordinator, with its groups.
+async fn ask_coordinators<T, F: Future<Output = Result<Answers<T>, Unequal>>>(
+    remote: &Remote,
+    groups: &[Arc<str>],
+    ask: impl Fn(i32, Vec<Arc<str>>) -> F,
+) -> Answers<T> {
+    let found: Vec<_> = groups.iter().map(|group| in_time(remote.resolve(Target::Group(group)))).collect();
+    let (mut answers, mut by_broker) = (Answers::new(), BTreeMap::<i32, Vec<Arc<str>>>::new());
+    for (group, broker) in groups.iter().zip(join_all(found).await) {
+        match broker {
+            Ok(broker) => by_broker.entry(broker).or_default().push(group.clone()),
+            Err(why) => answers.extend([(group.clone(), Err(why))]),
+        }
+    }
+    let calls: Vec<_> = by_broker.iter().map(|(broker, groups)| ask(*broker, groups.clone())).collect();
+    let results = join_all(calls).await;
+    for (groups, mut result) in by_broker.into_values().zip(results) {
+        for group in groups {
+            match &mut result {
+                Ok(answered) => answers.extend(answered.remove_entry(&group)),
+                Err(why) => {
+                    remote.forget(Target::Group(&group));
+                    answers.insert(group, Err(why.clone()));
+                }
+            }
+        }
+    }
+    answers
+}
+
+/// Converts the answer about one group. The versions of OffsetFetch have different types with the same fields.
+macro_rules! offsets_in {
+    ($remote:expr, $group:expr, $answer:expr) => {
+        exists($remote, $group, $answer.error_code).map(|exists| {
+            let mut offsets = OffsetsThere::new();
+            for topic in $answer.topics.iter().filter(|_| exists) {
+                for one in
+                    topic.partitions.iter().filter(|one| one.error_code != 0 || one.committed_offset >= 0)
+                {
+                    let position = || Position::new(one.committed_offset, one.metadata.as_deref());
+                    let key = (topic.name.to_string(), one.partition_index);
+                    offsets.insert(key, (one.error_code == 0).then(position));
+                }
+            }
+            offsets
+        })
+    };
+}
+
+async fn offsets_at(
+    remote: &Remote,
+    broker: i32,
+    groups: Vec<Arc<str>>,
+    stable: bool,
+) -> Result<Answers<OffsetsThere>, Unequal> {
+    let target = Target::Broker(broker);
+    if !takes_many_groups(remote, target).await? {
+        let calls: Vec<_> = groups.iter().map(|group| in_time(offsets_of(remote, group, stable))).collect();
+        let answers = join_all(calls).await;
+        return Ok(groups.into_iter().zip(answers).collect());
+    }
+    let all = |group: &Arc<str>| {
+        OffsetFetchRequestGroup::default().with_group_id(GroupId(text(group))).with_topics(None)
+    };
+    let request = OffsetFetchRequest::default()
+        .with_groups(groups.iter().map(all).collect())
+        .with_require_stable(stable);
+    let answer = in_time(remote.call(target, MANY_GROUPS..=MANY_GROUPS, &request)).await?;
+    let answers = answer.groups.iter().map(|answer| {
+        let group = answer.group_id.as_str();
+        (Arc::from(group), offsets_in!(remote, group, answer).map_err(Unequal::Remote))
+    });
+    Ok(answers.collect())
+}
+
+async fn offsets_of(remote: &Remote, group: &str, stable: bool) -> Result<OffsetsThere, RemoteError> {
     let request = |version| {
         let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
         request.with_require_stable(stable && version >= STABLE_OFFSETS)
     };
     let (_, answer) = remote.call_with(Target::Group(group), 2..=STABLE_OFFSETS, request).await?;
-    let mut offsets = OffsetsThere::new();
-    if !exists(remote, group, answer.error_code)? {
-        return Ok(offsets);
-    }
-    for topic in &answer.topics {
-        for one in topic.partitions.iter().filter(|one| one.error_code != 0 || one.committed_offset >= 0) {
-            let position = || Position::new(one.committed_offset, one.metadata.as_deref());
-            offsets
-                .insert((topic.name.to_string(), one.partition_index), (one.error_code == 0).then(position));
-        }
-    }
-    Ok(offsets)
+    offsets_in!(remote, group, answer)
 }
 
-/// Counts the members of a group of either protocol.
-pub async fn members(remote: &Remote, group: &str) -> Result<u32, RemoteError> {
-    let (target, ids) = (Target::Group(group), vec![GroupId(text(group))]);
+async fn members_at(
+    remote: &Remote,
+    broker: i32,
+    groups: Vec<Arc<str>>,
+) -> Result<Answers<u32>, RemoteError> {
+    let (target, ids) = (Target::Broker(broker), groups.iter().map(|group| GroupId(text(group))).collect());
     let count = |members: usize| u32::try_from(members).unwrap_or(u32::MAX);
-    let classic =
-        remote.call(target, 1..=5, &DescribeGroupsRequest::default().with_groups(ids.clone())).await?;
-    // A group of the consumer protocol (KIP-848) looks like a missing one here.
-    if let Some(one) = classic.groups.first()
-        && exists(remote, group, one.error_code)?
-        && &*one.group_state != "Dead"
+    let classic = remote.call(target, 1..=5, &DescribeGroupsRequest::default().with_groups(ids)).await?;
+    let (mut answers, mut others) = (Answers::new(), Vec::new());
+    for one in classic.groups {
+        let found = exists(remote, one.group_id.as_str(), one.error_code);
+        // A group of the consumer protocol (KIP-848) looks like a missing one here.
+        if found == Ok(false) || found.is_ok() && &*one.group_state == "Dead" {
+            others.push(one.group_id.clone());
+        }
+        answers.insert(
+            one.group_id.as_str().into(),
+            found.map(|_| count(one.members.len())).map_err(Unequal::Remote),
+        );
+    }
+    if others.is_empty() {
+        return Ok(answers);
+    }
+    let described = match remote
+        .call(target, 0..=1, &ConsumerGroupDescribeRequest::default().with_group_ids(others))
+        .await
     {
-        return Ok(count(one.members.len()));
+        Err(RemoteError::Unsupported(_)) => return Ok(answers),
+        described => described?.groups,
+    };
+    answers.extend(described.iter().map(|one| (one.group_id.as_str().into(), Ok(count(one.members.len())))));
+    Ok(answers)
+}
+
+/// Returns metadata of a Strandline cluster that has every topic and leader from before the call. A node answers
+/// OffsetFetch only after it has caught up, so the group's coordinator is asked for both.
+pub async fn newest_metadata(remote: &Remote, group: &Arc<str>) -> Result<Metadata, Unequal> {
+    let broker = in_time(remote.resolve(Target::Group(group))).await?;
+    offsets_at(remote, broker, vec![group.clone()], false)
+        .await?
+        .remove(group)
+        .ok_or(Unequal::NoAnswer)??;
+    in_time(remote.metadata_from(broker, None)).await
+}
+
+/// Reads the high watermarks of all topics in `metadata`, in its leader epochs: a replaced leader has a lower one.
+pub async fn high_watermarks(remote: &Remote, metadata: &Metadata) -> Ends {
+    let (mut ends, mut requests) = (Ends::new(), BTreeMap::new());
+    for (name, topic) in &metadata.topics {
+        ends.insert(name.clone(), vec![None; topic.partitions.len()]);
+        let mut by_leader: BTreeMap<i32, Vec<_>> = BTreeMap::new();
+        for (number, partition) in (0..).zip(&topic.partitions) {
+            let Some((leader, epoch)) = partition.leader.zip(partition.leader_epoch) else { continue };
+            let asked = ListOffsetsPartition::default().with_partition_index(number).with_timestamp(LATEST);
+            by_leader.entry(leader).or_default().push(asked.with_current_leader_epoch(epoch));
+        }
+        for (leader, partitions) in by_leader {
+            let request = requests
+                .entry(leader)
+                .or_insert_with(|| ListOffsetsRequest::default().with_replica_id(BrokerId(-1)));
+            request
+                .topics
+                .push(ListOffsetsTopic::default().with_name(topic_name(name)).with_partitions(partitions));
+        }
     }
-    match remote.call(target, 0..=1, &ConsumerGroupDescribeRequest::default().with_group_ids(ids)).await {
-        Ok(answer) => Ok(answer.groups.first().map_or(0, |one| count(one.members.len()))),
-        Err(RemoteError::Unsupported(_)) => Ok(0),
-        Err(error) => Err(error),
+    let calls: Vec<_> = requests
+        .iter()
+        .map(|(id, request)| in_time(remote.call(Target::Broker(*id), 5..=7, request)))
+        .collect();
+    for topic in join_all(calls).await.into_iter().flatten().flat_map(|answer| answer.topics) {
+        let Some(ends) = ends.get_mut(topic.name.as_str()) else { continue };
+        for one in topic.partitions.iter().filter(|one| one.error_code == 0 && one.offset >= 0) {
+            if let Some(end) = ends.get_mut(one.partition_index as usize) {
+                *end = Some(Offset(one.offset));
+            }
+        }
     }
+    ends
 }
 
 /// Commits offsets of topics and partitions without being a member. Returns the result for each, in their order.

@@ -3,9 +3,15 @@
 //! Both sides have the same record at the same offset, so an offset is copied as it is. It is only ever lowered, to the
 //! end of the log that receives it: a group may then read records again, but it skips none.
 
+mod merge;
+mod snapshots;
+
+pub use merge::{Circumstances, Merge, NoteChanges, arrival_notes, has_run_here};
+pub use snapshots::{Ends, Snapshot, Snapshots};
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_metadata::links::{Link, LinkKind};
+use strandline_metadata::links::Link;
 use strandline_metadata::machine::MAX_OFFSET_METADATA_BYTES;
 use strandline_metadata::{CommittedOffset, Image};
 use strandline_record::{Offset, PartitionId, TopicPartition};
@@ -36,6 +42,8 @@ pub struct OffsetCopy {
     /// After the changes, a partition here still has no offset although it has one there. A consumer would start it as
     /// its `auto.offset.reset` says, and might skip records.
     pub lacks_offset: bool,
+    /// Index of the image with which the offsets were compared.
+    pub seen: u64,
 }
 
 impl Position {
@@ -46,7 +54,10 @@ impl Position {
     }
 
     fn of(committed: &CommittedOffset) -> Self {
-        Position { offset: committed.offset, metadata: committed.metadata.clone() }
+        Position {
+            offset: committed.offset,
+            metadata: committed.metadata.clone().filter(|text| !text.is_empty()),
+        }
     }
 
     /// The position, but not above `end`.
@@ -58,7 +69,12 @@ impl Position {
 impl OffsetCopy {
     /// Compares a group's offsets on both sides. Only offsets that came from there are removed.
     pub fn plan(image: &Image, link: &Link, group: &Arc<str>, there: &OffsetsThere) -> Self {
-        let mut copy = OffsetCopy { changes: BTreeMap::new(), is_complete: true, lacks_offset: false };
+        let mut copy = OffsetCopy {
+            changes: BTreeMap::new(),
+            is_complete: true,
+            lacks_offset: false,
+            seen: image.index,
+        };
         for ((name, number), position) in there {
             let Some(topic) = image.topic_by_name(name) else {
                 copy.is_complete &= !link.topics.matches(name);
@@ -97,6 +113,48 @@ impl OffsetCopy {
         self.changes.iter().filter(move |(_, change)| advances(change)).map(|(tp, _)| *tp)
     }
 
+    /// The positions to which the group moves forward.
+    pub fn advances(&self) -> Positions {
+        self.advancing().map(|tp| (tp, self.changes[&tp].0.clone())).collect()
+    }
+
+    /// The partitions in which the group gets its first offset here.
+    pub fn new_partitions(&self) -> impl Iterator<Item = TopicPartition> + '_ {
+        self.changes.iter().filter(|(_, (_, here))| here.is_none()).map(|(tp, _)| *tp)
+    }
+
+    /// Whether there is nothing to change.
+    pub fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// Leaves out the partitions whose newest commits were made here.
+    pub fn without_kept(mut self, merge: &Merge) -> Self {
+        self.changes.retain(|tp, _| !merge.kept.contains(tp));
+        self
+    }
+
+    /// Lets the group move forward only up to the `released` positions. Where it has no offset yet, it gets `start`.
+    pub fn hold(
+        &mut self,
+        released: impl Fn(TopicPartition) -> Option<Position>,
+        start: impl Fn(TopicPartition) -> Option<Position>,
+    ) {
+        self.changes.retain(|tp, (position, here)| {
+            let safe = released(*tp).or_else(|| start(*tp).filter(|_| here.is_none()));
+            if safe.as_ref().map(|safe| safe.offset).max(*here) >= Some(position.offset) {
+                return true;
+            }
+            self.is_complete = false;
+            let Some(safe) = safe.filter(|safe| Some(safe.offset) > *here) else {
+                self.lacks_offset |= here.is_none();
+                return false;
+            };
+            *position = safe;
+            true
+        });
+    }
+
     /// Lowers offsets to the ends of the logs here. An end that is unknown or too low, as after a leader's restart,
     /// never takes a group back.
     pub fn limit(&mut self, end_of: impl Fn(TopicPartition) -> Option<Offset>) {
@@ -123,31 +181,6 @@ impl OffsetCopy {
         };
         self.changes.iter().map(|(tp, (position, _))| (*tp, committed(position.clone()))).collect()
     }
-}
-
-/// The offsets that a group has committed here and that belong there too.
-pub fn offsets_to_send(image: &Image, link: &Link, group: &Arc<str>) -> Positions {
-    let sends = match link.kind {
-        LinkKind::Kafka => link.way_back,
-        // A former primary still lists its old members, whose offsets may count records that the new one never had.
-        LinkKind::Strandline => image.links.runs_here(&link.name, group),
-    };
-    // So may any offset from before the topic began to copy, until the cut has lowered it.
-    let is_outdated = |tp: TopicPartition, here: &CommittedOffset| {
-        link.kind == LinkKind::Strandline
-            && image
-                .links
-                .topic(tp.topic)
-                .is_some_and(|topic| (1..topic.changed).contains(&here.origin.index))
-    };
-    let is_sent = |tp: TopicPartition, here: &CommittedOffset| {
-        sends
-            && !here.origin.is_copied()
-            && !is_outdated(tp, here)
-            && image.links.shares_offsets(&link.name, tp.topic)
-    };
-    let sent = image.group_offsets(group).filter(|(tp, here)| is_sent(*tp, here));
-    sent.map(|(tp, here)| (tp, Position::of(here).at_most(common_end(image, tp)))).collect()
 }
 
 /// The offset above which the two sides have different records: a topic without a way back parts where it opened.

@@ -73,7 +73,9 @@ pub async fn heartbeat(
         allowed = allowed.and_then(|()| call.may(Describe, Resource::Topic(topic)));
     }
     if allowed.is_ok() && request.member_epoch == JOIN_EPOCH {
-        allowed = call.take_group(&call.context().image(), &request.group_id).await;
+        allowed = call.admit_member(&request.group_id).await;
+    } else if allowed.is_ok() && request.member_epoch > JOIN_EPOCH {
+        call.service.links.note_heartbeat(&request.group_id);
     }
     if let Err(error) = allowed {
         return refused(group_code(&error), &error.to_string());

@@ -1,0 +1,90 @@
+//! Holds offsets back until a mirror has the records that were written before them.
+//!
+//! An application commits an offset with or after its results, in topics that the link cannot know. So offsets count
+//! only when every partition has reached a high watermark that was read after them. Until then they are in memory only:
+//! a restart or a new coordinator delays them, and a promotion finds nothing to correct.
+
+use super::{Position, Positions};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use strandline_metadata::Image;
+use strandline_metadata::links::LinkState;
+use strandline_record::{Offset, TopicPartition};
+
+/// Most snapshots that wait. A further one replaces the newest, so the oldest is always reached in the end.
+const WAITING_MAX: usize = 8;
+/// Time without progress after which the cause is named.
+const LONG_WAIT_MS: u64 = 5_000;
+
+/// High watermarks by topic name and partition number. `None`: it is not known.
+pub type Ends = BTreeMap<String, Vec<Option<Offset>>>;
+
+/// Offsets of groups there, and the high watermarks there that were read after them.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    /// By group.
+    pub offsets: BTreeMap<Arc<str>, Positions>,
+    /// Of all topics that the mirror is to copy, also those that it has not created yet.
+    pub ends: Ends,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Snapshots {
+    waiting: VecDeque<Snapshot>,
+    released: BTreeMap<Arc<str>, Positions>,
+    /// Time since which none was reached.
+    stalled_since_ms: Option<u64>,
+}
+
+impl Snapshots {
+    /// Adds the newest snapshot.
+    pub fn push(&mut self, snapshot: Snapshot) {
+        self.waiting.retain(|older| older.ends.values().flatten().all(Option::is_some));
+        self.waiting.truncate(WAITING_MAX - 1);
+        self.waiting.push_back(snapshot);
+    }
+
+    /// Releases the newest snapshot that the copy has reached. After a long wait, returns a partition that lacks records.
+    pub fn release(&mut self, image: &Image, here: &Ends, now_ms: u64) -> Option<(String, usize)> {
+        let reached = self.waiting.iter().rposition(|snapshot| snapshot.lacking(here).next().is_none());
+        if let Some(snapshot) = reached.and_then(|last| self.waiting.drain(..=last).next_back()) {
+            (self.released, self.stalled_since_ms) = (snapshot.offsets, None);
+        }
+        // In a switch of some topics, the others stay with a primary that is alive. Writers must not wait for them.
+        let is_closing = |id| image.links.state(id) == Some(LinkState::Closing);
+        let newest = self.waiting.back()?;
+        if !newest.lacking(here).any(|(name, _)| image.topic_by_name(name).is_some_and(|t| is_closing(t.id)))
+        {
+            for (group, offsets) in &newest.offsets {
+                for (tp, position) in offsets.iter().filter(|(tp, _)| is_closing(tp.topic)) {
+                    self.released.entry(group.clone()).or_default().insert(*tp, position.clone());
+                }
+            }
+        }
+        let is_long = now_ms >= *self.stalled_since_ms.get_or_insert(now_ms) + LONG_WAIT_MS;
+        self.waiting
+            .front()
+            .filter(|_| is_long)?
+            .lacking(here)
+            .next()
+            .map(|(name, number)| (name.to_owned(), number))
+    }
+
+    /// The position up to which the mirror has the group's results.
+    pub fn released(&self, group: &str, tp: TopicPartition) -> Option<&Position> {
+        self.released.get(group)?.get(&tp)
+    }
+}
+
+impl Snapshot {
+    fn lacking<'a>(&'a self, here: &'a Ends) -> impl Iterator<Item = (&'a str, usize)> {
+        self.ends.iter().flat_map(move |(name, ends)| {
+            let reached = move |number: usize| *here.get(name)?.get(number)?;
+            let lacks = move |number: &usize| {
+                ends[*number].is_none_or(|end| end > reached(*number).unwrap_or(Offset::ZERO))
+            };
+            (0..ends.len()).filter(lacks).map(move |number| (name.as_str(), number))
+        })
+    }
+}
