@@ -121,6 +121,20 @@ fn a_switch_keeps_the_newest_changes_at_metadata_version_7_too() {
 }
 
 #[test]
+fn a_former_primary_with_a_topic_left_open_gives_out_no_schema_id() {
+    on_two_clusters(1, 1, async |here, there| {
+        mirror(here, there).await;
+        sleep(ROUND).await;
+        step(here, "a", Open, true).await;
+        delete(here, "b").await;
+        assert_eq!(register(here, "int").await, Some(10_001), "the last copy is gone");
+        step(there, "a", Returning, false).await;
+        step(there, "a", Copying, false).await;
+        assert_eq!(register(there, "long").await, None);
+    });
+}
+
+#[test]
 fn a_promoted_mirror_has_the_schemas_of_its_records_and_gives_no_id_twice() {
     on_two_clusters(1, 1, async |here, there| {
         mirror(here, there).await;

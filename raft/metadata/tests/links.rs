@@ -437,3 +437,16 @@ fn roles_and_deletions_are_stored_from_version_8_on() {
         assert_eq!(snapshot::decode(&snapshot::encode(&world.image)).as_ref(), Ok(&world.image));
     }
 }
+
+#[test]
+fn a_mirror_whose_link_ends_skips_the_schema_ids_that_its_primary_may_have_given() {
+    let mut world = World::copying(LinkKind::Strandline);
+    let steps =
+        vec![SchemaStep::Context { name: ".".into(), max_id: 5, listed: true, scope: Default::default() }];
+    for change in [LinkChange::Role(LinkRole::Mirror), LinkChange::Schemas { steps, max_bytes: u64::MAX }] {
+        world.done(Command::FollowLink { link: "old".into(), change, seen: world.image.index });
+    }
+    world.done(world.turn(None));
+    world.done(Command::DeleteLink { name: "old".into(), seen: world.image.index });
+    assert_eq!(world.image.registry.contexts().get(".").unwrap().max_id, 5 + SKIPPED_SCHEMA_IDS);
+}

@@ -24,7 +24,7 @@ pub use deleted::revive;
 pub use schemas::SchemaGate;
 pub use strandline_core::link::catalog::selects;
 pub use topics::replicas_of;
-pub use walk::{differences, hand_over};
+pub use walk::{differences, give_way, hand_over};
 
 use super::Links;
 use super::remote::{Metadata, Remote, RemoteError};

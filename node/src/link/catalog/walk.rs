@@ -9,12 +9,14 @@ use crate::link::Links;
 use futures::future::BoxFuture;
 use std::time::Duration;
 use strandline_core::link::catalog::{follows_access, settled_role};
-use strandline_metadata::MetadataVersion;
 use strandline_metadata::inventory::StateKind;
 use strandline_metadata::links::{Link, LinkChange, LinkKind, LinkRole};
+use strandline_metadata::{Command, MetadataVersion};
 
 /// Time for the last copy before a topic opens. Below the SDK's time-out for a request.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(8);
+/// Time for which the last step of a switch waits for the role there. A later round makes up for a failure.
+const GIVE_WAY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The names of the items that the copying side lacks, or has otherwise.
 pub(super) type Differing = Result<Vec<String>, Failure>;
@@ -141,6 +143,30 @@ pub fn hand_over<'a>(
             Err(format!("the other cluster's newest changes were not copied within {HAND_OVER_DEADLINE:?}"))
         };
         tokio::time::timeout(HAND_OVER_DEADLINE, copy).await.unwrap_or_else(late)
+    })
+}
+
+/// Makes this primary the mirror if the other cluster is a primary too. Call it before returning topics begin to copy:
+/// their state no longer keeps the registry closed then, and both clusters would give out ids until the next round.
+pub fn give_way<'a>(links: &'a Links, link: &'a str, seen: u64) -> BoxFuture<'a, ()> {
+    let attempt = async move {
+        let round = Round::begin(links, link).await?;
+        let there: Option<Side> = peer::ask(&round, Question::Side { with_access: false }).await?;
+        let roles = [round.image.links.stored_role(link), there.and_then(|side| side.role)];
+        if roles == [Some(LinkRole::Primary); 2] {
+            round
+                .propose(Command::FollowLink {
+                    link: link.into(),
+                    change: LinkChange::Role(LinkRole::Mirror),
+                    seen,
+                })
+                .await?;
+        }
+        Ok::<(), Failure>(())
+    };
+    Box::pin(async move {
+        let outcome = tokio::time::timeout(GIVE_WAY_DEADLINE, attempt).await;
+        tracing::debug!(link, ?outcome, "compared the roles");
     })
 }
 

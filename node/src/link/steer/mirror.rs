@@ -6,7 +6,7 @@ use crate::env::clock::every;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::link::Links;
-use crate::link::catalog::{hand_over, selects, some_of};
+use crate::link::catalog::{give_way, hand_over, selects, some_of};
 use crate::link::pull::records::compare_answer;
 use crate::link::remote::{Isolation, LATEST, Remote, RemoteError};
 use crate::partition::{CopyEnds, Partition, ReadUpTo};
@@ -72,6 +72,16 @@ pub fn begin(image: &Image, link: &Link, is_primary: bool, now_ms: i64) -> Vec<C
 pub async fn prepare_steps(links: &Links, request: &v1::StepMirrorRequest) -> Result<(), ServeError> {
     let image = links.newest_image().await?;
     let link = orders::find(&image, &request.link)?;
+    let releases = |step: &v1::MirrorStep| {
+        let linked = orders::member(&image, link, &step.topic);
+        step.state() == v1::LinkTopicState::Copying
+            && linked.is_ok_and(|(_, linked)| {
+                linked.state == LinkState::Returning && linked.changed == step.version
+            })
+    };
+    if request.steps.iter().any(releases) {
+        give_way(links, &link.name, image.index).await;
+    }
     let takes_over = |step: &&v1::MirrorStep| {
         matches!(step.state(), v1::LinkTopicState::Closing | v1::LinkTopicState::Open)
             && !step.promoted

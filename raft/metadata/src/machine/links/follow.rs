@@ -55,6 +55,17 @@ pub(super) fn turn_role(
     }
 }
 
+/// Completes a promotion of some topics after the last copy was deleted.
+pub(super) fn complete_promotion(image: &mut Image, link: &Arc<str>, delta: &mut Delta) {
+    if image.links.stored_role(link) == Some(LinkRole::Mirror)
+        && image.links.count_copies(link) == 0
+        && image.links.topics_of(link).any(|(_, topic)| topic.is_promoted)
+    {
+        schemas::skip_ids(image, link, delta);
+        set_role(image, link, LinkRole::Primary, delta);
+    }
+}
+
 fn set_role(image: &mut Image, name: &Arc<str>, role: LinkRole, delta: &mut Delta) {
     let Some(link) = image.links.get(name).filter(|_| image.links.stored_role(name) != Some(role)) else {
         return;

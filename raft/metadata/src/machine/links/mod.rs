@@ -17,7 +17,7 @@ pub(super) use topics::{check_pulls, check_same_copy, create_topic, refuse_copy,
 use super::store::Applied;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
-use crate::links::{Link, LinkNote, LinkRejection, MAX_LINK_CHANGES, MAX_LINKS, MAX_NOTES};
+use crate::links::{Link, LinkNote, LinkRejection, LinkRole, MAX_LINK_CHANGES, MAX_LINKS, MAX_NOTES};
 use std::sync::Arc;
 
 pub(super) fn put(image: &mut Image, link: &Link, seen: u64, delta: &mut Delta) -> Applied {
@@ -47,6 +47,9 @@ pub(super) fn delete(image: &mut Image, name: &Arc<str>, seen: u64, delta: &mut 
     let topics = image.links.topics_of(name).count() as u64;
     if topics > 0 {
         return Err(LinkRejection::HasTopics { link: name.clone(), topics }.into());
+    }
+    if image.links.stored_role(name) == Some(LinkRole::Mirror) {
+        schemas::skip_ids(image, name, delta);
     }
     groups::remove_all(image, name, delta);
     delta.links.notes.extend(image.links.notes_of(name).map(|note| (name.clone(), note.clone())));

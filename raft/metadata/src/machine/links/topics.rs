@@ -146,7 +146,11 @@ pub(in crate::machine) fn remove_topic(image: &mut Image, topic: &Topic, delta: 
     if image.metadata_version >= MetadataVersion::V8 {
         note_deletion(image, topic, delta);
     }
+    let link = image.links.topic(topic.id).map(|linked| linked.link.clone());
     put(image, topic.id, None, delta);
+    if let Some(link) = link {
+        follow::complete_promotion(image, &link, delta);
+    }
     for tp in partitions(topic) {
         if image.links.rewinds.remove_mut(&tp) {
             delta.links.rewinds.insert(tp);
