@@ -102,7 +102,8 @@ fn events_that_differ_count_and_repeated_ones_do_not() {
     let found =
         send(&[], r#"[{"date":1767225600.5,"log":"one"},{"date":1767225600.5,"log":"two","total":"5 ms"}]"#);
     assert_eq!((found.0, found.1), (json!(2), json!(0)));
-    let logs = r#"{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"timeUnixNano":"1","body":{}},{"timeUnixNano":"2","body":{}}]}]}]}"#;
+    let logs = r#"{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"timeUnixNano":"1767225600000000001","body":{}},
+        {"timeUnixNano":"1767225600000000002","body":{}}]}]}]}"#;
     assert_eq!(send(&[], logs).0, 2);
 
     // A webhook without a time that is delivered twice, and a CloudEvent in two modes.

@@ -1,4 +1,4 @@
-// Tests the upload of a workbook, and the resubmission of the rows that a schema rejects:
+// Tests the upload of a workbook, the resubmission of the rows that a schema rejects, taking back and erasing:
 //   node ops/tests/browser/senders.mjs target/release/strandline SCREENSHOT_DIRECTORY
 
 import assert from "node:assert/strict";
@@ -96,6 +96,31 @@ try {
   await page.locator(".results table").getByText("duplicate").waitFor();
   await button("Remove the file").click();
   await page.getByLabel("One event or an array").waitFor();
+
+  await page.goto(`${http}/#/ingest?tab=uploads`);
+  await upload("fees.csv", Buffer.from("client,Net,date\nMüller,40,2024-01-15\n", "latin1"));
+  await page.getByLabel("Encoding").selectOption("windows-1252");
+  await page.getByLabel("Column of the amount").fill("Net");
+  await button("Dry run").click();
+  await page.getByText(/amount “Net”.*Sum: 40/).waitFor();
+  await pictures(page, shots, "dry-run");
+  const answer = page.waitForResponse((response) => response.request().method() === "POST" && response.url().includes("/api/events"));
+  await button("Submit").click();
+  await button(`Take back the upload ${(await (await answer).json()).upload}`).click();
+  await page.getByText("lose 1 event, with a sum of 40").waitFor();
+  await pictures(page, shots, "take-back");
+  await button("Take back").click();
+  await page.getByText("Removed 1 event.").waitFor();
+
+  await call("POST", `${http}/api/rules`, { merge: true, document: { tenants: { field: "org" } } });
+  await call("POST", `${http}/api/events`, [{ org: "acme", amount: 1 }, { org: "acme", amount: 2 }]);
+  await page.goto(`${http}/#/ingest?tab=tenants`);
+  await button("Erase the events of acme").click();
+  await page.getByRole("dialog").getByRole("textbox").fill("acme");
+  await pictures(page, shots, "erase");
+  await button("Erase").click();
+  await page.getByText("Removed 2 events.").waitFor();
+
   const [{ count, sum }] = (await call("GET", `${http}/api/aggregations`)).aggregations;
   assert.deepEqual([count, sum], [3, 19.5]);
   assert.deepEqual(page.violations, []);
