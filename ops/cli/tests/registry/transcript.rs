@@ -16,7 +16,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// The header of a transcript, unless it has another one. It gets the shortest answers.
+/// The header of a transcript, unless it names a client or sets this header. It gets the shortest answers.
 const SHORT_ANSWERS: &str = "confluent-accept-unknown-properties: false";
 
 /// The header that logs in a user whose password is `x`.
@@ -48,7 +48,10 @@ pub fn run(address: &str, name: &str) {
                 let (request, expected) = rest.split_once(" => ").expect("REQUEST => ANSWER");
                 let (path, body) = request.split_once(' ').unwrap_or((request, ""));
                 let mut headers: Vec<&str> = header.iter().chain(&user).map(String::as_str).collect();
-                if header.is_none() {
+                if !headers
+                    .iter()
+                    .any(|line| line.starts_with("user-agent:") || line.starts_with("confluent-"))
+                {
                     headers.push(SHORT_ANSWERS);
                 }
                 let answer = http::request(address, method, path, &headers, body);
