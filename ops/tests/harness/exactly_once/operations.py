@@ -22,8 +22,9 @@ ROLLING_ECOSYSTEMS = [PYTHON, JAVASCRIPT, JAVA, GO]
 
 def rolling(bed: Bed) -> str:
     """Each client has a transaction open while a node stops, and another one while it returns. No call may fail."""
-    names = [client.name for client in CLIENTS
-             if not client.no_transactions and any(each in ROLLING_ECOSYSTEMS for each in client.ecosystems)]
+    # kafka-python hangs: see "Known faults of clients" in the README.
+    names = [client.name for client in CLIENTS if client.name != "kafka-python"
+             and not client.no_transactions and any(each in ROLLING_ECOSYSTEMS for each in client.ecosystems)]
     bed.topics(*names)
     producers = {name: Producer(bed.driver(name), name, timeout_ms=600_000) for name in names}
     failures: list[str] = []
