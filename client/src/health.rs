@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_wire::CLUSTER_HEADER;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -94,8 +95,10 @@ impl Inner {
     pub(crate) fn observe<T>(&self, address: &str, outcome: Option<&Result<T, tonic::Status>>) {
         match outcome {
             Some(Ok(_)) => self.note_response(),
-            // The broker itself sent this status, so the connection has not failed.
-            Some(Err(status)) if std::error::Error::source(status).is_none() => {}
+            // A broker of this cluster sent this status, so the connection has not failed.
+            Some(Err(status))
+                if std::error::Error::source(status).is_none()
+                    && !status.metadata().contains_key(CLUSTER_HEADER) => {}
             _ => self.note_unreachable(address),
         }
     }

@@ -87,7 +87,7 @@ impl Inner {
                         return Err(error);
                     }
                 } else if let Some(topic) =
-                    known.filter(|topic| error.is_retriable() && need.is_met_by(topic))
+                    known.filter(|topic| error.is_retriable() && !need.current && need.is_met_by(topic))
                 {
                     // The old entry is worth an attempt: brokers refuse an id or a leader epoch that is out of date.
                     return Ok(topic);

@@ -95,6 +95,10 @@ impl Cursor {
 
     fn damaged(&mut self, error: BatchError) -> Next {
         let (tp, position) = (&self.partition, self.progress.position());
+        if matches!(error, BatchError::CodecUnavailable { .. }) {
+            // The batch is intact, so the application must not be advised to skip it.
+            return Next::Damaged(Error::invalid(format!("cannot read {tp} at offset {position}: {error}")));
+        }
         let past = self.batch_end.max(position + 1);
         Next::Damaged(Error::new(
             ErrorKind::Corrupt(tp.clone()),

@@ -53,6 +53,10 @@ impl ConsumerHandle {
         let state = self.shared.state.lock();
         let commits = match chosen {
             Some(offsets) => state.positions.chosen(offsets),
+            // Other tasks may still be processing records that their streams have handed out.
+            None if !state.streams.is_empty() => {
+                return Err(Error::invalid("this consumer has partition streams; use commit_chosen_offsets"));
+            }
             None => state.positions.changed(),
         };
         let is_foreign = commits.values().any(|commit| commit.progress.is_none());

@@ -235,6 +235,9 @@ pub(crate) fn page(
 }
 
 fn damaged(tp: &TopicPartition, offset: i64, error: &BatchError) -> Error {
+    if matches!(error, BatchError::CodecUnavailable { .. }) {
+        return Error::invalid(format!("cannot read {tp} at offset {offset}: {error}"));
+    }
     let message = format!("the batch of {tp} at offset {offset} is damaged: {error}; continue after it");
     Error::new(ErrorKind::Corrupt(tp.clone()), message)
 }

@@ -27,6 +27,12 @@ fn events_go_in_and_come_out_of_any_node() {
     a_waiting_read_is_answered_when_a_record_comes(&two, &three);
     the_cluster_is_described(&three);
     bytes_after_a_body_do_not_delay_the_answer(&one);
+    added_partitions_are_found(&dev, &one);
+}
+
+fn added_partitions_are_found(dev: &Dev, one: &str) {
+    dev.ok(&["topic", "add-partitions", "orders", "--partitions", "4"]);
+    get(one, "/v1/topics/orders/records?partition=3").expect(200);
 }
 
 fn the_default_topic_appears_by_itself(one: &str, two: &str) {

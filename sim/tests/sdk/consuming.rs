@@ -153,6 +153,8 @@ fn a_partition_stream_takes_its_records_and_returns_the_unprocessed_ones() {
         assert_eq!(run(&mut [&mut consumer], 1000).await?.len(), 10);
         consumer.commit().await?;
         assert_eq!(committed(&own).await?, [2, 10]);
+        let transaction = own.producer().transactional_id("copy").build()?.begin().await?;
+        assert_eq!(transaction.commit_offsets(&consumer).unwrap_err().kind(), &ErrorKind::Invalid);
         drop(stream);
         assert_eq!(next_offset(&mut consumer).await?, 2);
         let mut stream = consumer.partition_stream(&tp(0))?;

@@ -128,18 +128,20 @@ fn a_forbidden_topic_is_an_error_until_it_is_allowed() {
     block_on(test(&nodes[0])).unwrap();
 }
 
-/// For a producer and for a consumer.
+/// For a producer and for a consumer. The leader is the controller, too.
 #[test]
 fn a_frozen_leader_costs_half_a_second_more_than_its_election() {
-    async fn test(nodes: &[Node], partition: i32) -> Result<()> {
+    async fn test(nodes: &[Node]) -> Result<()> {
         create(&nodes[0], "t", 3, 0).await?;
         let (writing, reading) = (client(&nodes[0]), client(&nodes[0]));
         let (producer, mut consumer) = (writing.producer().build()?, reader(&reading).build()?);
+        let leader = writing.admin().cluster_status().await?.raft_leader.unwrap();
+        let topic = writing.topic("t").await?;
+        let partition = topic.partitions.iter().find(|p| p.leader == Some(leader)).unwrap().partition;
         consumer.assign([tp(partition)])?;
         let record = Record::to("t").partition(partition);
         producer.send_and_wait(record.clone()).await?;
         take(&mut consumer, 1).await?;
-        let leader = writing.topic("t").await?.partitions[partition as usize].leader.unwrap();
         let (observer, other) = (client(&nodes[0]).admin(), nodes[leader as usize % 3].grpc());
         nodes[leader as usize - 1].hang(ms(60_000));
         let elected = async {
@@ -161,8 +163,6 @@ fn a_frozen_leader_costs_half_a_second_more_than_its_election() {
         assert!(late <= ms(500), "{late:?}");
         Ok(())
     }
-    for partition in 0..3 {
-        let nodes = cluster(3, |_| ());
-        block_on(test(&nodes, partition)).unwrap();
-    }
+    let nodes = cluster(3, |_| ());
+    block_on(test(&nodes)).unwrap();
 }

@@ -161,7 +161,7 @@ impl Transaction {
     ///
     /// * [`ErrorKind::TransactionAborted`]: the consumer has lost partitions whose records it had handed out. Their
     ///   new owner processes them again.
-    /// * [`ErrorKind::Invalid`]: the consumer has no group, commits automatically, or
+    /// * [`ErrorKind::Invalid`]: the consumer has no group, commits automatically, has partition streams, or
     ///   acknowledges records one by one.
     pub fn commit_offsets(&self, consumer: &ConsumerHandle) -> Result<()> {
         self.add_offsets(consumer.transaction_offsets(None))
