@@ -324,7 +324,7 @@ fn check_names_missing_rights_and_rules_and_a_fence_that_locks_the_link_out_is_l
 
     run(&old, "acl add --user demo --topic * --group * --cluster --allow all", 0);
     run(&new, &format!("migrate start {source}"), 0);
-    assert_says(&run(&new, "migrate cutover --fence --quiet 0s", 6), &["super user"]);
+    assert_says(&run(&new, "migrate cutover --fence --quiet 1ms", 6), &["super user"]);
     wait_for("the rule to go", || !run(&old, "acl list", 0).to_lowercase().contains("deny"));
     run(&new, "migrate cutover", 0);
     run(&new, "migrate back", 0);
