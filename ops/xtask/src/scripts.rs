@@ -19,6 +19,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/kafka-overload", "many connections, garbage and 10 000 partitions"),
     ("ops/tests/migrate", "migrations from four versions of Kafka, and mirrors"),
     ("ops/tests/operate", "an operator's work on a cluster under load"),
+    ("ops/tests/outside-application", "another project takes the SDK and the simulation from git"),
     ("ops/tests/registry-clients", "real clients of the schema registry"),
     ("ops/tests/released-names", "the flags, keys and routes of the releases and the manual exist"),
     ("ops/tests/rotate", "certificates, users and ACLs change under load"),

@@ -3,13 +3,14 @@
 use crate::{Result, number, text};
 use serde_json::{Value, json};
 use std::time::Duration;
-use strandline_client::{Client, Record};
+use strandline_client::{Client, ErrorKind, Record};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub async fn run(client: &Client, request: &Value) -> Result {
     let mut builder = client.producer().compression(text(request, "codec").parse()?).auto_create_topics(true);
-    if request["idempotent"] == false {
+    let resends = request["idempotent"] == false;
+    if resends {
         builder = builder.idempotent(false).max_in_flight(1);
     }
     let producer = builder.linger(Duration::from_millis(5)).build()?;
@@ -20,8 +21,18 @@ pub async fn run(client: &Client, request: &Value) -> Result {
             tokio::time::sleep_until(began + Duration::from_secs_f64(n as f64 / rate)).await;
         }
         let record = Record::to(topic).key(format!("k{}", n % 1000)).value(format!("{tag}-{n}"));
-        let (sent, delivery) = (Instant::now(), producer.send(record).await?);
-        deliveries.spawn(async move { (delivery.await, sent.elapsed()) });
+        let (sent, delivery) = (Instant::now(), producer.send(record.clone()).await?);
+        let producer = producer.clone();
+        deliveries.spawn(async move {
+            let result = match delivery.await {
+                // Without idempotence the SDK leaves it to the application to risk a duplicate.
+                Err(error) if resends && *error.kind() == ErrorKind::Indeterminate => {
+                    producer.send_and_wait(record).await
+                }
+                result => result,
+            };
+            (result, sent.elapsed())
+        });
     }
     let results = deliveries.join_all().await;
     let errors: Vec<_> = results.iter().filter_map(|(result, _)| result.as_ref().err()).collect();
