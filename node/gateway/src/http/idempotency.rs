@@ -376,7 +376,7 @@ mod tests {
         first(&answers, "a");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn users_do_not_share_their_keys() {
         let answers = IdempotencyCache::new(WINDOW, 10);
         for caller in ["User:ann", "User:ben"] {
@@ -390,7 +390,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_retry_is_carried_out_only_if_the_first_request_certainly_had_no_effect() {
         let answers = IdempotencyCache::new(WINDOW, 10);
         answers.finish(first(&answers, "a"), failed(false));
@@ -400,7 +400,7 @@ mod tests {
         assert!(again(&answers, "broken off").await.unwrap_err().is_in_doubt());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_partly_written_request_is_not_repeated() {
         let answers = IdempotencyCache::new(WINDOW, 10);
         let partly = Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "partly-written", "1 of 2");
@@ -408,7 +408,7 @@ mod tests {
         assert_eq!(again(&answers, "a").await.unwrap_err().status(), StatusCode::PAYLOAD_TOO_LARGE);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn kept_problems_count_towards_the_memory_limit() {
         let answers = IdempotencyCache::new(WINDOW, 1_000_000);
         for number in 0..100 {
@@ -431,7 +431,7 @@ mod tests {
         assert!(again(&answers, "399").await.is_err() && answers.known.lock().entries.len() < 200);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_oldest_answers_are_dropped_first() {
         let answers = IdempotencyCache::new(WINDOW, 2);
         for name in ["a", "b", "c"] {
