@@ -6,8 +6,6 @@
 //! * [`schemas`]: the changes of a mirror's registry
 
 pub mod access;
-#[cfg(test)]
-mod schema_tests;
 pub mod schemas;
 pub mod settings;
 #[cfg(test)]

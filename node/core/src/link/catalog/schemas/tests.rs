@@ -1,6 +1,6 @@
 //! The plans for a mirror's registry, applied by the state machine.
 
-use super::schemas::{LOST_SUBJECT, RegistrySide, SchemaPlan, plan};
+use super::{LOST_SUBJECT, RegistrySide, SchemaPlan, plan};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_metadata::links::{Link, LinkChange, LinkKind, LinkNote};

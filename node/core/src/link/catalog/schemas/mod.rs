@@ -183,3 +183,6 @@ fn in_order(registry: &Registry, contexts: &BTreeSet<Arc<str>>) -> Vec<VersionKe
     }
     order
 }
+
+#[cfg(test)]
+mod tests;
