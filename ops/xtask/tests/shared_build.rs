@@ -5,10 +5,18 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use strandline_xtask::root;
 
+fn host() -> String {
+    let version = Command::new(env!("CARGO")).arg("-vV").output().expect("cargo runs").stdout;
+    let version = String::from_utf8_lossy(&version);
+    version.lines().find_map(|line| line.strip_prefix("host: ")).expect("cargo names its host").to_owned()
+}
+
 /// Returns each package of a build with its features.
 fn packages(selection: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--offline", "--color", "never", "--prefix", "none", "--format", "{p} {f}"])
+        // Without a target, the tree shows a build dependency and an ordinary one with equal features as one package.
+        .args(["--target", &host()])
         .args(selection)
         .current_dir(root())
         .output()
