@@ -408,3 +408,17 @@ fn the_zone_of_the_rules_applies_to_times_without_an_offset() {
         assert_eq!(format_time(event.time_ms), "2024-02-01T05:00:00.000Z", "{time}");
     }
 }
+
+#[test]
+fn copies_of_a_payment_with_a_message_are_one_event() {
+    let rules = Rules::compile(RulesConfig::default()).unwrap();
+    for (text, is_same) in [
+        (r#"{"client":"a","value":5,"ts":0,"message":"thanks"}"#, true),
+        (r#"{"client":"a","ts":0,"message":"cache miss"}"#, false),
+        (r#"{"count":5,"ts":0,"msg":"retries"}"#, false),
+        (r#"{"source":"a","ts":0,"log":{"attributes":{"amount":5}}}"#, false),
+    ] {
+        let found = rules.identify(text, 0).unwrap();
+        assert_eq!(found.id() == found.after_equal_ones(1).id(), is_same, "{text}");
+    }
+}

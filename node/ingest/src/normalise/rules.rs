@@ -231,7 +231,9 @@ impl Rules {
         let is_log_line = !is_first
             && cloud_event.is_none()
             && event.is_message()
-            && !LINE_IDS.iter().any(|name| event.has(name));
+            && !LINE_IDS.iter().any(|name| event.has(name))
+            // A payment with a message is no line of a log, and its copies must not add up.
+            && (!has_amount || event.has("log") || event.is_log_line().map_err(of_client)?);
         let (own_id, is_undated) = match cloud_event {
             Some(id) => (Some(id), !has_time),
             None => {
