@@ -67,7 +67,7 @@ pub(super) fn parse<'a>(
             }
         },
     };
-    if columns.is_none() && choice.iter().any(Option::is_some) {
+    if columns.is_none() && choice.names.iter().any(Option::is_some) {
         return Err(Problem::invalid("the request names columns, and its body is not a table")
             .hint("name the fields of JSON in the rules"));
     }

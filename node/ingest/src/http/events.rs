@@ -202,6 +202,7 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
         ("metricColumn" = Option<String>, Query, description = "The column of a table that has the metric, or `none`"),
         ("amountColumn" = Option<String>, Query, description = "The column of a table that has the amount, or `none`"),
         ("timeColumn" = Option<String>, Query, description = "The column of a table that has the time, or `none`"),
+        ("noTotals" = Option<bool>, Query, description = "Every row of the table is an event, even one that looks like a total"),
         ("dryRun" = Option<bool>, Query, description = "Show the outcome, and write nothing"),
         ("upload" = Option<bool>, Query, description = "Make JSON an upload that can be taken back; a table always is one"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for these events; only in development mode"),
@@ -484,7 +485,7 @@ impl Submission {
         let columns = ["clientColumn", "metricColumn", "amountColumn", "timeColumn"];
         let mut known = vec!["simulateFailure", "tenant", "sheet"];
         if uri.path() == "/api/events" {
-            known.extend(columns.into_iter().chain(["dryRun", "upload"]));
+            known.extend(columns.into_iter().chain(["noTotals", "dryRun", "upload"]));
         }
         let parameters = Parameters::parse(uri, &known)?;
         let [client, metric, amount, time] = columns.map(|name| parameters.text(name));
@@ -496,7 +497,10 @@ impl Submission {
             scope,
             sender,
             simulate_failure: simulate_failure(ingest, &parameters)?,
-            choice: [client?, metric?, amount?, time?],
+            choice: ColumnChoice {
+                names: [client?, metric?, amount?, time?],
+                no_totals: parameters.flag("noTotals")?,
+            },
             dry_run: parameters.flag("dryRun")?,
             is_upload: parameters.flag("upload")?,
         })

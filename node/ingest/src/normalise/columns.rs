@@ -18,8 +18,14 @@ const TIME: usize = 3;
 /// The choice of no column.
 const NONE: &str = "none";
 
-/// The columns that the sender names for client, metric, amount and time. `none` selects the default value.
-pub type ColumnChoice = [Option<String>; 4];
+/// The sender's description of a table.
+#[derive(Debug, Default)]
+pub struct ColumnChoice {
+    /// The columns of client, metric, amount and time. `none` selects the default value.
+    pub names: [Option<String>; 4],
+    /// Whether every row is an event, even one that looks like a total.
+    pub no_totals: bool,
+}
 
 /// The columns for one part of an event.
 #[derive(Debug, Default)]
@@ -44,6 +50,11 @@ pub struct Columns<'r, R> {
     clock: Option<usize>,
     /// Whether it has had a time of day.
     is_joined: bool,
+    /// Whether it has no column for the time, and the sender has not said so.
+    lacks_time: bool,
+    /// Columns whose numbers may be meant as the amount, and the first of them that has had one.
+    other_amounts: Vec<usize>,
+    other_amount: Option<usize>,
 }
 
 impl<'r, R: BufRead> Columns<'r, R> {
@@ -58,7 +69,7 @@ impl<'r, R: BufRead> Columns<'r, R> {
         decimals: Decimals,
         table_bytes: Option<usize>,
     ) -> Result<Self, String> {
-        let is_chosen = |name: &str| choice.iter().flatten().any(|chosen| is_alike(chosen, name));
+        let is_chosen = |name: &str| choice.names.iter().flatten().any(|chosen| is_alike(chosen, name));
         let rows = Rows::open(input, |name| rules.knows_field(name) || is_chosen(name))?;
         let rows = if let Some(bytes) = table_bytes { rows.bounded(bytes) } else { rows };
         let names = rows.names().to_vec();
@@ -72,21 +83,45 @@ impl<'r, R: BufRead> Columns<'r, R> {
             !rules.knows_field(name) && name.contains(char::is_alphanumeric) && !has_word(name, &["id"])
         };
         let others = || (0..members.len()).filter(is_other);
-        let says_amount = |at: &usize| has_word(&members[*at], &["amount"]);
-        if choice[AMOUNT].is_none() {
-            parts[AMOUNT].suspects = match parts[AMOUNT].columns.first() {
-                None if rules.defaults_to_zero() => others().collect(),
-                Some(chosen) if !says_amount(chosen) => others().filter(says_amount).collect(),
-                _ => Vec::new(),
-            };
+        let with_word =
+            |words: &[&str]| others().filter(|at| has_word(&members[*at], words)).collect::<Vec<_>>();
+        let is_called = |at: usize, names: &[&str]| names.iter().any(|name| is_alike(&members[at], name));
+        let mut other_amounts = Vec::new();
+        if choice.names[AMOUNT].is_none() {
+            let Part { columns, suspects, .. } = &mut parts[AMOUNT];
+            let preferred = rules.config.amount_fields.first().map(String::as_str);
+            match columns.first().copied() {
+                None if rules.defaults_to_zero() => *suspects = others().collect(),
+                None => {}
+                Some(at) if is_called(at, preferred.as_slice()) => {}
+                Some(at) if is_called(at, &["count", "quantity"]) => {
+                    *suspects = with_word(&["amount", "total", "value", "revenue"]);
+                    other_amounts = columns[1..].iter().copied().chain(others()).collect();
+                }
+                Some(at) if is_called(at, &["price"]) => *suspects = with_word(&["amount", "total"]),
+                Some(at) if is_called(at, &["value"]) => *suspects = with_word(&["amount"]),
+                Some(_) => other_amounts = with_word(&["amount"]),
+            }
         }
-        if choice[TIME].is_none() && parts[TIME].columns.is_empty() {
+        let lacks_time = choice.names[TIME].is_none() && parts[TIME].columns.is_empty();
+        if lacks_time {
             parts[TIME].suspects = others().collect();
         }
         let times = &parts[TIME].columns;
         let clock = times.iter().copied().find(|at| times.len() > 1 && is_alike(&members[*at], "time"));
         let rows = rows.renamed(members).with_amounts(|name| rules.is_amount(name), decimals);
-        Ok(Columns { rules, rows, names, parts, clock, is_joined: false })
+        let rows = if choice.no_totals { rows.without_totals() } else { rows };
+        Ok(Columns {
+            rules,
+            rows,
+            names,
+            parts,
+            clock,
+            is_joined: false,
+            lacks_time,
+            other_amounts,
+            other_amount: None,
+        })
     }
 
     /// The next row as one line of JSON; `None` after the last one.
@@ -95,6 +130,9 @@ impl<'r, R: BufRead> Columns<'r, R> {
     /// The error in the row, with its line number.
     pub fn next_event(&mut self) -> Result<Option<String>, String> {
         let Some(event) = self.rows.next_event()? else { return Ok(None) };
+        if self.other_amount.is_none() {
+            self.other_amount = self.other_amounts.iter().copied().find(|at| is_amount(self.cell(*at)));
+        }
         let checked = self.join().and_then(|()| (0..PARTS.len()).try_for_each(|part| self.check(part)));
         checked.map(|()| Some(event)).map_err(|why| format!("line {} {why}", self.rows.line()))
     }
@@ -157,7 +195,7 @@ impl<'r, R: BufRead> Columns<'r, R> {
                 advice(part)
             )),
             None if part == TIME => Err(format!(
-                "has no time in {name:?}, and would count again with each upload; fill the cell (a merged cell fills \
+                "has no time in {name:?}, and would get that of the upload; fill the cell (a merged cell fills \
                  only its first row), or remove the line if it is a total"
             )),
             None => {
@@ -191,7 +229,19 @@ impl<'r, R: BufRead> Columns<'r, R> {
             });
         let total =
             "the amount of the last row is the sum of all others, and counts too; remove it if it is a total";
-        blank.chain(self.rows.ends_with_sum().then(|| total.to_owned())).collect()
+        let undated = "no column is read as the time, so rows without an id count again with each upload";
+        let other = self.other_amount.map(|at| {
+            let (chosen, other) = (&self.names[self.parts[AMOUNT].columns[0]], &self.names[at]);
+            format!(
+                "the amount is read from {chosen:?}, not from {other:?}; if that is wrong, {}",
+                advice(AMOUNT)
+            )
+        });
+        blank
+            .chain(self.rows.ends_with_sum().then(|| total.to_owned()))
+            .chain(other)
+            .chain((self.lacks_time && self.rules.config.default_time_is_arrival).then(|| undated.to_owned()))
+            .collect()
     }
 }
 
@@ -220,7 +270,7 @@ fn candidates(names: &[String], rules: &Rules, part: usize) -> Vec<usize> {
 /// The names that the columns have in the events: the rules find a chosen column, and none of its rivals.
 fn members(names: &[String], rules: &Rules, choice: &ColumnChoice) -> Result<Vec<String>, String> {
     let (mut members, mut taken) = (names.to_vec(), Vec::new());
-    for (part, wanted) in choice.iter().enumerate() {
+    for (part, wanted) in choice.names.iter().enumerate() {
         let Some(wanted) = wanted else { continue };
         let chosen = names.iter().position(|name| name == wanted);
         let chosen =
@@ -253,7 +303,8 @@ mod tests {
     /// Amount and time of each row, and then the columns.
     fn read(table: &str, amount: Option<&str>, time: Option<&str>) -> Result<String, String> {
         let rules = Rules::compile(RulesConfig::default()).unwrap();
-        let choice = [None, None, amount, time].map(|name| name.map(str::to_owned));
+        let names = [None, None, amount, time].map(|name| name.map(str::to_owned));
+        let choice = ColumnChoice { names, no_totals: false };
         let mut table = Columns::open(table.as_bytes(), &rules, &choice, Decimals::Unknown, None)?;
         let mut words = Vec::new();
         while let Some(text) = table.next_event()? {
@@ -270,6 +321,15 @@ mod tests {
             ("Client,Amount (EUR)\na,1250.50", r#"line 2 has "1250.50" in "Amount (EUR)""#),
             ("Client;Umsatz\na;1.250,50 €", "not be read as the amount"),
             ("Quantity,netAmount\n2,80", "not be read as the amount"),
+            ("Quantity,Total (EUR)\n2,80", "not be read as the amount"),
+            ("Client,Net\na,12EUR", "not be read as the amount"),
+            ("Client,Net\na,R$12.50", "not be read as the amount"),
+            ("Client,Net\na,1200円", "not be read as the amount"),
+            ("amount,Month\n1,Jan 2024", "not be read as the time"),
+            ("amount,When\n1,2024-01-15 10:30 CET", "not be read as the time"),
+            ("client,amount\nTotal,30\na,10\nb,20", "line 2 looks like a total"),
+            ("client,amount\na,10\nb,20\nTotal(EUR),30", "line 4 looks like a total"),
+            ("client,type,amount\nN,a,1.04\nN,b,2.04\nNorth Total,,3.1", "noTotals"),
             ("amount,Order Date\n1,45306", "not be read as the time"),
             ("amount,Datum\n1,15.01.2024", "not be read as the time"),
             ("amount,quantity\n1,2\n,3", r#"line 3 has no amount in "amount", and "quantity""#),
@@ -285,10 +345,27 @@ mod tests {
         for table in [
             "client,amount\na,1\nb,2\nc,3",
             "client,amount\na,1\nb,2\nTotal Energies,7",
+            "client,amount\nTotal,7\na,1\nb,2",
+            "Total,Tax Amount\n119,19",
+            "type,seat\na,A12",
             "type,User ID\na,7",
             "client,note,amount\na,x,10\nb,y,10\nc,,20",
         ] {
             read(table, None, None).expect(table);
+        }
+    }
+
+    #[test]
+    fn doubtful_columns_get_a_warning_and_the_sender_can_rule_out_totals() {
+        let rules = Rules::compile(RulesConfig::default()).unwrap();
+        let choice = ColumnChoice { no_totals: true, ..ColumnChoice::default() };
+        for (text, says) in [
+            ("Date,Quantity,Total\n2024-01-15,2,80", r#"from "Quantity", not from "Total""#),
+            ("client,amount\nShell,1\nBP,2\nTotal,3", "count again"),
+        ] {
+            let mut table = Columns::open(text.as_bytes(), &rules, &choice, Decimals::Unknown, None).unwrap();
+            while table.next_event().unwrap().is_some() {}
+            assert!(matches!(&table.warnings()[..], [only] if only.contains(says)), "{text}");
         }
     }
 

@@ -2,11 +2,17 @@
 
 use super::fields::{Fields, Value, is_alike};
 use super::{Amount, Normalised, Rules, excerpt, time};
+use jiff::civil::Date;
 
 /// Levels of nested objects that are searched.
 const MAX_DEPTH: usize = 4;
 /// The years 2000 to 2039, in milliseconds. Other numbers are not taken for times.
 const RECENT_MS: std::ops::Range<i64> = 946_684_800_000..2_208_988_800_000;
+/// Currencies that are written with letters, and may touch their number. Other letters there make a code, as in `A12`.
+const CURRENCIES: &[&str] = &[
+    "eur", "euro", "euros", "usd", "dollars", "gbp", "chf", "jpy", "inr", "rs", "kr", "zł", "kč", "円", "元",
+    "원",
+];
 
 /// Whether a name such as `Amount (EUR)`, `net_amount` or `netAmount` has one of these words.
 pub(super) fn has_word(name: &str, words: &[impl AsRef<str>]) -> bool {
@@ -22,6 +28,12 @@ pub(super) fn has_word(name: &str, words: &[impl AsRef<str>]) -> bool {
 
 /// Whether the text is a number other than 0, possibly with a currency: `1.200,50 €`, `USD 12`, `(3.50)`.
 pub(super) fn is_amount(text: &str) -> bool {
+    let is_currency = |word: &str| {
+        (word.len() <= "US$".len() && word.ends_with('$'))
+            || CURRENCIES.contains(&word.to_lowercase().as_str())
+    };
+    let currency = text.split(|c: char| !c.is_alphabetic() && c != '$').find(|word| is_currency(word));
+    let text = currency.map_or_else(|| text.to_owned(), |currency| text.replacen(currency, "", 1));
     let is_part = |word: &&str| word.chars().count() > 3 || word.contains(|c: char| c.is_ascii_digit());
     let number: String = text.split_whitespace().filter(is_part).collect();
     let number = number.trim_matches(|c: char| !c.is_alphanumeric() && c != '#');
@@ -36,8 +48,12 @@ impl Rules {
         if text.len() > 80 || !text.contains(|c: char| c.is_ascii_digit()) {
             return false;
         }
+        let is_year = |digits: &str| digits.len() == 4 && digits.starts_with("20");
+        let has_year = text.split(|c: char| !c.is_ascii_digit()).any(is_year);
         match time::parse(text, &self.times.formats) {
-            _ if has_word(name, &["date", "timestamp"]) => true,
+            _ if has_word(name, &["date", "timestamp", "datum", "fecha"]) => true,
+            Err(_) if has_year && has_word(name, &["day", "week", "month", "period"]) => true,
+            Err(_) if text.split_once(' ').is_some_and(|(day, _)| day.parse::<Date>().is_ok()) => true,
             Ok(moment) => text.parse::<f64>().is_err() || RECENT_MS.contains(&moment.ms),
             // Not a version such as 1.2.3.
             Err(why) => why.contains("the day or the month first") && text.len() >= "1/2/24".len(),

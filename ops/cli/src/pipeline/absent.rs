@@ -58,13 +58,19 @@ pub async fn pipeline_rules(_: &Client, _: &TopicDescription, _: Output) -> Resu
 /// Has no values, so nothing below can be called.
 pub struct Rules(std::convert::Infallible);
 
+#[allow(dead_code, reason = "only the pipeline reads it")]
+pub struct ColumnChoice {
+    pub names: [Option<String>; 4],
+    pub no_totals: bool,
+}
+
 pub struct Table<R>(Rows<R>);
 
 impl<R> Table<R> {
     pub fn open(
         _: R,
         rules: &Rules,
-        _: &[Option<String>; 4],
+        _: &ColumnChoice,
         _: Decimals,
         _: Option<usize>,
     ) -> Result<Self, String> {

@@ -41,6 +41,10 @@ pub struct Rows<R> {
     events: u64,
     /// Whether the amount of the last row is the sum of those above it.
     ends_with_sum: bool,
+    /// Whether rows that look like totals are refused.
+    refuses_totals: bool,
+    /// The line of the first row and the columns after it, if it has the label of a total.
+    leading_total: Option<(u64, Vec<Column>)>,
     /// Number of lines before those that the reader gets.
     lines_above: u64,
     /// Bytes that the remaining events may have in total.
@@ -168,6 +172,8 @@ impl<R: BufRead> Rows<R> {
             columns,
             events: 0,
             ends_with_sum: false,
+            refuses_totals: true,
+            leading_total: None,
             lines_above,
             room: u64::MAX,
             crlf,
@@ -235,10 +241,10 @@ impl<R: BufRead> Rows<R> {
     pub fn next_event(&mut self) -> Result<Option<String>, String> {
         loop {
             if !self.rows.read_record(&mut self.row).map_err(|error| error.to_string())? {
-                return Ok(None);
+                return self.check_leading_total().map(|()| None);
             }
             match self.row.iter().next_back() {
-                Some("\u{ffff}") if self.row.len() == 1 => return Ok(None),
+                Some("\u{ffff}") if self.row.len() == 1 => return self.check_leading_total().map(|()| None),
                 Some(cell) if cell.ends_with('\u{ffff}') => {
                     return Err(format!("a quote that opens in line {} is not closed", self.line()));
                 }
@@ -257,11 +263,8 @@ impl<R: BufRead> Rows<R> {
                     self.line()
                 ));
             }
-            if self.is_total() {
-                return Err(format!(
-                    "line {} looks like a total of the other lines; remove it, or fill its empty cells if it is an event",
-                    self.line()
-                ));
+            if self.refuses_totals && self.is_total() {
+                return Err(self.total_in(self.line()));
             }
             self.check_unnamed()?;
             match self.decimals {

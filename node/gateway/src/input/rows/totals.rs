@@ -15,6 +15,7 @@ const LABELS: &[&str] = &[
     "sum",
     "summe",
     "gesamt",
+    "insgesamt",
     "gesamtsumme",
     "zwischensumme",
     "ergebnis",
@@ -44,6 +45,33 @@ fn is_label(text: &str) -> bool {
 }
 
 impl<R: BufRead> Rows<R> {
+    /// Takes every row for an event.
+    pub fn without_totals(self) -> Self {
+        Rows { refuses_totals: false, ..self }
+    }
+
+    /// The error for a total in this line.
+    pub(super) fn total_in(&self, line: u64) -> String {
+        let remedy = match self.columns.iter().any(|column| column.is_amount) {
+            true => "say that all lines are events (/api/events?noTotals=true, --no-totals)",
+            false => "fill its empty cells if it is an event",
+        };
+        format!("line {line} looks like a total of the other lines; remove it, or {remedy}")
+    }
+
+    /// Refuses, at the end of the table, a first row that has a label and the sum of all other amounts.
+    pub(super) fn check_leading_total(&self) -> Result<(), String> {
+        let Some((line, first)) = self.leading_total.as_ref().filter(|_| self.events > 2) else {
+            return Ok(());
+        };
+        let adds_up = first.iter().zip(&self.columns).any(|(first, all)| {
+            let mut twice = first.sum.clone();
+            twice.add(&first.sum);
+            all.is_amount && twice == all.sum && twice != Amount::zero()
+        });
+        if adds_up { Err(self.total_in(*line)) } else { Ok(()) }
+    }
+
     /// Whether the current row is a total. It must be called once for each row.
     pub(super) fn is_total(&mut self) -> bool {
         let has_commas = self.has_commas() || self.decimals == Decimals::Configured;
@@ -59,7 +87,7 @@ impl<R: BufRead> Rows<R> {
                 if has_commas && column.follows_sign() { with_comma(cell) } else { Amount::from_cell(cell) };
             let Some(number) = number else {
                 texts += 1;
-                if !column.has_label && cell.split([' ', ':', '-']).any(is_label) {
+                if !column.has_label && cell.split([' ', '\u{a0}', ':', '-', '(', ')', '*']).any(is_label) {
                     (has_new_label, column.has_label) = (true, true);
                 }
                 continue;
@@ -72,6 +100,9 @@ impl<R: BufRead> Rows<R> {
             column.sum.add(&number);
         }
         self.events += 1;
+        if self.events == 1 && has_new_label {
+            self.leading_total = Some((self.line(), self.columns.clone()));
+        }
         let first = self.row.iter().map(trimmed).find(|cell| !cell.is_empty()).unwrap_or_default();
         let is_called_total = is_label(first.trim_end_matches(':'));
         // The second of two equal rows would be the sum of the first.
@@ -80,7 +111,7 @@ impl<R: BufRead> Rows<R> {
         let has_amounts = self.columns.iter().any(|column| column.is_amount);
         let is_bare = texts == 0 && sums > 0 && sums == numbers;
         (is_called_total && has_gap)
-            || (is_called_total && has_new_label && has_amounts && texts == 1 && follows_two)
+            || ((is_called_total || lacks) && has_new_label && has_amounts && texts == 1 && follows_two)
             || (amount_adds_up && has_new_label && (follows_two || lacks || is_called_total))
             || (follows_two && lacks && (is_bare || (amount_adds_up && texts <= 1 && self.events > 3)))
     }

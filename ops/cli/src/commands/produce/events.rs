@@ -7,7 +7,7 @@
 use super::ahead::{self, Piped};
 use super::lines::{self, Block, Blocks};
 use crate::output::Output;
-use crate::pipeline::{Merged, Rules, Table, splits_exports};
+use crate::pipeline::{ColumnChoice, Merged, Rules, Table, splits_exports};
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -61,6 +61,9 @@ pub struct ColumnArgs {
     /// Column with the time in a table for ingest.events, or none
     #[arg(long, value_name = "NAME")]
     time_column: Option<String>,
+    /// Every row of a table for ingest.events is an event, even one that looks like a total
+    #[arg(long)]
+    no_totals: bool,
 }
 
 /// Reads events from standard input until its end, an error, or the end of the receiver.
@@ -201,9 +204,10 @@ fn read(
                 }
                 return Ok(findings);
             };
-            let choice =
+            let names =
                 [&named.client_column, &named.metric_column, &named.amount_column, &named.time_column]
                     .map(Clone::clone);
+            let choice = ColumnChoice { names, no_totals: named.no_totals };
             let mut table = Table::open(input, rules, &choice, decimals, None).map_err(other_rules)?;
             while let Some(event) = table.next_event().map_err(invalid)? {
                 send(one_line(&event))?;
