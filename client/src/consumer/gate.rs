@@ -25,7 +25,9 @@ impl State {
 
     /// Closes a closing gate, unless a record of a partition stream is being processed. Returns whether it did.
     pub(super) fn pass_gate(&mut self) -> bool {
-        let passes = self.gate == Gate::Closing && self.streams.values().all(|stream| !stream.is_processing);
+        // The application may keep a stream that has ended, and never read it again.
+        let is_processing = |id| self.streams.get(&id).is_some_and(|stream| stream.is_processing);
+        let passes = self.gate == Gate::Closing && !self.positions.stream_ids().any(is_processing);
         if passes {
             self.gate = Gate::Closed;
         }

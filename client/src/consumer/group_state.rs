@@ -52,6 +52,8 @@ pub(super) struct State {
     /// The error with which the group refuses this consumer for good.
     pub(super) refused: Option<Error>,
     pattern: Option<Pattern>,
+    /// Whether the topics of the pattern have been listed.
+    is_matched: bool,
     /// Topics that match the pattern and were created after the subscription.
     pub(super) new_topics: BTreeSet<String>,
     /// Time from which the session timeout runs.
@@ -112,7 +114,7 @@ impl GroupState {
         if matches!(state.mode, Mode::Assigned) {
             return Err(Error::invalid("subscribe is not possible after assign; call unsubscribe first"));
         }
-        (state.pattern, state.new_topics) = (pattern, BTreeSet::new());
+        (state.pattern, state.is_matched, state.new_topics) = (pattern, false, BTreeSet::new());
         self.resubscribed.notify_one();
         Ok(state)
     }
@@ -129,11 +131,21 @@ impl GroupState {
     pub(super) fn matched(&self, pattern: &Pattern, new: BTreeSet<String>, topics: BTreeSet<String>) {
         let mut state = self.state.lock();
         let is_current = state.pattern.as_ref().is_some_and(|current| Arc::ptr_eq(current, pattern));
+        state.is_matched |= is_current;
         if is_current && !matches!(&state.mode, Mode::Subscribed(old) if *old == topics) {
             (state.mode, state.new_topics) = (Mode::Subscribed(topics), new);
             drop(state);
             self.rejoin(Cause::Rebalance);
         }
+    }
+
+    /// Whether a topic matches the pattern and was created after the subscription, even if no list has shown it yet.
+    pub(super) fn is_new_match(&self, topic: &str) -> bool {
+        let state = self.state.lock();
+        let is_listed = matches!(&state.mode, Mode::Subscribed(topics) if topics.contains(topic));
+        let is_new = state.is_matched && (!is_listed || state.new_topics.contains(topic));
+        drop(state);
+        is_new && self.pattern().is_some_and(|matches| matches(topic))
     }
 
     pub(super) fn pattern(&self) -> Option<Pattern> {

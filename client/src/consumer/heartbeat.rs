@@ -68,7 +68,8 @@ pub(super) async fn heartbeat(shared: Arc<Shared>) {
     let mut pause = options.heartbeat_interval;
     loop {
         let next = Instant::now() + pause;
-        let end = session_end(&shared).filter(|_| shared.group.member().stable);
+        let member = shared.group.member();
+        let end = session_end(&shared).filter(|_| member.stable && member.generation >= 0);
         tokio::time::sleep_until(end.map_or(next, |end| end.min(next))).await;
         pause = options.heartbeat_interval;
         let member = shared.group.member();

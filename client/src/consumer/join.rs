@@ -223,6 +223,8 @@ async fn share_out(
         // New partitions are left out until the group has an offset for them
         // (`Driver::begin_new_partitions`).
         Some(known) if capped => inner.partitions_of(topic).min(*known),
+        // A member that has subscribed since cannot know that the topic is new to the group.
+        None if capped && shared.group.is_new_match(topic) => 0,
         _ => inner.partitions_of(topic),
     };
     let found: BTreeMap<String, i32> =

@@ -15,7 +15,8 @@ use tokio::task::coop;
 
 /// The records of one partition, for a task of its own. Created by [`ConsumerHandle::partition_stream`].
 ///
-/// - The stream ends when the consumer gives up the partition or closes.
+/// - The stream ends when the consumer gives up the partition or closes. That is after
+///   [`on_revoked`](super::RebalanceListener::on_revoked), which therefore must not wait for the end.
 /// - Asking for the next record marks the last one as processed. [`commit`](ConsumerHandle::commit) and automatic
 ///   commits do not go past a record that is not processed, and a rebalance waits for it.
 /// - If the stream is dropped, the consumer hands out the partition again, from the first record that is not
@@ -59,10 +60,25 @@ impl PartitionStream {
         self.next().await
     }
 
+    /// Like [`ConsumerHandle::rewind`], for this partition only. Call it after a transaction with records of this stream
+    /// was not committed. If the stream ends while such a transaction is open, abort the transaction.
+    ///
+    /// # Errors
+    /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the consumer has no group.
+    pub fn rewind(&self) -> Result<()> {
+        ConsumerHandle { shared: self.shared.clone(), presence: None }.group_name()?;
+        self.shared.change(|state| {
+            let own = state.positions.has_stream(&self.partition, self.id).then(|| self.partition.clone());
+            state.positions.rewind_partitions(own);
+        });
+        Ok(())
+    }
+
     /// Waits for a chunk. Returns `false` at the end of the stream.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let mut state = self.shared.state.lock();
-        let has_ended = state.closed || !state.positions.has_stream(&self.partition, self.id);
+        let has_ended =
+            state.closed || state.ended.is_some() || !state.positions.has_stream(&self.partition, self.id);
         if has_ended {
             self.reader.release(&self.shared, &mut state);
         }

@@ -72,9 +72,12 @@ impl Progress {
         })
     }
 
-    /// Returns a copy in which only the processed records count as handed out.
+    /// Returns a copy in which only the processed or committed records count as handed out.
     pub(super) fn at_consumed(&self) -> Arc<Self> {
-        let (offset, epoch) = self.consumed();
+        let (position, epoch) = self.handed_out();
+        let committed = self.committed().min(position);
+        let (offset, epoch) =
+            if committed > self.consumed().0 { (committed, epoch) } else { self.consumed() };
         let copy = Progress::new(self.start, epoch, self.unacknowledged.is_some());
         copy.hand_out(offset, epoch);
         copy.consume();

@@ -5,6 +5,7 @@ use super::handle::ConsumerHandle;
 use super::progress::Commits;
 use crate::commits::commit_partition;
 use crate::error::{Error, ErrorKind, Result};
+use crate::resolve::Need;
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,9 @@ impl ConsumerHandle {
     /// [`Transaction`](crate::Transaction) with records of this consumer was not committed, or if its outcome is
     /// unknown: reading continues when the outcome is agreed. A partition without a committed offset returns to
     /// where this consumer began to read it.
+    ///
+    /// If each partition stream has its own transactions, call [`PartitionStream::rewind`](super::PartitionStream::rewind)
+    /// instead. This call would repeat the records that the other tasks are about to commit.
     ///
     /// # Errors
     /// Returns [`ErrorKind::Invalid`] if the consumer has no group.
@@ -54,7 +58,7 @@ impl ConsumerHandle {
         let commits = match chosen {
             Some(offsets) => state.positions.chosen(offsets),
             // Other tasks may still be processing records that their streams have handed out.
-            None if !state.streams.is_empty() => {
+            None if state.positions.stream_ids().next().is_some() => {
                 return Err(Error::invalid("this consumer has partition streams; use commit_chosen_offsets"));
             }
             None => state.positions.changed(),
@@ -103,7 +107,7 @@ impl GroupOffsets {
         for (tp, commit) in &self.commits {
             let topic = match commit.topic {
                 Some(id) => id,
-                None => shared.client.inner.topic(&tp.topic, false).await?.id,
+                None => shared.client.inner.resolve(&tp.topic, Need::CURRENT).await?.id,
             };
             partitions.push(commit_partition(topic, tp.partition, &commit.position));
         }

@@ -1,6 +1,7 @@
 //! The Rust SDK against whole nodes on simulated time. A number in brackets names the test of librdkafka on the same
 //! subject, and "Java" marks a subject of Kafka's own consumer and producer tests.
 
+mod combinations;
 mod consuming;
 mod failures;
 mod groups;

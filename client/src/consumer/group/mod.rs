@@ -11,10 +11,11 @@ use super::handle::ConsumerHandle;
 use super::heartbeat::leave;
 use super::join::{JoinFailure, Joined, join_and_sync};
 use super::membership::{Cause, Membership, Partitions, Step};
+use super::positions::LastPositions;
 use super::progress::AutoOffsetReset;
 use super::shared::{Leaving, Shared};
 use crate::backoff::Backoff;
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::{OffsetAndMetadata, TopicPartition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,17 +36,22 @@ pub(super) async fn close(shared: &Arc<Shared>, leaving: Leaving) -> Result<()> 
         return Ok(());
     }
     let mut closed = shared.group.closed.subscribe();
-    shared.change(|state| {
+    let misses_commit = shared.change(|state| {
         if state.leaving.replace(leaving).is_none() && state.ended.is_none() {
             // This would be the result of an earlier `unsubscribe`.
             shared.group.closed.send_replace(None);
         }
         shared.group.closing.send_replace(true);
+        state.session_expired && shared.options.auto_commit.is_some() && state.positions.has_uncommitted()
     });
     // The steps of closing have their own deadlines. This limit is for a rebalance listener that does not
     // return.
     let limit = shared.client.inner.options.operation_timeout * 3;
     match tokio::time::timeout(limit, closed.wait_for(Option::is_some)).await {
+        Ok(Ok(_)) if misses_commit => Err(Error::new(
+            ErrorKind::Rebalanced,
+            "the last offsets were not committed: the coordinator has not responded for session_timeout",
+        )),
         Ok(Ok(result)) => result.clone().expect("waited for"),
         _ => Err(Error::indeterminate(
             "the consumer did not finish closing in time; its last commit may be missing",
@@ -94,13 +100,22 @@ struct Driver {
     leads: bool,
     /// Number of partitions of each subscribed topic at the last assignment (0: the topic did not exist).
     known: BTreeMap<String, i32>,
+    /// Kept from the timeout of a session until the next assignment.
+    last_positions: LastPositions,
 }
 
 impl Driver {
     fn new(shared: Arc<Shared>, protocol: RebalanceProtocol) -> Self {
         let backoff = Backoff::new(shared.client.inner.options.retry);
         let membership = Membership::new(protocol);
-        Driver { shared, membership, backoff, leads: false, known: BTreeMap::new() }
+        Driver {
+            shared,
+            membership,
+            backoff,
+            leads: false,
+            known: BTreeMap::new(),
+            last_positions: LastPositions::default(),
+        }
     }
 
     /// Waits for a reason to join. Returns `None` when the consumer closes.
@@ -298,6 +313,7 @@ impl Driver {
                     self.shared.change(|state| {
                         state.positions.assign(partitions, true);
                         state.positions.mark_new(&self.shared.group.state.lock().new_topics);
+                        state.positions.fall_back_to(std::mem::take(&mut self.last_positions));
                     });
                     if let Some(listener) = &self.shared.options.listener {
                         listener.on_assigned(&self.handle(), &list).await;
@@ -346,6 +362,10 @@ impl Driver {
             tracing::warn!(group = ?self.shared.options.group, ?lost, "partitions lost");
             if let Some(listener) = &self.shared.options.listener {
                 listener.on_lost(&self.handle(), &lost).await;
+            }
+            let state = self.shared.state.lock();
+            if state.session_expired {
+                self.last_positions = state.positions.last_positions();
             }
         }
         self.stop_reading(&lost);

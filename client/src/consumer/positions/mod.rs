@@ -21,8 +21,11 @@
 
 mod answers;
 mod commits;
+mod sessions;
 mod streams;
 mod transactions;
+
+pub(super) use sessions::LastPositions;
 
 use super::progress::{AutoOffsetReset, Chunk, Commit, Lag, Progress};
 use crate::error::{Error, ErrorKind};

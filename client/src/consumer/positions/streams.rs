@@ -33,6 +33,11 @@ impl Positions {
         self.slots.get(tp).is_some_and(|slot| slot.stream == Some(id))
     }
 
+    /// Returns the ids of the streams that have not ended.
+    pub(crate) fn stream_ids(&self) -> impl Iterator<Item = u64> {
+        self.slots.values().filter_map(|slot| slot.stream)
+    }
+
     /// Returns to the first record that is not processed. The old reader keeps the old progress, so it cannot mark
     /// the records of the new one as processed.
     fn change_reader(&mut self, tp: &TopicPartition, stream: Option<u64>) {

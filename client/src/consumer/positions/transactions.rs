@@ -30,8 +30,13 @@ impl Positions {
     /// Looks up the group's offsets again. Partitions that wait for their topic, or for a seek before their first
     /// record, keep waiting.
     pub(crate) fn rewind(&mut self) {
+        self.rewind_partitions(self.assignment());
+    }
+
+    /// Like [`rewind`](Self::rewind), for some of the assigned partitions.
+    pub(crate) fn rewind_partitions(&mut self, partitions: impl IntoIterator<Item = TopicPartition>) {
         self.released_uncommitted = false;
-        for tp in self.assignment() {
+        for tp in partitions {
             let slot = &self.slots[&tp];
             let start = slot.progress.start();
             if start >= 0 && !matches!(slot.state, ReadState::TopicMissing) {
