@@ -34,7 +34,15 @@ pub fn parse(text: &str) -> Result<(Config, TlsOptions), StoreError> {
         StoreError::Unavailable(format!("invalid connection string of the ingest store: {why}"))
     };
     let (rest, options) = take_options(text);
-    let mut config: Config = rest.parse().map_err(|error| invalid(super::describe(&error)))?;
+    let mut config: Config = rest.parse().map_err(|error| {
+        // Behind an unescaped `@`, the rest of a password is taken for options, which the error would name.
+        if text.contains("://") && text.matches('@').count() > 1 {
+            return invalid(
+                "it has more than one `@`; write %40 for those in names and passwords".to_owned(),
+            );
+        }
+        invalid(super::describe(&error))
+    })?;
     for address in config.get_hostaddrs().to_vec() {
         // TLS needs a name for each host. Without one, that is its address, as in libpq.
         if config.get_hosts().len() < config.get_hostaddrs().len() {
@@ -254,5 +262,11 @@ mod tests {
                 assert!(error.contains(says) && !error.contains("hidden"), "{text}: {error}");
             }
         }
+    }
+
+    #[test]
+    fn no_part_of_an_unescaped_password_is_named_as_an_option() {
+        let error = parse("postgres://me:a@b?hidden=c@db/x").unwrap_err().to_string();
+        assert!(error.contains("%40") && !error.contains("hidden"), "{error}");
     }
 }
