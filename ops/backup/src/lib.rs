@@ -5,6 +5,7 @@
 //! and the records below them. [`restore()`] appends the records to new topics at the offsets that they had.
 
 mod access;
+mod compare;
 mod copy;
 mod create;
 mod directory;

@@ -104,9 +104,13 @@ impl CheckedState {
                 }
                 StateKind::Records => {
                     restore::fill(admin, manifest, directory, progress).await?;
+                    lacks = crate::compare::records(admin, manifest).await?;
                     remarks = restore::warn_of_fewer_replicas(admin, &manifest.topics).await?;
                 }
-                StateKind::Offsets => restore::commit(admin, manifest).await?,
+                StateKind::Offsets => {
+                    restore::commit(admin, manifest).await?;
+                    lacks = crate::compare::offsets(admin, manifest).await?;
+                }
                 StateKind::Quotas => {
                     for quota in &manifest.quotas {
                         admin.set_quota(&quota.clone().into()).await?;

@@ -397,7 +397,9 @@ fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
     drop(old);
 
     let new = Dev::start(1);
-    let said = new.cli().json(&["cluster", "restore", path]);
+    let output = new.cli().run(&["--json", "cluster", "restore", path]);
+    assert_eq!(output.status.code(), Some(8), "{output:?}");
+    let said: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let warnings = said["warnings"].to_string();
     assert!(
         warnings.contains("is restored without records") && warnings.contains("1 replicas instead of 3"),

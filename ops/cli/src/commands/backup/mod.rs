@@ -90,10 +90,12 @@ pub async fn restore(args: &BackupArgs, client: &Client, out: Output, watch: &Wa
 
 /// Fails if the backup or restore has left out a part of some kind of state.
 fn check_complete(report: &Report, what: &str) -> Result<(), Failure> {
-    if report.lacking.is_empty() {
+    let mut lacking = report.lacking.clone();
+    lacking.extend(report.manifest.missing().next().map(|_| "records"));
+    if lacking.is_empty() {
         return Ok(());
     }
-    let kinds: Vec<&str> = report.lacking.iter().copied().collect();
+    let kinds: Vec<&str> = lacking.into_iter().collect();
     Err(Failure::new(Exit::Warning, format!("the {what} is incomplete: {}", kinds.join(", ")))
         .hint("the warnings name the causes"))
 }

@@ -81,7 +81,7 @@ Examples:
     strandline cluster restore /backups/monday --topic orders
 
 Exits with 6 if one of the topics exists, one of the groups has members, or a schema's id belongs to another schema.
-Exits with 8 if the registry refuses some of the schemas; the rest is restored.")]
+Exits with 8 if records, offsets, schemas, users, rules or settings are lacking; the rest is restored.")]
     Restore(BackupArgs),
 }
 
