@@ -4,7 +4,7 @@ use crate::common::linked::{LINK, Side, eventually, on_two_clusters, on_two_clus
 use crate::common::{Node, channel};
 use crate::link_catalog::{await_setting, delete, set, wire};
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
-use kafka_protocol::error::ResponseError::ClusterAuthorizationFailed;
+use kafka_protocol::error::ResponseError::{ClusterAuthorizationFailed, PolicyViolation};
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::*;
 use std::time::Duration;
@@ -256,4 +256,29 @@ fn a_question_of_another_cluster_needs_the_right_to_alter() {
             );
         },
     );
+}
+
+#[test]
+fn a_closed_primary_refuses_the_changes_that_the_switch_would_undo() {
+    use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+    on_two_clusters(1, 1, async |here, there| {
+        set_password(&mut wire(there).await, "eve", "secret").await;
+        mirror(here, there).await;
+        step(here, "a", Closing, false).await;
+        step(there, "a", Returning, false).await;
+        step(here, "a", Open, false).await;
+
+        let deletion = ScramCredentialDeletion::default().with_name(text("eve")).with_mechanism(1);
+        let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![deletion]);
+        assert_eq!(wire(there).await.ask(0, &request).await.results[0].error_code, PolicyViolation.code());
+        let config = AlterableConfig::default().with_name(text("retention.ms")).with_value(Some(text("-1")));
+        let topic = AlterConfigsResource::default().with_resource_type(2).with_resource_name(text("a"));
+        let request =
+            IncrementalAlterConfigsRequest::default().with_resources(vec![topic.with_configs(vec![config])]);
+        assert_eq!(wire(there).await.ask(1, &request).await.responses[0].error_code, PolicyViolation.code());
+        set(there, "b", "retention.ms", "-1").await;
+
+        step(there, "a", Copying, false).await;
+        remove_user(there, "eve").await;
+    });
 }

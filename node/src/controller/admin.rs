@@ -1,6 +1,6 @@
 //! Administrative requests, which any node accepts: decided with the current image, and proposed to Raft.
 
-use super::{Controller, operations};
+use super::{Controller, operations, switching};
 use crate::config::{TopicValue, topic_value, topic_values};
 use crate::error::ServeError;
 use crate::membership::removal;
@@ -168,6 +168,7 @@ impl Controller {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
         let topic = self.topic(&image, name)?;
+        switching::check_topic(&image, topic.id)?;
         let more = total.checked_sub(topic.partitions).unwrap_or(0);
         if more <= 0 || more > MAX_NEW_PARTITIONS {
             let why = match more <= 0 {
@@ -231,6 +232,7 @@ impl Controller {
                 set.insert(key, value);
             }
         }
+        switching::check_topic(&image, topic)?;
         check_alteration(known, &set, &unset)?;
         check_own_minimum(&image, &set, replication)?;
         if validate_only {
@@ -307,6 +309,7 @@ impl Controller {
         validate_only: bool,
     ) -> Result<(), ServeError> {
         quotas::check(&entity, &changes).map_err(ServeError::Rejected)?;
+        switching::check_cluster(&self.context.image())?;
         if validate_only {
             return Ok(());
         }

@@ -8,6 +8,7 @@ mod operations;
 mod replace;
 pub mod settings;
 mod space;
+pub(crate) mod switching;
 
 pub(crate) use admin::removal_cancelled;
 pub use admin::{Created, NewTopic};

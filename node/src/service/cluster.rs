@@ -6,6 +6,7 @@
 
 use super::Caller;
 use crate::controller::settings::{self, SettingsChange};
+use crate::controller::switching;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::sync::Arc;
@@ -52,6 +53,7 @@ impl Caller {
     /// even if the outcome is unknown.
     pub async fn alter_access(&self, command: Command) -> Result<(), ServeError> {
         let context = self.context();
+        switching::check_cluster(&context.image())?;
         let done = context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
         if !matches!(done, Err(ServeError::Rejected(_))) {
             self.audit_changes(&command);

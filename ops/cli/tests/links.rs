@@ -329,3 +329,38 @@ fn check_names_missing_rights_and_rules_and_a_fence_that_locks_the_link_out_is_l
     run(&new, "migrate cutover", 0);
     run(&new, "migrate back", 0);
 }
+
+#[test]
+fn a_switch_takes_along_a_topic_that_is_created_while_it_runs() {
+    let (east, west) = (with_orders(), Dev::start(1));
+    let (there, here, from) = (east.cli(), west.cli(), east.bootstrap());
+    for _ in 0..4 {
+        there.produce_ok(&["orders"], &lines(0..10_000));
+    }
+    // The switch waits for this slow copy.
+    here.ok(&["mirror", "start", "--from", &from, "--rate", "1kB", "--no-wait"]);
+    let switched = std::thread::scope(|scope| {
+        let switch = scope.spawn(|| here.json(&["mirror", "switch", "--from", &from]));
+        std::thread::sleep(Duration::from_secs(2));
+        there.produce_ok(&["late"], "first\n");
+        here.ok(&["mirror", "resume", "--rate", "100MB"]);
+        switch.join().expect("the switch succeeds")
+    });
+    assert_eq!(switched["topics"], json!(["late", "orders"]));
+    assert_eq!(here.read("late"), "first\n");
+    there.refuses(&["produce", "late"], "refused\n", 6, &["read-only copy"]);
+}
+
+#[test]
+fn a_taken_name_stops_a_switch_until_it_is_excluded() {
+    let (east, west) = (with_orders(), Dev::start(1));
+    let (there, here, from) = (east.cli(), west.cli(), east.bootstrap());
+    there.produce_ok(&["local"], "east\n");
+    here.produce_ok(&["local"], "west\n");
+    here.ok(&["mirror", "start", "--from", &from, "--no-wait"]);
+    here.refuses(&["mirror", "switch", "--from", &from], "", 6, &["'local'", "exclude the name"]);
+    here.ok(&["mirror", "start", "--from", &from, "--exclude-topic", "local"]);
+    assert_eq!(here.json(&["mirror", "switch", "--from", &from])["topics"], json!(["orders"]));
+    there.ok(&["mirror", "verify", "--all"]);
+    assert_eq!([there.read("local"), here.read("local")], ["east\n", "west\n"]);
+}

@@ -83,7 +83,7 @@ impl Links {
         if clusters.is_paused {
             return Err(rejected("the link is paused; resume it before the switch"));
         }
-        clusters.run("the switch", options.timeout, plan::switch).await
+        clusters.switch_all(options).await
     }
 
     /// Opens the topics here with the records that they have, because the other cluster is gone. Returns the status
@@ -158,7 +158,7 @@ impl Links {
 struct Clusters<'a> {
     here: (&'a Links, String),
     there: (&'a Links, String),
-    /// Fixed at the start, so that a topic that is created meanwhile keeps no writer waiting.
+    /// Fixed for one pass, so that a topic that is created meanwhile keeps no writer waiting.
     topics: BTreeSet<String>,
     is_paused: bool,
     /// `None` in a rejoin.
@@ -288,6 +288,8 @@ struct Progress {
     claims: Claims,
     has_changed: bool,
     is_compared: bool,
+    /// Whether the mirror was asked why a topic has no copy.
+    has_asked_for_copies: bool,
     /// Time at which open transactions first held the switch up.
     transactions_at: Option<Instant>,
     aborted: Vec<String>,

@@ -4,7 +4,7 @@
 use super::plan::{self, Pair, Plan};
 use super::{Clusters, Progress, of_other};
 use crate::error::{Reason, Result};
-use crate::links::{Lack, LackKind, Links};
+use crate::links::{Lack, LackKind, Links, rejected};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use tokio::time::Instant;
 const TRANSACTIONS_WAIT: Duration = Duration::from_secs(3);
 /// Time for which it waits for lacks that may pass, before it has changed anything.
 const LACKS_WAIT: Duration = Duration::from_secs(15);
+/// Most passes of a switch. Each further one is for the topics that were created during the one before.
+const PASSES_MAX: usize = 4;
 /// Most names in a message.
 const NAMES_MAX: usize = 10;
 
@@ -48,6 +50,43 @@ pub struct Switched {
 }
 
 impl Clusters<'_> {
+    /// Switches the topics. Unless some are named, it succeeds only when the other cluster has no open topic left.
+    pub(super) async fn switch_all(mut self, options: &Switch) -> Result<Switched> {
+        let mut all = Switched { topics: Vec::new(), aborted: Vec::new() };
+        let names = |topics: &BTreeSet<String>| some_of(topics.iter().cloned(), ", ");
+        let left = |topics: &BTreeSet<String>| {
+            format!(
+                "topics that were created meanwhile ({}) are not switched, but the others are",
+                names(topics)
+            )
+        };
+        for pass in 0..PASSES_MAX {
+            let switched = match self.run("the switch", options.timeout, plan::switch).await {
+                Err(error) if pass > 0 => {
+                    return Err(error.context(left(&self.topics)).with_possible_effect());
+                }
+                switched => switched?,
+            };
+            all.topics.extend(switched.topics);
+            all.aborted.extend(switched.aborted);
+            all.topics.sort();
+            if !options.topics.is_empty() {
+                return Ok(all);
+            }
+            let listed = self.there.0.mirror(&self.there.1).await;
+            let (_, there) = listed.map_err(|error| of_other(error).with_possible_effect())?;
+            let open = there.topics.into_iter().filter(|topic| topic.state() == Open);
+            // A switched topic is open there again only after somebody else's switch, which this one must not undo.
+            self.topics =
+                open.map(|topic| topic.name).filter(|name| all.topics.binary_search(name).is_err()).collect();
+            if self.topics.is_empty() {
+                return Ok(all);
+            }
+        }
+        Err(rejected(format!("{}; stop creating topics there, and repeat the switch", left(&self.topics)))
+            .with_possible_effect())
+    }
+
     /// Returns `plan`, or the reason to wait or refuse instead.
     pub(super) fn guard<'b>(
         &'b self,
@@ -71,6 +110,15 @@ impl Clusters<'_> {
                     refusal
                         .map_or_else(|| Plan::Wait("the comparison has taken long".to_owned()), Plan::Refuse),
                 )
+            } else if matches!(plan, Plan::Wait(_))
+                && !progress.has_asked_for_copies
+                && pairs.iter().any(|pair| pair.here.is_none())
+                && !pairs.iter().any(Pair::is_closed)
+            {
+                let matters = |lack: &Lack| !lack.there && lack.kind == LackKind::Topic;
+                let refusal = lacks(&self.here, options, LACKS_WAIT.min(options.timeout), matters).await?;
+                progress.has_asked_for_copies = true;
+                refusal.map(Plan::Refuse)
             } else if closes {
                 spare_transactions(options, pairs, progress)
             } else if matches!(plan, Plan::Open(_)) && pairs.iter().any(|pair| pair.is_in(Closing, Returning))

@@ -2,6 +2,7 @@
 //! `strandline_core::link::catalog` makes the decisions.
 //!
 //! * `topics`: creates, grows, marks and deletes topics; `deleted`: topics that were deleted while open
+//! * `excluded`: open topics that leave a mirror's link
 //! * `deletes`: holds deletions there during the first pass of compacted topics
 //! * `walk`: copies or compares the other kinds of state, which are in `settings`, `schemas` and `access`
 //! * [`describe`]: the requests that read all this; [`tags`], [`peer`]: their additions between Strandline clusters
@@ -13,6 +14,7 @@ mod access;
 mod deleted;
 mod deletes;
 pub mod describe;
+mod excluded;
 pub mod peer;
 mod schemas;
 mod settings;
@@ -49,8 +51,16 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const NAMES_MAX: usize = 5;
 
 /// The keys of the catalog's problems on the board, apart from the names of the kinds of state.
-const PROBLEMS: [&str; 7] =
-    ["catalog", "new topics", "deleted topics", "closed topics", "directions", "deletions", STATE];
+const PROBLEMS: [&str; 8] = [
+    "catalog",
+    "new topics",
+    "deleted topics",
+    "closed topics",
+    "excluded topics",
+    "directions",
+    "deletions",
+    STATE,
+];
 const STATE: &str = "settings, users and schemas";
 
 /// The reason why a part of a round was not completed.
@@ -244,6 +254,7 @@ async fn follow_state(round: &Round<'_>, there: &Metadata, passes: &mut deletes:
     if let Some(settings) = &walk.settings {
         report("deletions", deletes::watch(&walk.round, settings, passes).await);
     }
+    report("excluded topics", excluded::release(&walk.round).await);
     report("closed topics", deleted::close(&walk, there).await);
     is_done
 }

@@ -6,7 +6,7 @@
 
 use super::describe::is_usable;
 use super::tags::STATE_TAG;
-use super::{Failure, Round};
+use super::{Failure, Round, selects};
 use crate::link::remote::{RemoteError, Target};
 use bytes::Bytes;
 use kafka_protocol::messages::DescribeConfigsRequest;
@@ -35,6 +35,8 @@ pub(super) enum Question {
     Registry,
     /// Answered with the texts of the first few of these schemas. The list ends before one that has changed.
     Texts(Vec<(SchemaKey, Digest)>),
+    /// Answered with those of these topics that the link to the asker neither has nor selects.
+    Unwanted(Vec<String>),
 }
 
 /// One cluster's side of a link, from a single image.
@@ -109,6 +111,14 @@ pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
             let link =
                 image.links.iter().find(|link| *link.cluster_id == *asker).map_or("", |link| &*link.name);
             postcard::to_stdvec(&Side { node, ..Side::of(image, link, with_access) })
+        }
+        Question::Unwanted(mut names) => {
+            let link = image.links.iter().find(|link| *link.cluster_id == *asker)?;
+            names.retain(|name| {
+                let linked = image.topic_by_name(name).and_then(|topic| image.links.topic(topic.id));
+                !selects(link, name) && linked.is_none_or(|linked| linked.link != link.name)
+            });
+            postcard::to_stdvec(&names)
         }
         Question::Registry => {
             let (registry, text) = (&image.registry, Arc::<[u8]>::default());

@@ -70,7 +70,7 @@ pub fn begin(image: &Image, link: &Link, is_primary: bool, now_ms: i64) -> Vec<C
 /// Copies the other cluster's newest changes before a switch opens copies. It also does so before they begin to close,
 /// so that an obstacle ends the switch while clients can still write.
 pub async fn prepare_steps(links: &Links, request: &v1::StepMirrorRequest) -> Result<(), ServeError> {
-    let image = links.newest_image().await?;
+    let image = adopt_last_topics(links, request).await?;
     let link = orders::find(&image, &request.link)?;
     let releases = |step: &v1::MirrorStep| {
         let linked = orders::member(&image, link, &step.topic);
@@ -93,6 +93,22 @@ pub async fn prepare_steps(links: &Links, request: &v1::StepMirrorRequest) -> Re
         return Ok(());
     }
     hand_over(links, link, &topics).await.map_err(ServeError::LinkRefused)
+}
+
+/// Adds the newest topics of a primary that is about to become the mirror, which would keep them for itself. Returns the
+/// newest image.
+async fn adopt_last_topics(links: &Links, request: &v1::StepMirrorRequest) -> Result<Arc<Image>, ServeError> {
+    let image = links.newest_image().await?;
+    let link = orders::find(&image, &request.link)?;
+    let copies = request.steps.iter().any(|step| step.state() == v1::LinkTopicState::Copying);
+    if !copies || image.links.role(&link.name) != Some(LinkRole::Primary) {
+        return Ok(image);
+    }
+    for command in adoptions(&image, link, i64::MIN, links.context.clock.wall_ms()) {
+        // The step is repeated if `adopt_topics` comes first.
+        links.context.metadata.propose(command, PROPOSE_DEADLINE).await?;
+    }
+    links.newest_image().await
 }
 
 /// Names the selected topics that get no copy, because a topic belongs to one link only.

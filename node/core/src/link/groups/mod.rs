@@ -11,7 +11,7 @@ pub use snapshots::{Ends, Snapshot, Snapshots};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_metadata::links::Link;
+use strandline_metadata::links::{Link, LinkKind};
 use strandline_metadata::machine::MAX_OFFSET_METADATA_BYTES;
 use strandline_metadata::{CommittedOffset, Image};
 use strandline_record::{Offset, PartitionId, TopicPartition};
@@ -75,6 +75,8 @@ impl OffsetCopy {
             lacks_offset: false,
             seen: image.index,
         };
+        // A former primary's offsets become copies, or a group that is deleted now would return with the next switch.
+        let adopts = link.kind == LinkKind::Strandline && !has_run_here(image, link, group);
         for ((name, number), position) in there {
             let Some(topic) = image.topic_by_name(name) else {
                 copy.is_complete &= !link.topics.matches(name);
@@ -92,7 +94,7 @@ impl OffsetCopy {
             };
             let (position, here) =
                 (position.at_most(common_end(image, tp)), image.committed_offset(group, tp));
-            if here.is_none_or(|here| Position::of(here) != position) {
+            if here.is_none_or(|here| Position::of(here) != position || adopts && !here.origin.is_copied()) {
                 copy.changes.insert(tp, (position, here.map(|here| here.offset)));
             }
         }

@@ -350,3 +350,14 @@ fn an_unknown_end_holds_offsets_back_unless_a_switch_leaves_its_topic_out() {
     here.apply(Command::SetLinkTopics { link: here.link.name.clone(), changes, seen: here.image.index });
     assert_eq!(release(&mut snapshots, &here, None), Some(6));
 }
+
+#[test]
+fn a_former_primary_follows_the_deletion_of_an_offset_that_both_sides_had() {
+    let mut here = Here::new(LinkKind::Strandline);
+    here.commit(0, 70);
+    here.commit(1, 5);
+    assert!(here.copy(&[("orders", 0, Some(70))], None));
+    assert_eq!(here.offsets(), [(0, 70), (1, 5)]);
+    here.copy(&[], None);
+    assert_eq!(here.offsets(), [(1, 5)]);
+}

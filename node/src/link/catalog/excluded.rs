@@ -1,0 +1,34 @@
+//! Takes an open topic out of a mirror's link when the filters exclude it and it has no copy. A switch would wait for that
+//! copy, and the topic would be compared with an unrelated one of its name.
+
+use super::peer::{self, Question};
+use super::{Failure, Round, selects};
+use crate::link::steer::orders::set_topics;
+use std::collections::BTreeMap;
+use strandline_metadata::links::{LinkKind, LinkState, LinkTopicChange};
+
+/// Most names in one question.
+const NAMES_PER_QUESTION: usize = 1000;
+
+pub(super) async fn release(round: &Round<'_>) -> Result<(), Failure> {
+    let (link, mut excluded) = (&*round.link, BTreeMap::new());
+    for (topic, linked) in round.topics() {
+        if link.kind == LinkKind::Strandline && linked.state == LinkState::Open && !selects(link, &topic.name)
+        {
+            excluded.insert(topic.name.to_string(), topic.id);
+        }
+    }
+    let names: Vec<String> = excluded.keys().cloned().collect();
+    for some in names.chunks(NAMES_PER_QUESTION) {
+        let unwanted: Vec<String> =
+            peer::ask(round, Question::Unwanted(some.to_vec())).await?.unwrap_or_default();
+        let changes: Vec<_> = unwanted
+            .iter()
+            .filter_map(|name| Some(LinkTopicChange::new(excluded.remove(name)?, None)))
+            .collect();
+        for command in set_topics(&round.image, link, changes) {
+            round.propose(command).await?;
+        }
+    }
+    Ok(())
+}
