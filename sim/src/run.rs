@@ -6,13 +6,14 @@
 //! ```
 
 use crate::conditions::{self, Condition};
-use crate::faults::FaultCounters;
 use crate::faults::plan::{self, PlannedFault, Scope};
+use crate::faults::{FaultCounters, FaultKind};
 use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
 use crate::history::registry::Reply;
 use crate::history::transactions::Step;
 use crate::history::{Admission, Event, EventKind, Outcome};
+use crate::invariants;
 use crate::invariants::i19_liveness::identical;
 use crate::linked;
 use crate::pace::Pace;
@@ -254,6 +255,17 @@ fn whole(
         let faults = if scenario.is_some() { Vec::new() } else { draw_faults(harness, options) };
         return linked::run(harness, plan, options, faults);
     }
+    if let Some((condition, seed)) = options.condition().filter(|_| harness.plan.has_applications) {
+        // Applications do not write their reads and commits into the history.
+        harness.world.replace_oracle(invariants::of_nodes(false));
+        harness.form()?;
+        harness.make_topics()?;
+        explore(harness, options)?;
+        harness.heal();
+        harness.converge()?;
+        (condition.check)(harness, seed)?;
+        return harness.world.finish();
+    }
     harness.form()?;
     harness.make_topics()?;
     harness.start_clients();
@@ -282,6 +294,10 @@ fn draw_faults(harness: &Harness<'_>, options: &RunOptions) -> Vec<PlannedFault>
     let scope = Scope { faulty_us: options.faulty_for.as_micros() as u64, nodes: harness.plan.nodes };
     let mut faults = plan::draw(Seed::new(options.seed).fork("faults"), scope);
     faults.truncate(options.limits.faults);
+    if harness.plan.has_applications {
+        // A loss of records is a final error for a consumer, and a change of members expects its topics to stay.
+        faults.retain(|fault| !fault.kind.destroys() && fault.kind != FaultKind::Membership);
+    }
     faults
 }
 

@@ -45,6 +45,8 @@ pub struct RunPlan {
     pub transactions: Option<TransactionPlan>,
     /// Two clusters with a link, which have their own clients.
     pub linked: Option<LinkedPlan>,
+    /// The condition starts [applications](crate::workload::applications) instead of the drawn clients.
+    pub has_applications: bool,
     pub pace: Pace,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
     pub releases: BTreeMap<u64, u32>,
@@ -156,6 +158,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         registry: registry::draw(seed.fork("registry"), limits.clients),
         transactions: transactions::draw(seed.fork("transactions"), limits),
         linked: None,
+        has_applications: false,
         pace: Pace::draw(seed.fork("pace")),
         releases: BTreeMap::new(),
         overrides: Overrides::default(),
@@ -228,6 +231,12 @@ impl RunPlan {
     /// Adds the clients of the schema registry.
     pub fn use_registry(&mut self) {
         self.registry = Some(RegistryPlan::new(self.seed.fork("registry")));
+    }
+
+    /// Leaves out the drawn clients, and replaces their topics by those of applications.
+    pub fn use_applications(&mut self, topics: Vec<TopicPlan>) {
+        (self.kafka, self.http, self.access, self.registry) = (None, None, None, None);
+        (self.topics, self.transactions, self.has_applications) = (topics, None, true);
     }
 
     /// Adds transactional clients, and returns their plan.

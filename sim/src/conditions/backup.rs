@@ -33,16 +33,21 @@ pub const BACKUP: Condition = Condition {
 };
 
 /// A backup that reported success.
-struct Backup {
-    begun_us: u64,
+pub(super) struct Backup {
+    pub(super) begun_us: u64,
     directory: MemoryDirectory,
     manifest: Manifest,
     states: States,
 }
 
 impl Backup {
+    /// Whether it names no partition as missing.
+    pub(super) fn is_whole(&self) -> bool {
+        self.manifest.missing().next().is_none()
+    }
+
     /// The offsets of a partition, unless the backup names it as missing.
-    fn bounds(&self, tp: &Tp) -> Option<Range<i64>> {
+    pub(super) fn bounds(&self, tp: &Tp) -> Option<Range<i64>> {
         let topic = self.manifest.topics.iter().find(|topic| *topic.name == *tp.topic);
         match topic.and_then(|topic| topic.partitions.get(tp.partition as usize)) {
             Some(partition) => partition.missing.is_none().then_some(partition.start..partition.end),
@@ -51,7 +56,7 @@ impl Backup {
     }
 
     /// The largest offset that a group has committed for a partition.
-    fn committed(&self, tp: &Tp) -> i64 {
+    pub(super) fn committed(&self, tp: &Tp) -> i64 {
         let offsets = self.manifest.groups.iter().flat_map(|group| &group.offsets);
         let offsets = offsets.filter(|one| *one.topic == *tp.topic && one.partition == tp.partition);
         offsets.map(|one| one.offset).max().unwrap_or(0)
@@ -97,7 +102,7 @@ async fn change_limits(client: Client, number: u64) -> Result<(), Error> {
 }
 
 /// Takes a backup, and returns it if it reports success.
-fn back_up(
+pub(super) fn back_up(
     harness: &mut Harness<'_>,
     shell: &Shell,
     terms: Terms,
@@ -153,9 +158,10 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let shell = Shell::open(harness, "restore");
     let mut states = States::default();
     states.see(harness.world.views());
-    let whole = |backup: &Backup| backup.manifest.missing().next().is_none();
     let calm = calmly(harness, "no backup has all partitions", |harness| {
-        Ok(back_up(harness, &shell, Terms::CALM, &mut states)?.filter(whole).ok_or_else(String::new))
+        Ok(back_up(harness, &shell, Terms::CALM, &mut states)?
+            .filter(Backup::is_whole)
+            .ok_or_else(String::new))
     })?;
     backups.push(calm);
     let originals = originals(harness, &shell)?;
@@ -187,7 +193,7 @@ fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, 
 }
 
 /// Replaces all disks. Some nodes of the new cluster may be down until the next [`Harness::heal`].
-fn form_new_cluster(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
+pub(super) fn form_new_cluster(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
     // A client that has ended could still be restarted by a fault.
     for name in harness.world.client_names().iter().filter(|name| &***name != "restore") {
         harness.world.crash_client(name);
@@ -216,7 +222,7 @@ fn form_new_cluster(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), F
 }
 
 /// Restores until that succeeds: up to twice with faults, then without.
-fn restore(
+pub(super) fn restore(
     harness: &mut Harness<'_>,
     shell: &Shell,
     backup: &Backup,
@@ -230,6 +236,9 @@ fn restore(
         };
         harness.world.trace().note("restore", format_args!("a restore begins: {terms:?}"));
         let result = match shell.run(harness, terms, |_| {}, command)? {
+            Some(Ok(report)) if !report.lacking.is_empty() => {
+                Err(format!("incomplete: {:?}", report.warnings))
+            }
             Some(result) => result.map(|report| report.warnings).map_err(|failure| failure.message),
             None => Err("interrupted".to_owned()),
         };

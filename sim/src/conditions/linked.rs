@@ -2,6 +2,10 @@
 
 use super::Condition;
 use crate::linked::{Kind, LinkedPlan};
+use crate::run_plan::RunPlan;
+use crate::workload::applications::billing;
+use std::time::Duration;
+use strandline_node::config::Principals;
 
 pub const MIGRATION: Condition = Condition {
     name: "migration",
@@ -16,3 +20,28 @@ pub const MIRROR: Condition = Condition {
     setup: |plan, _| LinkedPlan { kind: Some(Kind::Mirror), script: |pair| pair.explore() }.apply(plan),
     ..Condition::NONE
 };
+
+pub const MIGRATED_APPLICATION: Condition = Condition {
+    name: "migrated-application",
+    about: "an exactly-once application moves there and back in a migration, with a stray member and missed tombstones",
+    setup: |plan, _| with_application(plan, Kind::Migration),
+    ..Condition::NONE
+};
+
+pub const MIRRORED_APPLICATION: Condition = Condition {
+    name: "mirrored-application",
+    about: "the same between two mirrors, with a promotion, and with schemas, users and settings that change",
+    setup: |plan, _| with_application(plan, Kind::Mirror),
+    ..Condition::NONE
+};
+
+fn with_application(plan: &mut RunPlan, kind: Kind) {
+    LinkedPlan { kind: Some(kind), script: |pair| pair.explore_with_application() }.apply(plan);
+    plan.use_applications(billing::topics());
+    plan.overrides.node = |config| {
+        config.log_cleaner_backoff = Duration::from_millis(500);
+        // A cluster shows its rules to a link only if they are in force. Nobody logs in.
+        config.authorizer_enable = true;
+        config.super_users = Principals(vec!["User:ANONYMOUS".into()]);
+    };
+}

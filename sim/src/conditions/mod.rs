@@ -5,6 +5,7 @@
 //! A scenario waits for one exact state in a cluster of its own choice. A condition takes the cluster and the
 //! clients that the seed drew, and draws its own targets and times.
 
+mod applications;
 mod backup;
 mod command_effects;
 mod commanding;
@@ -17,6 +18,7 @@ mod older_copy;
 mod operator;
 mod recovering_connections;
 mod restart_alone;
+mod restored_application;
 pub(crate) mod shell;
 mod slow_disks;
 mod small_disks;
@@ -37,6 +39,8 @@ pub const SHORTEST_EXPLORATION: Duration = Duration::from_secs(20);
 /// Each condition takes one of this many equal shares of the seeds. A new one takes a free share that no seed
 /// of `sim/seeds.txt` draws, and leaves the seeds of the others alone.
 const SHARES: usize = 25;
+/// The seeds of the free shares are divided again, into this many. Their numbers begin at [`SHARES`].
+const FURTHER_SHARES: usize = 13;
 
 #[derive(Debug)]
 pub struct Condition {
@@ -47,7 +51,7 @@ pub struct Condition {
     /// Runs from the start of the phase with faults, which lasts at least until it returns. It ends
     /// everything that it has begun, unless [`Harness::heal`] does.
     pub script: fn(&mut Harness<'_>, Seed) -> Result<(), Failure>,
-    /// Further checks, once the cluster has recovered and the clients have ended.
+    /// Further checks, once the cluster has recovered and the usual clients have ended.
     pub check: fn(&mut Harness<'_>, Seed) -> Result<(), Failure>,
 }
 
@@ -75,12 +79,17 @@ pub const ALL: &[(usize, Condition)] = &[
     (13, lost_majority::LOST_MAJORITY),
     (17, linked::MIGRATION),
     (18, linked::MIRROR),
+    (SHARES + 2, applications::APPLICATIONS),
+    (SHARES + 3, linked::MIGRATED_APPLICATION),
+    (SHARES + 5, linked::MIRRORED_APPLICATION),
+    (SHARES + 8, restored_application::RESTORED_APPLICATION),
 ];
 
 /// The condition of the exploration with this seed.
 pub fn of(seed: u64) -> Option<&'static Condition> {
-    let drawn = Seed::new(seed).fork("condition").rng().random_range(0..SHARES);
-    ALL.iter().find(|(share, _)| *share == drawn).map(|(_, condition)| condition)
+    let draw = |stream: &str, shares: usize| Seed::new(seed).fork(stream).rng().random_range(0..shares);
+    let find = |drawn: usize| ALL.iter().find(|(share, _)| *share == drawn).map(|(_, condition)| condition);
+    find(draw("condition", SHARES)).or_else(|| find(SHARES + draw("applications", FURTHER_SHARES)))
 }
 
 #[cfg(test)]

@@ -54,6 +54,14 @@ pub struct Promises {
     deletable_below: i64,
 }
 
+impl Promises {
+    /// The first acknowledged record that a log does not have at its offset.
+    pub fn first_missing(&self, log: &Log) -> Option<(i64, Attempt)> {
+        let mut all = self.acknowledged.iter().map(|(offset, (attempt, _))| (*offset, *attempt));
+        all.find(|(offset, attempt)| log.records.get(offset).is_none_or(|one| one.attempt != Some(*attempt)))
+    }
+}
+
 /// Collects the promises of all partitions.
 pub fn promises(history: &[Event]) -> BTreeMap<Tp, Promises> {
     let (mut all, mut sent) = (BTreeMap::<Tp, Promises>::new(), BTreeMap::new());

@@ -3,7 +3,7 @@
 //! Like I19, the run polls these checks one after the other, and each has the whole time limit. Every topic has its final
 //! state in both clusters, and the copy has every partition, the records that the open cluster had, and its log start. In
 //! the end the log ends and the offsets of the group are equal too, the status shows nothing behind or stopped, and
-//! `verify` compares records and finds no difference.
+//! `verify` compares records and finds no difference, and nothing lacking.
 
 use crate::history::Tp;
 use crate::observe::{Direction, ImageView};

@@ -3,11 +3,9 @@
 //! Each cluster has its own instances of the invariants that need no history. The history goes to the [`LinkLedger`]
 //! alone, because a record that one cluster serves may have been written to the other.
 
-use super::ledger::{LedgerKeeper, Shared};
 use super::link_ledger::{LinkLedger, Side};
 use super::{
-    Check, Invariant, Observation, i07_log_matching, i08_candidates, i09_superset, i10_leadership, i12_raft,
-    i13_metadata, i17_integrity, i36_same_log, i37_one_writer, i38_moved_records, i39_moved_groups,
+    Check, Invariant, Observation, i36_same_log, i37_one_writer, i38_moved_records, i39_moved_groups,
 };
 use crate::history::Event;
 use crate::observe::NodeView;
@@ -25,24 +23,9 @@ pub struct LinkOracle {
 
 impl LinkOracle {
     pub fn new(ledger: Rc<RefCell<LinkLedger>>, recorder: Recorder) -> LinkOracle {
-        let clusters = Side::BOTH.map(|side| (side, of_one_cluster()));
+        let clusters = Side::BOTH.map(|side| (side, super::of_nodes(true)));
         LinkOracle { ledger, recorder, cuts: i36_same_log::Cuts::default(), clusters }
     }
-}
-
-fn of_one_cluster() -> Vec<Box<dyn Invariant>> {
-    let ledger = Shared::default();
-    ledger.borrow_mut().has_copies = true;
-    vec![
-        Box::new(LedgerKeeper(ledger.clone())),
-        Box::new(i07_log_matching::LogMatching::new(ledger.clone())),
-        Box::new(i08_candidates::Candidates::new(ledger.clone())),
-        Box::new(i09_superset::Superset::new(ledger.clone())),
-        Box::new(i10_leadership::Leadership::new(ledger.clone())),
-        Box::new(i12_raft::Raft::default()),
-        Box::new(i13_metadata::Metadata::default()),
-        Box::new(i17_integrity::Integrity::new(ledger)),
-    ]
 }
 
 impl Invariant for LinkOracle {

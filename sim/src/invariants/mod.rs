@@ -46,6 +46,8 @@ mod i37_one_writer;
 pub mod i38_moved_records;
 pub mod i39_moved_groups;
 pub mod i40_caught_up;
+pub mod i41_results;
+pub mod i42_applications;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;
@@ -142,6 +144,22 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(i32_stable_end::StableEnd::new(shared())),
         Box::new(i33_markers::Markers::new(shared())),
         Box::new(i35_copies::Copies::new(shared())),
+    ]
+}
+
+/// The invariants of one cluster that need no history. `has_copies`: its logs may have come through a link.
+pub fn of_nodes(has_copies: bool) -> Vec<Box<dyn Invariant>> {
+    let ledger = ledger::Shared::default();
+    ledger.borrow_mut().has_copies = has_copies;
+    vec![
+        Box::new(ledger::LedgerKeeper(ledger.clone())),
+        Box::new(i07_log_matching::LogMatching::new(ledger.clone())),
+        Box::new(i08_candidates::Candidates::new(ledger.clone())),
+        Box::new(i09_superset::Superset::new(ledger.clone())),
+        Box::new(i10_leadership::Leadership::new(ledger.clone())),
+        Box::new(i12_raft::Raft::default()),
+        Box::new(i13_metadata::Metadata::default()),
+        Box::new(i17_integrity::Integrity::new(ledger)),
     ]
 }
 

@@ -68,9 +68,7 @@ impl Pair<'_, '_> {
                 // A switch leaves out a topic that no link knows yet.
                 self.await_states()?;
                 self.kill_a_leader()?;
-                self.insist(to, "switch", async |here, there| {
-                    here.admin().links().switch_here(&there.admin().links(), LINK, &[], SWITCH_TIMEOUT).await
-                })?;
+                self.switch_mirrors(to)?;
             }
         }
         self.open = to;
@@ -85,6 +83,17 @@ impl Pair<'_, '_> {
         self.kill_a_leader()?;
         self.pass(0..2_000)?;
         self.rest().map(drop)
+    }
+
+    /// Repeats `mirror switch` until it succeeds.
+    pub(super) fn switch_mirrors(&mut self, to: Side) -> Result<(), Failure> {
+        self.insist(to, "switch", async |here, there| {
+            here.admin()
+                .links()
+                .switch_here(&there.admin().links(), LINK, &[], SWITCH_TIMEOUT)
+                .await
+                .map(drop)
+        })
     }
 
     /// Waits until the topics have their final states, at first with faults.

@@ -9,6 +9,7 @@ use crate::invariants::i19_liveness;
 use crate::invariants::link_ledger::Side;
 use crate::run_plan::{GROUP, TopicPlan};
 use crate::workload::Signal;
+use crate::workload::applications::billing::Program;
 use crate::workload::group::{self, MemberPlan};
 use crate::workload::kafka::{KafkaProducer, KafkaUser};
 use crate::workload::produce::{self, ProducerPlan, TopicKind};
@@ -58,6 +59,9 @@ impl Pair<'_, '_> {
     }
 
     pub(super) fn start_writers(&mut self, side: Side) {
+        if self.deploy(side, Job::Writer, &[Program::Seller, Program::Sink]) {
+            return;
+        }
         for topic in self.harness.plan.topics.clone() {
             self.start_writer(side, &topic);
         }
@@ -114,6 +118,9 @@ impl Pair<'_, '_> {
     }
 
     pub(super) fn start_members(&mut self, side: Side) {
+        if self.deploy(side, Job::Member, &[Program::Biller]) {
+            return;
+        }
         self.ledger.borrow_mut().begin_stay(side);
         for _ in 0..self.rng.random_range(1..=2) {
             let plan = MemberPlan {
@@ -131,6 +138,17 @@ impl Pair<'_, '_> {
             let code = async move |world| group::join(world, plan.clone(), stopped.clone()).await;
             self.add_client(side, Job::Member, "member", stop, software(code));
         }
+    }
+
+    /// Starts programs of the application. Returns `false` if the run has the usual clients instead.
+    fn deploy(&mut self, side: Side, job: Job, programs: &[Program]) -> bool {
+        let Some(billing) = self.billing.clone() else { return false };
+        for program in programs {
+            let (bootstrap, stop) = (Self::addresses(side, GRPC_PORT).join(","), Signal::default());
+            let code = program.software(billing.clone(), bootstrap, stop.clone());
+            self.add_client(side, job, program.name(), stop, code);
+        }
+        true
     }
 
     fn add_client(&mut self, side: Side, job: Job, role: &str, stop: Signal, code: ClientSoftware) {

@@ -198,7 +198,7 @@ impl Pair<'_, '_> {
     }
 
     /// Starts a lost cluster, and makes it the mirror. Returns whether it had to cut acknowledged records.
-    fn rejoin(&mut self, gone: Side, doomed: &Doomed) -> Result<bool, Failure> {
+    pub(super) fn rejoin(&mut self, gone: Side, doomed: &Doomed) -> Result<bool, Failure> {
         gone.nodes().for_each(|id| self.harness.start(id));
         self.pass(0..3_000)?;
         self.insist(gone, "rejoin", async |here, there| {
@@ -216,7 +216,7 @@ impl Pair<'_, '_> {
     }
 
     /// Switches off the open cluster with its clients, checks what both have said about the loss, and opens the other.
-    fn promote(&mut self) -> Result<Doomed, Failure> {
+    pub(super) fn promote(&mut self) -> Result<Doomed, Failure> {
         let (gone, heir) = (self.open, self.open.other());
         let cut = self.rng.random_bool(0.7).then(|| self.separate());
         self.pass(500..4_000)?;
@@ -243,6 +243,7 @@ impl Pair<'_, '_> {
         self.ledger.borrow_mut().is_split = true;
         self.insist(heir, "promote", async |here, _| here.admin().links().promote(LINK, &[]).await)?;
         self.open = heir;
+        self.audit_promotion()?;
         if group_moves {
             self.start_members(heir);
         }
@@ -290,7 +291,7 @@ impl Pair<'_, '_> {
             .map(|kind| self.harness.injector.counters().of(kind))
             == [0, 0];
         // A commit is acknowledged before its marker lets anybody read the records.
-        if clocks_are_right && *loss.tp.topic != *ORDERS {
+        if clocks_are_right && *loss.tp.topic != *ORDERS && self.is_recorded(&loss.tp.topic) {
             let behind = behind.ok_or_else(|| {
                 self.stalled(
                     i38::NAME,

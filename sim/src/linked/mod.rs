@@ -8,7 +8,9 @@
 //! group. In a *rest* all faults end, the copy must catch up, and both logs are read and compared.
 
 mod acts;
+mod application;
 mod clients;
+mod deleted_keys;
 mod extras;
 mod losses;
 mod operator;
@@ -31,6 +33,7 @@ use crate::invariants::link_oracle::LinkOracle;
 use crate::observe::{ImageView, ReplicaView, Role};
 use crate::run::RunOptions;
 use crate::run_plan::{RunPlan, TopicPlan, compacted};
+use crate::workload::applications::billing::{Billing, PURCHASES};
 use crate::world::Failure;
 use clients::Clients;
 use rand::RngExt;
@@ -108,6 +111,10 @@ pub struct Pair<'a, 'w> {
     has_diverged: bool,
     /// The run has the [`extras`], its link follows deletions, and transactions take the way back.
     has_extras: bool,
+    /// The [`application`], if it replaces the usual clients.
+    billing: Option<Rc<Billing>>,
+    /// Both mirrors are known to have the schemas that were registered before this time.
+    schemas_copied_until_us: u64,
     /// End of an exploration's acts.
     until_us: u64,
     recovers_within: Duration,
@@ -137,8 +144,17 @@ pub(crate) fn run(
     }
     let mut rng = harness.world.seed().fork("linked").rng();
     let drawn = if rng.random_bool(0.5) { Kind::Migration } else { Kind::Mirror };
+    let kind = plan.kind.unwrap_or(drawn);
+    let billing = harness.plan.has_applications.then(|| {
+        // Kafka's registry is a separate service, which no link reads.
+        let billing = Billing { uses_schemas: kind == Kind::Mirror, ..Billing::default() };
+        harness.world.add_invariant(Box::new(billing.oracle.clone()));
+        Rc::new(billing)
+    });
     let mut pair = Pair {
-        kind: plan.kind.unwrap_or(drawn),
+        kind,
+        billing,
+        schemas_copied_until_us: 0,
         shell: Shell::open(harness, "operator"),
         harness,
         ledger,
@@ -291,6 +307,11 @@ impl Pair<'_, '_> {
     /// The cluster whose nodes do the copying.
     fn copying_side(&self) -> Side {
         if self.is_pulled() { self.open.other() } else { self.open }
+    }
+
+    /// Whether the history has the records of this topic.
+    fn is_recorded(&self, topic: &str) -> bool {
+        self.billing.is_none() || topic == PURCHASES
     }
 
     /// Whether this cluster has a link.

@@ -2,7 +2,7 @@
 
 use super::clients::{Job, SUBSCRIBED};
 use super::operator::LINK;
-use super::{Kind, Pair};
+use super::{Kind, LOGS, Pair};
 use crate::conditions::shell::all_logs;
 use crate::history::Tp;
 use crate::invariants::i28_backup::Log;
@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use strandline_client::TopicPartition;
+use strandline_client::links::LackKind;
 
 /// Interval between two looks at a condition that lasts once it holds.
 const POLL: Duration = Duration::from_millis(20);
@@ -44,6 +45,10 @@ impl Pair<'_, '_> {
 
     /// Ends all faults, waits until the copy has caught up, and checks both logs. Returns those of the open cluster.
     pub(super) fn rest(&mut self) -> Result<Logs, Failure> {
+        self.without_sink(Self::catch_up_and_compare)
+    }
+
+    fn catch_up_and_compare(&mut self) -> Result<Logs, Failure> {
         self.calmly(|pair| {
             let healed_us = pair.now_us();
             pair.note(format_args!("rests"));
@@ -86,6 +91,10 @@ impl Pair<'_, '_> {
         self.rest()?;
         Side::BOTH.into_iter().try_for_each(|side| self.stop_clients(side, Job::Writer))?;
         let (open, side) = (self.open, self.group_side());
+        if self.billing.is_some() {
+            // The application's member writes too.
+            self.stop_clients(side, Job::Member)?;
+        }
         self.within(self.recovers_within, i19::NAME, "writes did not end", |pair| pair.is_still(open))?;
         let logs = self.rest()?;
         // A rest compares only the offsets that both logs have.
@@ -138,6 +147,7 @@ impl Pair<'_, '_> {
             }
         }
         let side = self.copying_side();
+        self.check_comparison(side)?;
         for tp in self.partitions() {
             let partition = TopicPartition::new(tp.topic.clone(), tp.partition);
             let verified = self.insist(side, &format!("verify {tp}"), async move |here, _| {
@@ -158,6 +168,26 @@ impl Pair<'_, '_> {
         Ok(())
     }
 
+    /// Checks that the link finds nothing lacking but records that an act has deleted, and accepts that loss.
+    fn check_comparison(&mut self, side: Side) -> Result<(), Failure> {
+        let lacks = self.insist(side, "compare", async |here, _| {
+            here.admin().links().compare(LINK, &[], WITHIN, |_| true).await
+        })?;
+        for lack in lacks {
+            let has_deleted =
+                Side::BOTH.iter().any(|side| !self.ledger.borrow().cluster(*side).deleted_below.is_empty());
+            if !(has_deleted && lack.kind == LackKind::Missed && lack.topic.as_deref() == Some(LOGS)) {
+                return Err(
+                    self.stalled(i40::NAME, format!("the clusters are equal, but {side} finds {lack:?}"))
+                );
+            }
+            self.insist(side, "accept the loss", async |here, _| {
+                here.admin().links().accept_losses(LINK, &[LOGS.to_owned()]).await
+            })?;
+        }
+        Ok(())
+    }
+
     pub(super) fn read_logs(&mut self, side: Side) -> Result<Logs, Failure> {
         self.insist(side, "read", async |here, _| all_logs(here).await)
     }
@@ -172,6 +202,9 @@ impl Pair<'_, '_> {
                 new,
                 image.topics.get(&tp.topic).is_some_and(|topic| topic.compacted),
             )?;
+            if !self.is_recorded(&tp.topic) {
+                continue;
+            }
             for (side, log) in [(Side::Old, old), (Side::New, new)] {
                 check_log(&ledger, ReadLog { side, tp, log, complete_until_us })?;
             }
@@ -274,7 +307,13 @@ impl Pair<'_, '_> {
             let recent = || ledger.writes.values().rev().take_while(|write| write.sent_us >= since_us);
             let is_served =
                 |topic: &str| recent().any(|one| *one.tp.topic == *topic && one.acknowledged().is_some());
-            match pair.harness.plan.topics.iter().find(|topic| !is_served(&topic.name)) {
+            match pair
+                .harness
+                .plan
+                .topics
+                .iter()
+                .find(|topic| pair.is_recorded(&topic.name) && !is_served(&topic.name))
+            {
                 Some(topic) => Err(format!("{} has acknowledged no record of {}", pair.open, topic.name)),
                 None => Ok(()),
             }

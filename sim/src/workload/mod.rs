@@ -1,8 +1,9 @@
 //! Clients of a run. They use the ordinary SDK, except those in [`kafka`] and [`http`], and record everything
-//! they attempt and are told in the history.
+//! they attempt and are told in the history. The [`applications`] report to invariants of their own.
 
 pub mod access;
 pub mod admin;
+pub mod applications;
 pub mod group;
 pub mod http;
 pub mod kafka;

@@ -280,6 +280,11 @@ impl World {
         self.invariants = invariants;
     }
 
+    /// Lets a further invariant check the run from now on.
+    pub fn add_invariant(&mut self, invariant: Box<dyn Invariant>) {
+        self.invariants.push(invariant);
+    }
+
     pub fn seed(&self) -> Seed {
         self.seed
     }

@@ -1,0 +1,132 @@
+//! Groups of [workers](crate::workload::applications::worker) replace the usual clients, while their topics grow and are
+//! created again. I42 judges.
+
+use super::Condition;
+use super::common::{before_faults, draw_ms};
+use super::shell::{SETTLING, Shell, calmly, read_logs, run_calm, settle};
+use crate::harness::Harness;
+use crate::harness::controls::hosts;
+use crate::history::{Attempt, Tp};
+use crate::invariants::i28_backup::{Log, promises};
+use crate::invariants::i42_applications::Applications;
+use crate::seeds::Seed;
+use crate::workload::Signal;
+use crate::workload::applications::Deployment;
+use crate::workload::applications::jobs::{self, DRAFTS, JOBS};
+use crate::workload::applications::worker::Style;
+use crate::world::Failure;
+use rand::seq::SliceRandom;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const GROUPS: usize = 3;
+const MEMBERS: usize = 2;
+/// The clients that change the topics or write to them.
+const WRITERS: [&str; 3] = ["administrator", "producer-jobs", "producer-drafts"];
+/// Time in which a cluster without faults shows a record that was sent without an acknowledgement.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(3);
+
+pub const APPLICATIONS: Condition = Condition {
+    name: "applications",
+    about: "groups consume in the ways that the manual shows, while their topics grow and are created again",
+    setup: |plan, _| plan.use_applications(jobs::topics()),
+    script,
+    check,
+};
+
+fn styles(seed: Seed) -> Vec<Style> {
+    let mut styles = Style::ALL;
+    styles.shuffle(&mut seed.fork("styles").rng());
+    styles[..GROUPS].to_vec()
+}
+
+fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
+    let (mut rng, oracle, world) = (seed.rng(), Applications::default(), &mut harness.world);
+    world.add_invariant(Box::new(oracle.clone()));
+    let writers = Deployment { bootstrap: world.bootstrap(), stop: Signal::default(), oracle };
+    let programs =
+        [jobs::administrator(&writers), jobs::producer(&writers, JOBS), jobs::producer(&writers, DRAFTS)];
+    WRITERS.into_iter().zip(programs).for_each(|(name, program)| world.add_client(name, program));
+    let (workers, mut names) = (Deployment { stop: harness.stop.clone(), ..writers.clone() }, Vec::new());
+    for (style, number) in styles(seed).into_iter().flat_map(|style| (0..MEMBERS).map(move |n| (style, n))) {
+        let name = format!("{}-{number}", style.group());
+        world.add_client(&name, style.software(&workers, harness.plan.assignor));
+        names.push(name);
+    }
+    harness.of_condition = Some(Box::new(writers));
+    // Under heavy faults, groups do little and few changes of topics succeed.
+    before_faults(harness, |harness| harness.run_for(draw_ms(&mut rng, 8_000..20_000)))?;
+    // The usual faults rarely cut a client off for longer than its session.
+    names.shuffle(&mut rng);
+    for name in names.into_iter().take(2) {
+        harness.run_for(draw_ms(&mut rng, 4_000..12_000))?;
+        let cut = harness.cut(&[name], &hosts(harness.world.node_ids()));
+        harness.repair_in(cut, draw_ms(&mut rng, 5_000..16_000));
+    }
+    Ok(())
+}
+
+fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
+    let writers = harness.of_condition.take().and_then(|kept| kept.downcast::<Deployment>().ok());
+    let Deployment { stop, oracle, .. } = *writers.expect("the script has left it");
+    stop.set();
+    harness.until(SETTLING, "the writers did not end", |harness| {
+        let running = WRITERS.into_iter().find(|name| harness.world.client_is_running(name));
+        running.map_or(Ok(()), |name| Err(format!("{name} still runs")))
+    })?;
+    let logs = write_last_records(harness, &oracle)?;
+    for (tp, promises) in promises(&harness.history) {
+        if let Some((offset, attempt)) = promises.first_missing(&logs[&tp]) {
+            oracle
+                .report(format!("{attempt:?} was acknowledged at offset {offset} of {tp}, and is not there"));
+        }
+    }
+    let mut due = Vec::new();
+    for style in styles(seed) {
+        for (tp, log) in logs.iter().filter(|(tp, _)| style.topics().contains(&&*tp.topic)) {
+            due.extend(
+                log.records.iter().filter_map(|(at, one)| Some((style.group(), tp, at, one.attempt?))),
+            );
+        }
+    }
+    harness.until(SETTLING, "the groups did not process all records", |_| {
+        while due.pop_if(|(group, _, _, attempt)| oracle.has_processed(group, *attempt)).is_some() {}
+        due.last()
+            .map_or(Ok(()), |(group, tp, at, _)| Err(format!("group {group} lacks offset {at} of {tp}")))
+    })?;
+    harness.stop.set();
+    harness.let_clients_end()?;
+    settle(harness)
+}
+
+/// Writes to each partition without acknowledgements, and returns the final logs.
+fn write_last_records(
+    harness: &mut Harness<'_>,
+    oracle: &Applications,
+) -> Result<BTreeMap<Tp, Log>, Failure> {
+    let shell = Shell::open(harness, "importer");
+    calmly(harness, "a topic cannot be created", |harness| {
+        run_calm(harness, &shell, async |client| jobs::create_drafts(&client, 2).await)
+    })?;
+    harness.converge()?;
+    let (before, recorder) = (harness.agreed(), harness.world.recorder().clone());
+    let records: Vec<(Tp, Attempt)> =
+        before.partitions.keys().map(|tp| (tp.clone(), recorder.new_attempt())).collect();
+    calmly(harness, "records cannot be sent", |harness| {
+        let records = records.clone();
+        run_calm(harness, &shell, async move |client| jobs::send_and_close(client, records).await)
+    })?;
+    harness.run_for(ARRIVES_WITHIN)?;
+    let logs = read_logs(harness, &shell)?;
+    for (tp, attempt) in records {
+        // A connection that a fault has silenced may still hold the high watermark back.
+        let leader = harness.leader_of(&tp).and_then(|leader| harness.replica(leader, &tp));
+        let is_steady = harness.agreed().partitions == before.partitions
+            && leader.is_some_and(|leader| leader.log_end == logs[&tp].bounds.end);
+        if is_steady && logs[&tp].records.values().all(|record| record.attempt != Some(attempt)) {
+            oracle
+                .report(format!("a producer was closed without faults, and {attempt:?} did not reach {tp}"));
+        }
+    }
+    Ok(logs)
+}
