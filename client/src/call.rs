@@ -94,7 +94,7 @@ answers!(
 );
 
 impl Answer for v1::ListOffsetsResponse {
-    /// Users of [`Inner::call`] ask for one partition at a time.
+    /// [`Inner::call`] follows the leader of the first partition. Callers check the others.
     fn error(&self) -> Option<&v1::Error> {
         self.partitions.first().and_then(|p| p.error.as_ref())
     }

@@ -71,10 +71,15 @@ impl crate::inner::Inner {
             for tp in partitions {
                 by_topic.entry(&tp.topic).or_default().push(tp.partition);
             }
+            let names = by_topic.keys().filter(|_| need.current).map(|name| (*name).into()).collect();
+            let current = self.current_ids(names).await?;
             let mut topics = Vec::with_capacity(by_topic.len());
             for (name, partitions) in by_topic {
-                let topic = self.resolve(name, need).await?;
-                topics.push(v1::TopicPartitions { topic_id: id_bytes(topic.id), partitions });
+                let id = match current.get(name) {
+                    Some(id) => *id,
+                    None => self.resolve(name, need).await?.id,
+                };
+                topics.push(v1::TopicPartitions { topic_id: id_bytes(id), partitions });
             }
             Ok(topics)
         })
@@ -155,7 +160,12 @@ impl crate::inner::Inner {
         let mut asked = BTreeMap::new();
         let mut resolved: BTreeMap<&str, Result<TopicId>> = BTreeMap::new();
         let end = self.deadline();
+        let offsets: Vec<_> = offsets.collect();
+        let names =
+            offsets.iter().filter(|(_, id, _)| id.is_none()).map(|(tp, ..)| tp.topic.clone()).collect();
+        let current = deadline::until(end, self.current_ids(names)).await?;
         for (tp, topic, offset) in offsets {
+            let topic = topic.or(current.get(&tp.topic).copied());
             if topic.is_none() && !resolved.contains_key(&*tp.topic) {
                 let found = deadline::until(end, self.resolve(&tp.topic, Need::CURRENT)).await;
                 resolved.insert(&tp.topic, found.map(|topic| topic.id));

@@ -5,7 +5,14 @@ use crate::error::{Error, Result};
 use crate::isolation::Isolation;
 use crate::types::{OffsetSpec, TopicPartition, id_bytes};
 use futures::future::BoxFuture;
+use futures::stream::{self, StreamExt};
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_wire::v1;
+
+/// Maximum number of concurrent requests of one call.
+const REQUESTS_MAX: usize = 32;
+/// Maximum number of partitions in a request. A broker looks them up in turn, and may read the disk for each.
+const PARTITIONS_MAX: usize = 64;
 
 /// The offset that an [`OffsetSpec`] refers to in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +25,113 @@ pub struct ListedOffset {
     pub leader_epoch: Option<i32>,
 }
 
+fn listed(found: &v1::ListOffsetsResult) -> ListedOffset {
+    ListedOffset {
+        offset: (found.offset >= 0).then_some(found.offset),
+        timestamp_ms: (found.offset >= 0 && found.timestamp_ms >= 0).then_some(found.timestamp_ms),
+        leader_epoch: (found.leader_epoch >= 0).then_some(found.leader_epoch),
+    }
+}
+
 impl crate::Client {
+    /// Looks up offsets. Many partitions share requests, so that they fit into one operation timeout.
+    pub(crate) fn list_offsets<'a>(
+        &'a self,
+        wanted: &'a [(TopicPartition, OffsetSpec)],
+    ) -> BoxFuture<'a, Result<BTreeMap<TopicPartition, ListedOffset>>> {
+        Box::pin(async move {
+            let mut requests = Vec::new();
+            for indices in self.group_by_leader(wanted).await {
+                requests.push(self.list_together(wanted, indices));
+            }
+            let mut found = BTreeMap::new();
+            let mut answers = stream::iter(requests).buffered(REQUESTS_MAX);
+            while let Some(answer) = answers.next().await {
+                found.extend(answer?);
+            }
+            let rest: Vec<_> = (0..wanted.len()).filter(|index| !found.contains_key(index)).collect();
+            let requests: Vec<_> = rest.iter().map(|&index| self.list_one(&wanted[index])).collect();
+            let mut answers = stream::iter(requests).buffered(REQUESTS_MAX);
+            for index in rest {
+                found.insert(index, answers.next().await.expect("each request has a result")?);
+            }
+            Ok(found.into_iter().map(|(index, offset)| (wanted[index].0.clone(), offset)).collect())
+        })
+    }
+
+    async fn list_one(&self, (tp, spec): &(TopicPartition, OffsetSpec)) -> Result<ListedOffset> {
+        self.list_offset(tp, *spec).await
+    }
+
+    /// Returns groups of indices into `wanted` that can share a request. Leaves out partitions without a known leader.
+    async fn group_by_leader(&self, wanted: &[(TopicPartition, OffsetSpec)]) -> Vec<Vec<usize>> {
+        let asked: Vec<_> =
+            (0..wanted.len()).filter(|&index| !matches!(wanted[index].1, OffsetSpec::Offset(_))).collect();
+        if asked.len() <= REQUESTS_MAX {
+            return Vec::new();
+        }
+        let route = |index: usize| self.inner.route(&wanted[index].0.topic, wanted[index].0.partition);
+        let unknown: BTreeSet<_> = asked
+            .iter()
+            .filter(|&&index| route(index).is_none())
+            .map(|&index| wanted[index].0.topic.to_string())
+            .collect();
+        if !unknown.is_empty() {
+            // After a failure, the lookups of single partitions retry and report the cause.
+            let names = Vec::from_iter(unknown);
+            let _ = tokio::time::timeout_at(self.inner.deadline(), self.inner.refresh(&names)).await;
+        }
+        let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for index in asked {
+            if let Some(route) = route(index) {
+                groups
+                    .entry((route.broker, self.isolation_for(wanted[index].1).wire()))
+                    .or_default()
+                    .push(index);
+            }
+        }
+        groups.values().flat_map(|group| group.chunks(PARTITIONS_MAX)).map(<[usize]>::to_vec).collect()
+    }
+
+    /// Asks the leader of a group's first partition about all of them. Leaves out the others that it refuses.
+    async fn list_together(
+        &self,
+        wanted: &[(TopicPartition, OffsetSpec)],
+        indices: Vec<usize>,
+    ) -> Result<Vec<(usize, ListedOffset)>> {
+        let (first, spec) = &wanted[indices[0]];
+        let isolation = self.isolation_for(*spec).wire();
+        let question = |index: usize| {
+            let (tp, spec) = &wanted[index];
+            let metadata = self.inner.metadata.lock();
+            let topic = metadata.topic(&tp.topic);
+            let partition = topic.as_ref().and_then(|topic| topic.partitions.get(tp.partition as usize));
+            v1::ListOffsetsPartition {
+                topic_id: topic.as_ref().map(|topic| id_bytes(topic.id)).unwrap_or_default(),
+                partition: tp.partition,
+                leader_epoch: partition.map_or(-1, |partition| partition.leader_epoch),
+                timestamp_ms: spec.wire(),
+            }
+        };
+        let via = Via::Leader(&first.topic, first.partition);
+        let answer = self
+            .inner
+            .call(format!("look up an offset of {first}"), via, Effect::ReadOnly, |mut wire, _| {
+                let partitions = indices.iter().map(|&index| question(index)).collect();
+                wire.list_offsets(v1::ListOffsetsRequest { partitions, with_sizes: false, isolation })
+            })
+            .await?;
+        let mut offsets = Vec::new();
+        for (&index, found) in indices.iter().zip(&answer.partitions) {
+            let asked = question(index);
+            let fits = asked.topic_id == found.topic_id && asked.partition == found.partition;
+            if fits && Error::from_wire(found.error.as_ref()).is_none() {
+                offsets.push((index, listed(found)));
+            }
+        }
+        Ok(offsets)
+    }
+
     /// Returns the offset that `spec` refers to, or the end if there is no record at or after a timestamp.
     pub(crate) async fn offset_or_end(&self, tp: &TopicPartition, spec: OffsetSpec) -> Result<i64> {
         match self.list_offset(tp, spec).await?.offset {
@@ -76,11 +189,7 @@ impl crate::Client {
             let found = answer.partitions.first().ok_or_else(|| {
                 Error::protocol(format!("the leader of {tp} left the partition out of its answer"))
             })?;
-            Ok(ListedOffset {
-                offset: (found.offset >= 0).then_some(found.offset),
-                timestamp_ms: (found.offset >= 0 && found.timestamp_ms >= 0).then_some(found.timestamp_ms),
-                leader_epoch: (found.leader_epoch >= 0).then_some(found.leader_epoch),
-            })
+            Ok(listed(found))
         })
     }
 }

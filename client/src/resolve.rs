@@ -7,7 +7,9 @@ use crate::backoff::Backoff;
 use crate::error::{Error, ErrorCode, ErrorKind, Reason, Result};
 use crate::inner::Inner;
 use crate::metadata::TopicDescription;
+use crate::types::TopicId;
 use futures::future::BoxFuture;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_wire::v1;
@@ -15,6 +17,9 @@ use tokio::time::Instant;
 
 /// Time to wait for a topic that no broker knows. It may have been created a moment ago.
 const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(2);
+
+/// Maximum number of topics in a request of [`Inner::current_ids`].
+const TOPICS_MAX: usize = 1000;
 
 /// The requirements of a caller of [`Inner::resolve`].
 #[derive(Clone, Copy, Default)]
@@ -96,6 +101,47 @@ impl Inner {
                 self.pause(&mut backoff, deadline, error).await?;
             }
         })
+    }
+
+    /// Returns the ids that the topics have now, with one request for many topics. A single topic, and each that is
+    /// missing or denied, is left out: the caller passes it to [`resolve`](Self::resolve).
+    pub(crate) fn current_ids(
+        &self,
+        names: BTreeSet<Arc<str>>,
+    ) -> BoxFuture<'_, Result<BTreeMap<Arc<str>, TopicId>>> {
+        Box::pin(async move {
+            let mut ids = BTreeMap::new();
+            if names.len() > 1 {
+                let all: Vec<String> = names.iter().map(|name| name.to_string()).collect();
+                for topics in all.chunks(TOPICS_MAX) {
+                    for info in self.ask_together(topics).await?.topics {
+                        if let Ok(topic) = TopicDescription::parse(&info) {
+                            ids.insert(topic.name, topic.id);
+                        }
+                    }
+                }
+            }
+            Ok(ids)
+        })
+    }
+
+    /// Asks about several topics, with retries until the call's deadline.
+    async fn ask_together(&self, topics: &[String]) -> Result<v1::MetadataResponse> {
+        // As in `resolve`, a majority is needed only to check a cached entry.
+        let confirmed = topics.iter().any(|name| self.partitions_of(name) > 0);
+        let request = v1::MetadataRequest { topics: topics.to_vec(), confirmed, ..Default::default() };
+        let (deadline, mut backoff) = (self.deadline(), Backoff::new(self.options.retry));
+        let mut last = Error::timed_out("no broker described the topics in time");
+        loop {
+            match tokio::time::timeout_at(deadline, self.fetch_metadata(&request)).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => {
+                    last = error.clone().give_up("gave up at the time-out");
+                    self.pause(&mut backoff, deadline, error).await?;
+                }
+                Err(_) => return Err(last),
+            }
+        }
     }
 
     /// Asks the brokers once.

@@ -182,10 +182,13 @@ impl Admin {
         topic: &str,
         to: OffsetSpec,
     ) -> Result<BTreeMap<TopicPartition, i64>> {
-        let described = self.describe_topic(topic).await?;
-        let partitions =
-            (0..described.partitions.len() as i32).map(|p| TopicPartition::new(described.name.clone(), p));
-        self.reset_group_partitions(group, partitions.collect(), to).await
+        let steps = async {
+            let described = self.describe_topic(topic).await?;
+            let partitions = (0..described.partitions.len() as i32)
+                .map(|p| TopicPartition::new(described.name.clone(), p));
+            self.reset_group_partitions(group, partitions.collect(), to).await
+        };
+        self.client.inner.operation(steps).await
     }
 
     /// Like [`reset_group_offsets`](Self::reset_group_offsets), for the given partitions only. An offset
@@ -196,11 +199,14 @@ impl Admin {
         partitions: Vec<TopicPartition>,
         to: OffsetSpec,
     ) -> Result<BTreeMap<TopicPartition, i64>> {
-        let offsets = self.reset_targets(&partitions, to).await?;
-        let commits =
-            offsets.iter().map(|(tp, offset)| (tp.clone(), OffsetAndMetadata::new(*offset))).collect();
-        self.set_group_offsets(group, commits).await?;
-        Ok(offsets)
+        let steps = async {
+            let offsets = self.reset_targets(&partitions, to).await?;
+            let commits =
+                offsets.iter().map(|(tp, offset)| (tp.clone(), OffsetAndMetadata::new(*offset))).collect();
+            self.set_group_offsets(group, commits).await?;
+            Ok(offsets)
+        };
+        self.client.inner.operation(steps).await
     }
 
     /// Returns the offsets that [`reset_group_partitions`](Self::reset_group_partitions) would commit now.
@@ -209,22 +215,25 @@ impl Admin {
         partitions: &[TopicPartition],
         to: OffsetSpec,
     ) -> Result<BTreeMap<TopicPartition, i64>> {
-        let all = |spec| partitions.iter().map(move |tp| (tp.clone(), spec)).collect::<Vec<_>>();
-        let found = self.list_offsets(all(to)).await?;
-        let isolation = self.client.isolation_for(to);
-        let ends = self.with_isolation(isolation).list_offsets(all(OffsetSpec::Latest)).await?;
-        let starts = match to {
-            OffsetSpec::Offset(_) => self.list_offsets(all(OffsetSpec::Earliest)).await?,
-            _ => BTreeMap::new(),
+        let steps = async {
+            let all = |spec| partitions.iter().map(move |tp| (tp.clone(), spec)).collect::<Vec<_>>();
+            let found = self.list_offsets(all(to)).await?;
+            let isolation = self.client.isolation_for(to);
+            let ends = self.with_isolation(isolation).list_offsets(all(OffsetSpec::Latest)).await?;
+            let starts = match to {
+                OffsetSpec::Offset(_) => self.list_offsets(all(OffsetSpec::Earliest)).await?,
+                _ => BTreeMap::new(),
+            };
+            let mut offsets = BTreeMap::new();
+            for tp in partitions {
+                let end = ends[tp].offset.unwrap_or(0);
+                let start = starts.get(tp).and_then(|l| l.offset).unwrap_or(0);
+                // There is no record at or after the timestamp, so the group has nothing left to read.
+                offsets.insert(tp.clone(), found[tp].offset.unwrap_or(end).clamp(start, end.max(start)));
+            }
+            Ok(offsets)
         };
-        let mut offsets = BTreeMap::new();
-        for tp in partitions {
-            let end = ends[tp].offset.unwrap_or(0);
-            let start = starts.get(tp).and_then(|l| l.offset).unwrap_or(0);
-            // There is no record at or after the timestamp, so the group has nothing left to read.
-            offsets.insert(tp.clone(), found[tp].offset.unwrap_or(end).clamp(start, end.max(start)));
-        }
-        Ok(offsets)
+        self.client.inner.operation(steps).await
     }
 
     /// Deletes the offsets that a group has committed for these partitions.

@@ -276,17 +276,8 @@ impl Admin {
         &self,
         partitions: impl IntoIterator<Item = (TopicPartition, OffsetSpec)>,
     ) -> Result<BTreeMap<TopicPartition, ListedOffset>> {
-        // Maximum number of concurrent lookups.
-        const CONCURRENCY: usize = 32;
-        use futures::stream::{StreamExt, TryStreamExt};
-        futures::stream::iter(partitions)
-            .map(|(tp, spec)| async move {
-                let listed = self.client.list_offset(&tp, spec).await?;
-                Ok((tp, listed))
-            })
-            .buffered(CONCURRENCY)
-            .try_collect()
-            .await
+        let wanted: Vec<_> = partitions.into_iter().collect();
+        self.client.inner.operation(self.client.list_offsets(&wanted)).await
     }
 
     /// Deletes the records with offsets below `before`, or all records below the high watermark if it is

@@ -140,6 +140,7 @@ impl Strandline for Service {
     }
 
     async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> Answer<ListOffsetsResponse> {
+        self.0.fault("list_offsets").await;
         let mut state = self.0.state.lock();
         let written_ms = state.written_ms;
         let find = |asked: ListOffsetsPartition| {

@@ -13,14 +13,18 @@ use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
 /// Maximum number of [`Lookups`].
 const LOOKUPS_MAX: usize = 1024;
 
-/// The lookups that `try_send` has started, by topic and partition, with the error of those that failed.
-pub(super) type Lookups = BTreeMap<(String, Option<i32>), Option<Error>>;
+/// Age at which the error of a lookup no longer refuses a record.
+const LOOKUP_ERROR_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// The lookups that `try_send` has started, by topic and partition, with the time and error of those that failed.
+pub(super) type Lookups = BTreeMap<(String, Option<i32>), Option<(Instant, Error)>>;
 
 /// A record that [`Producer::try_send`] did not accept, and the reason.
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +99,8 @@ impl Producer {
     /// # Errors
     /// The error holds the record. Its kind is [`ErrorKind::WouldBlock`] while the buffer is full or the topic is being
     /// looked up. The first record of a topic starts that lookup, unless [`topic`](Self::topic) was awaited before. If
-    /// the lookup fails, the next call returns its error. The other errors are those of `send`.
+    /// the lookup fails, the next call returns its error, or starts a new lookup if the error is over 5 seconds old.
+    /// The other errors are those of `send`.
     pub fn try_send(&self, record: Record) -> Result<DeliveryHandle, TrySendError> {
         self.try_send_ref(&record).map_err(|error| TrySendError { error, record: Box::new(record) })
     }
@@ -231,9 +236,13 @@ impl Producer {
         }
         let key = (record.topic.to_owned(), record.partition);
         let mut lookups = self.inner.lookups.lock();
-        if let Some(error) = lookups.get(&key).cloned().flatten() {
+        let mut earlier = String::new();
+        if let Some((failed_at, error)) = lookups.get(&key).cloned().flatten() {
             lookups.remove(&key);
-            return Err(error);
+            if failed_at.elapsed() <= LOOKUP_ERROR_AGE_MAX {
+                return Err(error);
+            }
+            earlier = format!(" (an earlier lookup failed: {error})");
         }
         if lookups.len() >= LOOKUPS_MAX {
             lookups.retain(|_, error| error.is_none());
@@ -245,11 +254,12 @@ impl Producer {
                 let Some(producer) = producer.upgrade().map(|inner| Producer { inner }) else { return };
                 match found.map(|topic| producer.put_topic(&topic)) {
                     Ok(()) => producer.inner.lookups.lock().remove(&key),
-                    Err(error) => producer.inner.lookups.lock().insert(key, Some(error)),
+                    Err(error) => producer.inner.lookups.lock().insert(key, Some((Instant::now(), error))),
                 };
             });
         }
-        let message = format!("topic {} is being looked up; send the record again later", record.topic);
+        let message =
+            format!("topic {} is being looked up{earlier}; send the record again later", record.topic);
         Err(Error::new(ErrorKind::WouldBlock, message))
     }
 

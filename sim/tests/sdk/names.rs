@@ -88,6 +88,57 @@ fn calls_use_the_topic_that_has_the_name_now() {
     });
 }
 
+#[test]
+fn a_first_seek_refers_to_the_topic_that_has_the_name_now() {
+    with_topic(1, 0, async |node, own| {
+        let replace = async || {
+            client(node).admin().delete_topic("t").await?;
+            create(node, "t", 1, 10).await
+        };
+        own.topic("t").await?;
+        replace().await?;
+        let mut consumer = reader(&own).build()?;
+        consumer.assign([tp(0)])?;
+        consumer.seek(&tp(0), OffsetSpec::Offset(5))?;
+        assert_eq!(next_offset(&mut consumer).await?, 5);
+
+        let mut waiting = reader(&own).build()?;
+        waiting.assign([tp(0)])?;
+        waiting.seek(&tp(0), OffsetSpec::Offset(10))?;
+        sleep(ms(100)).await;
+        replace().await?;
+        assert_eq!(next_offset(&mut waiting).await?, 0, "the offset belongs to the deleted topic");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_old_failure_of_a_lookup_refuses_no_record() {
+    with_topic(1, 0, async |node, own| {
+        let producer = own.producer().build()?;
+        let send = || producer.try_send_ref(RecordRef::to("late"));
+        assert_eq!(send().unwrap_err().kind(), &ErrorKind::WouldBlock);
+        sleep(ms(10_000)).await;
+        create(node, "late", 1, 0).await?;
+        assert_eq!(send().unwrap_err().kind(), &ErrorKind::WouldBlock);
+        sleep(ms(500)).await;
+        send()?.await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_reset_of_many_partitions_follows_a_topic_that_was_created_again() {
+    with_topic(40, 0, async |node, own| {
+        own.topic("t").await?;
+        client(node).admin().delete_topic("t").await?;
+        create(node, "t", 40, 2).await?;
+        own.admin().reset_group_partitions("g", (0..40).map(tp).collect(), OffsetSpec::Latest).await?;
+        assert_eq!(committed(&own).await?, [2; 40]);
+        Ok(())
+    });
+}
+
 /// (0007, 0109)
 #[test]
 fn only_the_topic_that_is_written_is_created() {

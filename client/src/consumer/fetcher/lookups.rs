@@ -33,7 +33,8 @@ pub(super) async fn committed(
     wanted: &[(TopicPartition, u64)],
     reset: AutoOffsetReset,
 ) -> Result<Committed> {
-    let mut topics = BTreeMap::new();
+    let names = wanted.iter().map(|(tp, _)| tp.topic.clone()).collect();
+    let mut topics = inner.current_ids(names).await?;
     for (tp, _) in wanted {
         if !topics.contains_key(&tp.topic) {
             topics.insert(tp.topic.clone(), inner.resolve(&tp.topic, Need::CURRENT).await?.id);

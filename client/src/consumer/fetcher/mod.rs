@@ -250,7 +250,7 @@ impl Fetcher {
     /// Looks for a partition that the cached topic lacks.
     fn resolve(&mut self, PlannedFetch { partition: tp, incarnation, .. }: PlannedFetch) {
         if self.lookups.len() < LOOKUPS_MAX {
-            self.shared.state.lock().positions.resolving(&tp, incarnation);
+            self.shared.state.lock().positions.fetching(&tp, incarnation);
             let client = self.shared.client.clone();
             self.lookups.push(Box::pin(async move {
                 let found = client.topic_with_partition(&tp.topic, tp.partition).await;
@@ -364,7 +364,12 @@ impl Fetcher {
                 let mut asked = Vec::with_capacity(wants.len());
                 let mut state = self.shared.state.lock();
                 for (want, topic_id, leader_epoch) in wants {
-                    state.positions.fetching(&want.partition, want.incarnation, topic_id);
+                    state.positions.fetching(&want.partition, want.incarnation);
+                    if want.topic.is_none() {
+                        // The cached id may be stale, so only the answer ties a sought offset to a topic. It must
+                        // not wait for records: the topic could be replaced in that time.
+                        request.max_wait_ms = 0;
+                    }
                     request.partitions.push(v1::FetchPartition {
                         topic_id: id_bytes(topic_id),
                         partition: want.partition.partition,
@@ -474,6 +479,7 @@ impl Fetcher {
                     }
                     // The partition has no new records.
                     let nothing = Fetched { high_watermark: -1, log_start: -1, ..Fetched::default() };
+                    state.positions.read_from(tp, asked.incarnation, asked.topic_id);
                     state.positions.fetched(tp, asked.incarnation, &nothing);
                     continue;
                 };
@@ -487,10 +493,12 @@ impl Fetcher {
                             diverging: result.diverging.map(|end| (end.epoch, end.end_offset)),
                         };
                         let some = fetched.batches != Bytes::new() || fetched.diverging.is_some();
+                        state.positions.read_from(tp, asked.incarnation, asked.topic_id);
                         for_user |= state.positions.fetched(tp, asked.incarnation, &fetched) && some;
                     }
                     Some(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
                         let (start, end) = (result.log_start_offset, result.high_watermark);
+                        state.positions.read_from(tp, asked.incarnation, asked.topic_id);
                         state.positions.out_of_range(tp, asked.incarnation, start, end);
                         for_user = true;
                     }

@@ -3,7 +3,7 @@
 use super::{Positions, ReadState, Slot};
 use crate::consumer::progress::{AutoOffsetReset, Chunk, Fetched, PlannedFetch};
 use crate::error::{Error, ErrorKind};
-use crate::types::{TopicId, TopicPartition};
+use crate::types::TopicPartition;
 use strandline_record::BatchIter;
 use tokio::time::Instant;
 
@@ -33,14 +33,8 @@ impl Positions {
         self.slots.iter().filter(|(_, slot)| due(slot)).map(want).collect()
     }
 
-    pub(crate) fn fetching(&mut self, tp: &TopicPartition, incarnation: u64, topic: TopicId) {
-        if let Some(slot) = self.current(tp, incarnation) {
-            (slot.busy, slot.topic) = (true, Some(topic));
-        }
-    }
-
-    /// Holds back the next fetch until a lookup of the partition has ended.
-    pub(crate) fn resolving(&mut self, tp: &TopicPartition, incarnation: u64) {
+    /// Holds back the next fetch until a fetch or a lookup of the partition has ended.
+    pub(crate) fn fetching(&mut self, tp: &TopicPartition, incarnation: u64) {
         if let Some(slot) = self.current(tp, incarnation) {
             slot.busy = true;
         }

@@ -29,7 +29,8 @@ fn want(positions: &Positions) -> PlannedFetch {
 
 fn fetch(positions: &mut Positions, answer: &Fetched) -> bool {
     let want = want(positions);
-    positions.fetching(&want.partition, want.incarnation, TopicId::default());
+    positions.fetching(&want.partition, want.incarnation);
+    positions.read_from(&want.partition, want.incarnation, TopicId::default());
     positions.fetched(&want.partition, want.incarnation, answer)
 }
 
@@ -117,7 +118,7 @@ async fn partitions_are_served_in_turn() {
     }
     for base in [0, 2] {
         for want in positions.due_fetches(Instant::now(), 1 << 20) {
-            positions.fetching(&want.partition, want.incarnation, TopicId::default());
+            positions.fetching(&want.partition, want.incarnation);
             positions.fetched(&want.partition, want.incarnation, &fetched(batches(base, 0, &[2])));
         }
     }
@@ -129,7 +130,7 @@ async fn partitions_are_served_in_turn() {
 async fn an_answer_from_before_a_seek_is_dropped() {
     let mut positions = at(AutoOffsetReset::Error, 0);
     let old = want(&positions);
-    positions.fetching(&old.partition, old.incarnation, TopicId::default());
+    positions.fetching(&old.partition, old.incarnation);
     assert!(positions.due_fetches(Instant::now(), 1 << 20).is_empty(), "one fetch at a time");
     positions.seek(&tp(0), OffsetSpec::Offset(50));
     assert!(!positions.fetched(&old.partition, old.incarnation, &fetched(batches(0, 0, &[9]))));
@@ -301,7 +302,7 @@ async fn a_paused_partition_is_not_fetched_and_resumes_where_it_was() {
 async fn a_failed_fetch_waits_for_its_delay() {
     let mut positions = at(AutoOffsetReset::Error, 0);
     let (w, now) = (want(&positions), Instant::now());
-    positions.fetching(&w.partition, w.incarnation, TopicId::default());
+    positions.fetching(&w.partition, w.incarnation);
     positions.failed(&w.partition, w.incarnation, now + Duration::from_secs(1));
     assert!(positions.due_fetches(now, 1 << 20).is_empty());
     assert_eq!(positions.next_retry(now), Some(now + Duration::from_secs(1)));
