@@ -59,6 +59,10 @@ pub struct Manifest {
     /// Older releases neither write this field nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schemas: Option<SchemasBackup>,
+    /// Names of the kinds of state that a missing right has left incomplete. Older releases neither write this field nor
+    /// read it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lacking: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -192,6 +196,7 @@ impl Manifest {
             access: AccessBackup::default(),
             settings: Vec::new(),
             schemas: None,
+            lacking: Vec::new(),
         }
     }
 

@@ -13,6 +13,7 @@ use strandline_client::{
     Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, Restore,
     TopicDescription, TopicPartition,
 };
+use strandline_metadata::inventory::StateKind;
 
 /// Bytes of batches in one request. A larger batch has its own request.
 const REQUEST_BYTES: usize = 1 << 20;
@@ -48,10 +49,13 @@ async fn run(
         manifest.quotas.clear();
         manifest.settings.clear();
         manifest.schemas = None;
+        manifest.lacking.clear();
         manifest.access = Default::default();
     }
     if options.no_passwords {
         manifest.access.passwords_sha256 = None;
+        // A backup that has the names of the users can lack only their passwords.
+        manifest.lacking.retain(|kind| kind != StateKind::Users.name() || manifest.access.users.is_empty());
     }
     for group in &mut manifest.groups {
         group.offsets.retain(|offset| manifest.topics.iter().any(|topic| topic.name == offset.topic));

@@ -49,6 +49,7 @@ pub(crate) async fn save(
             StateKind::AccessRules => access::save_rules(admin, report).await?,
         }
     }
+    report.manifest.lacking = report.lacking.iter().map(|&kind| kind.to_owned()).collect();
     Ok(())
 }
 
@@ -125,6 +126,9 @@ impl CheckedState {
                     lacks = access::restore_subject_rules(admin, &self.subject_rules).await?;
                     lacks.extend(access::restore_rules(admin, &self.rules).await?);
                 }
+            }
+            if manifest.lacking.iter().any(|name| name == kind.name()) {
+                lacks.push(format!("the backup was taken without the right to read all {}", kind.name()));
             }
             report.lacking.extend((!lacks.is_empty()).then(|| kind.name()));
             for warning in remarks.into_iter().chain(lacks) {
