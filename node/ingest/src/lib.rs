@@ -22,6 +22,7 @@ pub mod dead_letters;
 mod expansion;
 mod extension;
 mod http;
+mod link_cuts;
 mod metrics;
 pub mod normalise;
 mod pipeline;

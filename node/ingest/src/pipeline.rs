@@ -78,6 +78,8 @@ pub(super) struct Ingest {
     pub(super) webhooks: Webhooks,
     /// Tells the reader that a removal may have moved the store's offsets back.
     pub(super) is_rewound: AtomicBool,
+    /// Whether the store could not drop all events that a link has cut.
+    pub(super) counts_cut_events: AtomicBool,
     location: StoreLocation,
     stage: Mutex<Stage>,
     producer: Mutex<Option<Producer>>,
@@ -123,6 +125,7 @@ impl Ingest {
             expansion: Default::default(),
             marks: Marks::default(),
             is_rewound: AtomicBool::new(false),
+            counts_cut_events: AtomicBool::new(false),
             location,
             streams: Arc::default(),
             stage: Mutex::new(Stage::Starting),

@@ -181,18 +181,21 @@ impl Reader<'_> {
     }
 
     async fn recover_position(&mut self, error: &Error) -> Result<(), String> {
-        let (partition, next) = match error.kind() {
-            ErrorKind::Truncated { partition, end_offset, .. } => (partition, *end_offset),
+        let (partition, next, lost_from) = match error.kind() {
+            ErrorKind::Truncated { partition, end_offset, .. } => (partition, *end_offset, *end_offset),
             // The truncation point is unknown. Events that are read again are recognised as duplicates.
             ErrorKind::OffsetOutOfRange { partition, position, log_start_offset, high_watermark }
                 if position > high_watermark =>
             {
-                (partition, *log_start_offset)
+                (partition, *log_start_offset, *high_watermark)
             }
             _ => return Err(error.to_string()),
         };
         tracing::error!(%error, next, "a truncation of the log removed events that were already counted");
         let Some(source) = self.sources.get(partition).copied() else { return Ok(()) };
+        if let Some(end) = self.next.get(&source).copied() {
+            self.ingest.drop_cut_events(&*self.store, partition, source, lost_from..end).await?;
+        }
         self.store.rewind(source, next).await.map_err(|error| error.to_string())?;
         self.progress.cut(source, next);
         // The next call of `seek_assigned` continues at the position of the store.

@@ -254,6 +254,29 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
 }
 
 #[test]
+fn a_rejoin_takes_the_cut_events_out_of_the_sums() {
+    let (east, west) = (Dev::start(1), Dev::start(1));
+    let gateway = |dev: &Dev| format!("127.0.0.1:{}", dev.grpc_port + 3);
+    let send = |dev: &Dev, amount: u32| {
+        let event = json!({ "client": "c", "amount": amount, "date": "2024-01-01" }).to_string();
+        wait_for("the event to count", || http::post(&gateway(dev), "/api/events", &event).status == 200);
+    };
+    let sum =
+        |dev: &Dev| http::get(&gateway(dev), "/api/aggregations").json()["aggregations"][0]["sum"].clone();
+    send(&east, 10);
+    west.ok(&["mirror", "start", "--from", &east.cli().bootstrap]);
+    wait_for("the copy", || sum(&west) == 10);
+    west.ok(&["mirror", "promote", "--yes"]);
+    send(&west, 100);
+    send(&east, 5_000);
+    assert_eq!(sum(&east), 5_010);
+    east.ok(&["mirror", "rejoin", "--from", &west.cli().bootstrap]);
+    wait_for("the sum of the new primary", || sum(&east) == 110);
+    send(&west, 5_000);
+    wait_for("the cut event to count again", || sum(&east) == 5_110);
+}
+
+#[test]
 fn a_secured_mirror_gets_users_and_rules_and_shows_no_password() {
     let [east, west] = [(); 2].map(|()| Dev::start_with(1, &["--secure"]));
     let file =

@@ -12,6 +12,7 @@ use super::log::{History, Revision};
 use super::topic::{LOOK_INTERVAL, Proposal, RULES, RulesError, RulesTopic, partition};
 use super::{ClusterRules, InForce, stamp};
 use crate::config::IngestConfig;
+use crate::link_cuts::REMEDY;
 use crate::removal::{Removal, Removals};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -372,7 +373,12 @@ impl Follower {
     async fn recover(&self, reader: &mut Reader, before: &History) -> Result<(), RulesError> {
         if let Some(lost) = reader.topic.history().missing_from(before).filter(|lost| !lost.is_empty()) {
             tracing::warn!("the topic {RULES} was deleted or has lost records; writing the revisions back");
-            reader.topic.write_back(lost).await?;
+            reader.topic.write_back(lost).await.map_err(|error| match error {
+                RulesError::Cluster(error) if error.is_copied_topic() => self.stop(RulesError::Unavailable(
+                    format!("a link has cut rules or removals that this gateway has applied; {REMEDY}"),
+                )),
+                error => error,
+            })?;
         }
         if reader.topic.history().newest() > 0 {
             return Ok(());

@@ -159,7 +159,12 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
         Stage::Open(open) => {
             store.shared = open.shared();
             match (totals(&*open, tenant).await, open.offsets().await) {
-                (Ok(totals), Ok(known)) => (counts, offsets) = (Some(totals), Some(known)),
+                (Ok(totals), Ok(known)) => {
+                    (counts, offsets) = (Some(totals), Some(known));
+                    if store.error.is_none() {
+                        store.error = ingest.cut_problem(&*open).await;
+                    }
+                }
                 (Err(error), _) | (_, Err(error)) => {
                     (counts, offsets) = (None, None);
                     store.error = Some(error.to_string());

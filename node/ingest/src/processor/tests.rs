@@ -50,6 +50,9 @@ impl Store for Fake {
     async fn positions(&self) -> Result<BTreeMap<Source, Position>, StoreError> {
         unreachable!()
     }
+    async fn drop_tail(&self, _: Source, _: std::ops::Range<i64>) -> Result<usize, StoreError> {
+        unreachable!()
+    }
     async fn rewind(&self, _: Source, _: i64) -> Result<(), StoreError> {
         unreachable!()
     }

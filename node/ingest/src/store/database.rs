@@ -129,6 +129,10 @@ impl<D: Database> Store for D {
         self.run(Work::Write, move |sql| sources::rewind(sql, source, next)).await
     }
 
+    async fn drop_tail(&self, source: Source, offsets: Range<i64>) -> Result<usize, StoreError> {
+        tail::drop_events(self, source, offsets).await
+    }
+
     async fn apply(&self, batches: Arc<[Batch]>) -> Result<Vec<(Source, i64)>, StoreError> {
         merge_due(self).await?;
         let cache = self.chores().removals.clone();

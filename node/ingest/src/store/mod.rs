@@ -25,6 +25,7 @@ mod schema;
 mod sources;
 mod sql;
 mod sqlite;
+mod tail;
 mod tenants;
 mod time_range;
 mod upgrade;
@@ -273,8 +274,8 @@ impl fmt::Display for Source {
     }
 }
 
-/// A store of events. Each transaction has its own deadline; only `apply`, `expire` and `restore` may need
-/// more than one.
+/// A store of events. Each transaction has its own deadline; only `apply`, `expire`, `restore` and
+/// `drop_tail` may need more than one.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Whether other gateways use the same store and share the work of filling it.
@@ -289,6 +290,10 @@ pub trait Store: Send + Sync + 'static {
     /// Moves back to `next` in a source whose log was truncated there. Events that were already counted
     /// remain; if they appear again, they are recognised. Never moves forward.
     async fn rewind(&self, source: Source, next: i64) -> Result<(), StoreError>;
+
+    /// Takes out the events of the records at `offsets`, which must end at the source's next offset. Returns the number
+    /// of those that remain, for example because their minute has expired events and cannot be counted again.
+    async fn drop_tail(&self, source: Source, offsets: Range<i64>) -> Result<usize, StoreError>;
 
     /// Writes batches of different sources in one transaction. Records before a source's next offset are
     /// skipped. An unknown source begins at offset 0, so that a store that was emptied notices the missing

@@ -168,15 +168,28 @@ fn take_back(sql: &dyn Sql, removal: &Removal, events: &BTreeMap<EventId, i64>) 
             removal.cut.covers(Place { topic: &of.topic, source: of.source, offset, timestamp_ms })
         })
     });
+    let Some(taken) = take_out(sql, tenant, &found)? else {
+        tracing::warn!(%tenant, "the store cannot count a minute again; reading all events of the tenant again");
+        return Ok(ERASING);
+    };
+    Ok(if taken < found.len() { TAKING_BACK } else { FINISHED })
+}
+
+/// Takes the events of some minutes out of all tables, and returns their number; `None` if a minute cannot be counted
+/// again. The caller holds the tenant's lock.
+pub(super) fn take_out(
+    sql: &dyn Sql,
+    tenant: &Tenant,
+    found: &[events::Found],
+) -> Result<Option<usize>, StoreError> {
     let counted: Vec<&StoredEvent> =
         found.iter().map(|row| &row.event).filter(|event| event.status == Status::Processed).collect();
-    let subtracted = match expired_minute(sql, tenant, counted.iter().map(|event| event.time_ms))? {
+    let subtracted = match expired_minutes(sql, tenant, counted.iter().map(|event| event.time_ms))?.first() {
         Some(_) => None,
         None => rollup::subtract(sql, tenant, counted)?,
     };
     let Some(subtracted) = subtracted else {
-        tracing::warn!(%tenant, "the store cannot count a minute again; reading all events of the tenant again");
-        return Ok(ERASING);
+        return Ok(None);
     };
     let rows = found.iter().map(|row| (row.stub, row.event.id));
     let rows: Vec<_> =
@@ -192,15 +205,15 @@ fn take_back(sql: &dyn Sql, removal: &Removal, events: &BTreeMap<EventId, i64>) 
             [stub.status as usize] -= 1;
     }
     tenants::add(sql, &changes, &BTreeMap::new())?;
-    Ok(if rows.len() < found.len() { TAKING_BACK } else { FINISHED })
+    Ok(Some(rows.len()))
 }
 
-/// The first minute of these times in which a processed event has expired. Its minimum and maximum cannot be found again.
-fn expired_minute(
+/// The minutes of these times in which a processed event has expired. Their minimum and maximum cannot be found again.
+pub(super) fn expired_minutes(
     sql: &dyn Sql,
     tenant: &Tenant,
     times_ms: impl Iterator<Item = i64>,
-) -> Result<Option<i64>, StoreError> {
+) -> Result<BTreeSet<i64>, StoreError> {
     let state = tenants::state(sql, tenant)?;
     let minutes: BTreeSet<i64> = times_ms.map(|time_ms| Level::Minute.start_of(time_ms)).collect();
     let minutes = minutes.into_iter().filter(|minute_ms| state.may_have_expired(*minute_ms));
@@ -210,8 +223,9 @@ fn expired_minute(
     let select = "SELECT time_ms FROM expired \
                   WHERE tenant = $1 AND time_ms >= $2 AND time_ms < $3 AND status = 0 LIMIT 1";
     Ok(collect_each(sql, select, &keys, |row| row.int(0))?
-        .first()
-        .map(|time_ms| Level::Minute.start_of(*time_ms)))
+        .into_iter()
+        .map(|time_ms| Level::Minute.start_of(time_ms))
+        .collect())
 }
 
 /// See [`Store::select`].
@@ -251,7 +265,7 @@ pub(super) fn select(sql: &dyn Sql, selection: Selection) -> Result<Vec<Selected
             page.into_iter().for_each(|event| add(event.id, event.time_ms, event.status, event.amount));
         }
     }
-    match expired_minute(sql, tenant, counted_ms.into_iter())? {
+    match expired_minutes(sql, tenant, counted_ms.into_iter())?.pop_first() {
         Some(minute_ms) => Err(StoreError::Expired { minute_ms }),
         None => Ok(selected),
     }
