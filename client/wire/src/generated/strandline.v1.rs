@@ -312,8 +312,10 @@ pub struct TopicInfo {
     pub partitions: ::prost::alloc::vec::Vec<PartitionInfo>,
     /// only those that were set explicitly
     #[prost(btree_map = "string, string", tag = "5")]
-    pub configs:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub configs: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// value in force; 0: not reported (older nodes)
     #[prost(uint32, tag = "6")]
     pub max_message_bytes: u32,
@@ -348,8 +350,10 @@ pub struct CreateTopicRequest {
     #[prost(int32, tag = "3")]
     pub replication_factor: i32,
     #[prost(btree_map = "string, string", tag = "4")]
-    pub configs:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub configs: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
     #[prost(uint32, tag = "6")]
@@ -386,8 +390,10 @@ pub struct AlterTopicRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]
-    pub set:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub set: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(string, repeated, tag = "3")]
     pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -572,7 +578,10 @@ pub struct Quota {
     pub default_client_id: bool,
     /// producer_byte_rate, consumer_byte_rate
     #[prost(btree_map = "string, uint64", tag = "5")]
-    pub limits: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u64>,
+    pub limits: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeQuotasRequest {}
@@ -1314,8 +1323,10 @@ pub struct NodeReport {
     pub open_files_max: u64,
     /// values that differ from the defaults, without secrets
     #[prost(btree_map = "string, string", tag = "10")]
-    pub config:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(message, repeated, tag = "11")]
     pub certificates: ::prost::alloc::vec::Vec<CertificateReport>,
     /// conditions that last, in words, most urgent first
@@ -1332,7 +1343,10 @@ pub struct NodeReport {
     pub same_everywhere: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// by the name of the metric; only on request
     #[prost(btree_map = "string, message", tag = "16")]
-    pub figures: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, Figure>,
+    pub figures: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Figure,
+    >,
 }
 /// The current value of a counter or gauge without labels.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1598,8 +1612,10 @@ pub struct AlterSettingsRequest {
     #[prost(uint64, optional, tag = "1")]
     pub node_id: ::core::option::Option<u64>,
     #[prost(btree_map = "string, string", tag = "2")]
-    pub set:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub set: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// keys that were not set are ignored
     #[prost(string, repeated, tag = "3")]
     pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2272,8 +2288,10 @@ pub struct ReferencedSchema {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetadataProperties {
     #[prost(btree_map = "string, string", tag = "1")]
-    pub properties:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub properties: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetSchemaRequest {
@@ -3314,7 +3332,17 @@ pub struct LinkLack {
 }
 /// Nested message and enum types in `LinkLack`.
 pub mod link_lack {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         /// a part cannot be compared
