@@ -66,7 +66,7 @@ pub enum Pass {
 /// Result of a backup or a restore.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What was copied. [`Manifest::missing`] lists the partitions that lack records.
+    /// The contents of the backup. [`Manifest::missing`] lists the partitions that lack records.
     pub manifest: Manifest,
     pub warnings: Vec<String>,
     /// Number of changes that the schema registry refused during a restore.
