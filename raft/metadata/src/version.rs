@@ -21,8 +21,10 @@ impl MetadataVersion {
     pub const V7: Self = Self(7);
     /// Stored roles and losses of links, and further rules for transactions and schemas.
     pub const V8: Self = Self(8);
+    /// Named listeners, and defaults of topics that change at run time.
+    pub const V9: Self = Self(9);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V8;
+    pub const LATEST: Self = Self::V9;
 }
 
 impl Default for MetadataVersion {
