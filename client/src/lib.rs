@@ -86,15 +86,15 @@ pub use types::{
 
 /// Compiles the examples of the manual.
 #[cfg(all(doctest, feature = "schemas"))]
-#[doc = include_str!("../../ops/docs/sdk.md")]
+#[doc = include_str!("../../ops/docs/develop/sdk.md")]
 struct Manual;
 
 /// Compiles the examples of the manual's page on transactions.
 #[cfg(doctest)]
-#[doc = include_str!("../../ops/docs/transactions.md")]
+#[doc = include_str!("../../ops/docs/develop/transactions.md")]
 struct TransactionsManual;
 
 /// Compiles the examples of the manual's page for users of rust-rdkafka.
 #[cfg(doctest)]
-#[doc = include_str!("../../ops/docs/rust-rdkafka.md")]
+#[doc = include_str!("../../ops/docs/develop/rust-rdkafka.md")]
 struct RdkafkaManual;

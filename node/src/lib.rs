@@ -1,7 +1,7 @@
 //! The Strandline broker. [`run()`] runs a whole node; [`env::Env`] is everything outside of it: files,
 //! sockets, clocks and randomness.
 //!
-//! `ops/docs/architecture.md` follows a produce request, replication and a commit through the code, file by file.
+//! `ops/docs/internals/architecture.md` follows a produce request, replication and a commit through the code, file by file.
 
 mod access;
 pub mod config;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the figures of ops/docs/performance.md and RESULTS.md that are not comparisons: start, size, idle CPU,
+# Measures the figures of ops/docs/operate/performance.md and RESULTS.md that are not comparisons: start, size, idle CPU,
 # many partitions, a node that was down, a large text under SIGKILL, a steady load, HTTP, schemas. Needs release
 # builds in target/release (or BIN) and 20 GB of free space for a temporary directory below target/ (or WORK).
 # Run it on a quiet machine:

@@ -1,4 +1,4 @@
-//! The worked example of `ops/docs/simulation.md`: a shop whose workers process orders, with a bug that a
+//! The worked example of `ops/docs/develop/simulation.md`: a shop whose workers process orders, with a bug that a
 //! thousand ordinary runs do not show. The simulation finds it, and shows that the repaired worker does not
 //! have it.
 

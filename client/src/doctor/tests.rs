@@ -349,7 +349,7 @@ fn a_group_is_stuck_only_if_a_record_has_waited_for_it() {
 #[test]
 fn kinds_are_ordered_by_urgency_and_have_a_section_in_the_manual() {
     assert!(FINDING_KINDS.is_sorted_by_key(|kind| kind.urgency));
-    let page = include_str!("../../../ops/docs/troubleshooting.md");
+    let page = include_str!("../../../ops/docs/operate/troubleshooting.md");
     let headings: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     let titles: Vec<&str> = FINDING_KINDS.iter().map(|kind| kind.title).collect();
     assert_eq!(headings, titles, "one section for each kind, in the same order");

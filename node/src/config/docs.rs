@@ -4,7 +4,7 @@ use super::keys::{KEYS, Key, NodeConfig};
 use super::value::{BYTE_SUFFIXES, TIME_SUFFIXES};
 use std::fmt::Write;
 
-/// Content of `ops/docs/configuration.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
+/// Content of `ops/docs/reference/configuration.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
 pub fn markdown() -> String {
     let mut page = String::from(
         "# Configuration\n\n\
@@ -184,7 +184,10 @@ mod tests {
 
     #[test]
     fn the_configuration_page_is_up_to_date() {
-        let page = include_str!("../../../ops/docs/configuration.md");
-        assert!(page == markdown(), "ops/docs/configuration.md is out of date: run `cargo xtask fix`");
+        let page = include_str!("../../../ops/docs/reference/configuration.md");
+        assert!(
+            page == markdown(),
+            "ops/docs/reference/configuration.md is out of date: run `cargo xtask fix`"
+        );
     }
 }

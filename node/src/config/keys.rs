@@ -363,7 +363,7 @@ node_config! {
         log_cleaner_dedupe_buffer_size: u64 = STORE.dedupe_buffer_bytes as u64, "log.cleaner.dedupe.buffer.size", "16MiB" [KIB, 4096 * MIB];
         /// Maximum idempotency keys (`dedup.key`) remembered for all partitions together. Above the limit the
         /// oldest keys are forgotten before their window ends, and a resend of their records is stored again.
-        /// `ops/docs/sizing.md` has the memory per key.
+        /// `ops/docs/operate/sizing.md` has the memory per key.
         dedup_max_keys: usize = STORE.dedup_keys_max, "dedup.max.keys", "4000000" [1, 1_000_000_000];
         /// Size of one journal file. The journal makes records of all partitions durable with one sync.
         journal_file_bytes: u64 = STORE.journal_file_bytes, "journal.file.bytes", "64MiB" [MIB, 4096 * MIB];
@@ -529,7 +529,7 @@ node_config! {
         /// choice; `postgres://USER:PASSWORD@HOST:PORT/DATABASE` or `postgres:host=HOST user=USER …` is shared by all
         /// gateways; `none` disables ingestion.
         ingest_store: String = "sqlite".to_owned(), "ingest.store", "postgres://strandline@db.example/events";
-        /// TOML file whose `[ingest]` table configures the pipeline, or `none`. See `ops/docs/ingest.md`.
+        /// TOML file whose `[ingest]` table configures the pipeline, or `none`. See `ops/docs/develop/ingest.md`.
         ingest_config: String = "none".to_owned(), "ingest.config", "/etc/strandline/ingest.toml";
         /// Enables development mode. `?simulateFailure=true` then makes the store fail for an event.
         ingest_development: bool = false, "ingest.development", "true";

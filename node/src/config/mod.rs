@@ -2,7 +2,7 @@
 //!
 //! One table ([`KEYS`], declared in `keys.rs` together with the fields of [`NodeConfig`]) defines the TOML
 //! file, the environment variables, the flags of `strandline serve`, `strandline config list` and the page
-//! `ops/docs/configuration.md`. A key has the same name everywhere, in three notations:
+//! `ops/docs/reference/configuration.md`. A key has the same name everywhere, in three notations:
 //!
 //! ```text
 //! file          broker.session.timeout.ms = 3000

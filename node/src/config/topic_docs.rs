@@ -4,7 +4,7 @@ use std::fmt::Write;
 use strandline_metadata::MetadataVersion;
 use strandline_metadata::configs::{ConfigKey, ConfigKind, STORED_CONFIGS, TOPIC_CONFIGS};
 
-/// Content of `ops/docs/topic-configuration.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
+/// Content of `ops/docs/reference/topic-configuration.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
 pub fn topic_markdown() -> String {
     let mut page = String::from(
         "# Topic configuration\n\n\
@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn the_page_of_topic_keys_is_up_to_date() {
-        let page = include_str!("../../../ops/docs/topic-configuration.md");
+        let page = include_str!("../../../ops/docs/reference/topic-configuration.md");
         assert!(
             page == topic_markdown(),
-            "ops/docs/topic-configuration.md is out of date: run `cargo xtask fix`"
+            "ops/docs/reference/topic-configuration.md is out of date: run `cargo xtask fix`"
         );
     }
 }

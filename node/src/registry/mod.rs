@@ -1,4 +1,4 @@
-//! The schema registry of one node (`ops/docs/design/registry.md`). The state is part of the metadata, and `apply`
+//! The schema registry of one node (`ops/docs/internals/design/registry.md`). The state is part of the metadata, and `apply`
 //! has the last word on every change. This module parses, compares, checks rights and proposes.
 //!
 //! * `read`, `list`: requests that change nothing; `register`, `alter`: those that do

@@ -12,7 +12,7 @@
 //!   error, because a newer image may have it.
 //! - A client without the right gets the same error whether or not a topic of that name exists.
 //!
-//! `ops/docs/design/clients.md` lists where the protocols differ on purpose.
+//! `ops/docs/internals/design/clients.md` lists where the protocols differ on purpose.
 
 mod caller;
 pub mod cluster;

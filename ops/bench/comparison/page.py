@@ -9,7 +9,7 @@ from comparison.results import FILE, OTHERS, SHARES, UNITS, Comparison, Results,
 from comparison.steady import NAMES, SteadyRun, measured_apart
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
-PAGE, PICTURE, PLOT = DOCS / "performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
+PAGE, PICTURE, PLOT = DOCS / "operate/performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
 README = DOCS.parent.parent / "README.md"
 BEGIN, END = "<!-- Written by ops/bench/compare. -->\n", "<!-- End of what ops/bench/compare writes. -->\n"
 
@@ -86,7 +86,7 @@ def steady_section(runs: list[SteadyRun]) -> str:
                "In the plot, a gap is a second without an acknowledgement.")
     if any(measured_apart(run, runs) for run in runs):
         setting += " **† marks a run from another machine than Strandline's, so its figures give no ratio.**"
-    return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](images/{PLOT.name})\n\n"
+    return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](../images/{PLOT.name})\n\n"
 
 
 def steady_headline(runs: list[SteadyRun], machine: str) -> Iterator[str]:
@@ -160,5 +160,5 @@ def write(found: Results) -> None:
                f"NATS {versions['nats']}, librdkafka {versions['librdkafka']}. Each figure is the median of {len(found.rounds)} rounds, "
                "with the lowest and the highest in parentheses. A ratio above 1 means that Strandline is better. "
                f"`{FILE.relative_to(DOCS.parent.parent)}` has the figures of all rounds.")
-    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](images/{PICTURE.name})\n\n{tables(found)}{steady_section(found.steady)}")
+    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](../images/{PICTURE.name})\n\n{tables(found)}{steady_section(found.steady)}")
     replace(README, headline(found))

@@ -1,3 +1,3 @@
-//! Programs that measure Strandline, and the code that they share. `ops/docs/performance.md` has the results.
+//! Programs that measure Strandline, and the code that they share. `ops/docs/operate/performance.md` has the results.
 
 pub mod procs;

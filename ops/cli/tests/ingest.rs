@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 use strandline_ingest::dead_letters::MAX_LETTERS;
 
-const PAGE: &str = include_str!("../../docs/ingest.md");
+const PAGE: &str = include_str!("../../docs/develop/ingest.md");
 
 /// Returns the page's commands, each with the answer that is printed below it.
 fn examples() -> Vec<(String, Value)> {

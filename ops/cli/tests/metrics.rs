@@ -162,7 +162,7 @@ fn the_dashboard_shows_only_figures_that_nodes_can_report() {
 
 /// Names of families in the tables of the page.
 fn documented() -> BTreeSet<String> {
-    let page = include_str!("../../docs/metrics.md");
+    let page = include_str!("../../docs/reference/metrics.md");
     page.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0.to_owned())).collect()
 }
 
@@ -180,7 +180,7 @@ fn every_metric_is_documented_and_promtool_accepts_the_output() {
         let text = http::get(&address, "/metrics").body;
         let families = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
         let unknown: Vec<&str> = families.filter(|family| !documented.contains(*family)).collect();
-        assert!(unknown.is_empty(), "not in ops/docs/metrics.md: {unknown:?}");
+        assert!(unknown.is_empty(), "not in ops/docs/reference/metrics.md: {unknown:?}");
         if has_promtool {
             check_with_promtool(&text);
         }

@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes. ops/docs/kubernetes.md explains which settings must not change, and why.
+# Three nodes on Kubernetes. ops/docs/operate/kubernetes.md explains which settings must not change, and why.
 apiVersion: v1
 kind: Service
 metadata:
@@ -102,7 +102,7 @@ spec:
             - { name: grpc, containerPort: 7070 }
             - { name: kafka, containerPort: 9092 }
             - { name: http, containerPort: 8080 }
-          # With `http` in tls.listeners, all probes need `scheme: HTTPS` (ops/docs/security.md).
+          # With `http` in tls.listeners, all probes need `scheme: HTTPS` (ops/docs/operate/security.md).
           # An upgrade stops the next pod when this one is ready. Its replicas must have caught up by then.
           startupProbe:
             httpGet: { path: "/readyz?in_sync=true", port: http }

@@ -30,15 +30,15 @@ const CHECK: &[Step] = &[
 ];
 
 /// Page that is generated from the table of configuration keys.
-const CONFIGURATION_PAGE: &str = "ops/docs/configuration.md";
+const CONFIGURATION_PAGE: &str = "ops/docs/reference/configuration.md";
 /// Page that is generated from the table of topic keys.
-const TOPIC_CONFIGURATION_PAGE: &str = "ops/docs/topic-configuration.md";
+const TOPIC_CONFIGURATION_PAGE: &str = "ops/docs/reference/topic-configuration.md";
 /// Page that is generated from the tables of metrics.
-const METRICS_PAGE: &str = "ops/docs/metrics.md";
+const METRICS_PAGE: &str = "ops/docs/reference/metrics.md";
 /// Page that is generated from the definitions of the command line.
-const COMMANDS_PAGE: &str = "ops/docs/commands.md";
+const COMMANDS_PAGE: &str = "ops/docs/reference/commands.md";
 /// Page whose tables of requests are generated.
-const KAFKA_PAGE: &str = "ops/docs/kafka.md";
+const KAFKA_PAGE: &str = "ops/docs/develop/kafka.md";
 
 const FIX: &[Step] = &[
     Step {

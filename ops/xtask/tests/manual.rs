@@ -21,7 +21,7 @@ fn pages() -> Vec<PathBuf> {
     let pages: Vec<PathBuf> =
         listing.lines().map(PathBuf::from).filter(|page| root().join(page).exists()).collect();
     assert!(pages.len() > 20, "{pages:?}");
-    // Links of the first belong to rustdoc, those of the second are relative to ops/docs/metrics.md.
+    // Links of the first belong to rustdoc, those of the second are relative to ops/docs/reference/metrics.md.
     let is_part = |page: &Path| page.ends_with("client/src/lib.md") || page.ends_with("metrics/page.md");
     pages.into_iter().filter(|page| !is_part(page)).collect()
 }
@@ -105,7 +105,7 @@ fn files_that_the_manual_names_exist() {
 /// The steps of `architecture.md` have the form "1. `FILE` `FUNCTION`: …".
 #[test]
 fn the_walks_through_the_code_name_existing_functions() {
-    let page = read(&root().join("ops/docs/architecture.md"));
+    let page = read(&root().join("ops/docs/internals/architecture.md"));
     let (mut steps, mut missing) = (0, Vec::new());
     for line in
         prose(&page).filter(|line| line.split_once(". `").is_some_and(|(n, _)| n.parse::<u8>().is_ok()))

@@ -7,7 +7,7 @@ use strandline_xtask::mutants::patch::{self, Patch};
 use strandline_xtask::{mutants, root};
 
 /// Its sentences that end in "⚑name" are those that the model checker has shown to be necessary.
-const RULES: &str = "ops/docs/replication.md";
+const RULES: &str = "ops/docs/internals/replication.md";
 /// Minimum number of mutants besides those of flagged sentences.
 const AT_LEAST: usize = 25;
 

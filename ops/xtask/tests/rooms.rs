@@ -142,7 +142,10 @@ fn the_use_of_a_later_room_is_found_in_every_notation() {
 fn the_manual_lists_the_same_rooms() {
     let rows: String = ROOMS.iter().map(|(room, job)| format!("| `{room}` | {job} |\n")).collect();
     let table = format!("| Room | Job |\n|---|---|\n{rows}\n");
-    assert!(read("ops/docs/architecture.md").contains(&table), "architecture.md needs this table:\n{table}");
+    assert!(
+        read("ops/docs/internals/architecture.md").contains(&table),
+        "architecture.md needs this table:\n{table}"
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The replication rules (`ops/docs/replication.md`) under a model checker: one partition on three brokers,
+//! The replication rules (`ops/docs/internals/replication.md`) under a model checker: one partition on three brokers,
 //! and Raft as one atomic state machine whose images lag. Messages are delayed or lost; there are power
 //! losses, damage, retention and reassignments. `README.md` lists the explored bounds, `RULES.md` the place
 //! of each rule in the page and the code.

@@ -29,9 +29,9 @@ use std::time::Duration;
 /// Scenario that provokes one hazard.
 #[derive(Debug)]
 pub struct Scenario {
-    /// Name as in `ops/docs/hazards.md`.
+    /// Name as in `ops/docs/internals/hazards.md`.
     pub name: &'static str,
-    /// Number of the hazard in `ops/docs/hazards.md`.
+    /// Number of the hazard in `ops/docs/internals/hazards.md`.
     pub hazard: u8,
     /// One-line description for `strandline-sim list`.
     pub about: &'static str,
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Number of hazards in `ops/docs/hazards.md`.
+    /// Number of hazards in `ops/docs/internals/hazards.md`.
     const HAZARDS: u8 = 59;
 
     #[test]

@@ -4,7 +4,7 @@
 ///
 /// A follower sends ReplicaFetch to each broker that leads partitions for it, on one stream for all partitions. Each request
 /// for a partition has a number, and the answer repeats it. The follower uses an answer only if its state is still the one
-/// with which it asked (ops/docs/replication.md). A frame names only partitions whose state has changed. The leader keeps the
+/// with which it asked (ops/docs/internals/replication.md). A frame names only partitions whose state has changed. The leader keeps the
 /// last request for each partition and answers it when there is data. A frame without partitions only shows that the
 /// follower is alive.
 #[derive(Clone, PartialEq, ::prost::Message)]

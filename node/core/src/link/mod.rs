@@ -1,4 +1,4 @@
-//! The decisions of links between clusters (`ops/docs/design/links.md`).
+//! The decisions of links between clusters (`ops/docs/internals/design/links.md`).
 
 pub mod catalog;
 pub mod groups;

@@ -1,4 +1,4 @@
-//! Decisions of one replica of a partition, as leader and as follower. `ops/docs/replication.md` ("Leader of
+//! Decisions of one replica of a partition, as leader and as follower. `ops/docs/internals/replication.md` ("Leader of
 //! epoch e", "Follower in epoch e") is the specification. It was checked with the model in `sim/model/`, and
 //! every decision here follows the model.
 //!

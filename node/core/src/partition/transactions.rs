@@ -1,5 +1,5 @@
 //! The leader's rules for transactions: which batches it appends, and which markers it writes and confirms.
-//! `ops/docs/design/transactions.md` gives the reasons, and `sim/model/src/transactions.rs` checks the rules.
+//! `ops/docs/internals/design/transactions.md` gives the reasons, and `sim/model/src/transactions.rs` checks the rules.
 //!
 //! The caller holds the partition's lock, and passes the transactions of its newest image, and only if that image has
 //! the caller's leader epoch. Every batch and marker in the log was then written under this image or an older one, so

@@ -1,4 +1,4 @@
-//! Aggregates over time. `ops/docs/ingest-analytics.md` describes them for users.
+//! Aggregates over time. `ops/docs/develop/ingest-analytics.md` describes them for users.
 //!
 //! ```text
 //!  Question ─► period (open ends from the data) ─► edges (calendar) ─► Store::series ─► Report ─► JSON or CSV

@@ -1,4 +1,4 @@
-//! The routes of the pipeline. `ops/docs/ingest.md` documents the formats with examples.
+//! The routes of the pipeline. `ops/docs/develop/ingest.md` documents the formats with examples.
 
 mod aggregations;
 mod archive;

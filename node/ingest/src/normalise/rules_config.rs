@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn the_manual_shows_the_defaults() {
-        let page = include_str!("../../../../ops/docs/ingest.md");
+        let page = include_str!("../../../../ops/docs/develop/ingest.md");
         let toml = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
         let shown = crate::IngestConfig::from_toml(toml).unwrap().rules;
         let all = |config: &RulesConfig| format!("{:?}", VersionedNames::new(config, RulesVersion::LATEST));

@@ -1,4 +1,4 @@
-//! Sends rejected events and records through the current rules again. `ops/docs/ingest-validation.md` describes it.
+//! Sends rejected events and records through the current rules again. `ops/docs/develop/ingest-validation.md` describes it.
 //!
 //! ```text
 //!  record in the log ─► marked as done? ─► rules, schemas ─┬─ still rejected: nothing is written

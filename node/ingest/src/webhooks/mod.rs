@@ -1,4 +1,4 @@
-//! Webhooks: signed messages about rejected and failed events and about thresholds. `ops/docs/ingest-webhooks.md`
+//! Webhooks: signed messages about rejected and failed events and about thresholds. `ops/docs/develop/ingest-webhooks.md`
 //! describes them for users.
 //!
 //! ```text

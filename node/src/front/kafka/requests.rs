@@ -1,5 +1,5 @@
 //! The supported requests, one row each. The table defines what a connection accepts, the ApiVersions
-//! response, the dispatch, and two tables in `ops/docs/kafka.md`.
+//! response, the dispatch, and two tables in `ops/docs/develop/kafka.md`.
 //!
 //! | Column | Meaning |
 //! |---|---|
@@ -323,7 +323,7 @@ pub fn find(key: i16) -> Option<&'static Served> {
     SERVED.iter().find(|served| served.key as i16 == key)
 }
 
-/// The tables of rights and of versions in `ops/docs/kafka.md`, with an empty line between them. A test compares
+/// The tables of rights and of versions in `ops/docs/develop/kafka.md`, with an empty line between them. A test compares
 /// the page with them; `cargo xtask fix` rewrites them.
 pub fn kafka_tables() -> String {
     let mut rights = String::from("| request | rights | |\n|---|---|---|\n");
@@ -368,10 +368,10 @@ mod tests {
 
     #[test]
     fn the_kafka_page_is_up_to_date() {
-        let page = include_str!("../../../../ops/docs/kafka.md");
+        let page = include_str!("../../../../ops/docs/develop/kafka.md");
         for table in kafka_tables().trim_end().split("\n\n") {
             let is_current = page.split("\n\n").any(|paragraph| paragraph == table);
-            assert!(is_current, "ops/docs/kafka.md is out of date: run `cargo xtask fix`");
+            assert!(is_current, "ops/docs/develop/kafka.md is out of date: run `cargo xtask fix`");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The producer continues on a connection that it already has to this node, and kafkajs does not survive if that is
 //! closed as late ([`super::late`]). A client that used the connection only for other requests while another node was
 //! the coordinator had not given it up then, and sends its next request about the id after the takeover.
-//! `sim/model/src/connections.rs` checks the rule, and `ops/docs/design/transactions.md` has its limits.
+//! `sim/model/src/connections.rs` checks the rule, and `ops/docs/internals/design/transactions.md` has its limits.
 
 use crate::context::Context;
 use parking_lot::Mutex;

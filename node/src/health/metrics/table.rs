@@ -1,4 +1,4 @@
-//! Names, labels and help texts of a node's metrics, in the order of `ops/docs/metrics.md`.
+//! Names, labels and help texts of a node's metrics, in the order of `ops/docs/reference/metrics.md`.
 
 use strandline_metrics::Metric;
 

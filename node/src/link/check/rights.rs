@@ -1,5 +1,5 @@
 //! The rights of the link's user there, as the brokers tell them (KIP-430, from Kafka 2.3 on). There is one test for
-//! each row of the table in `ops/docs/migrating.md` that no other request of the check covers.
+//! each row of the table in `ops/docs/operate/migrating.md` that no other request of the check covers.
 
 use super::{BROKERS_AT_ONCE, Survey};
 use crate::link::catalog::some_of;

@@ -23,7 +23,7 @@ const APPLIED_DEADLINE: Duration = Duration::from_secs(60);
 const TAKE_BACK_AFTER: Duration = Duration::from_secs(3);
 
 /// Registers this process as the current incarnation of the broker, and waits until its image contains the
-/// registration. Before that it takes no role (ops/docs/replication.md).
+/// registration. Before that it takes no role (ops/docs/internals/replication.md).
 pub async fn register(context: &Arc<Context>, cluster_id: Uuid) -> Result<BrokerEpoch, RunError> {
     // A node that forms or joins a cluster has not read them yet. Without them every run would count as its own.
     let own = context.clone();

@@ -1,4 +1,4 @@
-//! The list of all commands and their reference page, `ops/docs/commands.md`, generated from clap's definitions.
+//! The list of all commands and their reference page, `ops/docs/reference/commands.md`, generated from clap's definitions.
 
 use crate::cli::Cli;
 use crate::exit::{Exit, Failure};
@@ -33,7 +33,7 @@ pub fn list(name: &str, out: Output) -> Result<(), Failure> {
     out.show(&documents, || table(["command", "purpose"], rows.iter().cloned()))
 }
 
-/// Content of `ops/docs/commands.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
+/// Content of `ops/docs/reference/commands.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
 pub fn page() -> String {
     let root = root();
     let commands = leaves(&root);
@@ -162,8 +162,12 @@ mod tests {
 
     #[test]
     fn the_commands_page_is_up_to_date() {
-        let file = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md"));
-        assert!(file.unwrap() == page(), "ops/docs/commands.md is out of date: run `cargo xtask fix`");
+        let file =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md"));
+        assert!(
+            file.unwrap() == page(),
+            "ops/docs/reference/commands.md is out of date: run `cargo xtask fix`"
+        );
     }
 
     #[test]

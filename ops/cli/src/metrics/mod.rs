@@ -47,7 +47,7 @@ const SECTIONS: &[(&str, &str, &[&[&Metric]])] = &[
     ("Processes", "Served by nodes and gateways, on Linux.", &[process::METRICS]),
 ];
 
-/// Content of `ops/docs/metrics.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
+/// Content of `ops/docs/reference/metrics.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
 pub fn page() -> String {
     let mut page = String::from(include_str!("page.md"));
     for (name, introduction, metrics) in SECTIONS {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn the_page_of_metrics_is_up_to_date() {
-        assert_eq!(include_str!("../../../docs/metrics.md"), page(), "run `cargo xtask fix`");
+        assert_eq!(include_str!("../../../docs/reference/metrics.md"), page(), "run `cargo xtask fix`");
     }
 
     #[test]

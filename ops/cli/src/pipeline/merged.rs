@@ -51,7 +51,7 @@ impl<'a> Merged<'a> {
         (count > 0).then(|| {
             format!(
                 "warning: {} of the first {} events agree with an earlier one in client, metric, amount and time, and \
-                 will count once with it; if they are different events, give each an id (ops/docs/ingest.md)",
+                 will count once with it; if they are different events, give each an id (ops/docs/develop/ingest.md)",
                 count, self.compared
             )
         })

@@ -1,4 +1,4 @@
-//! Commands that may be proposed to Raft, and the responses of `machine::apply`. `ops/docs/replication.md`
+//! Commands that may be proposed to Raft, and the responses of `machine::apply`. `ops/docs/internals/replication.md`
 //! ("What is agreed") gives the exact preconditions and effects. `apply` checks everything again, so any node
 //! may propose a command, late or twice.
 //!
@@ -115,7 +115,7 @@ pub enum Command {
         expected: i32,
         assignments: Vec<Vec<BrokerId>>,
     },
-    /// A change of `min.insync.replicas` has the effect of SetMinInsyncReplicas in ops/docs/replication.md.
+    /// A change of `min.insync.replicas` has the effect of SetMinInsyncReplicas in ops/docs/internals/replication.md.
     AlterTopicConfigs {
         topic: TopicId,
         set: BTreeMap<Arc<str>, Arc<str>>,

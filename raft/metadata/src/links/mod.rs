@@ -1,4 +1,4 @@
-//! Links to other clusters, and the topics and groups that belong to them (`ops/docs/design/links.md`).
+//! Links to other clusters, and the topics and groups that belong to them (`ops/docs/internals/design/links.md`).
 //!
 //! Commands that replace a link or a linked topic carry `seen`, the index of the proposer's image, and are
 //! `Outdated` if the item has changed since. The proposer then reads it again.

@@ -1,4 +1,4 @@
-//! Leader election ("elect" in `ops/docs/replication.md`), ElectLeader, RecoverPartition and ReplicaDamaged.
+//! Leader election ("elect" in `ops/docs/internals/replication.md`), ElectLeader, RecoverPartition and ReplicaDamaged.
 
 use super::store::{Applied, current_broker, find_partition, put_partition, settings, stale};
 use super::transactions::abort_after_election;

@@ -1,5 +1,5 @@
 //! `apply`: the only code that turns one image into the next. It follows the command table of
-//! ops/docs/replication.md; each file here implements some of its rows.
+//! ops/docs/internals/replication.md; each file here implements some of its rows.
 //!
 //! ```text
 //!   brokers     RegisterBroker  UnfenceBroker  FenceBroker  SetDraining  UnregisterBroker

@@ -1,4 +1,4 @@
-//! The agreed state of the schema registry, from metadata version 5 on (`ops/docs/design/registry.md`).
+//! The agreed state of the schema registry, from metadata version 5 on (`ops/docs/internals/design/registry.md`).
 //!
 //! Three maps are stored: schemas, subjects and contexts. The indexes follow from them, and only the `put_` methods
 //! change either. [`Registry::check`] lists the invariants.

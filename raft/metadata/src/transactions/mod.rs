@@ -1,4 +1,4 @@
-//! The agreed state of transactions. `ops/docs/design/transactions.md` gives the reasons.
+//! The agreed state of transactions. `ops/docs/internals/design/transactions.md` gives the reasons.
 //!
 //! ```text
 //!   BeginProducer ──► nothing open ── AddToTransaction, AddTransactionOffsets ──► open
