@@ -246,7 +246,7 @@ node_config! {
         max_connections: usize = 10_000, "max.connections", "2000" [1, 1_000_000];
         /// Maximum Kafka connections from one IP address. Further connections are closed at once.
         connections_max_per_ip: usize = 10_000, "connections.max.per.ip", "500" [1, 1_000_000];
-        /// Time after which an idle Kafka connection is closed.
+        /// Time after which a connection is closed that sends no request, or reads nothing of a response.
         connections_max_idle: Duration = ms(600_000), "connections.max.idle.ms", "600000" [1000];
     }
     "Security" {
@@ -398,6 +398,9 @@ node_config! {
         /// Maximum size of a fetch response, even if the client asks for more. A single larger batch is still
         /// returned whole. Clients of the SDK get at most 60 MiB at once.
         fetch_max_bytes: u64 = 16 * MIB, "fetch.max.bytes", "16MiB" [KIB, 1024 * MIB];
+        /// Memory for records that are on their way to consumers, over all protocols. When it is short, responses
+        /// get fewer batches, and connections that have stopped reading are closed.
+        fetch_inflight_max_bytes: u64 = 64 * MIB, "fetch.inflight.max.bytes", "64MiB" [MIB];
         /// Maximum size of a Kafka request. Where clients must log in, it is 64 KiB before the login.
         kafka_max_request_bytes: u64 = 100 * MIB, "kafka.max.request.bytes", "100MiB" [64 * KIB, 1024 * MIB];
         /// Memory for requests that are being received. Kafka clients and those of the SDK have it each. When it
