@@ -5,13 +5,22 @@ from pathlib import Path
 
 from comparison.drawing import picture
 from comparison.plot import plot
-from comparison.results import FILE, OTHERS, SHARES, UNITS, Comparison, Results, Spread
+from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread
 from comparison.steady import NAMES, SteadyRun, measured_apart
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
 PAGE, PICTURE, PLOT = DOCS / "operate/performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
 README = DOCS.parent.parent / "README.md"
 BEGIN, END = "<!-- Written by ops/bench/compare. -->\n", "<!-- End of what ops/bench/compare writes. -->\n"
+HEADLINE_SYSTEMS = {"strandline": "Strandline", "kafka": "Apache Kafka {kafka}", "kafka-sync": "Kafka, syncing each write"}
+SYNCING = {"strandline", "kafka-sync"}
+HEADLINE_ROWS = [
+    ("Produce, 1 KiB records", "produce-1k", "mb_per_s"),
+    ("Consume from disk", "consume-disk", "mb_per_s"),
+    ("Latency at 500 records/s, p50", "latency", "p50_ms"),
+    ("Latency at 500 records/s, p99", "latency", "p99_ms"),
+    ("CPU time of client and nodes", "produce-1k", "cpu_s_per_gb"),
+]
 
 
 def number(value: float) -> str:
@@ -32,7 +41,7 @@ def percent(share: Spread) -> str:
 
 
 def tables(found: Results) -> str:
-    """Leaves out what was not measured."""
+    """Leaves out measures without a ratio."""
     text = ""
     for head, body in [("| Measure | Strandline | Compared with | Ratio |", list(rows(found, OTHERS, times))),
                        ("| Strandline, 1 KiB records | | Compared with | Share |", list(rows(found, SHARES, percent)))]:
@@ -89,55 +98,21 @@ def steady_section(runs: list[SteadyRun]) -> str:
     return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](../images/{PLOT.name})\n\n"
 
 
-def steady_headline(runs: list[SteadyRun], machine: str) -> Iterator[str]:
-    """A sentence for each rate at which Strandline was measured, with the other systems that ran on the same machine.
-    `machine` is that of the figures before it."""
-    def missed(run: SteadyRun) -> str:
-        text = f"{NAMES[run.system]} averaged {number(run.mb_per_s)} MB/s"
-        if run.failed_requests:
-            return f"{text} with {run.failed_requests} failed requests"
-        return f"{text} but fell up to {number(run.lag_seconds_max)} s behind" if run.reached_rate else text
-
-    def rival(run: SteadyRun, ours: SteadyRun) -> str:
-        result = f"{NAMES[run.system]}'s p99 is {latency(run.p99_ms)}" if run.kept_rate else missed(run)
-        return f"; {result}" + ("" if duration(run) == duration(ours) else f" (stopped after {duration(run)})")
-
-    for ours in (run for run in runs if run.system == "strandline"):
-        others = [rival(run, ours) for run in runs
-                  if run.asked_mb_per_s == ours.asked_mb_per_s and run is not ours and not measured_apart(run, runs)]
-        place = "" if ours.machine == machine else " on another machine"
-        # The next sentence continues from this one.
-        machine = ours.machine
-        result = f"p99 is {latency(ours.p99_ms)} (p99.9: {latency(ours.p999_ms)})" if ours.kept_rate else missed(ours)
-        yield f"At a steady {ours.asked_mb_per_s} MB/s for {duration(ours)}{place}, {result}{''.join(others)}."
-
-
 def headline(found: Results) -> str:
-    """The README's figures."""
-    def figures(measure: str, figure: str, theirs: str = "kafka") -> tuple[str, str, str]:
-        each = next(each for each in OTHERS if (each.measure, each.figure, each.theirs) == (measure, figure, theirs))
-        ours, other, ratio = found.ours(each), found.theirs(each), found.ratio(each)
-        if not (ours and other and ratio):
-            raise SystemExit(f"the README needs {figure} of {measure} for strandline and {theirs}, which this run lacks")
-        return number(ours.median), number(other.median), f"{ratio.median:.1f}"
+    """The README's table. It has the systems of HEADLINE_SYSTEMS that this run measured."""
+    systems = [system for system in HEADLINE_SYSTEMS if found.spread("produce-1k", system, "mb_per_s")]
+    if not {"strandline", "kafka"} <= set(systems):
+        raise SystemExit("the README needs produce-1k for strandline and kafka, which this run lacks")
 
-    rate, _, to_kafka = figures("produce-1k", "mb_per_s")
-    *_, to_syncing_kafka = figures("produce-1k", "mb_per_s", "kafka-sync")
-    *_, with_small_records = figures("produce-100", "mb_per_s")
-    p50, their_p50, _ = figures("latency", "p50_ms")
-    p99, their_p99, _ = figures("latency", "p99_ms")
-    points = [f"{rate} MB/s of 1 KiB records through a Kafka client: {to_syncing_kafka} times as much as Apache Kafka if that "
-              f"syncs every write as well, and {to_kafka} times if it does not ({with_small_records} times with records of 100 bytes).",
-              f"Acknowledged after {p50} ms (p50) and {p99} ms (p99) at 500 records/s; "
-              f"Kafka without syncs: {their_p50} and {their_p99} ms."]
-    if all(found.ratio(each) for each in OTHERS if each.theirs == "krabka" and each.measure in ("produce-1k", "produce-100", "latency")):
-        *_, large = figures("produce-1k", "mb_per_s", "krabka")
-        *_, small = figures("produce-100", "mb_per_s", "krabka")
-        (_, their_p50, _), (_, their_p99, _) = figures("latency", "p50_ms", "krabka"), figures("latency", "p99_ms", "krabka")
-        points[0] += f" Compared with Krabka, which does not sync: {large} and {small} times."
-        points[1] += f" Krabka: {their_p50} and {their_p99} ms."
-    points += steady_headline(found.steady, found.machine)
-    return "".join(textwrap.fill(point, 116, initial_indent="- ", subsequent_indent="  ") + "\n" for point in points) + "\n"
+    def cell(measure: str, system: str, figure: str) -> str:
+        spread = found.spread(measure, system, figure)
+        return f"{number(spread.median)}{UNITS[figure]}" if spread else ""
+
+    lines = [["", *(HEADLINE_SYSTEMS[system].format(**found.versions) for system in systems)], ["---", *["---:"] * len(systems)],
+             ["On disk when acknowledged", *("yes" if system in SYNCING else "no" for system in systems)],
+             *([title, *(cell(measure, system, figure) for system in systems)] for title, measure, figure in HEADLINE_ROWS)]
+    table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
+    return f"{table}\nMedians of {len(found.rounds)} rounds on {found.machine}.\n\n"
 
 
 def replace(page: Path, text: str) -> None:
@@ -157,8 +132,10 @@ def write(found: Results) -> None:
     versions = found.versions
     krabka = f"Krabka {versions['krabka']}, " if "krabka" in versions else ""
     setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, {krabka}"
-               f"NATS {versions['nats']}, librdkafka {versions['librdkafka']}. Each figure is the median of {len(found.rounds)} rounds, "
-               "with the lowest and the highest in parentheses. A ratio above 1 means that Strandline is better. "
-               f"`{FILE.relative_to(DOCS.parent.parent)}` has the figures of all rounds.")
+               f"NATS {versions['nats']}, librdkafka {versions['librdkafka']}. Each result is the median of {len(found.rounds)} rounds. "
+               "A ratio is taken within each round, so its median may differ from the ratio of the medians; the lowest and the highest "
+               "are in parentheses. A ratio above 1 means that Strandline is better. "
+               f"Measures whose ratios differ more than {RATIO_SPREAD_MAX} times are left out. "
+               f"`{FILE.relative_to(DOCS.parent.parent)}` has the results of all rounds.")
     replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](../images/{PICTURE.name})\n\n{tables(found)}{steady_section(found.steady)}")
     replace(README, headline(found))

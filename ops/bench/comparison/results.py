@@ -17,6 +17,8 @@ from comparison.steady import NAMES, SteadyRun
 from comparison.systems import Krabka, program_version
 
 FILE = Path(__file__).resolve().parent.parent / "comparison.json"
+# The highest ratio of all rounds over the lowest.
+RATIO_SPREAD_MAX = 10
 
 
 class Spread(NamedTuple):
@@ -128,13 +130,14 @@ class Results:
         return self.spread(each.their_measure or each.measure, each.theirs, each.figure)
 
     def ratio(self, each: Comparison) -> Spread | None:
-        """Of the two figures of each round, since machines change from one minute to the next."""
+        """Of the two figures of each round, since machines change from one minute to the next. None if the rounds disagree
+        too much to mean anything."""
         ours = self.values(each.measure, "strandline", each.figure)
         theirs = self.values(each.their_measure or each.measure, each.theirs, each.figure)
         ratios = [a / b for a, b in zip(ours, theirs, strict=True) if a and b]
         if each.less_is_better:
             ratios = [1 / ratio for ratio in ratios]
-        return Spread.of(ratios) if ratios else None
+        return Spread.of(ratios) if ratios and max(ratios) <= RATIO_SPREAD_MAX * min(ratios) else None
 
 
 def machine() -> str:

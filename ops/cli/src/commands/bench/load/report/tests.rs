@@ -96,9 +96,9 @@ fn every_field_of_the_json_is_documented() {
     assert_eq!((&json["records_acknowledged"], &json["latency_ms"]["samples"]), (&1708.into(), &854.into()));
     let mut found = std::collections::BTreeSet::new();
     names(&json, "", &mut found);
-    let page = include_str!("../../../../../../docs/operate/performance.md");
+    let page = include_str!("../../../../../../docs/operate/load-testing.md");
     let missing: Vec<_> = found.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "ops/docs/operate/performance.md does not have {missing:#?}");
+    assert!(missing.is_empty(), "ops/docs/operate/load-testing.md does not have {missing:#?}");
 }
 
 #[test]
