@@ -59,3 +59,8 @@ pub use faults::FaultKind;
 pub use faults::plan::Target;
 pub use in_turmoil::{TurmoilCluster, add_to_turmoil};
 pub use strandline_testbed::{life, workers};
+
+/// Compiles the README's examples, and runs its simulated test.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;

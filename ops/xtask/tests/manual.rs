@@ -124,12 +124,26 @@ fn the_walks_through_the_code_name_existing_functions() {
 }
 
 #[test]
-fn the_readme_lists_every_crate() {
-    let (manifest, readme) = (read(&root().join("Cargo.toml")), read(&root().join("README.md")));
+fn the_index_lists_every_page() {
+    if crate::lacks_git() {
+        return;
+    }
+    let index = read(&root().join("ops/docs/README.md"));
+    let listed: BTreeSet<&str> = index.lines().flat_map(links).chain(["README.md"]).collect();
+    let pages = pages();
+    let of_manual = pages.iter().filter_map(|page| page.strip_prefix("ops/docs").ok()?.to_str());
+    let missing: Vec<&str> = of_manual.filter(|page| !listed.contains(page)).collect();
+    assert!(missing.is_empty(), "ops/docs/README.md lacks {missing:?}");
+}
+
+#[test]
+fn the_architecture_lists_every_crate() {
+    let manifest = read(&root().join("Cargo.toml"));
+    let page = read(&root().join("ops/docs/internals/architecture.md"));
     let members = manifest.split_once("members = [").and_then(|(_, rest)| rest.split_once(']'));
     let members = members.expect("a workspace has members").0.split('"').skip(1).step_by(2);
-    let missing: Vec<&str> = members.filter(|member| !readme.contains(&format!("| `{member}` |"))).collect();
-    assert!(missing.is_empty(), "the table of crates in README.md lacks {missing:?}");
+    let missing: Vec<&str> = members.filter(|member| !page.contains(&format!("| `{member}` |"))).collect();
+    assert!(missing.is_empty(), "the table of crates in architecture.md lacks {missing:?}");
 }
 
 #[test]
