@@ -544,7 +544,12 @@ node_config! {
         link_hosts: String = "*".to_owned(), "link.hosts", "*.kafka.example,10.2.*" same_everywhere;
     }
     "Process" {
-        /// Threads that serve requests.
+        /// Memory that the defaults of this node's buffers are fitted into. 0 takes the limit of the container
+        /// (cgroup), or the memory of the machine. Below 4 GiB, some defaults are lower than listed here;
+        /// `strandline config check` shows them. The node does not enforce this limit.
+        memory_limit_bytes: u64 = 0, "memory.limit.bytes", "512MiB";
+        /// Threads that serve requests. In a container with a CPU quota, the default is that quota rounded up, and
+        /// at most 16.
         worker_threads: usize = 2, "worker.threads", "2" [1, 1024];
         /// Time limit for a clean shutdown. It covers open requests, the transfer of leadership and closing
         /// the data directory. After it the process exits, and recovers at its next start. Keep it below the

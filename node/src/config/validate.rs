@@ -147,12 +147,6 @@ impl NodeConfig {
             "it is the longest timeout, group.min.session.timeout.ms the shortest",
         );
         at_least(
-            "queued.max.request.bytes",
-            u128::from(self.queued_max_request_bytes),
-            u128::from(self.kafka_max_request_bytes),
-            "a request of kafka.max.request.bytes could never be read",
-        );
-        at_least(
             "http.max.inflight.bytes",
             u128::from(self.http_max_inflight_bytes),
             u128::from(self.http_max_body_bytes),
@@ -242,7 +236,6 @@ mod tests {
             c.listen_kafka = kafka("127.0.0.1:9092");
         };
         assert_eq!(invalid_keys(large), ["listen.kafka"]);
-        assert_eq!(invalid_keys(|c| c.queued_max_request_bytes = 1 << 20), ["queued.max.request.bytes"]);
         assert_eq!(
             invalid_keys(|c| c.broker_session_timeout = Duration::from_millis(900)),
             ["broker.session.timeout.ms"]
