@@ -88,6 +88,30 @@ pub trait OwnNode: Debug + Send + Sync {
 
     /// Reports that the response for an `Idempotency-Key` was dropped within its window.
     fn response_evicted(&self) {}
+
+    /// The configuration keys of this release. Nodes report only the values that differ from the defaults.
+    fn config_keys(&self) -> Vec<ConfigKey> {
+        Vec::new()
+    }
+}
+
+/// A configuration key of nodes.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ConfigKey {
+    /// The name, such as `listen.http`.
+    pub name: &'static str,
+    /// The default as text; empty if there is none.
+    pub default: String,
+    /// The description, as one line.
+    pub documentation: &'static str,
+}
+
+impl ConfigKey {
+    /// Describes a key.
+    pub fn new(name: &'static str, default: String, documentation: &'static str) -> ConfigKey {
+        ConfigKey { name, default, documentation }
+    }
 }
 
 /// The state of every route.

@@ -19,6 +19,7 @@ mod app;
 mod config;
 mod draft;
 pub mod extension;
+pub mod filter;
 pub mod http;
 pub mod input;
 mod keep_alive;
@@ -30,6 +31,6 @@ mod schema_work;
 mod server;
 mod throttled_connection;
 
-pub use app::{App, AppState, Host, OwnNode};
+pub use app::{App, AppState, ConfigKey, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
 pub use server::serve;

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use strandline_client::{Client, ClientBuilder};
 use strandline_demo::Demonstration;
 use strandline_gateway::extension::GatewayExtension;
-use strandline_gateway::{AccessConfig, GatewayConfig};
-use strandline_node::config::{ClientAuthentication, HostPort, NodeConfig, TlsListener};
+use strandline_gateway::{AccessConfig, ConfigKey, GatewayConfig};
+use strandline_node::config::{ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener};
 use strandline_node::inspect::Inspect;
 
 /// The node in this process, once it has started.
@@ -29,6 +29,11 @@ impl strandline_gateway::OwnNode for OwnNode {
 
     fn metadata_index(&self) -> Option<u64> {
         self.0.get().map(|node| node.image().index)
+    }
+
+    fn config_keys(&self) -> Vec<ConfigKey> {
+        let defaults = NodeConfig::default();
+        KEYS.iter().map(|key| ConfigKey::new(key.name, key.get(&defaults), key.documentation)).collect()
     }
 }
 

@@ -1,5 +1,7 @@
 //! The HTTP gateway as real processes: in each node of `strandline dev`, and alone in front of them.
 
+mod browsing;
+
 use crate::common;
 use crate::common::{Dev, Gateway, http};
 

@@ -1,7 +1,9 @@
 //! `/openapi.json` describes the HTTP API for programs. `/docs` is a page made from it, which loads nothing
 //! from other servers.
 
-use super::{consume, document, event, groups, health, live, metrics, problem, produce, topics, typed};
+use super::{
+    consume, document, event, groups, health, live, metrics, problem, produce, search, topics, typed,
+};
 use crate::app::AppState;
 use crate::extension::GatewayExtension;
 use axum::http::header::CONTENT_TYPE;
@@ -31,6 +33,7 @@ use utoipa::openapi::{Content, Ref, ResponseBuilder};
         produce::produce_to,
         produce::export_logs,
         consume::consume_from,
+        search::search,
         topics::list,
         topics::create,
         topics::describe,

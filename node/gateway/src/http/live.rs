@@ -4,6 +4,7 @@
 use super::access;
 use super::extract::{PathParams, QueryParams, ReadRequest};
 use super::problem::Problem;
+use super::sorting::{self, GroupSort, TopicSort};
 use crate::app::AppState;
 use crate::live::{ClusterView, GroupSummary, PartitionFilter, PartitionRow, TopicSummary};
 use axum::Json;
@@ -102,6 +103,13 @@ list!(
         /// Only topics whose name contains this text.
         #[serde(default)]
         search: String,
+        /// The member by which to sort; the name by default.
+        #[serde(default)]
+        #[param(inline)]
+        sort: TopicSort,
+        /// Puts the largest first.
+        #[serde(default)]
+        descending: bool,
     }
 );
 
@@ -111,7 +119,7 @@ list!(
     path = "/v1/cluster/topics",
     tag = "cluster",
     params(TopicsParams),
-    responses((status = 200, description = "Topics, ordered by name", body = TopicsPage))
+    responses((status = 200, description = "A page of topics", body = TopicsPage))
 )]
 pub(crate) async fn topics(
     State(app): State<AppState>,
@@ -119,7 +127,9 @@ pub(crate) async fn topics(
     _: ReadRequest,
 ) -> Result<Json<TopicsPage>, Problem> {
     let size = size(params.size)?;
-    let (topics, total) = query(&app, |cluster| cluster.topics(&params.search, params.page, size)).await?;
+    let (topics, total) = query(&app, |cluster| cluster.topics(&params.search, 0, usize::MAX)).await?;
+    let topics =
+        sorting::page(topics, |a, b| params.sort.compare(a, b), params.descending, params.page, size);
     Ok(Json(TopicsPage { total, page: params.page, topics }))
 }
 
@@ -170,18 +180,25 @@ list!(
         /// Only groups whose name contains this text.
         #[serde(default)]
         search: String,
+        /// The member by which to sort; the name by default.
+        #[serde(default)]
+        #[param(inline)]
+        sort: GroupSort,
+        /// Puts the largest first.
+        #[serde(default)]
+        descending: bool,
     }
 );
 
 /// List consumer groups with their lag, one page at a time
 ///
-/// Contains the first 5 000 groups by name, and the event store of this gateway's ingest pipeline.
+/// Contains the first 20 000 groups by name, and the event store of this gateway's ingest pipeline.
 #[utoipa::path(
     get,
     path = "/v1/cluster/groups",
     tag = "cluster",
     params(GroupsParams),
-    responses((status = 200, description = "Groups, ordered by name", body = GroupsPage))
+    responses((status = 200, description = "A page of groups", body = GroupsPage))
 )]
 pub(crate) async fn groups(
     State(app): State<AppState>,
@@ -189,7 +206,9 @@ pub(crate) async fn groups(
     _: ReadRequest,
 ) -> Result<Json<GroupsPage>, Problem> {
     let size = size(params.size)?;
-    let (groups, total) = query(&app, |cluster| cluster.groups(&params.search, params.page, size)).await?;
+    let (groups, total) = query(&app, |cluster| cluster.groups(&params.search, 0, usize::MAX)).await?;
+    let groups =
+        sorting::page(groups, |a, b| params.sort.compare(a, b), params.descending, params.page, size);
     Ok(Json(GroupsPage { total, page: params.page, groups }))
 }
 

@@ -24,7 +24,9 @@ mod produce;
 mod quota;
 pub(crate) mod readiness;
 pub(crate) mod registry;
+mod search;
 mod sender_id;
+mod sorting;
 mod topics;
 mod typed;
 mod upload;
@@ -49,6 +51,7 @@ pub fn routes(app: AppState) -> Router {
         .route("/v1/topics/{topic}", get(topics::describe).delete(topics::delete))
         .route("/v1/topics/{topic}/records", post(produce::produce_to).get(consume::consume_from))
         .route("/v1/topics/{topic}/v1/logs", post(produce::export_logs))
+        .route("/v1/topics/{topic}/search", search::route())
         .route("/v1/topics/{topic}/offsets", get(topics::offsets))
         .route("/v1/groups", get(groups::list))
         .route("/v1/groups/{group}", get(groups::describe).delete(groups::delete))

@@ -34,6 +34,14 @@ struct Account {
     unlimited_until: Option<Instant>,
 }
 
+/// Marks a request whose caller has a quota.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HasQuota;
+
+/// Marks a response with the bytes that were read for it. They count if they exceed its body.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scanned(pub(super) u64);
+
 type Owner = (Arc<str>, Traffic);
 
 #[derive(Debug)]
@@ -52,6 +60,7 @@ pub(super) fn traffic(method: &Method, route: &str, host: &Host) -> Option<Traff
             "GET",
             "/consume" | "/v1/topics/{topic}/records" | "/v1/groups/{group}/consumers/{consumer}/records",
         ) => Some(Traffic::Consumed),
+        ("POST", "/v1/topics/{topic}/search") => Some(Traffic::Consumed),
         (method, route) => host.policy(method, route)?.traffic,
     }
 }
@@ -122,7 +131,10 @@ pub(super) async fn throttled(State(quotas): State<Arc<Quotas>>, request: Reques
             &owner,
             match traffic {
                 Traffic::Produced => received.load(Ordering::Relaxed),
-                Traffic::Consumed => response.body().size_hint().lower(),
+                Traffic::Consumed => {
+                    let scanned = response.extensions().get::<Scanned>().map_or(0, |scanned| scanned.0);
+                    response.body().size_hint().lower().max(scanned)
+                }
             },
         );
     }
@@ -142,8 +154,9 @@ fn paced(body: Body, quotas: Arc<Quotas>, owner: Owner) -> Body {
     }))
 }
 
-/// Counts the bytes of a request's body.
-fn counted(request: Request, received: &Arc<AtomicU64>) -> Request {
+/// Marks the request of a caller with a quota, and counts the bytes of its body.
+fn counted(mut request: Request, received: &Arc<AtomicU64>) -> Request {
+    request.extensions_mut().insert(HasQuota);
     if let Some(bytes) = request.body().size_hint().exact() {
         received.store(bytes, Ordering::Relaxed);
         return request;

@@ -22,7 +22,7 @@ const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(10);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum number of groups, the first ones by name. If there are more than [`GROUPS_PER_SECOND`], each is
 /// queried only every few seconds.
-const MAX_GROUPS: usize = 5_000;
+const MAX_GROUPS: usize = 20_000;
 /// Number of groups whose committed offsets are fetched per second.
 const GROUPS_PER_SECOND: usize = 200;
 /// Maximum number of concurrent queries.

@@ -1,5 +1,5 @@
-//! Administration over HTTP, for the dashboard and for scripts: settings and partitions of topics, resets of groups,
-//! users and access rules, and the status of links.
+//! Administration over HTTP, for the dashboard and for scripts: settings, partitions and purges of topics, resets of
+//! groups, users and access rules, and the status of nodes, transactions and links.
 //!
 //! The gateway makes each change with its own login, after [`super::access`] has asked the cluster whether the caller
 //! has the right that the same Kafka request needs. The nodes' other checks do not depend on who asks.
@@ -7,8 +7,11 @@
 mod acls;
 mod links;
 mod me;
+mod node_config;
+mod purge;
 mod reset;
 mod topics;
+mod transactions;
 mod usage;
 mod users;
 
@@ -35,6 +38,9 @@ use utoipa::OpenApi;
     acls::add,
     acls::remove,
     links::list,
+    purge::purge,
+    node_config::show,
+    transactions::list,
 ))]
 struct Api;
 
@@ -56,4 +62,7 @@ pub(super) fn routes() -> Router<AppState> {
         .route("/v1/acls", get(acls::list).post(acls::add))
         .route("/v1/acls/remove", post(acls::remove))
         .route("/v1/links", get(links::list))
+        .route("/v1/topics/{topic}/records", delete(purge::purge))
+        .route("/v1/cluster/nodes/{node}/configs", get(node_config::show))
+        .route("/v1/transactions", get(transactions::list))
 }

@@ -54,7 +54,7 @@ pub(super) fn naming_header(headers: &[Header], part: Part) -> Option<&[u8]> {
 
 /// Runs a call that may ask the registry, parse a schema and decode. The outer error ends the request: the cluster has
 /// failed or refuses the caller, or the gateway is busy. The inner one is an answer about this schema or record.
-async fn asking<T>(
+pub(super) async fn asking<T>(
     call: impl Future<Output = Result<T, CodecError>>,
 ) -> Result<Result<T, CodecError>, Problem> {
     let why = match tokio::time::timeout(LOOKUP_WITHIN, schema_work::run(call)).await {

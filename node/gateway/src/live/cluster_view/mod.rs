@@ -385,6 +385,24 @@ impl ClusterView {
         is_under_replicated(&self.intended, topic, partition)
     }
 
+    /// Up to `most` readers with a committed offset in each of these partitions.
+    pub(crate) fn readers_of(
+        &self,
+        partitions: &BTreeSet<TopicPartition>,
+        most: usize,
+    ) -> BTreeMap<TopicPartition, Vec<String>> {
+        let mut found: BTreeMap<TopicPartition, Vec<String>> = BTreeMap::new();
+        for (name, reader) in &self.readers {
+            for tp in reader.offsets.keys().filter(|tp| partitions.contains(*tp)) {
+                let names = found.entry(tp.clone()).or_default();
+                if names.len() < most {
+                    names.push(name.clone());
+                }
+            }
+        }
+        found
+    }
+
     /// One page of the readers whose name contains `search`, ordered by name, and their total number.
     pub(crate) fn groups(&self, search: &str, page: usize, size: usize) -> (Vec<GroupSummary>, usize) {
         let found = || self.readers.iter().filter(|(name, _)| name.contains(search));

@@ -6,6 +6,7 @@
 
 mod decode;
 mod ends;
+mod select;
 pub(super) mod writer;
 
 use super::connect;
@@ -17,6 +18,7 @@ use crate::record_format::{self, RecordFormat};
 use crate::signals::Signals;
 use decode::Decoder;
 use ends::Ends;
+use select::Selector;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
@@ -26,6 +28,7 @@ use strandline_client::shell;
 use strandline_client::{
     Assignor, AutoOffsetReset, Client, Consumer, ErrorCode, ErrorKind, Isolation, OffsetSpec, TopicPartition,
 };
+use strandline_gateway::filter::Filter;
 use tokio::time::Instant;
 use writer::Writer;
 
@@ -56,6 +59,7 @@ Examples:
     strandline consume orders --from 2026-01-31T12:00:00Z --partition 3 --max-messages 10
     strandline consume orders --group billing
     strandline consume orders --decode
+    strandline consume orders --exit-at-end --filter 'acme value.total>=100'
     strandline consume orders --exit-at-end --json | jq -r .key")]
 pub struct ConsumeArgs {
     /// Name of the topic
@@ -93,6 +97,12 @@ pub struct ConsumeArgs {
     /// on standard error, or with --json in key_error and value_error
     #[arg(long)]
     pub decode: bool,
+    /// Write only the records that match all terms. A word or "some text" is found in the key, the value and the
+    /// headers, in any letter case. `key`, `value`, `value.FIELD` and `header.NAME` are compared with = != < <= > >=,
+    /// : (contains) or ~ (regular expression). Keys and values with a schema are compared as JSON. With --group, the
+    /// other records are committed too
+    #[arg(long, value_name = "TERMS")]
+    pub filter: Option<Filter>,
     /// Records of transactions to read. Committed records end where the oldest open transaction of a partition begins
     #[arg(long, value_name = "LEVEL", default_value = "committed")]
     pub isolation: IsolationLevel,
@@ -105,6 +115,12 @@ pub enum IsolationLevel {
     Uncommitted,
 }
 
+/// The optional steps between reading a record and writing it.
+struct Stages {
+    selector: Option<Selector>,
+    decoder: Option<Decoder>,
+}
+
 pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     let mut writer = Writer::new(&args, out, writer::standard_output()?)?;
@@ -113,7 +129,7 @@ pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), 
         stop = signals.next() => Err(Failure::interrupted(format_args!("interrupted by {stop} before reading began"))),
         prepared = prepare(&args, global, out) => prepared,
     };
-    let (mut consumer, ends, decoder) = prepared?;
+    let (mut consumer, ends, stages) = prepared?;
     let is_writing = Arc::new(AtomicBool::new(false));
     tokio::spawn(exit_if_blocked(is_writing.clone(), out));
     let is_endless = !args.exit_at_end && args.max_messages.is_none();
@@ -125,7 +141,7 @@ pub async fn run(args: ConsumeArgs, global: &Global, out: Output) -> Result<(), 
             true => Ok(()),
             false => Err(Failure::interrupted(format_args!("interrupted by {stop} before the end"))),
         },
-        read = read(&args, &mut consumer, ends, decoder, &mut writer, &is_writing, out) => read,
+        read = read(&args, &mut consumer, ends, stages, &mut writer, &is_writing, out) => read,
     };
     // Commits what was written and leaves the group. A second signal does not wait for that.
     let closing = async {
@@ -157,12 +173,12 @@ async fn exit_if_blocked(is_writing: Arc<AtomicBool>, out: Output) {
 }
 
 /// Connects, checks the arguments against the cluster, and returns the consumer at its start position
-/// together with the end offsets, and the decoder if one is needed.
+/// together with the end offsets, and the stages that records pass.
 async fn prepare(
     args: &ConsumeArgs,
     global: &Global,
     out: Output,
-) -> Result<(Consumer, Ends, Option<Decoder>), Failure> {
+) -> Result<(Consumer, Ends, Stages), Failure> {
     let client = connect(global).await?.with_isolation(match args.isolation {
         IsolationLevel::Committed => Isolation::Committed,
         IsolationLevel::Uncommitted => Isolation::Uncommitted,
@@ -190,7 +206,11 @@ async fn prepare(
     if let Some(remark) = ends.held_back() {
         out.remark(&remark);
     }
-    Ok((start(args, &client, &partitions)?, ends, args.decode.then(|| Decoder::new(&client, out))))
+    let stages = Stages {
+        selector: args.filter.clone().map(|filter| Selector::new(filter, &client, out)),
+        decoder: args.decode.then(|| Decoder::new(&client, out)),
+    };
+    Ok((start(args, &client, &partitions)?, ends, stages))
 }
 
 /// Checks the group before anything is read: its coordinator must answer, and with `--partition` it must have
@@ -281,7 +301,7 @@ async fn read(
     args: &ConsumeArgs,
     consumer: &mut Consumer,
     mut ends: Ends,
-    decoder: Option<Decoder>,
+    Stages { mut selector, decoder }: Stages,
     writer: &mut Writer<File>,
     is_writing: &AtomicBool,
     out: Output,
@@ -291,7 +311,10 @@ async fn read(
     let mut absence = Absence::default();
     let mut sought = BTreeSet::new();
     while left > 0 {
-        let most = RECORDS_AT_ONCE.min(usize::try_from(left).unwrap_or(usize::MAX));
+        // A group commits all records of a poll, so it must not get more than can be written.
+        let is_limited = selector.is_none() || args.group.is_some();
+        let room = usize::try_from(left).ok().filter(|_| is_limited);
+        let most = RECORDS_AT_ONCE.min(room.unwrap_or(usize::MAX));
         let records = match consumer.poll(most, POLL_TIMEOUT).await {
             Ok(records) => records,
             Err(error) => match error.kind() {
@@ -305,7 +328,12 @@ async fn read(
         writer.begin();
         for record in &records {
             // The group counts everything that this member was given as processed, so everything is written.
-            if args.group.is_some() || ends.includes(record) {
+            if left > 0 && (args.group.is_some() || ends.includes(record)) {
+                if let Some(selector) = &mut selector
+                    && !selector.matches(record).await?
+                {
+                    continue;
+                }
                 match &decoder {
                     Some(decoder) => writer.add_decoded(record, &decoder.decode(record).await?),
                     None => writer.add(record),
@@ -401,6 +429,7 @@ mod tests {
             exit_at_end: false,
             format: None,
             decode: false,
+            filter: None,
             isolation: IsolationLevel::Committed,
         };
         assert_eq!(partitions(&args(vec![]), 3).unwrap().len(), 3);

@@ -269,6 +269,7 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
         Produce => ("POST", format!("{topic}/records"), r#"{"value":"x"}"#),
         Fetch => ("GET", format!("{topic}/records?partition=0&offset=0"), ""),
         ListOffsets => ("GET", format!("{topic}/offsets"), ""),
+        DeleteRecords => ("DELETE", format!("/v1/topics/{NOTHING}/records"), ""),
         DescribeTopic => ("GET", topic.clone(), ""),
         // More replicas than there are nodes, so that nothing is created.
         CreateTopic => {
@@ -293,6 +294,7 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
     };
     // Other routes that need the same right.
     let others = match operation {
+        Fetch => vec![("POST", format!("{topic}/search"), "{}")],
         ListOffsets => vec![("GET", format!("{topic}/usage"), "")],
         CommitOffsets => vec![("POST", format!("{group}/reset"), r#"{"topic":"table","to":"earliest"}"#)],
         AlterUsers => {

@@ -1,0 +1,289 @@
+//! The search of one partition, a window of offsets at a time.
+//!
+//! A log can only be read forwards. To go backwards, a scan reads the last window of its range and looks at its records
+//! in reverse. The size of the records so far decides the next window.
+
+use super::Order;
+use crate::filter::{Filter, Verdict};
+use crate::http::problem::Problem;
+use crate::http::typed;
+use axum::http::StatusCode;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+use strandline_client::schemas::codec::{Codec, CodecError};
+use strandline_client::{Client, ConsumerRecord, ErrorKind, OffsetSpec, ReadOptions, TopicPartition};
+use tokio::time::Instant;
+
+/// Bytes of record batches in one fetch.
+const MIN_FETCH_BYTES: u64 = 32 << 10;
+const MAX_FETCH_BYTES: u64 = 1 << 20;
+/// A window is given up if its records are this much larger than intended.
+const MAX_EXCESS: u64 = 2;
+/// Largest growth from one window to the next.
+const GROWTH: i64 = 8;
+/// Memory of a record besides its bytes.
+const RECORD_OVERHEAD: u64 = size_of::<ConsumerRecord>() as u64;
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time for which a leader may hold a fetch after it has answered one without records.
+const SECOND_TRY: Duration = Duration::from_secs(1);
+/// Time for comparing the records of one window. A few bytes can take long to decode.
+const COMPARE_TIME: Duration = Duration::from_millis(100);
+
+/// The state that the scans of a search share.
+pub(super) struct Query {
+    pub(super) client: Client,
+    pub(super) codec: Codec,
+    pub(super) filter: Filter,
+    pub(super) order: Order,
+}
+
+/// The limits of one [`Scan::advance`].
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    pub(super) first_window: i64,
+    pub(super) window_bytes: u64,
+    /// Matches that the answer has room for.
+    pub(super) matches: usize,
+    /// Bytes of matches that the scan may hold.
+    pub(super) share: u64,
+    /// Whether it may hold one match that exceeds its share.
+    pub(super) may_exceed: bool,
+}
+
+pub(super) struct Scan {
+    tp: TopicPartition,
+    order: Order,
+    /// Offsets that were not compared yet.
+    range: Range<i64>,
+    /// Matches that were not returned yet, each with the value of `undecoded` before it.
+    matches: VecDeque<(ConsumerRecord, u64)>,
+    /// Timestamp of the last record that was looked at.
+    frontier: Option<i64>,
+    /// Offsets in the next window; `None` before the first.
+    window: Option<i64>,
+    bytes_per_offset: u64,
+    undecoded: u64,
+    pub(super) bytes_read: u64,
+    pub(super) bytes_held: u64,
+    /// Whether the next record of the range is a match for which there was no room.
+    pub(super) is_parked: bool,
+    pub(super) failure: Option<String>,
+}
+
+impl Scan {
+    pub(super) fn new(tp: TopicPartition, range: Range<i64>, order: Order) -> Scan {
+        Scan {
+            tp,
+            order,
+            range,
+            matches: VecDeque::new(),
+            frontier: None,
+            window: None,
+            bytes_per_offset: 1 << 10,
+            undecoded: 0,
+            bytes_read: 0,
+            bytes_held: 0,
+            is_parked: false,
+            failure: None,
+        }
+    }
+
+    pub(super) fn partition(&self) -> i32 {
+        self.tp.partition
+    }
+
+    pub(super) fn has_match(&self) -> bool {
+        !self.matches.is_empty()
+    }
+
+    pub(super) fn needs_read(&self) -> bool {
+        !self.has_match() && !self.range.is_empty() && self.failure.is_none()
+    }
+
+    pub(super) fn is_unread(&self) -> bool {
+        self.needs_read() && self.frontier.is_none()
+    }
+
+    /// The place of the scan's next record in the answer: the largest rank comes first.
+    pub(super) fn rank(&self) -> (i64, bool, bool) {
+        let time = self.matches.front().map(|(record, _)| record.timestamp_ms).or(self.frontier);
+        let rank = time.map_or(i64::MAX, |time| if self.order == Order::Newest { time } else { !time });
+        (rank, self.has_match(), self.is_parked)
+    }
+
+    pub(super) fn take_match(&mut self) -> Option<ConsumerRecord> {
+        let (record, _) = self.matches.pop_front()?;
+        self.bytes_held -= weight(&record);
+        Some(record)
+    }
+
+    /// The offsets that a later request must search.
+    pub(super) fn unreturned(&self) -> Range<i64> {
+        match (self.matches.front(), self.order) {
+            (None, _) => self.range.clone(),
+            (Some((next, _)), Order::Newest) => self.range.start..next.offset + 1,
+            (Some((next, _)), Order::Oldest) => next.offset..self.range.end,
+        }
+    }
+
+    pub(super) fn remaining(&self) -> i64 {
+        let range = self.unreturned();
+        (range.end - range.start).max(0)
+    }
+
+    /// Records that could not be decoded, without those that a later request counts.
+    pub(super) fn undecoded(&self) -> u64 {
+        self.matches.front().map_or(self.undecoded, |(_, before)| *before)
+    }
+
+    /// Searches the next window. A partition that cannot be read sets [`failure`](Self::failure).
+    ///
+    /// # Errors
+    /// If the cluster cannot look up a schema.
+    pub(super) async fn advance(&mut self, query: &Query, step: Step) -> Result<(), Problem> {
+        let read = tokio::time::timeout(READ_TIMEOUT, self.read_window(&query.client, step)).await;
+        let (window, mut records) = match read
+            .unwrap_or_else(|_| Err(format!("the leader did not answer within {READ_TIMEOUT:?}")))
+        {
+            Ok(read) => read,
+            Err(why) => {
+                self.failure = Some(why);
+                return Ok(());
+            }
+        };
+        if self.order == Order::Newest {
+            records.reverse();
+        }
+        let before = self.range.end - self.range.start;
+        let compare = self.compare(query, step, &records);
+        let compared = if query.filter.is_empty() { compare.await } else { typed::asking(compare).await? };
+        let is_through = compared.map_err(|error| {
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "schemas-unavailable", error.to_string())
+        })?;
+        if is_through {
+            self.pass(window);
+        }
+        let passed = before - (self.range.end - self.range.start);
+        let fitting = i64::try_from(step.window_bytes / self.bytes_per_offset).unwrap_or(i64::MAX);
+        let useful =
+            if query.filter.is_empty() && !records.is_empty() { step.matches as i64 } else { fitting };
+        let next = passed.saturating_mul(if is_through { GROWTH } else { 2 });
+        // Gaps that compaction has left cost nothing to read.
+        self.window = Some(if records.is_empty() { next } else { next.min(fitting).min(useful) }.max(1));
+        Ok(())
+    }
+
+    /// Compares records until a limit is reached. Returns whether it has passed them all.
+    async fn compare(
+        &mut self,
+        query: &Query,
+        step: Step,
+        records: &[ConsumerRecord],
+    ) -> Result<bool, CodecError> {
+        let until = Instant::now() + COMPARE_TIME;
+        self.is_parked = false;
+        for (index, record) in records.iter().enumerate() {
+            if self.matches.len() >= step.matches || index > 0 && Instant::now() >= until {
+                return Ok(false);
+            }
+            self.frontier = Some(record.timestamp_ms);
+            match query.filter.check(record, &query.codec).await? {
+                Verdict::NoMatch => {}
+                Verdict::Undecoded => self.undecoded += 1,
+                Verdict::Match => {
+                    let bytes = self.bytes_held + weight(record);
+                    if bytes > step.share && (self.has_match() || !step.may_exceed) {
+                        self.is_parked = true;
+                        return Ok(false);
+                    }
+                    self.bytes_held = bytes;
+                    self.matches.push_back((record.detached(), self.undecoded));
+                }
+            }
+            self.pass(record.offset..record.offset + 1);
+        }
+        Ok(true)
+    }
+
+    /// Removes these offsets from the range, and those that come before them in the order of the search.
+    fn pass(&mut self, offsets: Range<i64>) {
+        match self.order {
+            Order::Newest => self.range.end = offsets.start,
+            Order::Oldest => self.range.start = offsets.end,
+        }
+    }
+
+    /// Reads all records of some offsets at the near end of the range.
+    async fn read_window(
+        &mut self,
+        client: &Client,
+        step: Step,
+    ) -> Result<(Range<i64>, Vec<ConsumerRecord>), String> {
+        let mut size = self.window.unwrap_or(step.first_window);
+        loop {
+            let Range { start, end } = self.range.clone();
+            let window = match self.order {
+                Order::Newest => start.max(end.saturating_sub(size))..end,
+                Order::Oldest => start..end.min(start.saturating_add(size)),
+            };
+            let (reached, records) =
+                self.read(client, window.clone(), step.window_bytes * MAX_EXCESS).await?;
+            if reached == window.end || self.order == Order::Oldest {
+                return Ok((window.start..reached, records));
+            }
+            size = ((window.end - reached) / 2).min(records.len() as i64 / 2).max(1);
+        }
+    }
+
+    /// Reads a window from its start until `max_bytes`. Returns the offset that was reached, and the records.
+    async fn read(
+        &mut self,
+        client: &Client,
+        window: Range<i64>,
+        max_bytes: u64,
+    ) -> Result<(i64, Vec<ConsumerRecord>), String> {
+        let (mut position, mut records, mut bytes) = (window.start, Vec::new(), 0);
+        let mut max_wait = Duration::ZERO;
+        while position < window.end && bytes <= max_bytes {
+            let offsets = window.end.abs_diff(position);
+            let expected = offsets.saturating_mul(self.bytes_per_offset);
+            let options = ReadOptions {
+                max_records: offsets.min(max_bytes / RECORD_OVERHEAD + 1) as usize,
+                max_bytes: expected.clamp(MIN_FETCH_BYTES, MAX_FETCH_BYTES) as u32,
+                max_wait,
+            };
+            let page = match client.read(&self.tp, OffsetSpec::Offset(position), options).await {
+                Ok(page) => page,
+                Err(error) => match error.kind() {
+                    // Retention has deleted the records since the search began.
+                    ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > position => {
+                        position = window.end.min(*log_start_offset);
+                        continue;
+                    }
+                    _ => return Err(error.message().to_owned()),
+                },
+            };
+            if page.next_offset <= position && !max_wait.is_zero() {
+                return Err(format!("the leader returns no records at offset {position}"));
+            }
+            max_wait = if page.next_offset <= position { SECOND_TRY } else { Duration::ZERO };
+            position = page.next_offset.clamp(position, window.end);
+            for record in page.records.into_iter().take_while(|record| record.offset < window.end) {
+                bytes += weight(&record);
+                self.bytes_read += weight(&record) - RECORD_OVERHEAD;
+                records.push(record);
+            }
+        }
+        self.bytes_per_offset = (bytes / position.abs_diff(window.start).max(1)).max(1);
+        Ok((position, records))
+    }
+}
+
+/// Approximate memory of a record, in bytes.
+pub(super) fn weight(record: &ConsumerRecord) -> u64 {
+    let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
+    let headers =
+        record.headers.iter().map(|header| size_of_val(header) + header.key.len() + length(&header.value));
+    (length(&record.key) + length(&record.value) + headers.sum::<usize>()) as u64 + RECORD_OVERHEAD
+}

@@ -1,0 +1,119 @@
+//! A record with its exact bytes. Unlike an event of `/consume`, it passes through a JSON parser unchanged.
+
+use super::scan::weight;
+use crate::app::App;
+use crate::http::problem::Problem;
+use crate::http::typed::{DecodedPart, DecodedRecord, Decoder, UsedSchema};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde::Serialize;
+use strandline_client::ConsumerRecord;
+use utoipa::ToSchema;
+
+/// An answer ends with the record that brings it to this size.
+const ANSWER_BYTES: u64 = 2 << 20;
+
+/// Converts the records of one answer.
+pub(super) struct RecordWriter {
+    decoder: Decoder,
+    bytes: u64,
+    /// Why schemas cannot be looked up. The records are readable all the same, and further ones are not decoded.
+    pub(super) schema_error: Option<String>,
+}
+
+impl RecordWriter {
+    pub(super) fn new(app: &App) -> RecordWriter {
+        RecordWriter { decoder: Decoder::new(app), bytes: 0, schema_error: None }
+    }
+
+    /// Whether the answer must end here. Never true before the first record.
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= ANSWER_BYTES || self.decoder.is_full()
+    }
+
+    pub(super) async fn write(&mut self, record: &ConsumerRecord) -> Result<StoredRecord, Problem> {
+        self.bytes += weight(record);
+        if self.schema_error.is_none() {
+            match self.decoder.record(record).await {
+                Ok(decoded) => return Ok(StoredRecord::new(record, decoded)),
+                Err(problem) if problem.status().is_server_error() => {
+                    self.schema_error = problem.to_value()["detail"].as_str().map(str::to_owned);
+                }
+                Err(problem) => return Err(problem),
+            }
+        }
+        Ok(StoredRecord::new(record, DecodedRecord { key: DecodedPart::Plain, value: DecodedPart::Plain }))
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct StoredRecord {
+    partition: i32,
+    offset: i64,
+    timestamp: i64,
+    key: Option<StoredBytes>,
+    value: Option<StoredBytes>,
+    /// In the order of the record; names may repeat.
+    headers: Vec<StoredHeader>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct StoredHeader {
+    name: String,
+    value: Option<StoredBytes>,
+}
+
+/// A key or a value.
+#[derive(Serialize, ToSchema)]
+struct StoredBytes {
+    /// The bytes, if they are UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+    /// The bytes otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+    /// The text of the JSON that `schema` makes of the bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema: Option<UsedSchema>,
+    /// Why bytes that name a schema were not decoded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl StoredRecord {
+    fn new(record: &ConsumerRecord, decoded: DecodedRecord) -> StoredRecord {
+        let headers = record.headers.iter().map(|header| StoredHeader {
+            name: String::from_utf8_lossy(&header.key).into_owned(),
+            value: StoredBytes::new(header.value.as_deref(), DecodedPart::Plain),
+        });
+        StoredRecord {
+            partition: record.partition,
+            offset: record.offset,
+            timestamp: record.timestamp_ms,
+            key: StoredBytes::new(record.key.as_deref(), decoded.key),
+            value: StoredBytes::new(record.value.as_deref(), decoded.value),
+            headers: headers.collect(),
+        }
+    }
+}
+
+impl StoredBytes {
+    fn new(bytes: Option<&[u8]>, decoded: DecodedPart) -> Option<StoredBytes> {
+        let bytes = bytes?;
+        let text = std::str::from_utf8(bytes).ok().map(str::to_owned);
+        let (decoded, schema, error) = match decoded {
+            DecodedPart::Plain => (None, None, None),
+            DecodedPart::Json(json, schema) => (Some(json.get().to_owned()), Some(schema), None),
+            DecodedPart::Failed(why) => (None, None, Some(why)),
+        };
+        Some(StoredBytes {
+            base64: text.is_none().then(|| BASE64.encode(bytes)),
+            text,
+            decoded,
+            schema,
+            error,
+        })
+    }
+}

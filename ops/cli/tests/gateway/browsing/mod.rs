@@ -1,0 +1,68 @@
+//! The routes with which the dashboard shows records, topics, nodes and transactions.
+
+mod administration;
+mod filters;
+mod rights;
+mod search;
+
+use crate::common::{Dev, http, wait_for};
+use serde_json::{Value, json};
+
+/// One node with its gateway.
+struct Site {
+    dev: Dev,
+}
+
+impl Site {
+    fn start(flags: &[&str]) -> Site {
+        let site = Site { dev: Dev::start_with(1, flags) };
+        wait_for("the gateway to be ready", || site.get("/readyz").status == 200);
+        site
+    }
+
+    fn get(&self, path: &str) -> http::Answer {
+        http::get(&self.dev.http(1), path)
+    }
+
+    fn send(&self, method: &str, path: &str, body: &Value) -> http::Answer {
+        http::request(&self.dev.http(1), method, path, &["content-type: application/json"], &body.to_string())
+    }
+
+    fn create(&self, topic: &str, partitions: i32) {
+        let body = json!({ "name": topic, "partitions": partitions, "configs": { "retention.ms": "-1" } });
+        self.send("POST", "/v1/topics", &body).expect(201);
+    }
+
+    fn write(&self, topic: &str, events: impl IntoIterator<Item = Value>) {
+        self.send("POST", &format!("/v1/topics/{topic}/records"), &events.into_iter().collect()).expect(200);
+    }
+
+    fn search(&self, topic: &str, request: &Value) -> http::Answer {
+        self.send("POST", &format!("/v1/topics/{topic}/search"), request)
+    }
+
+    /// Continues a search to its end, and returns all answers.
+    fn search_all(&self, topic: &str, mut request: Value) -> Vec<Value> {
+        let mut answers = Vec::new();
+        loop {
+            let answer = self.search(topic, &request).expect(200);
+            assert_eq!(answer["complete"], answer["cursor"].is_null(), "{request}");
+            assert_ne!(answer["cursor"], request.get("cursor").cloned().unwrap_or(json!("")), "no progress");
+            request["cursor"] = answer["cursor"].clone();
+            answers.push(answer);
+            if request["cursor"].is_null() {
+                return answers;
+            }
+        }
+    }
+
+    /// The timestamps of all records that a search finds, in its order.
+    fn times(&self, topic: &str, request: Value) -> Vec<i64> {
+        self.search_all(topic, request).iter().flat_map(times).collect()
+    }
+}
+
+fn times(answer: &Value) -> Vec<i64> {
+    let records = answer["records"].as_array().expect("records");
+    records.iter().map(|record| record["timestamp"].as_i64().expect("a number")).collect()
+}

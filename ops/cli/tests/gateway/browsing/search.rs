@@ -1,0 +1,135 @@
+//! The order, the budget and the cursors of a search.
+
+use super::{Site, times};
+use crate::common::{Dev, http, wait_for};
+use serde_json::{Value, json};
+
+#[test]
+fn records_of_all_partitions_come_in_the_order_of_their_timestamps() {
+    let site = Site::start(&[]);
+    site.create("t", 12);
+    // Partition 0 stays empty, and partition 11 has all of the newest records.
+    let partition = |n: i64| if n >= 250 { 11 } else { 1 + n * n % 10 };
+    site.write("t", (0..300).map(|n| json!({ "partition": partition(n), "timestamp": n, "value": n })));
+
+    let first = site.search("t", &json!({})).expect(200);
+    assert_eq!(times(&first), (250..300).rev().collect::<Vec<_>>());
+    assert_eq!((&first["stoppedBy"], &first["remaining"]), (&json!("matches"), &json!(250)));
+    assert_eq!(site.times("t", json!({ "max": 37 })), (0..300).rev().collect::<Vec<_>>());
+    assert_eq!(site.times("t", json!({ "max": 37, "order": "oldest" })), (0..300).collect::<Vec<_>>());
+    assert_eq!(site.times("t", json!({ "timestamp": 3 })), [3, 2, 1, 0]);
+    assert_eq!(site.times("t", json!({ "timestamp": 298, "order": "oldest" })), [298, 299]);
+    assert_eq!(site.times("t", json!({ "partition": 11, "offset": 1 })), [251, 250]);
+    assert_eq!(site.times("t", json!({ "partition": 11, "offset": 49, "order": "oldest" })), [299]);
+
+    // Later records are not part of a search that has begun; `since` finds them, also in a new partition.
+    site.send("POST", "/v1/topics/t/partitions", &json!({ "partitions": 13 }));
+    site.write("t", [0, 11, 12].map(|p| json!({ "partition": p, "timestamp": 1000 + p, "value": 0 })));
+    assert_eq!(site.times("t", json!({ "cursor": first["cursor"] })), (0..250).rev().collect::<Vec<_>>());
+    let later = site.search("t", &json!({ "since": first["ends"] })).expect(200);
+    assert_eq!(times(&later), [1012, 1011, 1000]);
+    assert!(site.times("t", json!({ "since": later["ends"] })).is_empty());
+
+    for wrong in [json!({ "offset": 1 }), json!({ "cursor": "x" }), json!({ "max": 0 }), json!({ "from": 1 })]
+    {
+        site.search("t", &wrong).expect(400);
+    }
+    site.search("t", &json!({ "partition": 13 })).expect(404);
+    site.search("none", &json!({})).expect(404);
+
+    // Records that are deleted meanwhile end the search, and a new topic of the same name is not mistaken for it.
+    site.send("DELETE", "/v1/topics/t/records", &json!({})).expect(200);
+    assert!(site.times("t", json!({ "cursor": first["cursor"] })).is_empty());
+    site.dev.ok(&["topic", "delete", "t"]);
+    site.create("t", 13);
+    assert_eq!(
+        site.search("t", &json!({ "cursor": first["cursor"] })).expect(409)["type"],
+        "/docs#topic-replaced"
+    );
+}
+
+#[test]
+fn a_search_that_ends_with_its_budget_is_not_complete_and_can_be_continued() {
+    let site = Site::start(&[]);
+    site.create("t", 20);
+    for part in 0..4 {
+        let event = |n: i64| {
+            let value = json!({ "n": n, "rare": n % 1000 == 7, "text": "x".repeat(200) });
+            json!({ "partition": n % 20, "timestamp": n, "value": value })
+        };
+        site.write("t", (part * 1000..(part + 1) * 1000).map(event));
+    }
+    for (order, budget) in [("newest", "maxBytes"), ("oldest", "maxBytes"), ("newest", "timeMs")] {
+        let answers = site.search_all("t", json!({ "filter": "value.rare=true", "order": order, budget: 1 }));
+        let mut found: Vec<i64> = answers.iter().flat_map(times).collect();
+        found.sort_unstable();
+        assert_eq!(found, [7, 1007, 2007, 3007], "{order} {budget}");
+        assert_eq!(answers[0]["stoppedBy"], if budget == "timeMs" { "time" } else { "bytes" });
+        assert_eq!(answers.iter().filter_map(|answer| answer["searched"].as_i64()).sum::<i64>(), 4000);
+    }
+    let nothing = site.search("t", &json!({ "filter": "absent", "maxBytes": 1 })).expect(200);
+    assert_eq!((times(&nothing).len(), &nothing["complete"]), (0, &json!(false)));
+}
+
+#[test]
+fn large_records_among_small_ones_are_all_returned_in_answers_of_bounded_size() {
+    let site = Site::start(&[]);
+    site.create("t", 8);
+    let small = |n: i64| json!({ "partition": 0, "timestamp": n, "value": 1 });
+    site.write("t", (0..100).map(small));
+    for n in 100..120 {
+        let partition = if n < 112 { 0 } else { n % 8 };
+        site.write("t", [json!({ "partition": partition, "timestamp": n, "value": "x".repeat(700_000) })]);
+    }
+    site.write("t", (120..200).map(small));
+    let answers = site.search_all("t", json!({ "max": 1000, "timeMs": 5000 }));
+    assert_eq!(answers.iter().flat_map(times).collect::<Vec<_>>(), (0..200).rev().collect::<Vec<_>>());
+    let bytes = |answer: &Value| -> usize {
+        let records = answer["records"].as_array().expect("records");
+        records.iter().filter_map(|record| record["value"]["text"].as_str()).map(str::len).sum()
+    };
+    assert!(answers.iter().all(|answer| bytes(answer) < 3 << 20));
+}
+
+#[test]
+fn a_record_keeps_its_exact_bytes() {
+    let site = Site::start(&[]);
+    site.create("t", 1);
+    let text = "\u{feff}{ \"b\": 12.50, \"1\": 1e3 }";
+    let headers = json!({ "h": ["a", null] });
+    site.write(
+        "t",
+        [json!({ "timestamp": 5, "key": "/wA=", "keyEncoding": "base64", "value": text, "valueEncoding": "text", "headers": headers })],
+    );
+    assert_eq!(
+        site.search("t", &json!({})).expect(200)["records"],
+        json!([{ "partition": 0, "offset": 0, "timestamp": 5, "key": { "base64": "/wA=" }, "value": { "text": text },
+                 "headers": [{ "name": "h", "value": { "text": "a" } }, { "name": "h", "value": null }] }])
+    );
+}
+
+#[test]
+fn a_partition_without_a_leader_is_named_and_searched_when_it_is_back() {
+    let dev = Dev::start(3);
+    dev.ok(&["topic", "create", "t", "--partitions", "3", "--replication", "1"]);
+    let events: Value = (0..3).map(|partition| json!({ "partition": partition, "value": 1 })).collect();
+    http::post(&dev.http(1), "/v1/topics/t/records", &events.to_string()).expect(200);
+    let search = |request: &Value| http::post(&dev.http(1), "/v1/topics/t/search", &request.to_string());
+    let node = dev.pid(3).expect("it runs");
+    crate::common::signal(node, libc::SIGSTOP);
+    let mut answer = Value::Null;
+    wait_for("the other two partitions", || {
+        answer = search(&json!({})).json();
+        answer["records"].as_array().is_some_and(|records| records.len() == 2)
+    });
+    crate::common::signal(node, libc::SIGCONT);
+    assert_eq!(
+        (&answer["complete"], answer["unavailable"].as_array().map(Vec::len)),
+        (&json!(false), Some(1))
+    );
+    let rest = json!({ "cursor": answer["cursor"] });
+    wait_for("the third partition", || {
+        let last = search(&rest).json();
+        last["complete"] == true && last["records"][0]["partition"] == answer["unavailable"][0]["partition"]
+    });
+}
