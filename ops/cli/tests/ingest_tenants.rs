@@ -192,7 +192,10 @@ fn reading(admin: &User, ann: &User, bob: &User) {
         );
 
         let status = user.read("/get_status");
-        let counts = json!({ "processed": count, "rejected": 1, "failed": 1, "duplicates": duplicates });
+        let mut counts = json!({ "processed": count, "rejected": 1, "failed": 1, "duplicates": duplicates });
+        if duplicates > 0 {
+            counts["resent"] = duplicates.into();
+        }
         assert_eq!(
             (&status["tenant"], &status["counts"], &status["lag"]),
             (&json!(tenant), &counts, &Value::Null)

@@ -43,8 +43,12 @@ impl ClusterRules {
 
     /// The document for editing: TOML, or JSON if a schema has a value that TOML lacks, such as `null`.
     pub fn to_text(&self) -> String {
+        // As values, these defaults would no longer follow the version of the rules.
+        let defaults = self.rules.versioned_defaults().into_iter();
+        let comments: String = defaults.map(|(key, names)| format!("# {key} = {names:?}\n")).collect();
         let toml = toml::to_string(self)
             .ok()
+            .map(|text| text.replacen("\ntime_formats = ", &format!("\n{comments}time_formats = "), 1))
             .filter(|text| toml::from_str::<Self>(text).is_ok_and(|read| read == *self));
         toml.unwrap_or_else(|| format!("{:#}\n", self.to_json()))
     }

@@ -76,12 +76,21 @@ pub(super) struct Counts {
     failed: u64,
     /// Duplicates: those that this gateway has recognised since its start, and those that the store found.
     duplicates: u64,
+    /// The part of `duplicates` that only this gateway knows; absent if 0. The rest is the same on all gateways.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resent: Option<u64>,
 }
 
 impl Counts {
     /// `resent` is the number of duplicates that this gateway has recognised.
     pub(super) fn new(Totals { processed, rejected, failed, duplicates }: Totals, resent: u64) -> Counts {
-        Counts { processed, rejected, failed, duplicates: duplicates + resent }
+        Counts {
+            processed,
+            rejected,
+            failed,
+            duplicates: duplicates + resent,
+            resent: (resent > 0).then_some(resent),
+        }
     }
 }
 

@@ -72,6 +72,19 @@ impl Default for RulesConfig {
     }
 }
 
+impl RulesConfig {
+    /// The keys that follow the version of the rules because they are not set, with their latest defaults.
+    pub(crate) fn versioned_defaults(&self) -> Vec<(&'static str, Vec<String>)> {
+        let latest = VersionedNames::new(self, RulesVersion::LATEST);
+        let all = [
+            ("time_fields", &self.time_fields, latest.time_fields),
+            ("id_fields", &self.id_fields, latest.id_fields),
+            ("id_headers", &self.id_headers, latest.id_headers),
+        ];
+        all.into_iter().filter(|(_, set, _)| set.is_none()).map(|(key, _, names)| (key, names)).collect()
+    }
+}
+
 /// Lists of names whose default depends on the version of the rules.
 #[derive(Clone, Debug)]
 pub(super) struct VersionedNames {
