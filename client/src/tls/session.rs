@@ -176,6 +176,12 @@ fn explain_certificate(why: &CertificateError) -> String {
             presented.iter().map(|name| plain_name(name)).collect::<Vec<_>>().join(", "),
             expected.to_str()
         ),
+        // rustls has no variant for this error of webpki.
+        CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
+            "the node's certificate is that of a CA (CA:TRUE), as `openssl req -x509` makes it by default; issue one for \
+             the node with `strandline cert node`, or add `-addext basicConstraints=CA:FALSE`"
+                .to_owned()
+        }
         other => format!("the node's certificate is not valid: {}", rustls::Error::from(other.clone())),
     }
 }

@@ -15,6 +15,9 @@ pub mod shell;
 /// its own cluster's id in the same header.
 pub const CLUSTER_HEADER: &str = "strandline-cluster-id";
 
+#[doc(hidden)]
+pub mod pem;
+
 /// The protocol between clients and brokers (`strandline.v1`).
 #[allow(clippy::all, clippy::disallowed_methods, missing_docs)]
 pub mod v1 {

@@ -107,6 +107,7 @@ async fn authorities(access: &Access) -> Result<RootCertStore, String> {
         roots.add_parsable_certificates(env.system_authorities());
         let own = own.and_then(|path| disk.read_file(Path::new(&path), MAX_AUTHORITIES_BYTES).ok());
         if let Some(pem) = own {
+            let pem = strandline_wire::pem::tidy(&pem);
             roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok));
         }
         roots

@@ -12,6 +12,7 @@ use rustls::{RootCertStore, crypto::CryptoProvider, sign::CertifiedKey};
 use std::path::PathBuf;
 use std::sync::Arc;
 use strandline_storage::disk::Disk;
+use strandline_wire::pem::{tidy, why_no_certificate, why_no_key};
 
 /// Largest PEM file that is read. The authorities of a whole system take about 200 KiB.
 const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -55,12 +56,8 @@ impl KeyFiles {
         let (certificate, key) = (self.certificate.display(), self.key.display());
         let chain = certificates(&pem.certificate).map_err(|why| format!("{certificate}: {why}"))?;
         let facts = facts(&chain[0]).map_err(|why| format!("{certificate}: {why}"))?;
-        let private = PrivateKeyDer::from_pem_slice(&pem.key).map_err(|_| {
-            match pem.key.windows(9).any(|text| text == b"ENCRYPTED") {
-                true => format!("{key} is protected by a password; a node needs the key without one"),
-                false => format!("{key} has no private key in PEM form{}", binary_advice(&pem.key)),
-            }
-        })?;
+        let private = PrivateKeyDer::from_pem_slice(&tidy(&pem.key))
+            .map_err(|_| format!("{key}: no usable private key: {}", why_no_key(&pem.key)))?;
         let signing = provider
             .key_provider
             .load_private_key(private)
@@ -80,6 +77,12 @@ impl KeyFiles {
             }
             None => return Err(format!("{key} is not the private key of the certificate in {certificate}")),
         }
+        if rustls::server::ParsedCertificate::try_from(&chain[0]).is_err() {
+            return Err(format!(
+                "{certificate}: TLS needs a valid certificate of X.509 version 3 with subjectAltName; `openssl x509 -req` \
+                 makes version 1 unless it gets `-extfile`"
+            ));
+        }
         let certified = CertifiedKey::new(chain, signing);
         let mut roots = RootCertStore::empty();
         if let Some(path) = &self.authorities {
@@ -94,22 +97,9 @@ impl KeyFiles {
 
 /// Returns the certificates of a PEM text, at least one.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(format!("there is no certificate in PEM form{}", binary_advice(pem))),
-        Err(error) => Err(format!("the PEM text is damaged: {error}")),
-    }
-}
-
-/// Says how to convert a file that is not PEM, if it begins like everything in DER form.
-fn binary_advice(content: &[u8]) -> &'static str {
-    match content.first() {
-        Some(0x30) => {
-            "; the file is binary (PKCS#12 or DER): convert PKCS#12 with `openssl pkcs12 -in FILE -nodes -out PEM_FILE`"
-        }
-        _ => "",
-    }
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&tidy(pem)).collect();
+    let unusable = || format!("no usable certificate: {}", why_no_certificate(pem));
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(unusable)
 }
 
 /// Result of a check of the files.

@@ -41,7 +41,7 @@ pub fn client_config(
         Some((chain, key)) => {
             let chain =
                 certificates(chain.as_bytes()).map_err(|why| format!("the link's certificate: {why}"))?;
-            let key = PrivateKeyDer::from_pem_slice(key.expose().as_bytes())
+            let key = PrivateKeyDer::from_pem_slice(&strandline_wire::pem::tidy(key.expose().as_bytes()))
                 .map_err(|_| "the link's key is not a private key in PEM form without a password")?;
             let config = builder.with_client_auth_cert(chain, key);
             config.map_err(|error| format!("the link's certificate and key cannot be used: {error}"))?
