@@ -1,5 +1,7 @@
 //! The client and its options. The state that its parts share is in [`crate::inner`].
 
+mod bootstrap;
+
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::connection::{Connector, Pool};
 use crate::error::{Error, Result};
@@ -75,7 +77,8 @@ fn system_clock() -> i64 {
 
 impl ClientBuilder {
     /// Sets the addresses of one or more brokers as `host:port`, separated by commas. One reachable broker is
-    /// enough to find the others. Default: `127.0.0.1:7070`.
+    /// enough to find the others. Default: `127.0.0.1:7070`. A scheme such as `grpc://` is ignored; one such as
+    /// `https://` needs [`tls`](Self::tls).
     pub fn bootstrap(mut self, addresses: impl Into<String>) -> Self {
         self.bootstrap = addresses.into();
         self
@@ -158,11 +161,8 @@ impl ClientBuilder {
     /// # Errors
     /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if an option is unusable.
     pub fn build(self) -> Result<Client> {
-        let bootstrap: Vec<Arc<str>> =
-            self.bootstrap.split(',').map(str::trim).filter(|a| !a.is_empty()).map(Arc::from).collect();
-        if bootstrap.is_empty() {
-            return Err(Error::invalid("bootstrap is empty: give at least one broker as host:port"));
-        }
+        let may_encrypt = self.tls.is_some() || self.connector.is_some();
+        let bootstrap = bootstrap::parse(&self.bootstrap, may_encrypt)?;
         for (what, value) in [
             ("connect_timeout", self.connect_timeout),
             ("request_timeout", self.request_timeout),
@@ -181,14 +181,6 @@ impl ClientBuilder {
         let tls = self.tls.map(TlsClient::new).transpose()?;
         let login = self.credentials.map(Login::new).transpose()?;
         let pool = Pool::new(self.connector, tls, login, self.connect_timeout, &self.client_id);
-        for address in &bootstrap {
-            if address
-                .rsplit_once(':')
-                .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
-            {
-                return Err(Error::invalid(format!("{address:?} in bootstrap is not of the form host:port")));
-            }
-        }
         let seed = self.seed.unwrap_or_else(|| rand::make_rng::<StdRng>().random());
         Ok(Client {
             inner: Arc::new(Inner::new(
