@@ -97,9 +97,7 @@ impl Peers {
             connected.store(true, Ordering::Relaxed);
             let channel = net::channel(&once, addr).map_err(|error| ProbeError::Failed(error.to_string()))?;
             let reply = PeerClient::new(channel).probe(request).await;
-            reply
-                .map(tonic::Response::into_inner)
-                .map_err(|status| ProbeError::Failed(status.message().to_owned()))
+            reply.map(tonic::Response::into_inner).map_err(|status| ProbeError::Failed(explain(&status)))
         };
         tokio::time::timeout(deadline, call).await.unwrap_or_else(|_| {
             let why = format!("no answer within {} ms", deadline.as_millis());
@@ -109,6 +107,16 @@ impl Peers {
             })
         })
     }
+}
+
+/// Describes the failure of a call that the peer listeners of all releases serve.
+pub fn explain(status: &tonic::Status) -> String {
+    if status.code() == tonic::Code::Unimplemented {
+        return "this is not a node's port for other nodes (listen.peer, 7170 by default), but perhaps its port for \
+                clients"
+            .to_owned();
+    }
+    status.message().to_owned()
 }
 
 /// Reason why a probe failed.

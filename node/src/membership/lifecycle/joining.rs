@@ -3,6 +3,8 @@
 use super::{ASK_AGAIN, ASK_AGAIN_MAX, RaftGate};
 use crate::context::Context;
 use crate::error::RunError;
+use crate::net::peers;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +61,7 @@ pub async fn join(context: &Arc<Context>, gate: &RaftGate, members: &[String]) -
         ..JoinRequest::default()
     };
     let mut last = String::new();
+    let mut reported = BTreeSet::new();
     let mut was_let_in = false;
     let mut pause = ASK_AGAIN;
     while tokio::time::Instant::now() < deadline {
@@ -94,7 +97,10 @@ pub async fn join(context: &Arc<Context>, gate: &RaftGate, members: &[String]) -
                 (asked, target) = next_member(members, asked);
             }
             Ok(Err(status)) => {
-                last = status.message().to_owned();
+                last = peers::explain(&status);
+                if reported.insert(target.clone()) {
+                    tracing::warn!("cannot join the cluster at {target} yet: {last}");
+                }
                 (asked, target) = next_member(members, asked);
             }
             Err(_) => {
