@@ -19,7 +19,7 @@ use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_metadata::MetadataVersion;
 use strandline_raft::io::{BoxedIo, Connect, first_connected};
@@ -138,12 +138,26 @@ impl RealEnv {
     }
 }
 
+type FatalReport = Box<dyn Fn(&str) + Send + Sync>;
+
+static FATAL_REPORT: OnceLock<FatalReport> = OnceLock::new();
+
+/// Passes the reason for an exit with [`EXIT_DISK_FAILED`] to `report` instead of standard error. The process ends
+/// when it returns, so a program that buffers its log writes it there. Only the first call counts.
+pub fn report_fatal_errors_to(report: impl Fn(&str) + Send + Sync + 'static) {
+    FATAL_REPORT.get_or_init(|| Box::new(report));
+}
+
 fn end_process(what: &str, error: &io::Error) -> ! {
     // Not a clean shutdown: after a failed write or sync nothing may be flushed or acknowledged.
     hang_up::close_connections();
     hang_up::end_soon();
     tracing::error!(%what, %error, "unrecoverable failure; the process exits, and recovery runs at its next start");
-    eprintln!("strandline: fatal: {what}: {error}");
+    let text = format!("fatal: {what}: {error}");
+    match FATAL_REPORT.get() {
+        Some(report) => report(&text),
+        None => eprintln!("strandline: {text}"),
+    }
     hang_up::end_now()
 }
 

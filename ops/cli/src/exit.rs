@@ -3,7 +3,6 @@
 
 use serde_json::json;
 use std::fmt::Display;
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use strandline_backup::Cause;
@@ -155,8 +154,7 @@ impl Failure {
     }
 
     fn write(&self, text: &str) -> ExitCode {
-        // If standard error is closed too, there is nowhere left to report to.
-        let _ = std::io::stderr().write_all(text.as_bytes());
+        crate::logging::writer::write_error(text);
         ExitCode::from(self.exit as u8)
     }
 }

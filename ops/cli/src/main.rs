@@ -16,6 +16,7 @@ mod descriptors;
 mod exit;
 mod gateway_host;
 mod https;
+mod limits;
 mod logging;
 mod metrics;
 mod node_flags;
@@ -51,11 +52,13 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     let json = cli.global.json;
-    match commands::run(cli) {
+    let code = match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) if !json && logging::node_logs_json() => failure.log(),
         Err(failure) => failure.report(json),
-    }
+    };
+    logging::writer::flush();
+    code
 }
 
 /// Disables transparent huge pages. An idle node touches a little of many 2 MiB pages, which kept 87 MB

@@ -33,7 +33,7 @@ pub struct Traces(SdkTracerProvider);
 impl Drop for Traces {
     fn drop(&mut self) {
         if let Err(error) = self.0.shutdown_with_timeout(EXPORT_TIMEOUT) {
-            eprintln!("strandline: the last traces could not be sent: {error}");
+            tracing::warn!(%error, "the last traces could not be sent");
         }
     }
 }

@@ -25,11 +25,13 @@ mod ingest_senders;
 mod ingest_tenants;
 mod ingest_validation;
 mod ingest_webhooks;
+mod limits;
 mod links;
 mod load;
 mod main_job;
 mod membership;
 mod metrics;
+mod mistakes;
 mod operations;
 #[path = "../../../node/ingest/tests/postgres/mod.rs"]
 mod postgres;
@@ -48,5 +50,6 @@ mod single_reads;
 #[path = "../../../node/ingest/tests/skip.rs"]
 mod skip;
 mod streams;
+mod supervisors;
 mod traces;
 mod transactions;

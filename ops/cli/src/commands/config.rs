@@ -178,19 +178,25 @@ fn details(key: &Key) -> String {
 }
 
 fn check(args: &NodeConfigArgs, out: Output) -> Result<(), Failure> {
-    let loaded = args.load()?;
+    let mut loaded = args.load()?;
+    let budgets = crate::limits::Budgets::fit_node(&mut loaded)?;
+    budgets
+        .warnings
+        .iter()
+        .for_each(|warning| crate::logging::writer::write_error(&format!("warning: {warning}\n")));
     // A node reads this file when it starts its gateway, and ends if the file is invalid.
     ingest_config(&loaded.config, &loaded.config.data_dir)?;
     let env: Arc<dyn Env> = Arc::new(RealEnv::new());
     NodeTls::open(&loaded.config, &env).map_err(Failure::usage)?;
     let value = |key: &Key| without_secrets(key.name, &key.get(&loaded.config));
-    let document = |key: &Key| json!({ "name": key.name, "value": value(key), "from": loaded.origin(key.name).to_string() });
+    let from = |key: &Key| budgets.origin(key.name).unwrap_or_else(|| loaded.origin(key.name).to_string());
+    let document = |key: &Key| json!({ "name": key.name, "value": value(key), "from": from(key) });
     let documents: Vec<_> = KEYS.iter().map(document).collect();
     out.show(&documents, || {
         let rows = KEYS.iter().map(|key| {
             let value = value(key);
             let value = if value.is_empty() { "-".to_owned() } else { value };
-            [key.name.to_owned(), value, loaded.origin(key.name).to_string()]
+            [key.name.to_owned(), value, from(key)]
         });
         table(["key", "value", "from"], rows)
     })

@@ -6,6 +6,7 @@ use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::gateway_host::{client_with, extensions, gateway_config};
 use crate::https;
+use crate::limits::Budgets;
 use crate::logging;
 use crate::metrics::ProcessMetrics;
 use crate::node_flags::{GATEWAY_LISTENS, GatewayFlags};
@@ -41,7 +42,9 @@ pub struct GatewayArgs {
 }
 
 pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failure> {
-    let config = configuration(args)?;
+    let mut config = configuration(args)?;
+    let is_set = |key: &str| args.flags.values.iter().any(|(name, _)| name == key);
+    let budgets = Budgets::fit_gateway(&mut config, &is_set);
     let address = config.listen_http.clone().expect("it has a default");
     // Named after the port, so that several gateways can start in one directory.
     let directory = PathBuf::from(format!("strandline-gateway-{}", address.port));
@@ -54,8 +57,9 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
     };
     let format = if out.json { LogFormat::Json } else { LogFormat::Text };
     logging::for_node(&args.log_level, format, traces.as_ref())?;
+    budgets.log();
     runtime.block_on(async {
-        let signals = Signals::listen()?;
+        let signals = Signals::listen_as_server()?;
         let listener = https::listen(&config, &address).await?;
         let client = client_with(&gateway, global.client()?).map_err(name_bootstrap)?;
         let host = Host {

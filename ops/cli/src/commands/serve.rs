@@ -3,6 +3,7 @@
 use crate::exit::{Exit, Failure};
 use crate::gateway_host::{OwnNode, client_with, extensions, gateway_config};
 use crate::https;
+use crate::limits::Budgets;
 use crate::logging;
 use crate::metrics::{ProcessMetrics, StartedNode};
 use crate::node_flags::NodeConfigArgs;
@@ -33,7 +34,7 @@ const NO_TOKEN_LASTS: Duration = Duration::from_secs(1);
 /// shows what a node would use.
 ///
 /// SIGTERM and Ctrl-C stop the node cleanly: it hands over its leadership first. A second signal ends it at
-/// once.
+/// once. SIGHUP, SIGUSR1 and SIGUSR2 reopen a log file that was rotated.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -49,21 +50,26 @@ pub struct ServeArgs {
 }
 
 pub fn run(args: &ServeArgs, out: Output) -> Result<(), Failure> {
-    let mut config = args.config.load()?.config;
+    keep_others_from_writing();
+    let mut loaded = args.config.load()?;
+    let budgets = Budgets::fit_node(&mut loaded)?;
+    let config = loaded.config;
     let timeout = config.shutdown_timeout;
     let format = if out.json { LogFormat::Json } else { config.log_format };
     let runtime = runtime(config.worker_threads)?;
-    let traces = {
+    let (signals, traces) = {
         let _on_it = runtime.enter();
-        Traces::start(&config, format!("node-{}", config.node_id))?
+        (Signals::listen_as_server()?, Traces::start(&config, format!("node-{}", config.node_id))?)
     };
     logging::for_node(&config.log_level, format, traces.as_ref())?;
-    fit_descriptors(&mut config)?;
+    budgets.log();
+    // A task of its own, because the recovery of the data directory blocks this thread.
+    let stop = runtime.spawn(stopped_within(signals, timeout));
+    let stop = async { drop(stop.await) };
     let done = runtime.block_on(async {
-        let signals = Signals::listen()?;
         match config.listen_http.clone() {
-            Some(address) => with_gateway(config, &address, stopped_within(signals, timeout)).await,
-            None => run_node(config, |_| {}, stopped_within(signals, timeout)).await,
+            Some(address) => with_gateway(config, &address, stop).await,
+            None => run_node(config, |_| {}, stop).await,
         }
     });
     drop(traces);
@@ -155,6 +161,12 @@ fn as_node(node: Arc<OnceLock<Inspect>>, needs_login: bool) -> Credentials {
     })
 }
 
+/// Some supervisors and container runtimes start a process with the umask 0, with which every user could change its data.
+fn keep_others_from_writing() {
+    // SAFETY: plain system calls, made before any other thread creates files.
+    unsafe { libc::umask(libc::umask(0o022) | 0o002) };
+}
+
 pub fn runtime(threads: usize) -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -181,6 +193,7 @@ pub async fn stopped(mut signals: Signals) {
     tokio::spawn(async move {
         let second = signals.next().await;
         tracing::warn!("ending at once after a second signal");
+        logging::writer::flush_briefly();
         std::process::exit(second.exit_code());
     });
 }
@@ -195,17 +208,7 @@ async fn stopped_within(signals: Signals, timeout: Duration) {
             "the node did not stop within shutdown.timeout.ms ({} ms); it recovers at its next start",
             timeout.as_millis()
         );
+        logging::writer::flush_briefly();
         std::process::exit(Exit::Failure as i32);
     });
-}
-
-/// Raises the limit on open files and connections as far as possible, and fits the node into it.
-fn fit_descriptors(config: &mut NodeConfig) -> Result<(), Failure> {
-    match crate::descriptors::raise_limit() {
-        Ok(limit) => crate::descriptors::fit(config, limit),
-        Err(error) => {
-            tracing::warn!(%error, "the limit on open files is unknown; many connections may exceed it");
-            Ok(())
-        }
-    }
 }

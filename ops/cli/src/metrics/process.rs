@@ -18,8 +18,14 @@ const BUILD: Metric = Metric::gauge(
     &["version", "commit"],
     "Always 1; the labels are the version of the program and the commit that it was built from",
 );
+const DROPPED: Metric = Metric::counter(
+    "strandline_log_dropped_lines_total",
+    &["kind"],
+    "Log lines that were lost because standard error was not read or could not be written; kind is audit or other",
+);
 
-pub const METRICS: &[&Metric] = &[&BUILD, &CPU, &RESIDENT, &VIRTUAL, &THREADS, &OPEN, &MAX_OPEN, &STARTED];
+pub const METRICS: &[&Metric] =
+    &[&BUILD, &DROPPED, &CPU, &RESIDENT, &VIRTUAL, &THREADS, &OPEN, &MAX_OPEN, &STARTED];
 
 /// Source of the metrics of this process.
 #[derive(Debug)]
@@ -28,6 +34,9 @@ pub struct ProcessMetrics;
 impl Source for ProcessMetrics {
     fn gather(&self, page: &mut Page) {
         page.add(&BUILD, &[&env!("CARGO_PKG_VERSION"), &crate::version::COMMIT], 1_u64);
+        for (kind, lines) in crate::logging::writer::dropped() {
+            page.add(&DROPPED, &[&kind], lines);
+        }
         if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse) {
             page.add(&CPU, &[], stat.cpu_seconds());
             page.add(&THREADS, &[], stat.threads);

@@ -1,4 +1,9 @@
-//! Log lines on standard error, as text or JSON.
+//! Log lines on standard error, as text or JSON. Commands write them directly. Nodes and gateways leave that to a
+//! thread of its own ([`writer`]), so that they keep serving while nobody reads their log.
+
+mod queue;
+mod standard_error;
+pub mod writer;
 
 use crate::exit::Failure;
 use crate::otlp::{SPANS, Traces};
@@ -6,6 +11,7 @@ use std::io::IsTerminal;
 use std::sync::OnceLock;
 use strandline_node::config::LogFormat;
 use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
@@ -17,7 +23,8 @@ static NODE_LOG: OnceLock<(FilterHandle, String)> = OnceLock::new();
 
 /// Starts the log of a node or gateway, and the export of its spans if `traces` is given.
 pub fn for_node(level: &str, format: LogFormat, traces: Option<&Traces>) -> Result<(), Failure> {
-    let handle = init(filter("log.level", level)?, format, traces);
+    let filter = filter("log.level", level)?;
+    let handle = init(filter, format, BoxMakeWriter::new(writer::start(format)?), traces);
     NODE_LOG.get_or_init(|| (handle, level.to_owned()));
     Ok(())
 }
@@ -44,7 +51,8 @@ pub fn for_command(verbosity: u8) {
         2 => "strandline=info,strandline_client=debug,info",
         _ => "debug",
     };
-    init(filter("-v", level).expect("the levels are constant"), LogFormat::Text, None);
+    let filter = filter("-v", level).expect("the levels are constant");
+    init(filter, LogFormat::Text, BoxMakeWriter::new(std::io::stderr), None);
 }
 
 /// Builds the log filter. At `info` and `warn`, libraries are limited to what operators can use. Naming a
@@ -67,17 +75,29 @@ fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
     })
 }
 
-fn init(filter: EnvFilter, format: LogFormat, traces: Option<&Traces>) -> FilterHandle {
+fn init(
+    filter: EnvFilter,
+    format: LogFormat,
+    writer: BoxMakeWriter,
+    traces: Option<&Traces>,
+) -> FilterHandle {
     let (filter, handle) = reload::Layer::new(filter);
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let lines = match format {
-        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
+        LogFormat::Text => lines.with_ansi(wants_colour()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
     let traces =
         traces.map(|traces| traces.layer().with_filter(filter_fn(|metadata| metadata.target() == SPANS)));
     tracing_subscriber::registry().with(lines.with_filter(filter)).with(traces).init();
     handle
+}
+
+/// Whether standard error is a terminal that shows colours, and its user has not turned them off (no-color.org).
+fn wants_colour() -> bool {
+    std::io::stderr().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|terminal| terminal != "dumb")
 }
 
 /// Whether the node that this process was to run logs in JSON. Looks at command line, environment and file itself,

@@ -1,0 +1,56 @@
+//! Addresses and certificates as people give them, and clients at the wrong port.
+
+use crate::common::{BIN, Cli, Node, NodeFlags, Single, assert_says, wait_for};
+use crate::secure::certificate_flags;
+use std::process::Command;
+
+#[test]
+fn bootstrap_addresses_may_have_schemes_slashes_quotes_and_blanks() {
+    let node = Single::start(&[]);
+    let at = |form: &str| Cli { bootstrap: form.replace("ADDRESS", &node.cli.bootstrap) };
+    for form in
+        ["http://ADDRESS/", "dns:///ADDRESS", "PLAINTEXT://ADDRESS", "\"ADDRESS\"\r", "ADDRESS ADDRESS;"]
+    {
+        at(form).ok(&["topic", "list"]);
+    }
+    at("https://ADDRESS").refuses(&["topic", "list"], "", 2, &["asks for TLS"]);
+    at("ftp://ADDRESS").refuses(&["topic", "list"], "", 2, &["host:port"]);
+    let (_, message) = at("grpc://alice:hunter2@ADDRESS").fails(&["topic", "list"], "");
+    assert!(message.contains("login") && !message.contains("hunter2"), "{message}");
+}
+
+#[test]
+fn a_node_that_is_given_the_client_port_of_another_says_so() {
+    let first = Single::start(&[]);
+    let joining = NodeFlags::new(2, first.dir.path().join("node-2"), &["--join", &first.cli.bootstrap]);
+    let forming = NodeFlags::new(3, first.dir.path().join("node-3"), &[]);
+    let list = format!("1={},3=127.0.0.1:{}", first.cli.bootstrap, forming.peer);
+    for flags in [joining, forming.with(&["--form-cluster", &list])] {
+        let node = Node::start(&flags);
+        wait_for("the cause", || node.log().contains("is not a node's port for other nodes"));
+    }
+}
+
+#[test]
+fn a_node_and_its_clients_read_certificates_as_editors_and_secret_stores_save_them() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let flags = certificate_flags(dir.path());
+    let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("a file");
+    let write = |name: &str, content: &[u8]| std::fs::write(dir.path().join(name), content).expect("a file");
+    let (ca, key) = (read("ca.pem"), read("node.key"));
+    write("node.pem", format!("\u{feff}{}{ca}", read("node.pem").trim_end()).as_bytes());
+    write("node.key", key.replace('\n', "\\n").as_bytes());
+    write("ca.pem", &format!("\u{feff}{ca}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
+    let mut flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    flags.extend(["--tls-listeners", "grpc", "--tls-optional-listeners", "grpc"]);
+    let node = Single::start(&flags);
+    node.cli.ok(&["topic", "list", "--ca-file", &dir.path().join("ca.pem").display().to_string()]);
+
+    // A parser quotes the line that it cannot read, as a list of numbers.
+    write("node.pem", key.replace('\n', " ").split("-----END").next().expect("a text").as_bytes());
+    let check = ["config", "check", "--node-id", "1", "--data-dir", "data"];
+    let refused = Command::new(BIN).args(check).args(&flags).output().expect("it runs");
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert_says(&message, &["node.pem: no usable certificate"]);
+    assert!(!message.contains('['), "{message}");
+}
