@@ -9,6 +9,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io;
 
+pub use syntax::{Property, entries};
+
 /// The mechanisms with which this client logs in.
 const MECHANISMS: [&str; 4] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"];
 

@@ -4,20 +4,36 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// Parses a file as `java.util.Properties` does, but as UTF-8 if it is valid. The last value of a key counts.
+/// A key with its value. Has no `Debug`, because the value may be a secret.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Property {
+    /// The line on which the key is, counted from 1.
+    pub line: usize,
+    pub key: String,
+    pub value: String,
+}
+
+/// Returns the values of a file. The last value of a key counts.
 pub fn properties(bytes: &[u8]) -> BTreeMap<String, String> {
-    let latin = |_| bytes.iter().copied().map(char::from).collect();
-    let text = std::str::from_utf8(bytes).map_or_else(latin, str::to_owned);
-    let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim_start);
-    let mut values = BTreeMap::new();
-    while let Some(first) = lines.next() {
+    entries(bytes).into_iter().map(|entry| (entry.key, entry.value)).collect()
+}
+
+/// Parses a file as `java.util.Properties` does, and returns its entries in their order, with repeated keys.
+pub fn entries(bytes: &[u8]) -> Vec<Property> {
+    let text = decode(bytes).replace("\r\n", "\n");
+    // Files that were joined have a byte order mark in front of each part.
+    let is_blank = |c: char| c.is_whitespace() || c == '\u{feff}';
+    let mut lines = (1..).zip(text.split(['\n', '\r']).map(|line| line.trim_start_matches(is_blank)));
+    let mut entries = Vec::new();
+    while let Some((number, first)) = lines.next() {
         if first.is_empty() || first.starts_with(['#', '!']) {
             continue;
         }
         let (mut line, mut part) = (String::new(), first);
         while part.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
             line.push_str(&part[..part.len() - 1]);
-            part = lines.next().unwrap_or_default();
+            part = lines.next().map_or("", |(_, next)| next);
         }
         line.push_str(part);
         let mut chars = line.chars().peekable();
@@ -25,9 +41,25 @@ pub fn properties(bytes: &[u8]) -> BTreeMap<String, String> {
         skip_spaces(&mut chars);
         chars.next_if(|c| *c == '=' || *c == ':');
         skip_spaces(&mut chars);
-        values.insert(key, unescape(&mut chars, |_| false));
+        entries.push(Property { line: number, key, value: unescape(&mut chars, |_| false) });
     }
-    values
+    entries
+}
+
+/// Decodes UTF-16, which Windows writes, UTF-8 if it is valid, and otherwise ISO-8859-1 as Java does.
+fn decode(bytes: &[u8]) -> String {
+    let utf_16 = |unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&bytes.as_chunks::<2>().0.iter().copied().map(unit).collect::<Vec<_>>())
+    };
+    match bytes {
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf_16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf_16(u16::from_be_bytes),
+        _ => {
+            let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+            let latin = |_| bytes.iter().copied().map(char::from).collect();
+            std::str::from_utf8(bytes).map_or_else(latin, str::to_owned)
+        }
+    }
 }
 
 /// Returns the `name=value` options of a JAAS entry: `Module required name="value" other='value';`.
