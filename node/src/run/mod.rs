@@ -279,8 +279,16 @@ fn log_recovery(config: &NodeConfig, replicas: usize, report: &RecoveryReport) {
         _ => format!("the node had not stopped cleanly; {} journal entries were replayed", report.replayed),
     };
     tracing::info!("opened the data directory {path} with {replicas} replicas: {how}");
-    if !report.damaged.is_empty() || !report.unknown.is_empty() {
-        tracing::warn!(damaged = ?report.damaged, unknown = ?report.unknown, "some logs need a repair");
+    if !report.damaged.is_empty() {
+        tracing::warn!(damaged = ?report.damaged, "some logs need a repair");
+    }
+    // The root of a file system has `lost+found`.
+    let unknown: Vec<_> = report.unknown.iter().filter(|name| *name != "lost+found").collect();
+    if !unknown.is_empty() {
+        tracing::warn!(
+            ?unknown,
+            "{path}/logs has entries that are not logs of this node; they are not deleted"
+        );
     }
 }
 

@@ -233,8 +233,8 @@ fn rejected(why: String) -> ServeError {
 
 impl Access for AccessFront {
     async fn who_am_i(&self, mut request: Request<WhoAmIRequest>) -> Answer<WhoAmIResponse> {
-        let identity =
-            Login::take(&mut request).identity().cloned().unwrap_or_else(|| Identity::anonymous(""));
+        // A certificate names its user even while no rights are checked.
+        let identity = Login::take(&mut request).caller.identity().clone();
         Ok(Response::new(WhoAmIResponse {
             error: None,
             principal: identity.principal.to_string(),

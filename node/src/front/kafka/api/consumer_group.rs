@@ -155,7 +155,14 @@ pub async fn describe(call: &Call, request: ConsumerGroupDescribeRequest) -> Con
                 described_group(call, &image, group, description).with_authorized_operations(operations)
             }
             Ok(None) => {
-                let message = format!("there is no group {} of the consumer protocol", &**group);
+                // Kafka's tools show this message if the request for classic groups finds nothing either.
+                let name = image.intern_group_id(&group);
+                let message =
+                    if image.groups.contains_key(&name) || image.group_offsets(&name).next().is_some() {
+                        format!("group {name} does not use the consumer protocol")
+                    } else {
+                        format!("group {name} does not exist")
+                    };
                 not_described(group, GroupIdNotFound.code(), &message)
             }
             Err(error) => not_described_for(group, &error),
