@@ -1,5 +1,6 @@
 //! The configuration page and a commented sample file, written from the table of keys.
 
+use super::aliases::{ALIASES, UNLIMITED};
 use super::keys::{KEYS, Key, NodeConfig};
 use super::value::{BYTE_SUFFIXES, TIME_SUFFIXES};
 use std::fmt::Write;
@@ -18,11 +19,13 @@ pub fn markdown() -> String {
          | flag | `--broker-session-timeout-ms 3000` |\n\n\
          Sizes take a suffix (`KiB`, `MiB`, `GiB`, `TiB`), and so do times (`ms`, `s`, `min`, `h`, `d`). In the file\n\
          such a value is a string: `journal.file.bytes = \"64MiB\"`. A plain number has the unit of the key's name.\n\
-         Keys that exist in Kafka have Kafka's name.\n\n\
+         A repeated flag has its last value. Keys that exist in Kafka have Kafka's name, or\n\
+         [accept it](#kafkas-names).\n\n\
          | command | prints |\n|---|---|\n\
          | `strandline config list` | every key with its type, default and meaning |\n\
          | `strandline config check --config node.toml` | the resulting configuration, with the source of each value |\n\
-         | `strandline config sample` | a file with every key, defaults commented out |\n",
+         | `strandline config sample` | a file with every key, defaults commented out |\n\
+         | `strandline config import server.properties` | what became of each line of a Kafka broker's file; it writes `node.toml` |\n",
     );
     let mut section = "";
     for key in KEYS {
@@ -33,7 +36,30 @@ pub fn markdown() -> String {
         write!(page, "\n### `{}`\n\n{}\n\n{}\n", key.name, key.documentation, facts(key))
             .expect("writing to a string");
     }
-    page
+    page + &kafka_names()
+}
+
+/// The section about aliases.
+fn kafka_names() -> String {
+    let mut section = String::from(
+        "\n## Kafka's names\n\n\
+         These names work in the file, as variables and as flags, with the units and notations that they have in Kafka.\n\
+         Within one source, `log.retention.ms` counts before `log.retention.minutes`, and that before\n\
+         `log.retention.hours`; `log.roll.ms` counts before `log.roll.hours`, and `log.dirs` before `log.dir`. A flag\n\
+         overrides a variable and the file whichever name it has.\n\n\
+         | Kafka's name | sets |\n|---|---|\n",
+    );
+    for alias in ALIASES {
+        writeln!(section, "| `{}` | `{}` |", alias.name, alias.key().name).expect("writing to a string");
+    }
+    section.push_str(
+        "\nSome keys always have a bound here. Kafka's value for no limit selects a high one:\n\n\
+         | key | Kafka's value | stands for |\n|---|---|---|\n",
+    );
+    for (key, kafka, bound) in UNLIMITED {
+        writeln!(section, "| `{key}` | `{kafka}` | `{bound}` |").expect("writing to a string");
+    }
+    section
 }
 
 /// Type and default of a key in one line, with the example if it differs from the default.

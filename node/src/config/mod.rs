@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Flags override variables, variables override the file, and the file overrides the defaults. Keys that
-//! exist in Kafka have Kafka's name.
+//! exist in Kafka have Kafka's name, or accept it as an alias ([`ALIASES`]).
 //!
 //! Nothing here reads a file or the environment. The caller passes their content to [`load`], so that tests
 //! and the simulation control what a node sees.
@@ -20,7 +20,10 @@
 //! (`NodeConfig { … , ..NodeConfig::new(id, dir) }`) is unchecked until `validate` is called.
 
 mod address;
+mod advice;
+mod aliases;
 mod docs;
+mod kafka_keys;
 mod keys;
 mod security;
 mod source;
@@ -31,10 +34,15 @@ mod validate;
 mod value;
 
 pub use address::{FormCluster, HostPort};
+pub use advice::{Notation, advice};
+pub use aliases::{ALIASES, Alias, Translated, translate};
 pub use docs::{markdown, sample_toml};
+pub use kafka_keys::{WithoutEquivalent, without_equivalent};
 pub use keys::{KEYS, Key, NodeConfig, key};
 pub use security::{AuditLog, ClientAuthentication, Principals, TopicRights, without_secrets};
-pub use source::{ConfigError, ConfigFile, Loaded, Origin, Problem, Sources, load, suggest};
+pub use source::{
+    ConfigError, ConfigFile, Loaded, Origin, Problem, Sources, import_advice, load, suggest, unquoted,
+};
 pub use strandline_core::access::principal::COMMON_NAME;
 /// The keys of topics that have an effect.
 pub use strandline_metadata::configs::{ConfigKey as TopicKey, TOPIC_CONFIGS as TOPIC_KEYS};

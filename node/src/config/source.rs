@@ -1,7 +1,9 @@
 //! Merges file, environment and flags into a configuration. Every error names the key, the place where it was
 //! set, and the allowed values.
 
-use super::keys::{KEYS, Key, NodeConfig, key};
+use super::advice::{Notation, advice};
+use super::aliases::{ALIASES, Translated, translate};
+use super::keys::{KEYS, NodeConfig, key};
 use std::collections::BTreeMap;
 use std::fmt;
 use toml::Spanned;
@@ -13,22 +15,7 @@ const PREFIX: &str = "STRANDLINE_";
 /// Variables with this prefix that are not keys of a node but belong to the command line.
 const NOT_KEYS: &[&str] = &["STRANDLINE_BOOTSTRAP", "STRANDLINE_CONFIG"];
 
-/// Kafka's names for keys that have another name here.
-const KAFKA_NAMES: &[(&str, &str)] = &[
-    ("broker.id", "node.id"),
-    ("log.dir", "data.dir"),
-    ("log.dirs", "data.dir"),
-    ("rack", "broker.rack"),
-    ("listeners", "listen.kafka"),
-    ("advertised.listeners", "advertise.kafka"),
-    ("controller.quorum.voters", "form.cluster"),
-    ("controller.quorum.bootstrap.servers", "join"),
-    ("max.connections.per.ip", "connections.max.per.ip"),
-    ("max.message.bytes", "message.max.bytes"),
-    ("num.io.threads", "worker.threads"),
-    ("socket.request.max.bytes", "kafka.max.request.bytes"),
-    ("num.network.threads", "worker.threads"),
-];
+const SEE_LIST: &str = "`strandline config list` shows every key";
 
 /// Sources of a configuration, from lowest to highest priority.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +23,7 @@ pub struct Sources<'a> {
     pub file: Option<ConfigFile<'a>>,
     /// The whole environment. Only variables with the prefix `STRANDLINE_` are used.
     pub env: BTreeMap<String, String>,
-    /// Keys (not flags) and values in the order given. The last value of a key wins.
+    /// Keys or aliases (not flags) and values in the order given. The last value of a key wins.
     pub flags: Vec<(String, String)>,
 }
 
@@ -120,7 +107,9 @@ pub fn load(sources: &Sources<'_>) -> Result<Loaded, ConfigError> {
     if let Some(file) = sources.file {
         merge.file(file);
     }
+    merge.given.clear();
     merge.environment(&sources.env);
+    merge.given.clear();
     for (name, value) in &sources.flags {
         merge.set(name, value, Origin::Flag(name.replace('.', "-")));
     }
@@ -145,24 +134,40 @@ pub fn load(sources: &Sources<'_>) -> Result<Loaded, ConfigError> {
 struct Merge {
     config: NodeConfig,
     origins: BTreeMap<&'static str, Origin>,
+    /// The name and the rank with which the current source has set each key.
+    given: BTreeMap<&'static str, (String, u8)>,
     problems: Vec<Problem>,
 }
 
 impl Merge {
     fn set(&mut self, name: &str, value: &str, origin: Origin) {
-        let Some(key) = key(name) else {
-            return match in_milliseconds(name, value) {
-                Some((key, value)) => {
-                    self.problem(origin, format!("unknown key `{name}`; write `{} = \"{value}\"`", key.name))
-                }
-                None => self.unknown(name, origin),
-            };
+        let Translated { key, value, rank } = match translate(name, value) {
+            None => return self.unknown(name, value, origin),
+            Some(Err(why)) => return self.problem(origin, format!("{name}: {why}")),
+            Some(Ok(translated)) => translated,
         };
-        match key.set(&mut self.config, value) {
-            Ok(()) => {
-                self.origins.insert(key.name, origin);
+        let Some(value) = value else { return };
+        let mut next = self.config.clone();
+        if let Err(why) = key.set(&mut next, &value) {
+            let why = if value.trim().is_empty() { "the value is empty".to_owned() } else { why };
+            let of = if name == key.name { String::new() } else { format!(" for {}", key.name) };
+            return self.problem(origin, format!("{name}: {why}; allowed{of}: {}", key.allowed()));
+        }
+        match self.given.get(key.name) {
+            Some((_, stronger)) if *stronger < rank => {}
+            // Only flags have an order.
+            Some((other, same))
+                if *same == rank && next != self.config && !matches!(origin, Origin::Flag(_)) =>
+            {
+                let message =
+                    format!("{name} and {other} are the same key, but have different values; remove one");
+                self.problem(origin, message);
             }
-            Err(why) => self.problem(origin, format!("{}: {why}; allowed: {}", key.name, key.allowed())),
+            _ => {
+                self.config = next;
+                self.origins.insert(key.name, origin);
+                self.given.insert(key.name, (name.to_owned(), rank));
+            }
         }
     }
 
@@ -170,33 +175,26 @@ impl Merge {
         self.problems.push(Problem { origin, message });
     }
 
-    fn unknown(&mut self, name: &str, origin: Origin) {
-        let renamed = KAFKA_NAMES.iter().find(|(kafka, _)| *kafka == name);
-        let hint = match (renamed, suggest(name, KEYS.iter().map(|k| k.name))) {
-            (Some((_, ours)), _) => format!("; Strandline calls it `{ours}`"),
-            (None, Some(near)) => format!("; did you mean `{near}`?"),
-            (None, None) => "; `strandline config list` shows every key".to_owned(),
-        };
-        self.problem(origin, format!("unknown key `{name}`{hint}"));
+    fn unknown(&mut self, name: &str, value: &str, origin: Origin) {
+        let notation = if matches!(origin, Origin::Flag(_)) { Notation::Flag } else { Notation::File };
+        let advice = advice(name, value, notation).unwrap_or_else(|| SEE_LIST.to_owned());
+        self.problem(origin, format!("unknown key `{name}`; {advice}"));
     }
 
     fn environment(&mut self, env: &BTreeMap<String, String>) {
+        let names = || KEYS.iter().map(|key| key.name).chain(ALIASES.iter().map(|alias| alias.name));
         for (variable, value) in env.iter().filter(|(variable, _)| variable.starts_with(PREFIX)) {
-            let origin = Origin::Env(variable.clone());
-            if let Some(key) = KEYS.iter().find(|key| key.env() == *variable) {
-                self.set(key.name, value, origin);
+            let (origin, value) = (Origin::Env(variable.clone()), unquoted(value));
+            if let Some(name) = names().find(|name| Notation::Variable.name(name) == *variable) {
+                self.set(name, value, origin);
             } else if !NOT_KEYS.contains(&variable.as_str()) && !set_by_kubernetes(variable) {
-                let near = suggest(variable, KEYS.iter().map(Key::env));
                 let name = variable[PREFIX.len()..].to_lowercase().replace('_', ".");
-                let hint = match (in_milliseconds(&name, value), near) {
-                    (Some((key, value)), _) => format!("write {}={value} instead.", key.env()),
-                    (None, Some(near)) => format!("did you mean {near}?"),
-                    (None, None) => "`strandline config list` shows every key.".to_owned(),
-                };
+                let advice = advice(&name, value, Notation::Variable).unwrap_or_else(|| SEE_LIST.to_owned());
+                let stop = if advice.ends_with('?') { "" } else { "." };
                 self.problem(
                     origin,
                     format!(
-                        "unknown key; {hint} Variables that begin with {PREFIX} configure the node: \
+                        "unknown key; {advice}{stop} Variables that begin with {PREFIX} configure the node: \
                          unset this one, or rename it if another program needs it"
                     ),
                 );
@@ -205,13 +203,19 @@ impl Merge {
     }
 
     fn file(&mut self, file: ConfigFile<'_>) {
-        match DeTable::parse(file.text) {
+        let parsed = DeTable::parse(file.text);
+        match &parsed {
             Ok(table) => self.table(file, "", table.get_ref()),
             Err(error) => {
                 let line = line_of(file.text, error.span().map_or(0, |span| span.start));
                 let origin = Origin::File { name: file.name.to_owned(), line };
                 self.problem(origin, format!("invalid TOML: {}", error.message()));
             }
+        }
+        let is_of_kafka =
+            file.name.ends_with(".properties") || parsed.is_err() && looks_like_properties(file.text);
+        if is_of_kafka && !self.problems.is_empty() {
+            self.problem(Origin::Default, import_advice(file.name));
         }
     }
 
@@ -242,20 +246,27 @@ impl Merge {
     }
 }
 
-/// Translates a duration whose unit is in its name, such as Kafka's `log.retention.hours`. Advice that gave only the other
-/// key would turn 168 hours into 168 ms.
-fn in_milliseconds(name: &str, value: &str) -> Option<(&'static Key, String)> {
-    let (stem, unit) = name.rsplit_once('.')?;
-    let unit = match unit.trim_end_matches('s') {
-        "day" => "d",
-        "hour" => "h",
-        "minute" | "min" => "min",
-        "second" | "sec" => "s",
-        _ => return None,
-    };
-    // -1 has no unit, and other values have their own.
-    let unit = if value.trim().parse::<f64>().is_ok_and(|number| number >= 0.0) { unit } else { "" };
-    Some((key(&format!("{stem}.ms"))?, format!("{}{unit}", value.trim())))
+/// Removes what an environment file leaves around a value: Docker and Compose lists keep quotes, and a CR.
+pub fn unquoted(value: &str) -> &str {
+    let value = value.trim();
+    let inside =
+        |quote: char| value.strip_prefix(quote)?.strip_suffix(quote).filter(|text| !text.contains(quote));
+    inside('"').or_else(|| inside('\'')).unwrap_or(value)
+}
+
+/// Says what to do with a file of Kafka that was given as a node's configuration.
+pub fn import_advice(file: &str) -> String {
+    format!(
+        "a node reads TOML, and {file} looks like a properties file of Kafka; convert it with `strandline config import \
+         {file}`"
+    )
+}
+
+/// Whether a text sets a key without quotes that nearly every broker of Kafka has.
+fn looks_like_properties(text: &str) -> bool {
+    const USUAL: [&str; 5] = ["log.dirs", "log.dir", "listeners", "zookeeper.connect", "process.roles"];
+    let entries = strandline_kafka::properties::entries(text.as_bytes());
+    entries.iter().any(|entry| USUAL.contains(&&*entry.key) && !entry.value.starts_with(['"', '\'', '[']))
 }
 
 /// Converts a TOML value to the text that a flag or variable would have. Arrays become comma-separated lists,
@@ -379,7 +390,8 @@ mod tests {
 
     #[test]
     fn an_unknown_key_is_reported_with_its_place_and_the_most_similar_key() {
-        let text = "node.id = 1\ndata.dir = \"d\"\n\nnum.partition = 3\nlog.dirs = \"x\"\nzzz.qqq.xxx = 1\n";
+        let text =
+            "node.id = 1\ndata.dir = \"d\"\n\nnum.partition = 3\nnum.io.threads = 8\nzzz.qqq.xxx = 1\n";
         assert_eq!(
             problems(Sources {
                 file: file(text),
@@ -392,12 +404,13 @@ mod tests {
             }),
             [
                 "node.toml:4: unknown key `num.partition`; did you mean `num.partitions`?",
-                "node.toml:5: unknown key `log.dirs`; Strandline calls it `data.dir`",
+                "node.toml:5: unknown key `num.io.threads`; this key of Kafka is not needed: a node has no such thread \
+                 pool; worker.threads serve all requests",
                 "node.toml:6: unknown key `zzz.qqq.xxx`; `strandline config list` shows every key",
-                "environment variable STRANDLINE_WORKER_THREAD: unknown key; did you mean STRANDLINE_WORKER_THREADS? \
+                "environment variable STRANDLINE_WORKER_THREAD: unknown key; did you mean `STRANDLINE_WORKER_THREADS`? \
                  Variables that begin with STRANDLINE_ configure the node: unset this one, or rename it if another program \
                  needs it",
-                "flag --data-dri: unknown key `data.dri`; did you mean `data.dir`?",
+                "flag --data-dri: unknown key `data.dri`; did you mean `--data-dir`?",
             ]
         );
     }
@@ -413,7 +426,7 @@ mod tests {
             }),
             [
                 "node.toml:3: log.flush.mode: `never` is not a known value; allowed: ack, interval or os",
-                "node.toml:4: worker.threads: `1.5` is not a number; allowed: a whole number; 1 to 1024",
+                "node.toml:4: worker.threads: `1.5` is not a whole number; allowed: a whole number; 1 to 1024",
                 "environment variable STRANDLINE_NUM_PARTITIONS: num.partitions: `many` is not a number; \
                  allowed: a whole number; 1 to 10000",
                 "flag --worker-threads: worker.threads: 0 is too small; allowed: a whole number; 1 to 1024",
@@ -430,23 +443,6 @@ mod tests {
             found[0].starts_with("node.toml:3: broker.session.timeout.ms is 900, which is less than 1000"),
             "{found:?}"
         );
-    }
-
-    #[test]
-    fn the_advice_for_a_duration_in_another_unit_keeps_its_length() {
-        for (line, seconds) in [
-            ("log.retention.hours = 168", Some(604_800)),
-            ("log.retention.minutes = 90", Some(5_400)),
-            ("log.retention.hours = -1", None),
-        ] {
-            let advice = problems(Sources { file: file(line), ..Sources::default() }).remove(0);
-            let text = format!("node.id = 1\ndata.dir = \"d\"\n{}", advice.split('`').nth(3).unwrap());
-            let config = load(&Sources { file: file(&text), ..Sources::default() }).unwrap().config;
-            assert_eq!(config.log_retention, seconds.map(Duration::from_secs), "{advice}");
-        }
-        let found =
-            problems(Sources { env: env(&[("STRANDLINE_LOG_ROLL_HOURS", "24")]), ..Sources::default() });
-        assert!(found[0].contains("STRANDLINE_LOG_ROLL_MS=24h"), "{found:?}");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Rules between configuration values, beyond the range of each.
 
+use super::advice::Notation;
 use super::keys::{KEYS, NodeConfig};
 use std::fmt;
 
@@ -27,9 +28,10 @@ impl NodeConfig {
         for key in KEYS {
             let missing = key.required && matches!(key.get(self).as_str(), "" | "0");
             if missing {
-                refuse(key.name, format!("must be given, for example `{} = {}`", key.name, key.example));
+                let example = Notation::File.line(key.name, key.example);
+                refuse(key.name, format!("must be given, for example `{example}`"));
             } else if let Err(why) = key.check_range(self) {
-                refuse(key.name, format!("{why}; allowed: {}", key.allowed()));
+                refuse(key.name, format!("is out of range: {why}; allowed: {}", key.allowed()));
             }
         }
 
@@ -37,7 +39,7 @@ impl NodeConfig {
             if !self.join.is_empty() {
                 refuse(
                     "join",
-                    "a node either forms a cluster or joins one: give form.cluster or join".into(),
+                    "and form.cluster are both given; a node either forms a cluster or joins one".into(),
                 );
             }
             match nodes.0.get(&self.node_id) {
@@ -161,14 +163,9 @@ impl NodeConfig {
         let largest_batch = u128::from(self.message_max_bytes);
         for (key, value) in [
             ("log.segment.bytes", self.log_segment_bytes),
-            ("journal.file.bytes", self.journal_file_bytes / 2),
             ("produce.inflight.max.bytes", self.produce_inflight_max_bytes),
         ] {
-            let why = match key {
-                "journal.file.bytes" => "half a journal file must hold a batch of message.max.bytes",
-                _ => "it must hold a batch of message.max.bytes",
-            };
-            at_least(key, u128::from(value), largest_batch, why);
+            at_least(key, u128::from(value), largest_batch, "it must hold a batch of message.max.bytes");
         }
 
         if found.is_empty() { Ok(()) } else { Err(found) }
@@ -254,7 +251,7 @@ mod tests {
             ["group.consumer.session.timeout.ms"]
         );
         assert_eq!(invalid_keys(|c| c.log_segment_bytes = 100_000), ["log.segment.bytes"]);
-        assert_eq!(invalid_keys(|c| c.journal_file_bytes = 2_000_000), ["journal.file.bytes"]);
+        assert_eq!(invalid_keys(|c| c.message_max_bytes = 50 << 20), [""; 0]);
         assert_eq!(
             invalid_keys(|c| {
                 c.message_max_bytes = 2 << 20;

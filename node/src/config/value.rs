@@ -61,6 +61,9 @@ pub(super) trait ConfigValue: Sized {
 /// Parses a number with an optional suffix into the base unit. `_` may group digits.
 fn scaled(text: &str, suffixes: &[(&str, u64)], bare: u64) -> Result<u64, String> {
     let text = text.trim();
+    if text.parse::<i64>().is_ok_and(i64::is_negative) {
+        return Err(format!("{text} is negative"));
+    }
     let digits = text.bytes().take_while(|b| b.is_ascii_digit() || *b == b'_').count();
     let (number, suffix) = text.split_at(digits);
     let number = number.replace('_', "");
@@ -69,7 +72,9 @@ fn scaled(text: &str, suffixes: &[(&str, u64)], bare: u64) -> Result<u64, String
         bare
     } else {
         let known = suffixes.iter().find(|(name, _)| name.eq_ignore_ascii_case(suffix));
-        known.ok_or_else(|| format!("`{text}` is not a number"))?.1
+        let what = if digits > 0 && !suffixes.is_empty() { "has an unknown unit" } else { "is not a number" };
+        let what = if suffix.starts_with(['.', ',']) { "is not a whole number" } else { what };
+        known.ok_or_else(|| format!("`{text}` {what}"))?.1
     };
     let number: u64 = number.parse().map_err(|_| format!("`{text}` is not a number"))?;
     number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too large"))
@@ -139,6 +144,9 @@ impl ConfigValue for Duration {
     fn parse(text: &str, unit: Unit) -> Result<Self, String> {
         let bare = if unit == Unit::Seconds { 1000 } else { 1 };
         let ms = scaled(text, TIME_SUFFIXES, bare)?;
+        if i64::try_from(ms).is_err() {
+            return Err(format!("`{text}` is too large"));
+        }
         if unit == Unit::Seconds && !ms.is_multiple_of(1000) {
             return Err(format!("`{text}` is not a whole number of seconds"));
         }
@@ -152,7 +160,7 @@ impl ConfigValue for Duration {
     }
 }
 
-/// Limits, where `-1` means "no limit" as in Kafka, and is `None` here.
+/// Limits, where a negative number means "no limit" as in Kafka, and is `None` here.
 macro_rules! limit {
     ($($ty:ty => $seconds:literal, $other:literal);+) => {$(
         impl ConfigValue for Option<$ty> {
@@ -163,7 +171,15 @@ macro_rules! limit {
                 if unit == Unit::Seconds { $seconds } else { $other }
             }
             fn parse(text: &str, unit: Unit) -> Result<Self, String> {
-                if text.trim() == "-1" { Ok(None) } else { <$ty>::parse(text, unit).map(Some) }
+                if text.trim().parse::<i64>().is_ok_and(i64::is_negative) {
+                    return Ok(None);
+                }
+                let value = <$ty>::parse(text, unit)?;
+                // Topics and Kafka's clients hold the number with a sign.
+                if value.number(unit).is_none_or(|number| i64::try_from(number).is_err()) {
+                    return Err(format!("`{text}` is too large"));
+                }
+                Ok(Some(value))
             }
             fn render(&self, unit: Unit) -> String {
                 self.as_ref().map_or_else(|| "-1".to_owned(), |v| v.render(unit))
@@ -187,7 +203,7 @@ impl ConfigValue for bool {
         "true or false"
     }
     fn parse(text: &str, _: Unit) -> Result<Self, String> {
-        text.trim().parse().map_err(|_| format!("`{text}` is neither true nor false"))
+        text.trim().to_ascii_lowercase().parse().map_err(|_| format!("`{text}` is neither true nor false"))
     }
     fn render(&self, _: Unit) -> String {
         self.to_string()
@@ -240,7 +256,8 @@ impl ConfigValue for BrokerId {
     fn parse(text: &str, _: Unit) -> Result<Self, String> {
         match text.trim().parse::<u64>() {
             Ok(id) if id >= 1 => Ok(BrokerId(id)),
-            _ => Err(format!("`{text}` is not a node id")),
+            Ok(_) => Err("node ids begin at 1; give Kafka's broker 0 another number".to_owned()),
+            Err(_) => Err(format!("`{text}` is not a node id")),
         }
     }
     fn render(&self, _: Unit) -> String {

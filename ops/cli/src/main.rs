@@ -41,7 +41,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     use_small_pages();
-    let cli = match cli::Cli::try_parse() {
+    let cli = match cli::Cli::try_parse().map_err(node_flags::with_safe_advice) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
             return exit::Failure::from(error).report(true);

@@ -1,13 +1,14 @@
 //! Flags of `strandline serve` and `strandline gateway`, generated from the table of configuration keys.
 
 use crate::exit::Failure;
-use clap::{Arg, ArgMatches, Command};
-use std::path::PathBuf;
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use strandline_client::SETTINGS;
-use strandline_node::config::{self, ConfigFile, KEYS, Loaded, Sources};
+use strandline_node::config::{self, ALIASES, Alias, ConfigFile, KEYS, Loaded, Notation, Sources};
 
-/// Configuration values from the command line, as pairs of key and value.
+/// Configuration values from the command line, as pairs of key or alias and value, in their order.
 #[derive(Clone, Debug, Default)]
 pub struct NodeFlags {
     pub values: Vec<(String, String)>,
@@ -16,6 +17,21 @@ pub struct NodeFlags {
 /// Names of the flags by position in [`KEYS`]. Clap needs them for the life of the process.
 static FLAGS: LazyLock<Vec<&'static str>> =
     LazyLock::new(|| KEYS.iter().map(|key| key.flag().leak() as &'static str).collect());
+
+/// The same by position in [`ALIASES`].
+static ALIAS_FLAGS: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
+    ALIASES.iter().map(|alias| alias.name.replace('.', "-").leak() as &'static str).collect()
+});
+
+/// A flag that may be repeated, so that a caller can override one by appending it.
+fn repeatable(name: &'static str, flag: &'static str) -> Arg {
+    Arg::new(name).long(flag).action(ArgAction::Append).allow_hyphen_values(true)
+}
+
+/// Returns Kafka's names for a key.
+pub fn aliases_of(key: &config::Key) -> impl Iterator<Item = &'static Alias> {
+    ALIASES.iter().filter(move |alias| alias.key().name == key.name)
+}
 
 /// Adds a flag for each key that `wanted` accepts. `default` returns the default value that its help shows.
 fn augment(
@@ -29,15 +45,17 @@ fn augment(
             None if key.required => " [required]".to_owned(),
             None => String::new(),
         };
-        let long =
+        let mut long =
             format!("{}{default}\n\nAllowed: {}. Example: {}", key.documentation, key.allowed(), key.example);
+        let aliases: Vec<String> = aliases_of(key).map(|alias| Notation::Flag.name(alias.name)).collect();
+        if !aliases.is_empty() {
+            long = format!("{long}\n\nIn Kafka's terms: {}", aliases.join(", "));
+        }
         let short =
             key.documentation.split_inclusive(". ").next().unwrap_or_default().trim().trim_end_matches('.');
         command.arg(
-            Arg::new(key.name)
-                .long(*flag)
+            repeatable(key.name, flag)
                 .value_name(value_name(key.kind()))
-                .allow_hyphen_values(true)
                 .help(format!("{short}{default}"))
                 .long_help(long)
                 .help_heading(key.section),
@@ -45,18 +63,49 @@ fn augment(
     })
 }
 
-/// The values given for the keys that `wanted` accepts.
-fn given(matches: &ArgMatches, wanted: fn(&config::Key) -> bool) -> Vec<(String, String)> {
-    let value = |key: &config::Key| {
-        let value = matches.get_one::<String>(key.name)?;
-        Some((key.name.to_owned(), value.clone()))
+/// Returns the last value of each of these names, in the order of the command line.
+fn given(matches: &ArgMatches, names: impl Iterator<Item = &'static str>) -> Vec<(String, String)> {
+    let last = |name: &str| {
+        let value = matches.get_many::<String>(name)?.next_back()?;
+        Some((matches.indices_of(name)?.next_back()?, name.to_owned(), value.clone()))
     };
-    KEYS.iter().filter(|key| wanted(key)).filter_map(value).collect()
+    let mut values: Vec<_> = names.filter_map(last).collect();
+    values.sort();
+    values.into_iter().map(|(_, name, value)| (name, value)).collect()
+}
+
+/// Replaces clap's suggestion of a node's flag, which knows nothing about units: it would answer
+/// `--log-retention-days 7` with `--log-retention-ms`.
+pub fn with_safe_advice(error: clap::Error) -> clap::Error {
+    let context = |kind| error.get(kind).map(ToString::to_string);
+    let (Some(typed), Some(suggested)) =
+        (context(ContextKind::InvalidArg), context(ContextKind::SuggestedArg))
+    else {
+        return error;
+    };
+    let has_unit =
+        suggested.split('-').any(|word| ["ms", "seconds", "minutes", "hours", "bytes"].contains(&word));
+    let is_of_node =
+        FLAGS.iter().chain(ALIAS_FLAGS.iter()).any(|flag| suggested.strip_prefix("--") == Some(*flag));
+    if !(has_unit && is_of_node) {
+        return error;
+    }
+    let arguments: Vec<String> =
+        std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let mut words = arguments.iter().flat_map(|word| word.splitn(2, '=')).skip_while(|word| *word != typed);
+    let name = typed.trim_start_matches('-').replace('-', ".");
+    let advice = config::advice(&name, words.nth(1).unwrap_or_default(), Notation::Flag);
+    let advice =
+        advice.unwrap_or_else(|| "`strandline config list` shows every key with its unit".to_owned());
+    clap::Error::raw(ErrorKind::UnknownArgument, format!("unexpected argument '{typed}' found; {advice}\n"))
 }
 
 impl clap::Args for NodeFlags {
     fn augment_args(command: Command) -> Command {
-        augment(command, |_| true, config::Key::default)
+        let aliases = ALIASES.iter().zip(ALIAS_FLAGS.iter());
+        let aliases =
+            aliases.map(|(alias, flag)| repeatable(alias.name, flag).value_name("VALUE").hide(true));
+        augment(command, |_| true, config::Key::default).args(aliases)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -83,7 +132,8 @@ fn value_name(kind: &str) -> &'static str {
 
 impl clap::FromArgMatches for NodeFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(NodeFlags { values: given(matches, |_| true) })
+        let names = KEYS.iter().map(|key| key.name).chain(ALIASES.iter().map(|alias| alias.name));
+        Ok(NodeFlags { values: given(matches, names) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -131,7 +181,9 @@ impl clap::Args for GatewayFlags {
 
 impl clap::FromArgMatches for GatewayFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(GatewayFlags { values: given(matches, of_gateway) })
+        Ok(GatewayFlags {
+            values: given(matches, KEYS.iter().filter(|key| of_gateway(key)).map(|key| key.name)),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -144,7 +196,7 @@ impl clap::FromArgMatches for GatewayFlags {
 #[derive(Clone, Debug, clap::Args)]
 pub struct NodeConfigArgs {
     /// TOML file with any of the keys below; environment variables and flags override it
-    #[arg(long, value_name = "FILE", env = "STRANDLINE_CONFIG")]
+    #[arg(long, value_name = "FILE", env = "STRANDLINE_CONFIG", overrides_with = "config")]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub flags: NodeFlags,
@@ -153,18 +205,8 @@ pub struct NodeConfigArgs {
 impl NodeConfigArgs {
     /// Combines file, environment and flags, and validates the result.
     pub fn load(&self) -> Result<Loaded, Failure> {
-        let file = match &self.config {
-            Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(|error| {
-                    Failure::usage(format_args!(
-                        "cannot read the configuration file {}: {error}",
-                        path.display()
-                    ))
-                })?;
-                Some((path.display().to_string(), text))
-            }
-            None => None,
-        };
+        let read = |path: &PathBuf| read_file(path).map(|text| (path.display().to_string(), text));
+        let file = self.config.as_ref().map(read).transpose()?;
         // Variables that are not Unicode are not ours, and those of clients do not configure a node.
         let of_client = |name: &str| SETTINGS.iter().any(|(setting, _)| *setting == name);
         let env = std::env::vars_os()
@@ -179,5 +221,19 @@ impl NodeConfigArgs {
         config::load(&sources).map_err(|error| {
             Failure::usage(error).hint("nothing was started; `strandline config list` documents every key")
         })
+    }
+}
+
+/// Reads a configuration file in UTF-8 or, as Windows may save it, in UTF-16.
+fn read_file(path: &Path) -> Result<String, Failure> {
+    let name = path.display().to_string();
+    let unreadable = |why: &dyn std::fmt::Display| {
+        Failure::usage(format_args!("cannot read the configuration file {name}: {why}"))
+    };
+    let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
+    match strandline_gateway::input::decode(&bytes.into(), None) {
+        Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Err(_) if name.ends_with(".properties") => Err(Failure::usage(config::import_advice(&name))),
+        Err(_) => Err(unreadable(&"it is not text in UTF-8; save it in that encoding")),
     }
 }
