@@ -17,7 +17,7 @@ pub struct NodeSetting {
     pub node: Option<u64>,
     /// Name of the key.
     pub key: String,
-    /// The value, as it was given.
+    /// The value, as it was given. Sizes and times among the defaults of topics are plain numbers.
     pub value: String,
 }
 
@@ -52,12 +52,16 @@ impl Admin {
     /// Changes settings of one node, or of all nodes (`None`), without a restart: `replica.copy.bytes.per.second`,
     /// `replica.replace.after.ms` and `log.level`. Either all changes are made or none.
     ///
+    /// The defaults of topics, such as `log.retention.ms`, `message.max.bytes`, `min.insync.replicas` and
+    /// `num.partitions`, can be changed for all nodes. Existing topics without their own value follow at once, so a
+    /// shorter retention deletes their older records.
+    ///
     /// A value for one node counts first, then one for all nodes, then the node's own configuration. It lasts over
     /// restarts, until its key is in `unset` for the same `node`. Keys in `unset` that were not set are ignored.
     ///
     /// # Errors
     /// `INVALID_CONFIG` for another key or an invalid value; `NODE_NOT_FOUND`; `INVALID_REQUEST` before the cluster
-    /// uses metadata version 4 ([`Admin::upgrade`]).
+    /// uses metadata version 4, or 9 for the defaults of topics ([`Admin::upgrade`]).
     pub async fn alter_node_settings(
         &self,
         node: Option<u64>,

@@ -225,7 +225,9 @@ impl TopicManager {
         for name in TOPICS {
             let configs = admin.topic_configs(name).await?;
             let wrong = KEEP.into_iter().filter_map(|(key, keep)| {
-                let config = configs.iter().find(|config| config.name == key && config.value != keep)?;
+                // A default that has no limit today may get one while the cluster runs.
+                let is_unsafe = |config: &&TopicConfig| config.is_default || config.value != keep;
+                let config = configs.iter().find(|config| config.name == key).filter(is_unsafe)?;
                 Some((key, keep, config))
             });
             let (inherited, set): (Vec<_>, Vec<_>) = wrong.partition(|(_, _, config)| config.is_default);

@@ -29,6 +29,8 @@ pub fn topic_value(key: &str, text: &str) -> Arc<str> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueSource {
     Topic,
+    /// A default that was set for the whole cluster while it runs.
+    Cluster,
     /// The node's own configuration.
     Node,
     BuiltIn,
@@ -40,7 +42,9 @@ pub struct TopicValue {
     pub key: &'static ConfigKey,
     pub value: Arc<str>,
     pub source: ValueSource,
-    /// The node's key and value that would apply if the topic did not set one.
+    /// The cluster's default, which applies unless the topic has its own value.
+    pub cluster: Option<Arc<str>>,
+    /// The node's key and value that would apply without those two.
     pub node: Option<(&'static str, Arc<str>)>,
 }
 
@@ -56,10 +60,12 @@ impl TopicValue {
 }
 
 /// Returns every key of a topic with `replication` replicas. `inherited` names those of its values that were not set by
-/// request (`Image::inherited_configs`). `defaults` are those of this node ([`super::NodeConfig::topic_defaults`]).
+/// request (`Image::inherited_configs`). `cluster` has the defaults of the cluster (`Image::cluster_defaults`), and
+/// `defaults` those of this node ([`super::NodeConfig::topic_defaults`]).
 pub fn topic_values(
     set: &TopicConfigs,
     inherited: Option<&BTreeSet<Arc<str>>>,
+    cluster: &TopicConfigs,
     defaults: &TopicConfigs,
     replication: usize,
 ) -> Vec<TopicValue> {
@@ -68,16 +74,22 @@ pub fn topic_values(
         let node = agreed.or_else(|| defaults.get(key.name)).filter(|_| key.node_default.is_some());
         let node = node.map(|value| (key.broker_key, value.clone()));
         let own = set.get(key.name).filter(|_| agreed.is_none());
-        let (value, source) = match (own, &node) {
-            (Some(value), _) => (value.clone(), ValueSource::Topic),
-            (None, Some((_, value))) => (value.clone(), ValueSource::Node),
-            (None, None) if key.name == configs::MIN_INSYNC_REPLICAS => {
+        let cluster = cluster.get(key.name).cloned();
+        let (value, source) = match (own, &cluster, &node) {
+            (Some(value), ..) => (value.clone(), ValueSource::Topic),
+            (None, Some(value), _) if key.name == configs::MIN_INSYNC_REPLICAS => {
+                let minimum = value.parse::<usize>().unwrap_or(usize::MAX).min(replication.max(1));
+                (minimum.to_string().into(), ValueSource::Cluster)
+            }
+            (None, Some(value), _) => (value.clone(), ValueSource::Cluster),
+            (None, None, Some((_, value))) => (value.clone(), ValueSource::Node),
+            (None, None, None) if key.name == configs::MIN_INSYNC_REPLICAS => {
                 let minimum = TopicSettings::from_configs(set, replication).min_insync_replicas;
                 (minimum.to_string().into(), ValueSource::BuiltIn)
             }
-            (None, None) => (key.default.into(), ValueSource::BuiltIn),
+            (None, None, None) => (key.default.into(), ValueSource::BuiltIn),
         };
-        TopicValue { key, value, source, node }
+        TopicValue { key, value, source, cluster, node }
     };
     TOPIC_CONFIGS.iter().chain(STORED_CONFIGS).map(in_force).collect()
 }
@@ -140,7 +152,7 @@ mod tests {
             .map(|(k, v)| (k.into(), v.into()))
             .into();
         let inherited = [Arc::from("flush")].into();
-        let values = topic_values(&set, Some(&inherited), &config.topic_defaults(), 1);
+        let values = topic_values(&set, Some(&inherited), &TopicConfigs::new(), &config.topic_defaults(), 1);
         let of = |name: &str| values.iter().find(|value| value.key.name == name).unwrap();
         let found = |name: &str| (&*of(name).value, of(name).source);
         assert_eq!(found("retention.ms"), ("-1", ValueSource::Node));

@@ -94,8 +94,16 @@ impl Context {
     /// Before metadata version 2 there are none: the first release copied them into a topic when it was
     /// created, so an older topic without a key has the built-in value. A shorter retention in a node's
     /// configuration must not delete its records.
-    pub fn topic_defaults(&self) -> &TopicConfigs {
-        &self.topic_defaults[usize::from(self.image().metadata_version < MetadataVersion::V2)]
+    pub fn own_topic_defaults(&self, image: &Image) -> &TopicConfigs {
+        &self.topic_defaults[usize::from(image.metadata_version < MetadataVersion::V2)]
+    }
+
+    /// The defaults in force: those of the cluster, otherwise this node's. Pass the image from which the topic is,
+    /// or a shorter default could apply before the topic's own value that was set to escape it.
+    pub fn topic_defaults(&self, image: &Image) -> TopicConfigs {
+        let mut defaults = self.own_topic_defaults(image).clone();
+        defaults.extend(image.cluster_defaults());
+        defaults
     }
 
     pub fn new(

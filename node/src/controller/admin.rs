@@ -1,7 +1,8 @@
 //! Administrative requests, which any node accepts: decided with the current image, and proposed to Raft.
 
+use super::settings::Settings;
 use super::{Controller, operations, switching};
-use crate::config::{TopicValue, topic_value, topic_values};
+use crate::config::{NodeConfig, TopicValue, topic_value, topic_values};
 use crate::error::ServeError;
 use crate::membership::removal;
 use crate::membership::session::peer_address;
@@ -66,7 +67,7 @@ impl Controller {
     async fn create(&self, new: NewTopic, may_grow: bool) -> Result<Created, ServeError> {
         // An older image could lack a live broker, or still contain a topic that was deleted.
         self.context.metadata.linearize().await?;
-        let config = &self.context.config;
+        let config = self.config_for_new_topics(&self.context.image());
         let chosen = new.assignments.as_deref();
         let partitions = match chosen {
             Some(chosen) => i32::try_from(chosen.len()).unwrap_or(i32::MAX),
@@ -126,8 +127,14 @@ impl Controller {
             let mark = mark_inherited(&image, id, &inherited);
             self.propose_all([Some(command), grow, mark].into_iter().flatten().collect()).await?;
         }
-        let configs = topic_values(&settings, Some(&inherited), self.context.topic_defaults(), replication);
+        let defaults = self.context.own_topic_defaults(&image);
+        let configs =
+            topic_values(&settings, Some(&inherited), &image.cluster_defaults(), defaults, replication);
         Ok(Created { id, partitions, replication: replication as i32, configs })
+    }
+
+    fn config_for_new_topics(&self, image: &Image) -> NodeConfig {
+        Settings::of(image, self.context.id).for_new_topics(&self.context.config)
     }
 
     /// Returns the newest image, but waits until it has a live broker, and enough for this number of replicas if the
@@ -197,7 +204,7 @@ impl Controller {
                 let seed = self.context.random_u64();
                 let lists = placement::place(&image, Some(topic.id), more as usize, replication, seed)
                     .map_err(placement_error)?;
-                check_minimum(topic, replication, lists[0].len())?;
+                check_minimum(&image, topic, replication, lists[0].len())?;
                 lists
             }
         };
@@ -226,7 +233,7 @@ impl Controller {
         // Values to which the topic returns. For most keys each node looks up its own default; these are
         // agreed.
         let mut inherited = BTreeSet::new();
-        for (key, value) in self.context.config.agreed_topic_defaults(replication as u32) {
+        for (key, value) in self.config_for_new_topics(&image).agreed_topic_defaults(replication as u32) {
             if !set.contains_key(&key) && unset.remove(&key) {
                 inherited.insert(key.clone());
                 set.insert(key, value);
@@ -485,9 +492,10 @@ fn usual_replicas(image: &Image, topic: TopicId) -> usize {
 
 /// Checks that new partitions get enough replicas for the topic's `min.insync.replicas`, if it sets one. Nodes that
 /// are down are among them, so fewer than usual are possible only after a removal.
-fn check_minimum(topic: &Topic, usual: usize, possible: usize) -> Result<(), ServeError> {
-    let needed = TopicSettings::from_configs(&topic.configs, usual).min_insync_replicas;
-    match possible < needed && topic.configs.contains_key(configs::MIN_INSYNC_REPLICAS) {
+fn check_minimum(image: &Image, topic: &Topic, usual: usize, possible: usize) -> Result<(), ServeError> {
+    let agreed = image.agreed_configs(topic);
+    let needed = TopicSettings::from_configs(&agreed, usual).min_insync_replicas;
+    match possible < needed && agreed.contains_key(configs::MIN_INSYNC_REPLICAS) {
         false => Ok(()),
         true => Err(ServeError::InvalidReplication(format!(
             "a new partition of {} would have {possible} replicas, and its min.insync.replicas is {needed}; add nodes \

@@ -2,19 +2,20 @@
 //!
 //! ```text
 //!                                             ┌─▶ follow ─────▶ limits of copies, log level
-//!   alter ─▶ AlterNodeConfigs ─▶ every image ─┤
+//!   alter ─▶ AlterNodeConfigs ─▶ every image ─┼─▶ partitions ─▶ defaults of topics (KIP-226)
 //!                                             └─▶ controller ─▶ when the replicas of an absent node are replaced
 //! ```
 //!
 //! A value for one node counts first, then one for all nodes, then the node's own configuration. A node that starts
-//! reads them from its copy of the metadata.
+//! reads them from its copy of the metadata. Defaults of topics exist only for all nodes, because leadership moves.
 
-use crate::config::{self, NodeConfig};
+use crate::config::{self, NodeConfig, Notation, Translated};
 use crate::context::Context;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline_metadata::configs::{self, CLUSTER_DEFAULTS_SINCE};
 use strandline_metadata::{Command, Image, MetadataVersion, NodeConfigs, Rejection};
 use strandline_record::BrokerId;
 
@@ -28,8 +29,11 @@ const SUSPENDED: &str = "replica.replace.suspended";
 const SENDING_RATE: &str = "leader.replication.throttled.rate";
 const RECEIVING_RATE: &str = "follower.replication.throttled.rate";
 
-/// Keys of [`NodeConfig`] that can be changed.
-pub const DYNAMIC: [&str; 3] = [COPY_RATE, REPLACE_AFTER, LOG_LEVEL];
+/// Keys of [`NodeConfig`] that can be changed for one node or for all.
+const OF_NODES: [&str; 3] = [COPY_RATE, REPLACE_AFTER, LOG_LEVEL];
+/// Defaults for the creation of topics that no topic key stands for.
+const OF_NEW_TOPICS: [&str; 3] =
+    ["num.partitions", "default.replication.factor", "auto.create.topics.enable"];
 /// Keys for the time of some work. They exist only in the metadata, where the operator sees them, and in no file.
 pub const TEMPORARY: [&str; 3] = [SUSPENDED, SENDING_RATE, RECEIVING_RATE];
 
@@ -66,11 +70,17 @@ impl<'a> Settings<'a> {
     pub fn over(self, own: &NodeConfig) -> NodeConfig {
         let mut current = own.clone();
         for (name, value) in self.valid() {
-            if DYNAMIC.contains(&name) {
+            if is_dynamic(name) {
                 set(&mut current, name, &value).expect("the value was checked");
             }
         }
         current
+    }
+
+    /// Returns the configuration from which a topic gets its stored values. The cluster's `min.insync.replicas` is not
+    /// stored with topics, so that they return to the node's value when it is unset.
+    pub fn for_new_topics(self, own: &NodeConfig) -> NodeConfig {
+        NodeConfig { min_insync_replicas: own.min_insync_replicas, ..self.over(own) }
     }
 
     /// Whether the node keeps its replicas however long it is down.
@@ -94,7 +104,26 @@ impl<'a> Settings<'a> {
 
 /// Returns all keys that can be changed.
 pub fn changeable() -> impl Iterator<Item = &'static str> {
-    DYNAMIC.into_iter().chain(TEMPORARY)
+    dynamic().chain(TEMPORARY)
+}
+
+/// Returns the keys of [`NodeConfig`] that can be changed.
+fn dynamic() -> impl Iterator<Item = &'static str> {
+    OF_NODES.into_iter().chain(topic_defaults())
+}
+
+fn topic_defaults() -> impl Iterator<Item = &'static str> {
+    let rows = configs::TOPIC_CONFIGS.iter().filter(|row| row.node_default.is_some());
+    rows.map(|row| row.broker_key).chain(OF_NEW_TOPICS)
+}
+
+/// Whether a key of [`NodeConfig`] can be changed.
+pub fn is_dynamic(name: &str) -> bool {
+    dynamic().any(|key| key == name)
+}
+
+fn is_topic_default(name: &str) -> bool {
+    topic_defaults().any(|key| key == name)
 }
 
 /// Returns how long each broker may be down before its replicas are replaced. A value for one node is about that
@@ -107,9 +136,25 @@ pub fn replace_after_ms(own: &NodeConfig, image: &Image) -> BTreeMap<BrokerId, u
     image.brokers.keys().map(|id| (*id, of(Settings::of(image, *id)))).collect()
 }
 
-fn set(config: &mut NodeConfig, name: &str, value: &str) -> Result<(), String> {
-    let key = config::key(name).expect("the keys of `DYNAMIC` exist");
-    key.set(config, value).map_err(|why| format!("{why}; allowed: {}", key.allowed()))
+/// Sets a key, and returns its value without a suffix.
+fn set(config: &mut NodeConfig, name: &str, value: &str) -> Result<String, String> {
+    let key = config::key(name).expect("dynamic keys exist");
+    key.set(config, value).map_err(|why| format!("{why}; allowed: {}", key.allowed()))?;
+    Ok(key.get(config))
+}
+
+/// Returns the value to store for a node, or for all nodes. The error is the reason to refuse it.
+fn stored(node: Option<BrokerId>, name: &str, value: &str) -> Result<String, String> {
+    check(name, value)?;
+    if !is_topic_default(name) {
+        return Ok(value.to_owned());
+    }
+    if node.is_some() {
+        let why = "a default of topics is the same on all nodes; leave out --node, or use --entity-default with kafka-configs";
+        return Err(why.to_owned());
+    }
+    // Partitions and Kafka's tools read plain numbers.
+    set(&mut NodeConfig::default(), name, value)
 }
 
 /// Checks whether a key can be changed, and to this value. The error is the reason.
@@ -124,15 +169,23 @@ fn check(name: &str, value: &str) -> Result<(), String> {
             "`{value}` is not a log level; use one of {}, then perhaps others for modules: info,strandline_raft=debug",
             LEVELS.join(", ")
         )),
-        _ if DYNAMIC.contains(&name) => set(&mut NodeConfig::default(), name, value),
+        _ if is_dynamic(name) => set(&mut NodeConfig::default(), name, value).map(drop),
         _ => {
-            let why = match config::key(name) {
+            let why = match config::translate(name, value) {
+                Some(Ok(Translated { key, value: Some(value), .. })) if is_dynamic(key.name) => {
+                    return Err(format!(
+                        "this name is only for a node's configuration; set {}={value}",
+                        key.name
+                    ));
+                }
                 Some(_) => {
                     "it cannot be changed while nodes run; change each node's configuration, and restart it"
+                        .to_owned()
                 }
-                None => "there is no such key",
+                None => config::advice(name, value, Notation::Setting)
+                    .unwrap_or("there is no such key".to_owned()),
             };
-            Err(format!("{why}. These can be changed: {}", DYNAMIC.join(", ")))
+            Err(format!("{why}. These can be changed: {}", dynamic().collect::<Vec<_>>().join(", ")))
         }
     }
 }
@@ -171,13 +224,14 @@ pub async fn alter(
     change: SettingsChange,
     audit: impl FnOnce(&Command),
 ) -> Result<(), ServeError> {
-    let SettingsChange { node, set, unset, validate_only } = change;
-    for (key, value) in &set {
-        let checked = match unset.contains(key) {
-            true => Err("the key is both set and unset".to_owned()),
-            false => check(key, value),
+    let SettingsChange { node, mut set, unset, validate_only } = change;
+    for (key, value) in &mut set {
+        let checked = if unset.contains(key) {
+            Err("the key is both set and unset".to_owned())
+        } else {
+            stored(node, key, value)
         };
-        checked
+        *value = checked
             .map_err(|reason| ServeError::Rejected(Rejection::InvalidConfig { key: key.clone(), reason }))?;
     }
     // In an older image, a key that was just set through another node would have nothing to remove.
@@ -191,10 +245,15 @@ pub async fn alter(
     if let Some(id) = node.filter(|id| image.broker(*id).is_none()) {
         return Err(ServeError::Rejected(Rejection::UnknownBroker(id)));
     }
-    if image.metadata_version < MetadataVersion::V4 {
+    let (what, needed) = if set.keys().any(|key| is_topic_default(key)) {
+        ("the defaults of topics", CLUSTER_DEFAULTS_SINCE)
+    } else {
+        ("settings of running nodes", MetadataVersion::V4)
+    };
+    if image.metadata_version < needed {
         return Err(ServeError::InvalidRequest(format!(
-            "changing settings of running nodes needs metadata version 4, and the cluster uses version {}; when all \
-             nodes run this release, run `strandline cluster upgrade`",
+            "changing {what} needs metadata version {needed}, and the cluster uses version {}; when all nodes run \
+             this release, run `strandline cluster upgrade`",
             image.metadata_version
         )));
     }
@@ -319,6 +378,9 @@ mod tests {
         for (key, value, says) in [
             ("node.id", "3", "cannot be changed while nodes run"),
             ("no.such.key", "3", "no such key. These can be changed: replica.copy"),
+            ("log.retention.hours", "2", "set log.retention.ms=2h"),
+            ("retention.ms", "5000", "`log.retention.ms=5000`"),
+            ("log.retention.ms", "18446744073709551615", "too large"),
             (COPY_RATE, "fast", "allowed: "),
             (REPLACE_AFTER, "5", "too small"),
             (RECEIVING_RATE, "-1", "whole number"),

@@ -218,6 +218,10 @@ impl Broker {
             };
             affected.extend(self.partitions.read().keys().filter(|tp| has_changed(tp.topic)));
         }
+        if delta.node_configs {
+            // The defaults of topics are among them.
+            affected.extend(self.partitions.read().keys());
+        }
         if !delta.brokers.is_empty() {
             // Epochs and addresses of brokers matter to every leader and follower that talks to them.
             let concerned = self.partitions.read();
@@ -241,6 +245,7 @@ impl Broker {
             self.confirmations.clone(),
             tp,
             topic,
+            image,
         )?;
         self.partitions.write().insert(tp, partition.clone());
         Ok(partition)

@@ -135,8 +135,9 @@ impl Partition {
         confirmations: Arc<Confirmations>,
         tp: TopicPartition,
         topic: &Topic,
+        image: &Image,
     ) -> Result<Arc<Self>, ServeError> {
-        let settings = TopicSettings::with_defaults(&topic.configs, context.topic_defaults(), 1);
+        let settings = TopicSettings::with_defaults(&topic.configs, &context.topic_defaults(image), 1);
         let log = context
             .store
             .open_log(tp, &settings.log)
@@ -201,7 +202,7 @@ impl Partition {
             self.apply_rewind(&mut state, image, agreed.unclean_epoch);
             self.apply_link(&mut state, image);
             if let Some(topic) = image.topics.get(&self.tp.topic) {
-                self.apply_settings(&mut state, topic, agreed);
+                self.apply_settings(&mut state, image, topic, agreed);
             }
             self.note_damage(&mut state, image);
             self.update_role(&mut state, image, agreed, now_ms, &mut deferred);
@@ -295,8 +296,14 @@ impl Partition {
         deferred.wake.extend(state.waiters.take());
     }
 
-    fn apply_settings(&self, state: &mut State, topic: &Topic, agreed: &strandline_metadata::Partition) {
-        let defaults = self.context.topic_defaults();
+    fn apply_settings(
+        &self,
+        state: &mut State,
+        image: &Image,
+        topic: &Topic,
+        agreed: &strandline_metadata::Partition,
+    ) {
+        let defaults = &self.context.topic_defaults(image);
         let mut settings =
             TopicSettings::with_defaults(&topic.configs, defaults, agreed.target_replication());
         if state.link.pulls() {

@@ -75,7 +75,8 @@ fn fate(image: &Image, tp: TopicPartition, last_epoch: Option<LeaderEpoch>) -> F
     if last_epoch.is_some_and(|last| !(partition.unclean_epoch..=partition.leader_epoch).contains(&last)) {
         return Fate::SetAside;
     }
-    let settings = TopicSettings::from_configs(&topic.configs, image.counted_replicas(tp, partition));
+    let settings =
+        TopicSettings::from_configs(&image.agreed_configs(topic), image.counted_replicas(tp, partition));
     match partition.leader.is_some() && partition.isr.len() >= settings.min_insync_replicas {
         true => Fate::Delete,
         false => Fate::Wait,

@@ -3,6 +3,7 @@
 use super::{Caller, TopicRef};
 use crate::access::Resource;
 use crate::config::{TopicValue, topic_values};
+use crate::controller::settings::Settings;
 use crate::controller::{Created, NewTopic};
 use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,11 +51,14 @@ impl Caller {
     /// describe but not create.
     pub async fn auto_create(&self, names: &[String]) -> BTreeSet<String> {
         let mut denied = BTreeSet::new();
-        if !self.context().config.auto_create_topics_enable {
-            return denied;
-        }
         let is_missing = |name: &&String| self.context().image().topic_by_name(name).is_none();
         let missing: Vec<&String> = names.iter().filter(is_missing).take(MAX_AUTO_CREATED).collect();
+        let context = self.context();
+        let is_enabled =
+            || Settings::of(&context.image(), context.id).over(&context.config).auto_create_topics_enable;
+        if missing.is_empty() || !is_enabled() {
+            return denied;
+        }
         for name in missing {
             if !self.sees_topic(name) {
                 continue;
@@ -113,7 +117,8 @@ impl Caller {
         let first = TopicPartition { topic: topic.id, partition: PartitionId(0) };
         let replication = image.partition(first).map_or(1, |partition| partition.target_replication());
         let inherited = image.inherited_configs.get(&topic.id);
-        Ok(topic_values(&topic.configs, inherited, self.context().topic_defaults(), replication))
+        let defaults = self.context().own_topic_defaults(&image);
+        Ok(topic_values(&topic.configs, inherited, &image.cluster_defaults(), defaults, replication))
     }
 
     pub async fn alter_topic(

@@ -205,7 +205,7 @@ async fn keep_retention_of(admin: &Admin, topic: &TopicBackup) -> Result<Vec<Str
 }
 
 /// Compares two values of a key in [`RETENTION`], where a negative one means no limit.
-fn keeps_less(value: &str, than: &str) -> bool {
+pub(crate) fn keeps_less(value: &str, than: &str) -> bool {
     let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
     limit(value) < limit(than)
 }

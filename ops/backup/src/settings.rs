@@ -1,9 +1,12 @@
 //! Settings of running nodes (`strandline cluster settings`) in a backup.
 
-use super::{Report, is_refused};
+use super::format::Manifest;
+use super::restore::keeps_less;
+use super::{RETENTION, Report, is_refused};
 use crate::failure::Failure;
 use serde::{Deserialize, Serialize};
 use strandline_client::{Admin, Error, ErrorCode, NodeSetting};
+use strandline_metadata::configs::{self, ConfigKey, NodeDefault};
 use strandline_metadata::inventory::StateKind;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +15,13 @@ pub struct SettingBackup {
     node: Option<u64>,
     key: String,
     value: String,
+}
+
+impl SettingBackup {
+    /// The topic key whose default this is, if it decides which records a log accepts and keeps.
+    fn log_key(&self) -> Option<&'static ConfigKey> {
+        configs::with_node_default(&self.key).filter(|key| key.node_default == Some(NodeDefault::Local))
+    }
 }
 
 /// Saves the settings, without those that belong to work in this cluster.
@@ -30,14 +40,71 @@ pub async fn save(admin: &Admin, report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sets those that the cluster does not have, and returns warnings about the ones that it refuses.
+/// Restores the defaults of logs, which must be in force before the records arrive. A retention that would delete
+/// records of other topics is left out. Returns warnings about those, and about the ones that the cluster refuses.
+pub async fn restore_log_defaults(
+    admin: &Admin,
+    manifest: &Manifest,
+) -> Result<(Vec<String>, Vec<String>), Failure> {
+    let (mut wanted, mut left_out) = (Vec::new(), Vec::new());
+    for setting in &manifest.settings {
+        let Some(key) = setting.log_key() else { continue };
+        match shortened_topic(admin, manifest, key.name, &setting.value).await? {
+            Some(topic) => left_out.push(format!(
+                "the default {}={} is not restored, because it could delete records of topic {topic}, which is not \
+                 in the backup",
+                setting.key, setting.value
+            )),
+            None => wanted.push(setting),
+        }
+    }
+    Ok((left_out, set_missing(admin, &wanted).await?))
+}
+
+/// Returns a topic that is not in the backup, and that may keep fewer records if `value` became the default of `key`.
+async fn shortened_topic(
+    admin: &Admin,
+    manifest: &Manifest,
+    key: &str,
+    value: &str,
+) -> Result<Option<String>, Failure> {
+    if !RETENTION.contains(&key) {
+        return Ok(None);
+    }
+    for topic in admin.list_topics().await? {
+        if topic.configs.contains_key(key) || manifest.topics.iter().any(|saved| saved.name == *topic.name) {
+            continue;
+        }
+        let is_shortened = match admin.topic_configs(&topic.name).await {
+            Ok(configs) => {
+                let in_force =
+                    |name: &str| configs.iter().find(|it| it.name == name).map_or("", |it| &*it.value);
+                in_force("cleanup.policy").contains("delete") && keeps_less(value, in_force(key))
+            }
+            Err(error) if error.is_access_denied() => true,
+            Err(error) => return Err(error.into()),
+        };
+        if is_shortened {
+            return Ok(Some(topic.name.to_string()));
+        }
+    }
+    Ok(None)
+}
+
+/// Restores the settings that [`restore_log_defaults`] does not, and returns warnings about the refused ones.
 pub async fn restore(admin: &Admin, saved: &[SettingBackup]) -> Result<Vec<String>, Failure> {
+    let others: Vec<_> = saved.iter().filter(|setting| setting.log_key().is_none()).collect();
+    set_missing(admin, &others).await
+}
+
+/// Sets those that the cluster does not have, and returns warnings about the ones that it refuses.
+async fn set_missing(admin: &Admin, saved: &[&SettingBackup]) -> Result<Vec<String>, Failure> {
     if saved.is_empty() {
         return Ok(Vec::new());
     }
     let present = present(admin).await?;
     let mut warnings = Vec::new();
-    for SettingBackup { node, key, value } in saved {
+    for SettingBackup { node, key, value } in saved.iter().copied() {
         if present.iter().any(|setting| setting.node == *node && setting.key == *key) {
             continue;
         }

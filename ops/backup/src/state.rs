@@ -96,7 +96,8 @@ impl CheckedState {
             match kind {
                 StateKind::Topics => {}
                 StateKind::TopicSettings => {
-                    remarks = restore::keep_retention(admin, &manifest.topics).await?
+                    (remarks, lacks) = settings::restore_log_defaults(admin, manifest).await?;
+                    remarks.extend(restore::keep_retention(admin, &manifest.topics).await?);
                 }
                 StateKind::Schemas => {
                     if let Some(schemas) = self.schemas.take() {

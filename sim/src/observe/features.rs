@@ -1,6 +1,6 @@
 //! The metadata versions that the contents of an image need, according to upgrading.md.
 
-use strandline_metadata::{Image, MetadataVersion};
+use strandline_metadata::{Image, MetadataVersion, configs};
 
 /// Returns the content that needs the latest version, with that version. Looks only at clusters that are not upgraded.
 pub(super) fn newest(image: &Image) -> Option<(u32, &'static str)> {
@@ -8,7 +8,13 @@ pub(super) fn newest(image: &Image) -> Option<(u32, &'static str)> {
         return None;
     }
     let keys = || image.topics.values().flat_map(|topic| topic.configs.keys());
+    let is_topic_default = |key: &str| {
+        configs::with_node_default(key).is_some()
+            || ["num.partitions", "default.replication.factor", "auto.create.topics.enable"].contains(&key)
+    };
+    let mut settings = image.node_configs.values().flat_map(|values| values.keys());
     let features = [
+        (9, "defaults of topics for the whole cluster", settings.any(|key| is_topic_default(key))),
         (7, "links", !image.links.is_empty()),
         (6, "transactional ids", !image.transactions.is_empty()),
         (5, "a topic key that checks schema ids", keys().any(|key| key.starts_with("confluent."))),

@@ -190,7 +190,7 @@ fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: 
     let replaces = !new.is_empty() && new.iter().all(|id| target.contains(id));
     let waits = |id: &BrokerId| !partition.isr.contains(id) && (new.contains(id) || is_alive(image, *id));
     let Some(topic) = image.topics.get(&tp.topic) else { return false };
-    let needed = TopicSettings::from_configs(&topic.configs, target.len()).min_insync_replicas;
+    let needed = TopicSettings::from_configs(&image.agreed_configs(topic), target.len()).min_insync_replicas;
     replaces && !target.iter().any(waits) && in_sync >= needed.min(target.len())
 }
 

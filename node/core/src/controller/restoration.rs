@@ -217,8 +217,9 @@ impl Placer<'_> {
         let Some(topic) = self.image.topics.get(&tp.topic) else { return false };
         // The default minimum shrinks with the number of replicas; a configured one prevents the list from
         // becoming shorter than it.
-        let counted = if topic.configs.contains_key(MIN_INSYNC_REPLICAS) { held.len() } else { target.len() };
-        let needed = TopicSettings::from_configs(&topic.configs, counted).min_insync_replicas;
+        let configs = self.image.agreed_configs(topic);
+        let counted = if configs.contains_key(MIN_INSYNC_REPLICAS) { held.len() } else { target.len() };
+        let needed = TopicSettings::from_configs(&configs, counted).min_insync_replicas;
         all_taken && !target.is_empty() && target.len() >= needed
     }
 

@@ -32,12 +32,16 @@ fn topic_info(image: &Image, topic: &Topic, defaults: &TopicConfigs) -> v1::Topi
             Some(partition_info(number, image.partition(tp)?))
         })
         .collect();
+    // The cluster's default replaces a minimum that the topic has inherited from a node's configuration.
+    let is_in_force =
+        |key: &str| key != configs::MIN_INSYNC_REPLICAS || image.followed_minimum(topic).is_none();
+    let configs = topic.configs.iter().filter(|(key, _)| is_in_force(key));
     v1::TopicInfo {
         error: None,
         name: topic.name.to_string(),
         topic_id: topic_id_bytes(topic.id),
         partitions,
-        configs: topic.configs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
+        configs: configs.map(|(k, v)| (k.to_string(), v.to_string())).collect(),
         max_message_bytes: max_message_bytes(topic, defaults),
     }
 }
@@ -73,7 +77,8 @@ pub fn distinct(names: &[String]) -> impl Iterator<Item = &String> {
 /// Describes the existing topics that the client may describe.
 pub fn metadata(caller: &Caller, request: &v1::MetadataRequest) -> v1::MetadataResponse {
     let context = caller.context();
-    let (image, defaults) = (&context.image(), context.topic_defaults());
+    let image = &context.image();
+    let defaults = &context.topic_defaults(image);
     let named = |name: &String| match caller.topic(image, AclOperation::Describe, TopicRef::Name(name)) {
         Ok(topic) => topic_info(image, topic, defaults),
         Err(error) => v1::TopicInfo { name: name.clone(), ..Reply::failed(convert::error(context, &error)) },

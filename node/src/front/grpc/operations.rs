@@ -93,7 +93,8 @@ fn intended(image: &Image, topic: &Topic) -> TopicReplication {
     };
     let minimum = |tp: TopicPartition| {
         let counted = image.partition(tp).map_or(1, |partition| image.counted_replicas(tp, partition));
-        TopicSettings::agreed(image.metadata_version, &topic.configs, counted).min_insync_replicas as u32
+        TopicSettings::agreed(image.metadata_version, &image.agreed_configs(topic), counted)
+            .min_insync_replicas as u32
     };
     TopicReplication {
         topic: topic.name.to_string(),

@@ -11,7 +11,7 @@ use strandline_metadata::{Command, Topic};
 
 pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
     let (round, compares) = (&walk.round, walk.task == Task::Compare);
-    let (image, defaults) = (&*round.image, round.context.topic_defaults());
+    let (image, defaults) = (&*round.image, &round.context.topic_defaults(&round.image));
     let (there, named) =
         (round.remote.metadata(None).await?, walk.topics.iter().map(String::as_str).collect::<BTreeSet<_>>());
     let is_wanted = |topic: &Topic, linked: &LinkedTopic| {

@@ -2,6 +2,7 @@
 
 use super::describe;
 use super::{Failure, Round, some_of};
+use crate::controller::settings::Settings;
 use crate::error::ServeError;
 use crate::link::remote::{self, Metadata};
 use futures::future::join_all;
@@ -233,8 +234,9 @@ async fn create(
 ) -> Result<(), Failure> {
     let context = round.context;
     let assignments = round.place(None, there.partitions.len(), there)?;
-    let wanted = settings.wanted(context.topic_defaults()).configs;
-    let mut configs = context.config.agreed_topic_defaults(assignments.first().map_or(1, Vec::len) as u32);
+    let wanted = settings.wanted(&context.topic_defaults(&round.image)).configs;
+    let config = Settings::of(&round.image, context.id).for_new_topics(&context.config);
+    let mut configs = config.agreed_topic_defaults(assignments.first().map_or(1, Vec::len) as u32);
     configs.retain(|key, _| !wanted.contains_key(key));
     let inherited: BTreeSet<_> = configs.keys().cloned().collect();
     configs.extend(wanted);

@@ -153,7 +153,7 @@ impl Survey<'_> {
                 }
             };
             let settings = &described.settings;
-            let wanted = settings.wanted(self.context.topic_defaults());
+            let wanted = settings.wanted(&self.context.topic_defaults(&self.context.image()));
             is_strandline &= described.place.is_some();
             tiered.extend(settings.is_tiered().then_some(name));
             // Twice the estimate, which knows nothing of the real network.

@@ -183,7 +183,9 @@ impl Round<'_> {
             let replicas =
                 self.image.intended_replicas(TopicPartition { topic: topic.id, partition: PartitionId(0) });
             let replicas = replicas.min(there.brokers.len()) as i16;
-            let request = create_topic(&topic.name, topic.partitions, replicas, &settings_there(topic));
+            let defaults = self.links.context.topic_defaults(&self.image);
+            let request =
+                create_topic(&topic.name, topic.partitions, replicas, &settings_there(topic, &defaults));
             let request = request.with_timeout_ms(CREATE_TIMEOUT_MS);
             let response = self.remote.call(Target::Controller, 2..=7, &request).await?;
             let mut codes = response.topics.iter().map(|topic| topic.error_code);

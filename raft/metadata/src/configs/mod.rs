@@ -5,6 +5,7 @@
 //! together with keys that matter, and a refusal would reject the whole request. [`has_effect`] distinguishes
 //! the two.
 
+mod cluster_defaults;
 mod schema_ids;
 mod table;
 
@@ -16,6 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 use strandline_record::{DedupKey, LogConfig};
 
+pub use cluster_defaults::{CLUSTER_DEFAULTS_SINCE, with_node_default};
 pub use schema_ids::{SubjectNameStrategy, checks_schema_ids};
 pub use strandline_record::FlushMode;
 pub use table::*;
@@ -128,9 +130,19 @@ pub fn find(key: &str) -> Result<&'static ConfigKey, Rejection> {
             .map(|row| (strsim::osa_distance(key, row.name), row.name))
             .min()
             .filter(|(distance, _)| *distance <= key.chars().count().max(6) / 2);
-        let hint = nearest.map(|(_, name)| format!("; did you mean {name}?")).unwrap_or_default();
+        let hint = nearest.map(|(_, name)| format!("; did you mean {name}?{}", unit_of(name)));
+        let hint = hint.unwrap_or_default();
         invalid(key, format!("unknown configuration key{hint}"))
     })
+}
+
+/// Names the unit of a suggested key. Renaming `retention.hours=168` alone would keep records for 168 ms.
+fn unit_of(key: &str) -> &'static str {
+    match key.rsplit('.').next() {
+        Some("ms") => " Its value is in milliseconds",
+        Some("bytes") => " Its value is in bytes",
+        _ => "",
+    }
 }
 
 /// Checks that all keys exist and that all values are valid together.

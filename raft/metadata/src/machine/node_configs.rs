@@ -1,6 +1,7 @@
 //! AlterNodeConfigs.
 
 use super::store::Applied;
+use super::topics;
 use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image, TopicConfigs};
 use crate::node_configs::{MAX_KEYS, MAX_TEXT_BYTES};
@@ -8,7 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::BrokerId;
 
-/// Sets and removes keys of one node, or of all nodes (`None`).
+/// Sets and removes keys of one node, or of all nodes (`None`). A change of the cluster's `min.insync.replicas` has
+/// the same effect on each topic that follows it as a change of the topic's own value.
 pub(super) fn alter(
     image: &mut Image,
     node: Option<BrokerId>,
@@ -28,9 +30,16 @@ pub(super) fn alter(
     if configs.len() > MAX_KEYS {
         return Err(Rejection::Invalid(format!("at most {MAX_KEYS} keys can be set")));
     }
-    match configs.is_empty() {
-        true => drop(image.node_configs.remove(&node)),
-        false => drop(image.node_configs.insert(node, configs)),
+    let before = image.clone();
+    if configs.is_empty() {
+        image.node_configs.remove(&node);
+    } else {
+        image.node_configs.insert(node, configs);
+    }
+    for topic in before.topics.values() {
+        if before.followed_minimum(topic) != image.followed_minimum(topic) {
+            topics::apply_minimum(image, topic.id, delta);
+        }
     }
     delta.node_configs = true;
     Ok(Response::Done)

@@ -94,7 +94,7 @@ pub(super) fn set_replicas(
         // New replicas count here: they hold nothing yet, so they do not replace the removed ones.
         let topic = image.topics.get(&tp.topic).expect("a partition has a topic");
         let counted = partition.target_replication();
-        let needed = TopicSettings::agreed(image.metadata_version, &topic.configs, counted);
+        let needed = TopicSettings::agreed(image.metadata_version, &image.agreed_configs(topic), counted);
         let needed = needed.min_insync_replicas.min(replicas.len());
         if partition.isr.len() < needed {
             return Err(Rejection::InvalidReplicas(format!(

@@ -51,7 +51,7 @@ pub(super) fn existing_partition(image: &Image, tp: TopicPartition) -> Result<&P
 pub(super) fn settings(image: &Image, tp: TopicPartition, partition: &Partition) -> TopicSettings {
     let topic = image.topics.get(&tp.topic).expect("a partition has a topic");
     let counted = image.counted_replicas(tp, partition);
-    TopicSettings::agreed(image.metadata_version, &topic.configs, counted)
+    TopicSettings::agreed(image.metadata_version, &image.agreed_configs(topic), counted)
 }
 
 /// Completes a command's change of one partition: empties the ELR if the ISR has enough members, raises the

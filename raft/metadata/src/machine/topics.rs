@@ -139,13 +139,18 @@ pub(super) fn alter_configs(
 
     let min_insync = configs::MIN_INSYNC_REPLICAS;
     if set.contains_key(min_insync) || unset.contains(min_insync) {
-        for number in 0..topic.partitions {
-            let tp = TopicPartition { topic: id, partition: PartitionId(number) };
-            let partition = Partition::clone(image.partitions.get(&tp).expect("a topic has its partitions"));
-            put_partition(image, tp, partition, delta);
-        }
+        apply_minimum(image, id, delta);
     }
     Ok(Response::Done)
+}
+
+/// Stores each partition of a topic again after a change of its `min.insync.replicas`.
+pub(super) fn apply_minimum(image: &mut Image, id: TopicId, delta: &mut Delta) {
+    for number in 0..image.topics.get(&id).map_or(0, |topic| topic.partitions) {
+        let tp = TopicPartition { topic: id, partition: PartitionId(number) };
+        let partition = Partition::clone(image.partitions.get(&tp).expect("a topic has its partitions"));
+        put_partition(image, tp, partition, delta);
+    }
 }
 
 /// Marks settings as inherited from the nodes' configuration.
@@ -160,9 +165,14 @@ pub(super) fn inherit_configs(
         let reason = "the topic has no value for it".to_owned();
         return Err(Rejection::InvalidConfig { key: key.to_string(), reason });
     }
+    let topic = topic.clone();
+    let followed = image.followed_minimum(&topic).cloned();
     let known = image.inherited_configs.get(&id).into_iter().flatten();
     let all = known.chain(keys).cloned().collect();
     put_inherited(image, id, all);
+    if image.followed_minimum(&topic) != followed.as_ref() {
+        apply_minimum(image, id, delta);
+    }
     delta.topics.insert(id);
     Ok(Response::Done)
 }

@@ -4,7 +4,7 @@
 use crate::link::catalog::{is_on_every_cluster, selects};
 use std::sync::Arc;
 use strandline_metadata::links::{Link, LinkKind, LinkState};
-use strandline_metadata::{Image, Topic};
+use strandline_metadata::{Image, Topic, TopicConfigs};
 
 /// The settings that such a topic gets there. Every version of Kafka has them, and they decide which records it accepts
 /// and keeps.
@@ -41,7 +41,8 @@ pub fn only_here<'a>(image: &'a Image, link: &'a Link) -> impl Iterator<Item = &
     image.topics.values().filter(is_wanted)
 }
 
-/// Returns the settings with which a topic is created there.
-pub fn settings_there(topic: &Topic) -> Vec<(&str, &str)> {
-    SETTINGS.into_iter().filter_map(|key| Some((key, &**topic.configs.get(key)?))).collect()
+/// Returns the settings with which a topic is created there. `defaults` are those that it follows here.
+pub fn settings_there<'a>(topic: &'a Topic, defaults: &'a TopicConfigs) -> Vec<(&'a str, &'a str)> {
+    let value = |key: &str| topic.configs.get(key).or_else(|| defaults.get(key));
+    SETTINGS.into_iter().filter_map(|key| Some((key, &**value(key)?))).collect()
 }

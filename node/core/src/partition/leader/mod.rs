@@ -52,7 +52,8 @@ struct TopicRules {
 impl TopicRules {
     fn read(image: &Image, tp: TopicPartition, partition: &Partition) -> Self {
         let topic = image.topics.get(&tp.topic).expect("a partition has a topic");
-        let agreed = |counted| TopicSettings::agreed(image.metadata_version, &topic.configs, counted);
+        let configs = image.agreed_configs(topic);
+        let agreed = |counted| TopicSettings::agreed(image.metadata_version, &configs, counted);
         let counted = image.counted_replicas(tp, partition);
         let settings = agreed(counted);
         let durability = match settings.log.flush {

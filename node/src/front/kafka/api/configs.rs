@@ -4,9 +4,9 @@
 use super::cluster::refused;
 use super::{Code, NONE, text, wire_id};
 use crate::access::Resource;
-use crate::config::without_secrets;
+use crate::config::{ALIASES, without_secrets};
 use crate::config::{ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener, TopicValue, ValueSource};
-use crate::controller::settings::{self, DYNAMIC, SettingSource, Settings, SettingsChange, TEMPORARY};
+use crate::controller::settings::{self, SettingSource, Settings, SettingsChange, TEMPORARY};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
@@ -28,7 +28,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
-use strandline_metadata::{AclOperation, Rejection, Topic};
+use strandline_metadata::{AclOperation, Image, Rejection, Topic};
 use strandline_record::BrokerId;
 
 /// Resource types.
@@ -49,6 +49,7 @@ const DEFAULT_CONFIG: i8 = 5;
 pub fn source_of(value: &TopicValue) -> i8 {
     match value.source {
         ValueSource::Topic => DYNAMIC_TOPIC_CONFIG,
+        ValueSource::Cluster => DYNAMIC_DEFAULT_BROKER_CONFIG,
         ValueSource::Node => STATIC_BROKER_CONFIG,
         ValueSource::BuiltIn => DEFAULT_CONFIG,
     }
@@ -154,20 +155,40 @@ fn describe_topic(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str
     Ok(values.iter().filter(|value| wanted(value.key.name)).map(|value| described(value, detail)).collect())
 }
 
+fn synonym(name: &str, value: &str, source: i8) -> DescribeConfigsSynonym {
+    DescribeConfigsSynonym::default().with_name(text(name)).with_value(Some(text(value))).with_source(source)
+}
+
+/// Returns the values that a broker's key has from each source, the one in force first. `config` is the node's own.
+fn broker_synonyms(name: &str, image: &Image, config: &NodeConfig) -> Vec<DescribeConfigsSynonym> {
+    let changed = [(Some(config.node_id), DYNAMIC_BROKER_CONFIG), (None, DYNAMIC_DEFAULT_BROKER_CONFIG)];
+    let changed = changed
+        .into_iter()
+        .filter_map(|(node, source)| Some(synonym(name, image.node_configs.get(&node)?.get(name)?, source)));
+    let mut synonyms: Vec<_> = changed.collect();
+    if let Some(key) = crate::config::key(name) {
+        let (own, default) = (key.get(config), key.default());
+        if !own.is_empty() && default.as_ref() != Some(&own) {
+            synonyms.push(synonym(name, &own, STATIC_BROKER_CONFIG));
+        }
+        synonyms.extend(default.map(|value| synonym(name, &value, DEFAULT_CONFIG)));
+    }
+    synonyms
+}
+
 fn described(value: &TopicValue, detail: &Detail) -> DescribeConfigsResourceResult {
-    let TopicValue { key, source, node, .. } = value;
+    let TopicValue { key, source, cluster, node, .. } = value;
     let mut result = DescribeConfigsResourceResult::default()
         .with_name(text(key.name))
         .with_value(Some(text(&value.value)))
         .with_config_source(source_of(value));
     if detail.synonyms {
-        let synonym = |name: &str, value: &str, source| {
-            let synonym = DescribeConfigsSynonym::default().with_name(text(name));
-            synonym.with_value(Some(text(value))).with_source(source)
-        };
         if *source == ValueSource::Topic {
             result.synonyms.push(synonym(key.name, &value.value, DYNAMIC_TOPIC_CONFIG));
         }
+        let of_cluster =
+            cluster.as_ref().map(|value| synonym(key.broker_key, value, DYNAMIC_DEFAULT_BROKER_CONFIG));
+        result.synonyms.extend(of_cluster);
         result.synonyms.extend(node.as_ref().map(|(name, value)| synonym(name, value, STATIC_BROKER_CONFIG)));
         let default = if *source == ValueSource::BuiltIn { &value.value } else { key.default };
         result.synonyms.push(synonym(key.broker_key, default, DEFAULT_CONFIG));
@@ -190,7 +211,8 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
     };
     let changed = |key: &str, value: &str, source: SettingSource| {
         let result = DescribeConfigsResourceResult::default().with_name(text(key));
-        let result = result.with_value(Some(text(value))).with_config_source(source_of(source));
+        let mut result = result.with_value(Some(text(value))).with_config_source(source_of(source));
+        result.synonyms.extend(detail.synonyms.then(|| synonym(key, value, source_of(source))));
         if detail.types { result.with_config_type(STRING) } else { result }
     };
     // The empty name stands for what was changed for all brokers.
@@ -203,7 +225,15 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
         return Err((InvalidRequest.code(), Some(text(&why))));
     }
     let config = settings.over(&call.context().config);
-    let rows = KEYS.iter().filter(|key| wanted(key.name)).map(|key| {
+    let derived = kafka_broker_values(&config);
+    // A key that is set counts before what is derived from other keys.
+    let is_derived = |name: &str| {
+        derived.iter().any(|(known, ..)| *known == name)
+            && crate::config::key(name).is_none_or(|key| key.get(&config).is_empty())
+    };
+    let renamed = ALIASES.iter().filter(|alias| alias.is_renaming()).map(|alias| (alias.name, alias.key()));
+    let keys = KEYS.iter().map(|key| (key.name, key)).chain(renamed);
+    let rows = keys.filter(|(name, _)| wanted(name) && !is_derived(name)).map(|(name, key)| {
         let value = key.get(&config);
         // Addresses of other services may contain a password.
         let secret = without_secrets(key.name, &value) != value;
@@ -214,18 +244,21 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
             None => STATIC_BROKER_CONFIG,
         };
         let mut result = DescribeConfigsResourceResult::default()
-            .with_name(text(key.name))
+            .with_name(text(name))
             .with_value((!value.is_empty() && !secret).then(|| text(&value)))
             .with_is_sensitive(secret)
-            .with_read_only(!DYNAMIC.contains(&key.name))
+            .with_read_only(!settings::is_dynamic(name))
             .with_config_source(source);
+        if detail.synonyms && !secret {
+            result.synonyms = broker_synonyms(key.name, &image, &call.context().config);
+        }
         if detail.types {
             result.config_type = STRING;
         }
         result.documentation = detail.documentation.then(|| text(key.documentation));
         result
     });
-    let kafkas = kafka_broker_values(&config).into_iter().filter(|(name, ..)| wanted(name)).map(
+    let kafkas = derived.iter().cloned().filter(|(name, ..)| wanted(name) && is_derived(name)).map(
         |(name, value, source)| {
             let value = (!value.is_empty()).then(|| text(&value));
             let result = DescribeConfigsResourceResult::default().with_name(text(name)).with_value(value);

@@ -8,7 +8,7 @@ use crate::table::table;
 use serde_json::{Value, json};
 use strandline_client::{Admin, NodeSetting};
 
-/// Change the speed of copies, the replacement time or the log level without a restart
+/// Change defaults of topics, the speed of copies or the log level without a restart
 ///
 /// A value for one node counts first, then one for all nodes, then the node's own configuration. The cluster keeps
 /// the values over restarts, until they are unset.
@@ -22,11 +22,18 @@ pub enum SettingsCommand {
 Examples:
     strandline cluster settings set replica.copy.bytes.per.second=100MiB
     strandline cluster settings set log.level=info,strandline_raft=debug --node 2
+    strandline cluster settings set log.retention.ms=3d min.insync.replicas=2
 
 Keys:
     replica.copy.bytes.per.second  speed at which a node copies partitions to new replicas; 0: no limit
     replica.replace.after.ms       time for which a node may be down before its replicas are replaced
-    log.level                      error, warn, info, debug or trace, then perhaps levels of modules")]
+    log.level                      error, warn, info, debug or trace, then perhaps levels of modules
+
+Defaults of topics, only for all nodes. Existing topics without their own value follow at once:
+    log.retention.ms, log.retention.bytes, log.segment.bytes, log.roll.ms, log.flush.interval.ms,
+    log.message.timestamp.type, message.max.bytes, min.insync.replicas
+Defaults of new topics, only for all nodes:
+    num.partitions, default.replication.factor, log.flush.mode, auto.create.topics.enable")]
     Set {
         /// Keys with their values; either all are changed or none
         #[arg(value_name = "KEY=VALUE", required = true, value_parser = parse_pair)]
