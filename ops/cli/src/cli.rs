@@ -2,8 +2,8 @@
 
 use crate::client_settings::LoginArgs;
 use crate::commands::{
-    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, gateway, group, ingest, link,
-    produce, schema, serve, topic, txn, user,
+    acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, fault, gateway, group, ingest,
+    link, produce, schema, serve, topic, txn, user,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -73,6 +73,7 @@ pub struct Global {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     Dev(dev::DevArgs),
+    Fault(fault::FaultArgs),
     Demo(demo::DemoArgs),
     Serve(Box<serve::ServeArgs>),
     Gateway(gateway::GatewayArgs),

@@ -12,6 +12,7 @@ pub mod demo;
 pub mod dev;
 #[cfg(feature = "ingest")]
 pub mod dlq;
+pub mod fault;
 pub mod gateway;
 pub mod group;
 #[cfg(feature = "ingest")]
@@ -58,6 +59,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
     };
     match command {
         Command::Dev(args) => dev::run(args, &global, out),
+        Command::Fault(args) => run_on_one_thread(Box::pin(fault::run(args, &global, out))),
         Command::Demo(args) => run_on_threads(DATA_THREADS, Box::pin(demo::run(args, &global, out))),
         Command::Serve(args) => serve::run(&args, out),
         Command::Gateway(args) => gateway::run(&args, &global, out),

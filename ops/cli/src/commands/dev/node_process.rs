@@ -7,13 +7,17 @@ use std::process::{ExitStatus, Stdio};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
-/// A signal that ends a node.
+/// A signal for a node.
 #[derive(Clone, Copy, Debug)]
-pub enum StopSignal {
+pub enum NodeSignal {
     /// SIGTERM: stop cleanly.
     Terminate,
     /// SIGKILL.
     Kill,
+    /// SIGSTOP.
+    Freeze,
+    /// SIGCONT.
+    Continue,
 }
 
 /// The process of a node whose end has not been reported yet.
@@ -21,7 +25,7 @@ pub struct NodeProcess {
     pub pid: u32,
     /// Length of the log when the process started. Earlier runs have written to it as well.
     pub log_from: u64,
-    signals: mpsc::UnboundedSender<StopSignal>,
+    signals: mpsc::UnboundedSender<NodeSignal>,
 }
 
 impl NodeProcess {
@@ -53,14 +57,14 @@ impl NodeProcess {
     }
 
     /// Sends a signal, unless the process has ended.
-    pub fn signal(&self, signal: StopSignal) {
+    pub fn signal(&self, signal: NodeSignal) {
         let _ = self.signals.send(signal);
     }
 }
 
 /// Waits for the end of the process and passes signals on. Only a child that has not been reaped is
 /// signalled, so that a signal can never reach another process that got its pid.
-async fn wait_and_signal(mut child: Child, mut signals: mpsc::UnboundedReceiver<StopSignal>) -> ExitStatus {
+async fn wait_and_signal(mut child: Child, mut signals: mpsc::UnboundedReceiver<NodeSignal>) -> ExitStatus {
     loop {
         let signal = tokio::select! {
             biased;
@@ -68,13 +72,25 @@ async fn wait_and_signal(mut child: Child, mut signals: mpsc::UnboundedReceiver<
             Some(signal) = signals.recv() => signal,
         };
         let signal = match signal {
-            StopSignal::Terminate => libc::SIGTERM,
-            StopSignal::Kill => libc::SIGKILL,
+            NodeSignal::Terminate => libc::SIGTERM,
+            NodeSignal::Kill => libc::SIGKILL,
+            NodeSignal::Freeze => libc::SIGSTOP,
+            NodeSignal::Continue => libc::SIGCONT,
         };
         if let Some(pid) = child.id().and_then(|pid| libc::pid_t::try_from(pid).ok()) {
             // SAFETY: a plain system call; the pid is our child's, which has not been reaped.
             unsafe { libc::kill(pid, signal) };
         }
+    }
+}
+
+/// Whether all threads of this child process have stopped.
+pub fn is_frozen(pid: u32) -> bool {
+    // SAFETY: all zeros is a valid siginfo_t, which the call only writes. WNOWAIT leaves the child as it is.
+    unsafe {
+        let mut info: libc::siginfo_t = std::mem::zeroed();
+        libc::waitid(libc::P_PID, pid, &raw mut info, libc::WSTOPPED | libc::WNOHANG | libc::WNOWAIT);
+        info.si_signo == libc::SIGCHLD
     }
 }
 
@@ -116,5 +132,24 @@ fn this_program() -> std::io::Result<std::path::PathBuf> {
     match cfg!(target_os = "linux") {
         true => Ok("/proc/self/exe".into()),
         false => std::env::current_exe(),
+    }
+}
+
+impl NodePlan {
+    /// Removes the `pid` file if it still names this process.
+    pub fn remove_pid(&self, pid: u32) {
+        if std::fs::read_to_string(self.pid_file()).is_ok_and(|text| text.trim() == pid.to_string()) {
+            // If it cannot be removed, it names a dead process, as after a crash.
+            let _ = std::fs::remove_file(self.pid_file());
+        }
+    }
+
+    /// Returns the last lines of the log after byte `from`, indented.
+    pub fn log_tail(&self, from: u64, lines: usize) -> String {
+        let text = std::fs::read(self.log()).unwrap_or_default();
+        let new = usize::try_from(from).ok().and_then(|from| text.get(from..)).unwrap_or_default();
+        let text = String::from_utf8_lossy(new);
+        let all: Vec<&str> = text.lines().collect();
+        all[all.len().saturating_sub(lines)..].iter().map(|line| format!("  {line}\n")).collect()
     }
 }

@@ -2,21 +2,30 @@
 //! started.
 
 use super::DevArgs;
+use super::addresses::{self, Endpoint, Port, Reservations};
 use super::data_dir::{NodeState, NodeStates};
+use super::given::Given;
 use super::security::Security;
 use crate::exit::{Exit, Failure};
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// Settings for development, unless the user sets them: the dashboard's demonstration, topics that are created when
+/// a client first writes to them, and automatic upgrades of the metadata version.
+const DEVELOPMENT_DEFAULTS: [(&str, &str); 3] = [
+    ("--ingest-development", "true"),
+    ("--auto-create-topics-enable", "true"),
+    ("--upgrade-automatic", "true"),
+];
 
 /// Settings of one node. They are the same for each of its starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodePlan {
     pub id: u64,
-    pub grpc: String,
-    pub peer: String,
-    pub kafka: String,
-    pub http: String,
     pub dir: PathBuf,
+    /// In the order of [`Port::ALL`].
+    endpoints: [Endpoint; 4],
     /// How the node enters its cluster.
     entry: Entry,
 }
@@ -30,6 +39,15 @@ enum Entry {
 }
 
 impl NodePlan {
+    pub fn endpoint(&self, port: Port) -> &Endpoint {
+        &self.endpoints[port as usize]
+    }
+
+    /// The address that clients or other nodes connect to.
+    pub fn address(&self, port: Port) -> String {
+        self.endpoint(port).advertised.to_string()
+    }
+
     pub fn log(&self) -> PathBuf {
         self.dir.join("log.txt")
     }
@@ -40,25 +58,27 @@ impl NodePlan {
 
     #[cfg(test)]
     pub fn for_tests(id: u64, grpc_port: u16) -> Self {
-        let address = |port: u16| format!("127.0.0.1:{port}");
-        NodePlan {
-            id,
-            grpc: address(grpc_port),
-            peer: address(grpc_port + 1),
-            kafka: address(grpc_port + 2),
-            http: address(grpc_port + 3),
-            dir: PathBuf::new(),
-            entry: Entry::Form,
-        }
+        let address =
+            |port: Port| strandline_node::config::HostPort::new("127.0.0.1", grpc_port + port as u16);
+        let endpoints = Port::ALL.map(|port| Endpoint::at(address(port), None));
+        NodePlan { id, dir: PathBuf::new(), endpoints, entry: Entry::Form }
     }
+}
+
+/// The addresses of these nodes, separated by commas.
+pub fn address_list(nodes: &[NodePlan], port: Port) -> String {
+    nodes.iter().map(|node| node.address(port)).collect::<Vec<_>>().join(",")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
+    pub data_dir: PathBuf,
     pub nodes: Vec<NodePlan>,
-    pub node_flags: Vec<String>,
+    given: Given,
     /// `None` for a plain cluster.
     pub security: Option<Security>,
+    /// The route for faults; `None` without `--faults`.
+    pub faults: Option<Endpoint>,
     /// Nodes that are not started because they were removed from the cluster.
     pub removed: Vec<u64>,
     /// Nodes with data here whose ids are above `--nodes`. They are not started.
@@ -66,29 +86,16 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn new(args: &DevArgs, states: &NodeStates) -> Result<Plan, Failure> {
-        let last = args.nodes - 1;
-        let ranges = [
-            ("--grpc-port", args.grpc_port),
-            ("--peer-port", args.peer_port),
-            ("--kafka-port", args.kafka_port),
-            ("--http-port", args.http_port),
-        ];
-        for (flag, first) in ranges {
-            if first.checked_add(last).is_none() {
-                let message = format!("{flag} {first} leaves no room for {} consecutive ports", args.nodes);
-                return Err(Failure::usage(message));
-            }
-        }
-        for (i, (flag, port)) in ranges.iter().enumerate() {
-            if let Some((other, theirs)) = ranges[..i].iter().find(|(_, p)| p.abs_diff(*port) <= last) {
-                return Err(Failure::usage(format_args!(
-                    "{other} {theirs} and {flag} {port} overlap: each needs {} consecutive ports",
-                    args.nodes
-                )));
-            }
-        }
-        let security = Security::of(&args.data_dir, args.secure, args.convert, !states.is_empty())?;
+    pub fn new(
+        args: &DevArgs,
+        data_dir: &Path,
+        given: Given,
+        states: &NodeStates,
+        reservations: &mut Reservations,
+    ) -> Result<Plan, Failure> {
+        given.check(args.nodes)?;
+        let endpoints = addresses::of_nodes(args, &given, reservations)?;
+        let security = Security::of(data_dir, args.secure, args.convert, !states.is_empty())?;
         let state = |id: u64| states.get(&id).copied();
         let exists = states.values().any(|state| matches!(state, NodeState::Member | NodeState::Removed));
         let entry = |id: u64| match state(id) {
@@ -96,29 +103,29 @@ impl Plan {
             _ if exists => Entry::Join,
             _ => Entry::Form,
         };
-        let node = |i: u16| NodePlan {
-            id: u64::from(i) + 1,
-            grpc: format!("127.0.0.1:{}", args.grpc_port + i),
-            peer: format!("127.0.0.1:{}", args.peer_port + i),
-            kafka: format!("127.0.0.1:{}", args.kafka_port + i),
-            http: format!("127.0.0.1:{}", args.http_port + i),
-            dir: args.data_dir.join(format!("node-{}", i + 1)),
-            entry: entry(u64::from(i) + 1),
+        let node = |(id, endpoints): (u64, [Endpoint; 4])| NodePlan {
+            id,
+            dir: data_dir.join(format!("node-{id}")),
+            endpoints,
+            entry: entry(id),
         };
         let last = u64::from(args.nodes);
         let is_removed = |id: u64| state(id) == Some(NodeState::Removed);
-        let nodes: Vec<NodePlan> = (0..args.nodes).map(node).filter(|node| !is_removed(node.id)).collect();
+        let nodes: Vec<NodePlan> =
+            (1..).zip(endpoints).map(node).filter(|node| !is_removed(node.id)).collect();
         if exists && !nodes.iter().any(|node| state(node.id) == Some(NodeState::Member)) {
             return Err(Failure::usage(format_args!(
                 "{} holds a cluster, but none of the nodes 1 to {last} belongs to it",
-                args.data_dir.display()
+                data_dir.display()
             ))
             .hint("raise --nodes to include its members, or choose another --data-dir"));
         }
         Ok(Plan {
+            data_dir: data_dir.to_owned(),
             nodes,
-            node_flags: args.node_flags.clone(),
+            given,
             security,
+            faults: addresses::of_faults(args, reservations)?,
             removed: (1..=last).filter(|id| is_removed(*id)).collect(),
             idle: states.keys().copied().filter(|id| *id > last && !is_removed(*id)).collect(),
         })
@@ -129,28 +136,59 @@ impl Plan {
         self.nodes.iter().filter(|node| node.entry == Entry::Join).map(|node| node.id)
     }
 
+    /// Whether clients of this port use TLS.
+    pub fn uses_tls(&self, port: Port) -> bool {
+        match self.given.get("tls.listeners") {
+            Some(listeners) => listeners.text.to_lowercase().contains(port.name()),
+            None => self.security.is_some(),
+        }
+    }
+
+    /// Returns a warning if other machines can use the cluster without authentication.
+    pub fn warning(&self) -> Option<String> {
+        let mut endpoints = self.nodes.iter().flat_map(|node| &node.endpoints).chain(&self.faults);
+        let open = endpoints.find(|endpoint| endpoint.is_open_to_network())?;
+        let is_guarded = match self.given.get("client.authentication") {
+            Some(value) => value.text.eq_ignore_ascii_case("required") && self.faults.is_none(),
+            None => self.security.is_some(),
+        };
+        let faults = if self.faults.is_some() { ", and break the nodes" } else { "" };
+        (!is_guarded).then(|| {
+            format!(
+                "this cluster listens on {} without authentication: everybody who reaches its ports can read, write \
+                 and delete all data{faults}. In a container, publish the ports on 127.0.0.1; otherwise add --secure",
+                open.listen.host
+            )
+        })
+    }
+
     /// Fails if a port is in use. A node that cannot bind its port would be harder to understand.
     pub fn check_ports(&self) -> Result<(), Failure> {
-        let mut taken = Vec::new();
-        let mut held = Vec::new();
-        for node in &self.nodes {
-            for (address, flag) in [
-                (&node.grpc, "--grpc-port"),
-                (&node.peer, "--peer-port"),
-                (&node.kafka, "--kafka-port"),
-                (&node.http, "--http-port"),
-            ] {
-                match TcpListener::bind(address) {
-                    Ok(listener) => held.push(listener),
-                    Err(error) => taken.push((port(address), flag, node.id, error)),
+        let of_nodes = self.nodes.iter().flat_map(|node| {
+            Port::ALL.map(|port| (&node.endpoint(port).listen, port.name(), format!("node {}", node.id)))
+        });
+        let of_faults =
+            self.faults.iter().map(|route| (&route.listen, "faults", "the route for faults".to_owned()));
+        let (mut taken, mut held) = (Vec::new(), Vec::new());
+        for (address, name, owner) in of_nodes.chain(of_faults) {
+            match TcpListener::bind(address.to_string()) {
+                Ok(listener) => held.push(listener),
+                Err(error) if matches!(error.kind(), ErrorKind::AddrInUse | ErrorKind::PermissionDenied) => {
+                    taken.push((address.port, name, format!("port {} of {owner}: {error}", address.port)));
+                }
+                Err(error) => {
+                    return Err(Failure::usage(format_args!("{owner} cannot listen on {address}: {error}")).hint(
+                        "nothing was started; listen on an address of this machine, such as --host 0.0.0.0, and name \
+                         the one that clients use with --advertise-host",
+                    ));
                 }
             }
         }
-        let Some((first, flag, _, _)) = taken.first() else { return Ok(()) };
-        let lines: Vec<String> =
-            taken.iter().map(|(port, _, id, error)| format!("port {port} of node {id}: {error}")).collect();
+        let Some((first, name, _)) = taken.first() else { return Ok(()) };
+        let lines: Vec<&str> = taken.iter().map(|(_, _, line)| line.as_str()).collect();
         let free = free_ports_from(first.saturating_add(10), self.nodes.len());
-        let advice = free.map_or(String::new(), |port| format!(", such as {flag} {port}"));
+        let advice =
+            free.map_or(String::new(), |port| format!(", such as --{name}-port {port} or --free-ports"));
         Err(Failure::new(Exit::Failure, lines.join("\n")).hint(format_args!(
             "nothing was started; stop the process that uses the port, such as another cluster, or choose other ports{advice}"
         )))
@@ -158,50 +196,35 @@ impl Plan {
 
     /// Arguments of `strandline` that start this node.
     pub fn arguments(&self, node: &NodePlan) -> Vec<String> {
+        let mut own = vec![
+            ("--node-id".to_owned(), node.id.to_string()),
+            ("--data-dir".to_owned(), node.dir.display().to_string()),
+        ];
+        for port in Port::ALL.into_iter().filter(|port| !node.endpoint(*port).is_named) {
+            let (endpoint, advertise) = (node.endpoint(port), format!("--advertise-{}", port.name()));
+            own.push((format!("--listen-{}", port.name()), endpoint.of_process().to_string()));
+            if endpoint.advertised != *endpoint.of_process() || self.given.get(&advertise).is_some() {
+                own.push((advertise, node.address(port)));
+            }
+        }
         let members = self.nodes.iter().filter(|node| node.entry == Entry::Form);
         let (flag, others): (&str, Vec<String>) = match node.entry {
             Entry::Form => {
-                ("--form-cluster", members.map(|node| format!("{}={}", node.id, node.peer)).collect())
+                let member = |node: &NodePlan| format!("{}={}", node.id, node.address(Port::Peer));
+                ("--form-cluster", members.map(member).collect())
             }
-            Entry::Join => ("--join", members.map(|node| node.peer.clone()).collect()),
+            Entry::Join => ("--join", members.map(|node| node.address(Port::Peer)).collect()),
         };
-        let mut arguments: Vec<String> =
-            ["serve", "--node-id", &node.id.to_string(), "--data-dir"].map(String::from).into();
-        arguments.push(node.dir.display().to_string());
-        for (flag, value) in [
-            ("--listen-grpc", &node.grpc),
-            ("--listen-peer", &node.peer),
-            ("--listen-kafka", &node.kafka),
-            ("--listen-http", &node.http),
-            (flag, &others.join(",")),
-        ] {
-            arguments.extend([flag.to_owned(), value.clone()]);
-        }
+        own.push((flag.to_owned(), others.join(",")));
         let defaults = DEVELOPMENT_DEFAULTS.map(|(flag, value)| (flag, value.to_owned()));
         let security = self.security.iter().flat_map(|security| security.flags(node.id));
-        for (flag, value) in defaults.into_iter().chain(security) {
-            let chosen = |given: &String| {
-                given.strip_prefix(flag).is_some_and(|rest| rest.is_empty() || rest.starts_with('='))
-            };
-            if !self.node_flags.iter().any(chosen) {
-                arguments.extend([flag.to_owned(), value]);
-            }
-        }
-        arguments.extend(self.node_flags.iter().cloned());
-        arguments
+        // As flags, they would override the user's variables and file.
+        let unset = defaults.into_iter().chain(security).filter(|(flag, _)| self.given.get(flag).is_none());
+        own.extend(unset.map(|(flag, value)| (flag.to_owned(), value)));
+        let of_user = self.given.arguments_without(|flag| own.iter().any(|(own, _)| own == flag));
+        let own = own.into_iter().flat_map(|(flag, value)| [flag, value]);
+        std::iter::once("serve".to_owned()).chain(own).chain(of_user).collect()
     }
-}
-
-/// Settings for development, unless the user sets them after `--`: the dashboard's demonstration, topics that
-/// are created when a client first writes to them, and automatic upgrades of the metadata version.
-const DEVELOPMENT_DEFAULTS: [(&str, &str); 3] = [
-    ("--ingest-development", "true"),
-    ("--auto-create-topics-enable", "true"),
-    ("--upgrade-automatic", "true"),
-];
-
-fn port(address: &str) -> u16 {
-    address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("the plan made the address")
 }
 
 /// The first of `count` free consecutive ports at or after `from`, if there are some nearby.
@@ -217,25 +240,25 @@ fn free_ports_from(from: u16, count: usize) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::{Cli, Command};
+    use clap::Parser;
 
-    fn args(nodes: u16, grpc_port: u16, peer_port: u16) -> DevArgs {
-        DevArgs {
-            nodes,
-            data_dir: "d".into(),
-            grpc_port,
-            peer_port,
-            kafka_port: 9092,
-            http_port: 8080,
-            no_restart: false,
-            restart_after: Default::default(),
-            secure: false,
-            convert: false,
-            node_flags: vec!["--log-level".into(), "debug".into()],
-        }
+    fn planned(line: &str, variables: &[(&str, &str)], states: &NodeStates) -> Result<Plan, Failure> {
+        let cli = Cli::try_parse_from(format!("strandline dev {line}").split_whitespace()).unwrap();
+        let Command::Dev(args) = cli.command else { unreachable!("the line says dev") };
+        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let given = Given::new(variables, &args.node_flags);
+        Plan::new(&args, Path::new("d"), given, states, &mut Reservations::default())
     }
 
-    fn fresh(args: &DevArgs) -> Result<Plan, Failure> {
-        Plan::new(args, &NodeStates::default())
+    fn fresh(line: &str) -> Result<Plan, Failure> {
+        planned(line, &[], &NodeStates::default())
+    }
+
+    /// The arguments of the last node.
+    fn arguments(line: &str, variables: &[(&str, &str)]) -> String {
+        let plan = planned(line, variables, &NodeStates::default()).unwrap();
+        plan.arguments(plan.nodes.last().unwrap()).join(" ")
     }
 
     /// The flag with which each node enters the cluster, and its value.
@@ -255,8 +278,8 @@ mod tests {
         let two = form("1=127.0.0.1:7170,2=127.0.0.1:7171");
         let join = |list: &str| format!("--join {list}");
         let both = "127.0.0.1:7170,127.0.0.1:7171";
-        let plan = |nodes, states: &[_]| {
-            Plan::new(&args(nodes, 7070, 7170), &states.iter().copied().collect()).unwrap()
+        let plan = |nodes: u16, states: &[_]| {
+            planned(&format!("--nodes {nodes}"), &[], &states.iter().copied().collect()).unwrap()
         };
 
         let forming = plan(2, &[(1, Forming)]);
@@ -279,16 +302,16 @@ mod tests {
 
         for states in [&[(1, Removed)][..], &[(1, Removed), (4, Member)]] {
             let states = states.iter().copied().collect();
-            let failure = Plan::new(&args(3, 7070, 7180), &states).unwrap_err();
+            let failure = planned("", &[], &states).unwrap_err();
             assert!(failure.message.contains("none of the nodes 1 to 3 belongs to it"), "{failure:?}");
         }
     }
 
     #[test]
     fn each_node_gets_consecutive_ports_a_directory_and_the_same_list() {
-        let plan = fresh(&args(3, 7070, 7170)).unwrap();
-        let grpc: Vec<&str> = plan.nodes.iter().map(|node| node.grpc.as_str()).collect();
-        assert_eq!(grpc, ["127.0.0.1:7070", "127.0.0.1:7071", "127.0.0.1:7072"]);
+        let plan = fresh("-- --log-level debug").unwrap();
+        assert_eq!(address_list(&plan.nodes, Port::Grpc), "127.0.0.1:7070,127.0.0.1:7071,127.0.0.1:7072");
+        assert_eq!(plan.warning(), None);
         assert_eq!(
             plan.arguments(&plan.nodes[1]).join(" "),
             "serve --node-id 2 --data-dir d/node-2 --listen-grpc 127.0.0.1:7071 --listen-peer 127.0.0.1:7171 \
@@ -299,29 +322,86 @@ mod tests {
     }
 
     #[test]
-    fn flags_after_two_dashes_replace_the_defaults_for_development() {
-        let last_arguments = |flags: &[&str]| {
-            let node_flags = flags.iter().map(|flag| flag.to_string()).collect();
-            let plan = fresh(&DevArgs { node_flags, ..args(1, 7070, 7170) }).unwrap();
-            let arguments = plan.arguments(&plan.nodes[0]);
-            let at = arguments.iter().position(|flag| flag == "--form-cluster").unwrap();
-            arguments[at + 2..].join(" ")
-        };
-        let off = "--ingest-development true --upgrade-automatic true --auto-create-topics-enable false";
-        assert_eq!(last_arguments(&["--auto-create-topics-enable", "false"]), off);
-        assert_eq!(
-            last_arguments(&["--ingest-development=false", "--auto-create-topics-enable=false"]),
-            "--upgrade-automatic true --ingest-development=false --auto-create-topics-enable=false"
+    fn flags_and_variables_replace_the_defaults_for_development() {
+        let off = arguments("-- --auto-create-topics-enable false", &[]);
+        assert!(off.ends_with(
+            "--ingest-development true --upgrade-automatic true --auto-create-topics-enable false"
+        ));
+        let off =
+            arguments("-- --ingest-development=false", &[("STRANDLINE_AUTO_CREATE_TOPICS_ENABLE", "false")]);
+        assert!(off.ends_with(":7172 --upgrade-automatic true --ingest-development=false"), "{off}");
+    }
+
+    #[test]
+    fn the_host_is_for_clients_and_peers_stay_on_loopback() {
+        let all = arguments("--host :: --advertise-host broker", &[]);
+        let expected = "--listen-grpc [::]:7072 --advertise-grpc broker:7072 --listen-peer 127.0.0.1:7172 --listen-kafka";
+        assert!(all.contains(expected), "{all}");
+        let repeated = arguments("--host 0.0.0.0", &[("STRANDLINE_LISTEN_KAFKA", "0.0.0.0:9092")]);
+        assert!(
+            repeated.contains("--listen-kafka 0.0.0.0:9094 --advertise-kafka localhost:9094"),
+            "{repeated}"
         );
+        assert!(fresh("--host 0.0.0.0").unwrap().warning().unwrap().contains("listens on 0.0.0.0"));
+    }
+
+    #[test]
+    fn a_single_node_takes_addresses_from_flags_over_variables_over_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("node.toml");
+        std::fs::write(&file, "\u{feff}[listen]\r\ngrpc = 'a:1'\r\nkafka = 'a:2'\r\nhttp = 'a:3'\r\n")
+            .unwrap();
+        let variables = [
+            ("STRANDLINE_CONFIG", file.to_str().unwrap()),
+            ("STRANDLINE_LISTEN_KAFKA", "b:2"),
+            ("STRANDLINE_LISTEN_HTTP", "b:3"),
+            ("STRANDLINE_ADVERTISE_KAFKA", "outside:19092"),
+        ];
+        let all = arguments("--nodes 1 -- --listen-http c:3 --listen-http=d:3", &variables);
+        let expected = "--listen-grpc a:1 --listen-peer 127.0.0.1:7170 --listen-kafka b:2 --advertise-kafka outside:19092 \
+                        --listen-http d:3 --form-cluster";
+        assert!(all.contains(expected) && all.ends_with("--upgrade-automatic true"), "{all}");
+    }
+
+    #[test]
+    fn a_named_listener_replaces_the_port_whose_number_or_name_it_has() {
+        let variables = [
+            ("STRANDLINE_LISTENERS", "INSIDE://:9092, OUTSIDE://:19092, CONTROLLER://127.0.0.1:9093"),
+            ("STRANDLINE_ADVERTISED_LISTENERS", "INSIDE://broker:9092,OUTSIDE://localhost:19092"),
+        ];
+        let plan = planned("--nodes 1", &variables, &NodeStates::default()).unwrap();
+        assert_eq!(address_list(&plan.nodes, Port::Kafka), "broker:9092");
+        let all = plan.arguments(&plan.nodes[0]).join(" ");
+        assert!(all.contains(":7070 --listen-http 127.0.0.1:8080 --form-cluster 1=127.0.0.1:9093 "), "{all}");
+    }
+
+    #[test]
+    fn settings_that_cannot_take_effect_are_refused_with_their_place() {
+        for (line, variable, says) in [
+            (
+                "",
+                ("STRANDLINE_LISTEN_KAFKA", "0.0.0.0:9092"),
+                "STRANDLINE_LISTEN_KAFKA: listen.kafka is for one node",
+            ),
+            ("", ("STRANDLINE_LISTENERS", "A://:1"), "STRANDLINE_LISTENERS: listeners is for one node"),
+            ("--nodes 1 --faults", ("STRANDLINE_LISTENERS", "A://:1"), "does not work with --faults"),
+            ("--nodes 1", ("STRANDLINE_ADVERTISE_KAFKA", "broker"), "`broker` is not HOST:PORT"),
+            ("--nodes 1", ("STRANDLINE_NODE_ID", "7"), "STRANDLINE_NODE_ID: node.id cannot be set"),
+            ("-- --join a:1", ("A", "b"), "flag --join after --: join cannot be set"),
+            ("-- --data-dir=x", ("A", "b"), "flag --data-dir after --"),
+        ] {
+            let failure = planned(line, &[variable], &NodeStates::default()).unwrap_err();
+            assert!(failure.exit == Exit::Usage && failure.message.contains(says), "{failure:?}");
+        }
     }
 
     #[test]
     fn ports_that_overlap_or_run_out_are_refused() {
-        assert_eq!(fresh(&args(3, 7070, 7072)).unwrap_err().exit, Exit::Usage);
-        assert_eq!(fresh(&args(3, 7072, 7070)).unwrap_err().exit, Exit::Usage);
-        assert!(fresh(&args(3, 7070, 7073)).is_ok());
-        assert_eq!(fresh(&args(3, 65534, 7170)).unwrap_err().exit, Exit::Usage);
-        assert!(fresh(&args(2, 65534, 7170)).is_ok());
+        assert_eq!(fresh("--nodes 3 --grpc-port 7070 --peer-port 7072").unwrap_err().exit, Exit::Usage);
+        assert_eq!(fresh("--nodes 3 --grpc-port 7072 --peer-port 7070").unwrap_err().exit, Exit::Usage);
+        assert!(fresh("--nodes 3 --grpc-port 7070 --peer-port 7073").is_ok());
+        assert_eq!(fresh("--nodes 3 --grpc-port 65534 --peer-port 7170").unwrap_err().exit, Exit::Usage);
+        assert!(fresh("--nodes 2 --grpc-port 65534 --peer-port 7170").is_ok());
     }
 
     #[test]
@@ -329,7 +409,10 @@ mod tests {
         let other = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let taken = other.local_addr().unwrap().port();
         let peer_port = if taken > 30_000 { taken - 20_000 } else { taken + 20_000 };
-        let failure = fresh(&args(1, taken, peer_port)).unwrap().check_ports().unwrap_err();
+        let failure = fresh(&format!("--nodes 1 --grpc-port {taken} --peer-port {peer_port}"))
+            .unwrap()
+            .check_ports()
+            .unwrap_err();
         assert!(failure.message.contains(&format!("port {taken} of node 1")), "{failure:?}");
         assert!(failure.hint.unwrap().contains("nothing was started"));
     }

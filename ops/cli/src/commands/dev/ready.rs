@@ -1,17 +1,73 @@
 //! Readiness of the cluster: every node answers, knows a metadata leader, and sees every node unfenced.
 
-use super::plan::NodePlan;
+use super::addresses::Port;
+use super::plan::{NodePlan, address_list};
 use super::security::Security;
+use super::supervisor::Event;
+use crate::exit::Failure;
 use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{Admin, Client, ClusterStatus};
+use strandline_client::{Admin, Client, ClientBuilder, ClusterStatus, tcp_connector};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 /// Interval between requests to a node. A start takes some hundred milliseconds.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time after which the command reports that the cluster is not ready, and why.
+const NOT_READY_AFTER: Duration = Duration::from_secs(20);
+
+/// Sends [`Event::Ready`] once all members serve, and [`Event::NotReady`] with the reason while they do not.
+/// `members` changes when a node is removed from the cluster.
+pub async fn report(
+    mut members: watch::Receiver<Vec<NodePlan>>,
+    security: Option<Security>,
+    sender: mpsc::UnboundedSender<Event>,
+    begun: Instant,
+) {
+    let mut last_reason = String::new();
+    loop {
+        let nodes = members.borrow_and_update().clone();
+        let event = tokio::select! {
+            biased;
+            // The supervisor is gone.
+            changed = members.changed() => match changed {
+                Ok(()) => continue,
+                Err(_) => return,
+            },
+            served = serve_everybody(&nodes, security.as_ref()) => match served {
+                Ok(()) => Event::Ready(begun.elapsed()),
+                Err(failure) => Event::Unusable(failure),
+            },
+            () = tokio::time::sleep(NOT_READY_AFTER) => {
+                let why = describe_problem(&nodes, security.as_ref()).await;
+                if why == last_reason {
+                    continue;
+                }
+                last_reason.clone_from(&why);
+                Event::NotReady(why)
+            }
+        };
+        let done = matches!(event, Event::Ready(_) | Event::Unusable(_));
+        if sender.send(event).is_err() || done {
+            return;
+        }
+    }
+}
+
+/// Waits until every node serves, and the cluster knows its users.
+async fn serve_everybody(nodes: &[NodePlan], security: Option<&Security>) -> Result<(), Failure> {
+    all_serve(nodes, security).await;
+    match security {
+        Some(security) => security.create_users(client(nodes, Some(security))).await,
+        None => Ok(()),
+    }
+}
 
 /// Waits until every node reports that the whole cluster serves.
-pub async fn all_serve(nodes: &[NodePlan], security: Option<&Security>) {
+async fn all_serve(nodes: &[NodePlan], security: Option<&Security>) {
     join_all(nodes.iter().map(|node| async move {
         let admin = admin_of(node, security);
         loop {
@@ -27,7 +83,7 @@ pub async fn all_serve(nodes: &[NodePlan], security: Option<&Security>) {
 }
 
 /// Describes why the cluster does not serve yet.
-pub async fn describe_problem(nodes: &[NodePlan], security: Option<&Security>) -> String {
+async fn describe_problem(nodes: &[NodePlan], security: Option<&Security>) -> String {
     let reasons = join_all(nodes.iter().map(|node| async move {
         match admin_of(node, security).cluster_status().await {
             Ok(status) => {
@@ -42,15 +98,28 @@ pub async fn describe_problem(nodes: &[NodePlan], security: Option<&Security>) -
 
 /// A client with short time limits, so that a failed attempt is repeated soon.
 fn admin_of(node: &NodePlan, security: Option<&Security>) -> Admin {
-    let client = security.and_then(|security| security.client().ok()).unwrap_or_else(Client::builder);
-    let client = client
-        .bootstrap(node.grpc.as_str())
-        .client_id("strandline-dev")
+    let client = client(std::slice::from_ref(node), security)
         .connect_timeout(ANSWER_TIMEOUT)
         .request_timeout(ANSWER_TIMEOUT)
-        .operation_timeout(ANSWER_TIMEOUT)
-        .retry_backoff(POLL_INTERVAL, POLL_INTERVAL);
+        .operation_timeout(ANSWER_TIMEOUT);
     client.build().expect("the options are constant and the address is ours").admin()
+}
+
+/// A client that reaches only these nodes, and directly: an advertised address may lead to a proxy, or work only
+/// outside of a container.
+pub fn client(nodes: &[NodePlan], security: Option<&Security>) -> ClientBuilder {
+    let direct = |node: &NodePlan| (node.address(Port::Grpc), node.endpoint(Port::Grpc).direct().to_string());
+    let (direct, connect): (BTreeMap<_, _>, _) = (nodes.iter().map(direct).collect(), tcp_connector());
+    security
+        .and_then(|security| security.client().ok())
+        .unwrap_or_else(Client::builder)
+        .bootstrap(address_list(nodes, Port::Grpc))
+        .connector(Arc::new(move |address| match direct.get(&address) {
+            Some(direct) => connect(direct.clone()),
+            None => Box::pin(std::future::ready(Err(std::io::ErrorKind::ConnectionRefused.into()))),
+        }))
+        .client_id("strandline-dev")
+        .retry_backoff(POLL_INTERVAL, POLL_INTERVAL)
 }
 
 fn problem(status: &ClusterStatus, nodes: &[NodePlan]) -> Option<String> {

@@ -6,16 +6,19 @@
 //! DATA_DIR/security/admin.password, …       passwords of the two users
 //! DATA_DIR/security/users                   written when the cluster has the users
 //! DATA_DIR/client/                          settings of the administrator, written at each start
+//! DATA_DIR/client/faults.token              with `--faults`: the token of that route, new at each start
 //! DATA_DIR/client/demo/                     those of the user that may use `demo.*` only
 //! ```
 //!
 //! A directory with `security/` stays secured, whatever the flags of later starts say.
 
-use super::plan::NodePlan;
+use super::addresses::Port;
+use super::plan::{NodePlan, address_list};
 use crate::commands::cert::authority::{Authority, Request, write};
 use crate::commands::cert::inspect;
 use crate::commands::user::generate_password;
 use crate::exit::Failure;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline_client::{AclOperation, AclResource, AclRule, Client, ClientBuilder, Settings};
@@ -85,9 +88,11 @@ impl Security {
             }
         };
         for node in nodes {
-            let request = Request::node(&[format!("node-{}", node.id)], NODE_DAYS);
-            if self.is_due(node.id) {
-                authority.issue(&request, true)?;
+            let host = |port: Port| node.endpoint(port).advertised.host.trim_matches(['[', ']']).to_owned();
+            let hosts = BTreeSet::from(Port::ALL.map(host));
+            if self.is_due(node.id, &hosts) {
+                let names: Vec<String> = std::iter::once(format!("node-{}", node.id)).chain(hosts).collect();
+                authority.issue(&Request::node(&names, NODE_DAYS), true)?;
             }
         }
         for user in [ADMIN, LIMITED] {
@@ -100,10 +105,25 @@ impl Security {
         self.write_settings(LIMITED, &self.client_dir().join(LIMITED), nodes)
     }
 
-    fn is_due(&self, node: u64) -> bool {
+    /// Whether a node's certificate is missing, expires soon, or lacks a name by which the node is reached.
+    fn is_due(&self, node: u64, hosts: &BTreeSet<String>) -> bool {
         let path = self.dir().join(format!("node-{node}.pem"));
-        let until = inspect::read(&path).map_or(0, |found| found[0].valid_until_ms);
-        !path.with_extension("key").exists() || until < jiff::Timestamp::now().as_millisecond() + RENEW_MS
+        let Ok(found) = inspect::read(&path) else { return true };
+        !path.with_extension("key").exists()
+            || found[0].valid_until_ms < jiff::Timestamp::now().as_millisecond() + RENEW_MS
+            || hosts.iter().any(|host| !found[0].names.contains(host))
+    }
+
+    /// File with the token that the route for faults demands.
+    pub fn faults_token_file(&self) -> PathBuf {
+        self.client_dir().join("faults.token")
+    }
+
+    /// Writes and returns a new token for the route for faults. The route has no TLS, so it gets no user's password.
+    pub fn new_faults_token(&self) -> Result<String, Failure> {
+        let token = generate_password();
+        write(&self.faults_token_file(), &token, true)?;
+        Ok(token)
     }
 
     fn password_file(&self, user: &str) -> PathBuf {
@@ -142,9 +162,8 @@ impl Security {
         let ca = dir.join("ca.pem");
         write(&ca, &pem, false)?;
         let (ca, password) = (ca.display(), self.password(user)?);
-        let all = |address: fn(&NodePlan) -> &str| nodes.iter().map(address).collect::<Vec<_>>().join(",");
-        let (kafka, grpc) = (all(|node| &node.kafka), all(|node| &node.grpc));
-        let http = nodes.first().map_or("", |node| &node.http);
+        let (kafka, grpc) = (address_list(nodes, Port::Kafka), address_list(nodes, Port::Grpc));
+        let http = nodes.first().map(|node| node.address(Port::Http)).unwrap_or_default();
         let java = format!(
             "# Kafka clients in Java: kafka-topics.sh --command-config {dir}/java.properties …\n\
              bootstrap.servers={kafka}\n\
@@ -197,12 +216,12 @@ impl Security {
 
     /// Gives a new cluster its users. Later starts leave them as they are, so that changed passwords and rules
     /// stay.
-    pub async fn create_users(&self) -> Result<(), Failure> {
+    pub async fn create_users(&self, client: ClientBuilder) -> Result<(), Failure> {
         let done = self.dir().join("users");
         if done.exists() {
             return Ok(());
         }
-        let admin = self.client()?.request_timeout(Duration::from_secs(5)).build()?.admin();
+        let admin = client.request_timeout(Duration::from_secs(5)).build()?.admin();
         let (passwords, deadline) = (
             [(ADMIN, self.password(ADMIN)?), (LIMITED, self.password(LIMITED)?)],
             tokio::time::Instant::now() + USERS_WITHIN,
