@@ -32,6 +32,7 @@ mod quotas;
 mod registry;
 mod removal;
 mod requests;
+mod response_memory;
 mod schema_ids;
 mod secured;
 mod streams;

@@ -135,12 +135,10 @@ fn idle_connections_are_closed_and_connections_per_address_are_limited() {
         let (mut first, mut second) = (Wire::introduced(&nodes[0]).await, Wire::connect(&nodes[0]).await);
         let mut third = Wire::connect(&nodes[0]).await;
         assert!(third.frame().await.is_none(), "one too many");
-        assert!(first.frame().await.is_none(), "idle");
-        // The closed connection is no longer counted. A client that has sent nothing yet has more time for
-        // its first request.
+        assert!(first.frame().await.is_none() && second.frame().await.is_none(), "idle");
+        // The closed connections are no longer counted.
         let mut next = Wire::introduced(&nodes[0]).await;
-        second.ask(0, &ApiVersionsRequest::default()).await;
-        assert!(next.frame().await.is_none() && second.frame().await.is_none());
+        assert!(next.frame().await.is_none());
     });
 }
 

@@ -111,6 +111,7 @@ fn a_fetch_response_fits_into_a_message_whatever_the_client_asks_for() {
     const PARTITIONS: usize = 2;
     let mut nodes = cluster(1, 14);
     nodes[0].config.fetch_max_bytes = 1 << 30;
+    nodes[0].config.fetch_inflight_max_bytes = 4 << 30;
     nodes[0].config.journal_file_bytes = 64 << 20;
     nodes[0].start();
     block_on(async {

@@ -7,6 +7,7 @@ pub mod disk;
 pub mod identity;
 mod log_ends;
 pub mod meters;
+mod responses;
 pub mod throttle;
 mod transaction_meters;
 
@@ -63,6 +64,8 @@ pub struct Context {
     pub registry: Registry,
     /// Rates that clients may not exceed.
     pub quotas: Quotas,
+    /// Memory for records on their way to consumers. Replication does not use it.
+    pub responses: strandline_limits::Budget,
     /// Counters for the metrics page. No decision depends on them.
     pub meters: Meters,
     /// Health of the disk with the data directory.
@@ -128,6 +131,7 @@ impl Context {
             topic_defaults: [config.topic_defaults(), TopicConfigs::new()],
             registry: Registry::new(&config, &env, &access, &metadata, &clock, &stopping),
             copying: CopyLimits::new(config.replica_copy_bytes_per_second),
+            responses: strandline_limits::Budget::new(config.node_response_bytes()),
             disk: NodeDisk::new(&config, &store),
             access,
             reads,

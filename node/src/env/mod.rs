@@ -12,6 +12,7 @@ pub(crate) mod hang_up;
 pub(crate) mod metadata;
 pub(crate) mod pool;
 pub(crate) mod problems;
+mod slow_reader;
 
 use futures::future::BoxFuture;
 use rustls_pki_types::CertificateDer;
@@ -314,7 +315,7 @@ impl Listener for TcpListener {
         Box::pin(async move {
             let (stream, remote) = self.listen()?.accept().await?;
             stream.set_nodelay(true)?;
-            Ok((Box::new(stream) as BoxedIo, Arc::from(remote.to_string())))
+            Ok((Box::new(slow_reader::EagerWrites::new(stream)) as BoxedIo, Arc::from(remote.to_string())))
         })
     }
 

@@ -53,6 +53,12 @@ pub fn server() -> Server {
         .layer(tower::util::MapResponseLayer::new(without_date as Map))
 }
 
+/// Returns a [`server`] for clients. The answer to a ping may wait behind responses on a slow network, or for a process
+/// that is paused, so it may take as long as a connection may be `idle`.
+pub fn client_server(idle: Duration) -> Server {
+    server().http2_keepalive_timeout(Some(idle))
+}
+
 /// Returns a channel to `host:port` that connects on first use and reconnects after a failure.
 pub fn channel(to: &Connect, addr: &str) -> Result<Channel, tonic::transport::Error> {
     let to = to.clone();

@@ -6,6 +6,7 @@
 //! own log, which has every marker below that high watermark.
 
 use super::{Fetched, Partition, ReadRequest, RoleState, ServeError};
+use strandline_limits::Reservation;
 use strandline_record::{BrokerId, LeaderEpoch, Offset};
 
 /// Position of this replica under one leader.
@@ -19,7 +20,11 @@ struct Following {
 
 impl Partition {
     /// Reads visible records, as far as this follower knows them.
-    pub async fn read_following(&self, request: &ReadRequest) -> Result<Fetched, ServeError> {
+    pub async fn read_following(
+        &self,
+        request: &ReadRequest,
+        memory: &Reservation,
+    ) -> Result<Fetched, ServeError> {
         let following = self.following(request.leader_epoch)?;
         let Following { leader, epoch, high_watermark, .. } = following;
         let log_start = self.log.log_start();
@@ -46,7 +51,7 @@ impl Partition {
         if request.from >= upto || request.max_bytes == 0 && !request.min_one_batch {
             return Ok(fetched);
         }
-        let read = self.read_log(request, upto, &mut fetched).await;
+        let read = self.read_within(request, upto, &mut fetched, memory).await;
         // The result is valid only if the log was not truncated during the read.
         let now = self.following(request.leader_epoch)?;
         if (now.epoch, now.truncations) != (epoch, following.truncations) {

@@ -4,12 +4,18 @@ use super::{FetchWaiter, Partition, PartitionOffsets, ServeError};
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::{Leader, ReadCheck};
+use strandline_limits::{Position, Reservation};
 use strandline_record::{AbortedTransaction, BatchIter, Isolation, LeaderEpoch, Offset};
-use strandline_storage::{KnownProducer, PartitionLog, ReadError};
+use strandline_storage::{KnownProducer, PartitionLog, ReadBatches, ReadError};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
+/// Up to this size, batches from a file are copied out of the buffer of their read, which may be much larger.
+const COPIED_BYTES_MAX: usize = 16 << 10;
+
+/// Batches, and the aborted transactions that may have some of them.
+type Found = (ReadBatches, Vec<AbortedTransaction>);
 
 /// A consumer's read request.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +76,11 @@ impl Fetched {
             diverging: None,
         }
     }
+
+    fn fill(&mut self, (read, mut aborted): Found) {
+        retain_present(&mut aborted, &read.bytes);
+        (self.batches, self.next_offset, self.aborted) = (read.bytes, read.next_offset, aborted);
+    }
 }
 
 impl Partition {
@@ -79,9 +90,9 @@ impl Partition {
         self.state.lock().waiters.add(waiter);
     }
 
-    /// Reads visible records.
-    pub async fn read(&self, request: &ReadRequest) -> Result<Fetched, ServeError> {
-        let fetched = self.read_as_leader(request).await?;
+    /// Reads visible records, as far as the `memory` of their response allows.
+    pub async fn read(&self, request: &ReadRequest, memory: &Reservation) -> Result<Fetched, ServeError> {
+        let fetched = self.read_as_leader(request, memory).await?;
         let current = fetched.leader_epoch;
         match request.last_fetched_epoch {
             // The client has read from a successor of this leader, or its epoch is that of another log. Only in the
@@ -101,7 +112,11 @@ impl Partition {
             && self.context.image().partition(self.tp).is_some_and(|agreed| agreed.leader_epoch == epoch)
     }
 
-    async fn read_as_leader(&self, request: &ReadRequest) -> Result<Fetched, ServeError> {
+    async fn read_as_leader(
+        &self,
+        request: &ReadRequest,
+        memory: &Reservation,
+    ) -> Result<Fetched, ServeError> {
         let (check, is_current, mut fetched) = {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, request.leader_epoch)?;
@@ -132,7 +147,7 @@ impl Partition {
         // Below the high watermark nothing changes within a leader epoch, so this needs no lock. The result
         // counts only if the epoch still holds afterwards: otherwise the log may have been truncated and have
         // grown again.
-        let read = self.read_log(request, upto, &mut fetched).await;
+        let read = self.read_within(request, upto, &mut fetched, memory).await;
         self.still_leads(fetched.leader_epoch)?;
         read.map(|()| fetched).map_err(|error| self.read_error(error))
     }
@@ -170,6 +185,68 @@ impl Partition {
         (offsets, stable_end)
     }
 
+    /// Like [`Partition::read_log`], but takes the batches' size from the budget for responses. When that is short, the
+    /// first read of a response (`min_one_batch`) waits for it, and later ones return nothing.
+    pub(super) async fn read_within(
+        &self,
+        request: &ReadRequest,
+        upto: Offset,
+        fetched: &mut Fetched,
+        memory: &Reservation,
+    ) -> Result<(), ReadError> {
+        let is_first = request.min_one_batch;
+        let take = |bytes, position| async move {
+            if is_first { Some(memory.take(bytes, position).await) } else { memory.try_take(bytes, position) }
+        };
+        let mut limited = ReadRequest { max_bytes: request.max_bytes.min(memory.room()), ..*request };
+        let mut taken = None;
+        loop {
+            let found = match self.read_cache(&limited, upto)? {
+                Some(found) => found,
+                None => {
+                    if taken.is_none() {
+                        let batch = if is_first { memory.usual_batch() } else { 0 };
+                        taken = take(limited.max_bytes.max(batch), Position::Behind).await;
+                    }
+                    if taken.is_none() {
+                        break;
+                    }
+                    let (mut read, aborted) = self.read_disk(&limited, upto).await?;
+                    if read.bytes.len() <= COPIED_BYTES_MAX {
+                        read.bytes = Bytes::copy_from_slice(&read.bytes);
+                    }
+                    (read, aborted)
+                }
+            };
+            let bytes = found.0.bytes.len();
+            let position = if found.0.next_offset >= upto { Position::Tail } else { Position::Behind };
+            if bytes == 0
+                || taken
+                    .take()
+                    .or_else(|| memory.try_take(bytes, position))
+                    .is_some_and(|part| part.keep(bytes))
+            {
+                if limited.max_bytes < request.max_bytes
+                    && position == Position::Behind
+                    && (bytes > 0 || !is_first)
+                {
+                    memory.cut_short();
+                }
+                fetched.fill(found);
+                return Ok(());
+            }
+            // The size is known now. The batches are read again when there is room for them.
+            drop(found);
+            limited.max_bytes = limited.max_bytes.min(bytes);
+            taken = take(bytes, position).await;
+            if taken.is_none() {
+                break;
+            }
+        }
+        memory.cut_short();
+        Ok(())
+    }
+
     /// Adds the batches below `upto` to `fetched`: from memory if possible, otherwise on a thread that may wait for the disk.
     pub(super) async fn read_log(
         &self,
@@ -177,32 +254,46 @@ impl Partition {
         upto: Offset,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
+        let found = match self.read_cache(request, upto)? {
+            Some(found) => found,
+            None => self.read_disk(request, upto).await?,
+        };
+        fetched.fill(found);
+        Ok(())
+    }
+
+    /// Returns `None` if the read needs a file.
+    fn read_cache(&self, request: &ReadRequest, upto: Offset) -> Result<Option<Found>, ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
-        let in_memory = || match only_records {
-            true => self.log.read_cached_records(from, max_bytes, min_one_batch, upto),
-            false => self.log.read_cached(from, max_bytes, min_one_batch, upto),
+        let read = || {
+            if only_records {
+                self.log.read_cached_records(from, max_bytes, min_one_batch, upto)
+            } else {
+                self.log.read_cached(from, max_bytes, min_one_batch, upto)
+            }
         };
-        let cached = match isolation {
-            Isolation::Uncommitted => in_memory()?.map(|read| (read, Vec::new())),
-            Isolation::Committed => self.log.read_cached_with_aborted(in_memory)?,
-        };
-        let anywhere = move |log: &Arc<PartitionLog>| {
-            let read = || match only_records {
-                true => log.read_records(from, max_bytes, min_one_batch, upto),
-                false => log.read(from, max_bytes, min_one_batch, upto),
+        match isolation {
+            Isolation::Uncommitted => Ok(read()?.map(|read| (read, Vec::new()))),
+            Isolation::Committed => self.log.read_cached_with_aborted(read),
+        }
+    }
+
+    async fn read_disk(&self, request: &ReadRequest, upto: Offset) -> Result<Found, ReadError> {
+        let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
+        self.on_reader(move |log| {
+            let read = || {
+                if only_records {
+                    log.read_records(from, max_bytes, min_one_batch, upto)
+                } else {
+                    log.read(from, max_bytes, min_one_batch, upto)
+                }
             };
             match isolation {
                 Isolation::Uncommitted => Ok((read()?, Vec::new())),
                 Isolation::Committed => log.read_with_aborted(read),
             }
-        };
-        let (read, mut aborted) = match cached {
-            Some(cached) => cached,
-            None => self.on_reader(anywhere).await?,
-        };
-        retain_present(&mut aborted, &read.bytes);
-        (fetched.batches, fetched.next_offset, fetched.aborted) = (read.bytes, read.next_offset, aborted);
-        Ok(())
+        })
+        .await
     }
 
     /// Runs a read that may wait for the disk on a reader thread.

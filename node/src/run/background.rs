@@ -76,6 +76,11 @@ pub async fn tick(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups
     }
 }
 
+/// Disconnects consumers that have stopped reading a response.
+pub async fn watch_consumers(context: Arc<Context>) {
+    context.unless_stopping(context.responses.watch(context.config.connections_max_idle)).await;
+}
+
 /// Loads the end of each log after a start or a truncation. Otherwise the first append would wait for the
 /// disk. One log is loaded at a time, so that reader threads stay free for clients.
 pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {

@@ -167,6 +167,7 @@ async fn run_node(
     let problems = async move { observed.problems.run(&observed.stopping).await };
     tasks.spawn("disk health", crate::health::disk::watch(context.clone()));
     tasks.spawn("problems", problems);
+    tasks.spawn("stalled consumers", background::watch_consumers(context.clone()));
     let observed = context.clone();
     tasks.spawn("certificates", async move {
         let Context { tls, env, reads, metadata, problems, stopping, .. } = &*observed;
@@ -387,7 +388,8 @@ fn serve_grpc(
     let context = service.context();
     let strandline = StrandlineServer::new(GrpcFront { service: service.clone() });
     let transactions = TransactionsServer::new(TransactionsFront { service: service.clone() });
-    let router = net::server()
+    let idle = context.config.connections_max_idle;
+    let router = net::client_server(idle)
         .trace_fn(spans::call_span)
         .layer(LoginLayer::new(service.clone()))
         .add_service(strandline.max_decoding_message_size(net::MAX_MESSAGE))
@@ -398,6 +400,7 @@ fn serve_grpc(
         .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
     let stopping = context.stopping.clone();
     let acceptor = net::Acceptor::new("gRPC", listener, net::Limits::new(context.config.max_connections))
+        .with_idle((!context.access.login_required()).then_some(idle))
         .with_tls(context.tls.listener(TlsListener::Grpc));
     context.meters.add_listener(acceptor.connections());
     async move {

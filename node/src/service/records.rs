@@ -94,7 +94,7 @@ impl<'a> Appends<'a> {
     }
 }
 
-/// The wait of one fetch request: watch the partitions, read them, and repeat while [`FetchWait::changed`].
+/// The wait of one fetch request: watch the partitions, read them, and repeat until [`FetchWait::is_over`].
 pub struct FetchWait<'a> {
     service: &'a Service,
     waiter: Arc<FetchWaiter>,
@@ -117,13 +117,15 @@ impl<'a> FetchWait<'a> {
         }
     }
 
-    /// Waits for a change or the deadline, and returns whether to read again. One last read follows the deadline.
-    pub async fn changed(&mut self) -> bool {
-        if self.timed_out || self.service.context().stopping.is_cancelled() {
-            return false;
-        }
+    /// Whether the result of the last read must be sent as it is.
+    pub fn is_over(&self) -> bool {
+        self.timed_out || self.service.context().stopping.is_cancelled()
+    }
+
+    /// Waits for a change or the deadline. One last read follows the deadline. Drop the records of the previous
+    /// read first, because they hold memory that others may wait for.
+    pub async fn changed(&mut self) {
         self.timed_out = tokio::time::timeout_at(self.deadline, self.waiter.woken()).await.is_err();
-        true
     }
 }
 

@@ -1,6 +1,7 @@
 //! The fetch stream. Each request waits separately until it has enough bytes, an error, or its time is up, so
 //! that a quiet partition does not delay others.
 
+use super::fetch_body::Outgoing;
 use super::login::{Login, login_ended};
 use super::produce::MAX_THROTTLE;
 use super::stream_rights::StreamRights;
@@ -13,13 +14,14 @@ use crate::partition::{Fetched, ReadRequest};
 use crate::service::{Caller, FetchWait, Service};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::{Disconnect, Recipient, Reservation};
 use strandline_metadata::AclOperation;
 use strandline_record::{Isolation, LeaderEpoch, Offset};
 use strandline_wire::v1;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
 /// Maximum requests of one stream that wait at the same time.
 const MAX_IN_FLIGHT: usize = 64;
@@ -28,10 +30,13 @@ const DEFAULT_MAX_BYTES: usize = 4 << 20;
 /// batch. The SDK refuses messages of more than 128 MiB, and would fetch the same records again and again.
 const MAX_BYTES: usize = 60 << 20;
 
-pub type Responses = mpsc::Receiver<Result<v1::FetchResponse, Status>>;
-
 /// Serves one stream until the client ends it. The receiver yields the responses.
-pub fn serve(login: Login, mut requests: Streaming<v1::FetchRequest>) -> Responses {
+pub fn serve(
+    login: Login,
+    connection: Disconnect,
+    mut requests: Streaming<v1::FetchRequest>,
+) -> mpsc::Receiver<Outgoing> {
+    let recipient = Recipient::new(connection);
     // Small, so that a response is built only when the client has taken the previous ones.
     let (tx, rx) = mpsc::channel(2);
     crate::env::spawn(async move {
@@ -58,7 +63,7 @@ pub fn serve(login: Login, mut requests: Streaming<v1::FetchRequest>) -> Respons
             }
             let denied = take_denied(&mut rights, &mut request);
             let Ok(slot) = in_flight.clone().acquire_owned().await else { break };
-            let (tx, caller) = (tx.clone(), rights.login.caller.clone());
+            let (tx, caller, recipient) = (tx.clone(), rights.login.caller.clone(), recipient.clone());
             let began = Instant::now();
             let span = spans::Request::fetch("grpc", request.partitions.len());
             span.record_topic(&caller.service.broker, || {
@@ -74,7 +79,7 @@ pub fn serve(login: Login, mut requests: Streaming<v1::FetchRequest>) -> Respons
                     () = closed.closed() => {}
                     () = async {
                         throttle(&caller, &mut request).await;
-                        let mut response = answer(&caller.service, &request).await;
+                        let (mut response, memory) = answer(&caller.service, &request, &recipient).await;
                         response.partitions.extend(denied.iter().cloned());
                         broker.context().meters.grpc.fetch.took.record(began.elapsed());
                         if span.is_traced() {
@@ -83,16 +88,17 @@ pub fn serve(login: Login, mut requests: Streaming<v1::FetchRequest>) -> Respons
                             span.fetched(bytes, error.map(|error| error.message.clone()));
                         }
                         match tx.try_reserve() {
-                            Ok(place) => place.send(Ok(counted(broker, &caller, response))),
+                            Ok(place) => place.send(Ok((counted(broker, &caller, response), memory.send()))),
                             Err(TrySendError::Closed(())) => {}
                             // Drops the records, so that no memory is held for a client that does not take
                             // its responses, and reads them again when there is room.
                             Err(TrySendError::Full(())) => {
-                                drop(response);
+                                drop((response, memory));
                                 if let Ok(place) = tx.reserve().await {
-                                    let (mut response, _) = read_all(broker, &request).await;
+                                    let memory = broker.context().responses.reservation(&recipient);
+                                    let (mut response, _) = read_all(broker, &request, &memory).await;
                                     response.partitions.extend(denied);
-                                    place.send(Ok(counted(broker, &caller, response)));
+                                    place.send(Ok((counted(broker, &caller, response), memory.send())));
                                 }
                             }
                         }
@@ -156,43 +162,59 @@ fn counted(broker: &Broker, caller: &Caller, response: v1::FetchResponse) -> v1:
 }
 
 /// Waits until there is enough data for a response, or the request's time is up.
-async fn answer(service: &Service, request: &v1::FetchRequest) -> v1::FetchResponse {
+async fn answer(
+    service: &Service,
+    request: &v1::FetchRequest,
+    recipient: &Recipient,
+) -> (v1::FetchResponse, Reservation) {
+    let reservation = || service.context().responses.reservation(recipient);
     if request.partitions.len() > MAX_LISTED {
         let problem = ServeError::InvalidRequest(format!("a fetch may name at most {MAX_LISTED} partitions"));
         let error = Some(convert::error(service.context(), &problem));
         let failed = |wanted: &_| v1::FetchPartitionResult { error: error.clone(), ..blank(wanted) };
-        return v1::FetchResponse {
-            request_id: request.request_id,
-            partitions: request.partitions.iter().map(failed).collect(),
-        };
+        let partitions = request.partitions.iter().map(failed).collect();
+        return (v1::FetchResponse { request_id: request.request_id, partitions }, reservation());
     }
     let mut wait = FetchWait::new(service, Duration::from_millis(request.max_wait_ms.into()));
     loop {
         wait.watch(
             request.partitions.iter().flat_map(|p| convert::topic_partition(&p.topic_id, p.partition)),
         );
-        let (response, enough) = read_all(&service.broker, request).await;
-        if enough || !wait.changed().await {
-            return response;
+        let memory = reservation();
+        let (response, enough) = read_all(&service.broker, request, &memory).await;
+        if enough || memory.is_short() || wait.is_over() {
+            return (response, memory);
         }
+        drop((response, memory));
+        wait.changed().await;
     }
 }
 
 /// Reads all partitions. The second value says whether to send the response now.
-async fn read_all(broker: &Broker, request: &v1::FetchRequest) -> (v1::FetchResponse, bool) {
+async fn read_all(
+    broker: &Broker,
+    request: &v1::FetchRequest,
+    memory: &Reservation,
+) -> (v1::FetchResponse, bool) {
     let limit = match request.max_bytes {
         0 => DEFAULT_MAX_BYTES,
         bytes => (bytes as usize).min(broker.context().config.fetch_max_bytes as usize).min(MAX_BYTES),
     };
     let (mut total, mut enough) = (0, request.partitions.is_empty());
     let mut partitions = Vec::with_capacity(request.partitions.len());
-    for wanted in &request.partitions {
+    // The SDK names its partitions in the same order each time. While memory is short, they take turns at being first.
+    let is_short = memory.room() < limit && request.partitions.len() > 1;
+    let first = if is_short { broker.context().random_u64() as usize % request.partitions.len() } else { 0 };
+    let (later, sooner) = request.partitions.split_at(first);
+    for wanted in sooner.iter().chain(later) {
         let room = limit.saturating_sub(total);
-        let result = read_one(broker, wanted, convert::isolation(request.isolation), room, total == 0).await;
+        let result =
+            read_one(broker, wanted, convert::isolation(request.isolation), room, total == 0, memory).await;
         enough |= result.error.is_some() || result.diverging.is_some();
         total += result.batches.len();
         partitions.push(result);
     }
+    partitions.rotate_right(first);
     enough |= total >= request.min_bytes.max(1) as usize;
     (v1::FetchResponse { request_id: request.request_id, partitions }, enough)
 }
@@ -203,6 +225,7 @@ async fn read_one(
     isolation: Isolation,
     room: usize,
     first: bool,
+    memory: &Reservation,
 ) -> v1::FetchPartitionResult {
     let answer = blank(wanted);
     let asked = ReadRequest {
@@ -220,7 +243,7 @@ async fn read_one(
     let partition = convert::topic_partition(&wanted.topic_id, wanted.partition)
         .and_then(|tp| broker.partition_or_error(tp));
     let read = match partition {
-        Ok(partition) => partition.read(&asked).await,
+        Ok(partition) => partition.read(&asked, memory).await,
         Err(error) => Err(error),
     };
     match read {

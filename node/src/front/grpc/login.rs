@@ -3,7 +3,7 @@
 //! the request is read.
 
 use super::rules::{self, Needs};
-use super::{body, produce};
+use super::{body, fetch_body, produce};
 use crate::access::{Credentials, Identity, LoginError, Resource, Rights, Secret};
 use crate::context::Context;
 use crate::front::receiving::Budget;
@@ -79,7 +79,7 @@ where
             match admit(service, &head).await {
                 Ok(login) => {
                     head.extensions.insert(login);
-                    inner.call(Request::from_parts(head, body)).await
+                    inner.call(Request::from_parts(head, body)).await.map(fetch_body::put_in_place)
                 }
                 Err(status) => Ok(status.into_http()),
             }
@@ -281,7 +281,12 @@ mod tests {
     #[test]
     fn hosts_have_neither_port_nor_brackets() {
         let host = |address: &str| {
-            host_of(&Remote { address: address.into(), certificate_subject: None }).to_owned()
+            host_of(&Remote {
+                disconnect: Default::default(),
+                address: address.into(),
+                certificate_subject: None,
+            })
+            .to_owned()
         };
         assert_eq!((host("10.0.0.1:5"), host("[::1]:5")), ("10.0.0.1".into(), "::1".into()));
     }

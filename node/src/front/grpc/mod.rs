@@ -5,6 +5,7 @@ mod answer;
 mod body;
 mod convert;
 mod fetch;
+mod fetch_body;
 mod groups;
 mod links;
 mod login;
@@ -42,7 +43,6 @@ use strandline_metadata::{AclOperation, Command, Election, Rejection, configs};
 use strandline_record::{BrokerId, Offset};
 use strandline_wire::v1::strandline_server::Strandline;
 use strandline_wire::v1::{self, *};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 pub struct GrpcFront {
@@ -112,7 +112,7 @@ fn wanted(value: i32) -> Option<i32> {
 
 impl Strandline for GrpcFront {
     type ProduceStream = produce::Responses;
-    type FetchStream = ReceiverStream<Result<FetchResponse, Status>>;
+    type FetchStream = fetch_body::Placeholder;
     type RemoveNodeStream = Out<RemoveNodeProgress>;
 
     async fn produce(&self, mut request: Request<Streaming<ProduceRequest>>) -> Answer<Self::ProduceStream> {
@@ -121,7 +121,9 @@ impl Strandline for GrpcFront {
     }
 
     async fn fetch(&self, mut request: Request<Streaming<FetchRequest>>) -> Answer<Self::FetchStream> {
-        Ok(Response::new(ReceiverStream::new(fetch::serve(Login::take(&mut request), request.into_inner()))))
+        let connection = request.extensions().get::<Remote>().map(|remote| remote.disconnect.clone());
+        let login = Login::take(&mut request);
+        Ok(fetch_body::respond(fetch::serve(login, connection.unwrap_or_default(), request.into_inner())))
     }
 
     async fn list_offsets(&self, request: Request<ListOffsetsRequest>) -> Answer<ListOffsetsResponse> {

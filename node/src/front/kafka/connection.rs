@@ -13,7 +13,8 @@
 //!
 //! Limits: the size of a frame; a frame that has begun must keep arriving; the number of unanswered produce
 //! requests; bytes of responses that the client has not read, above which no further request is processed. A
-//! client that reads nothing for [`STALL`] is disconnected, and so is an idle one.
+//! client that sends no request or reads nothing for `connections.max.idle.ms` is disconnected. That happens sooner only
+//! before a login, and when connections or the memory for responses run out.
 
 use super::KafkaFront;
 use super::call::{Call, DeferredAnswer, Pending, Refusal};
@@ -27,20 +28,20 @@ use crate::net::ServedIo;
 use crate::net::tls::Cause;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
+use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use strandline_limits::{CloseReason, Recipient};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 /// Largest frame of a client that must log in and has not (CVE-2022-34917).
 const MAX_LOGIN_FRAME: usize = 64 << 10;
-/// Time for the first request to begin, and again for all of it to arrive. It is small.
-const FIRST_REQUEST: Duration = Duration::from_secs(10);
-/// Time after which a client that reads nothing of a response is disconnected.
-const STALL: Duration = Duration::from_secs(30);
+/// Time for such a client to begin a request, and again for all of it to arrive.
+const LOGIN_REQUEST: Duration = Duration::from_secs(10);
 /// Maximum unanswered produce requests of one connection.
 const QUEUE: usize = 64;
 /// While the client has more unread bytes than this, no further request is processed.
@@ -55,16 +56,22 @@ enum End {
     Frame(#[from] FrameError),
     #[error("{0}")]
     Refused(#[from] Refusal),
-    #[error("idle for too long")]
-    Idle,
-    #[error("no first request in time")]
-    Silent,
-    #[error("a request did not arrive whole in time")]
-    TooSlow,
+    #[error("{0}")]
+    Late(CloseReason),
     #[error("a request with acks=0 failed")]
     Unanswerable,
     #[error("the answers could not be written: {0}")]
-    Write(#[from] std::io::Error),
+    Write(std::io::Error),
+}
+
+impl From<std::io::Error> for End {
+    fn from(error: std::io::Error) -> Self {
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            // The listener records the closes that it makes itself, which have another kind.
+            Some(reason) if error.kind() == std::io::ErrorKind::TimedOut => End::Late(*reason),
+            _ => End::Write(error),
+        }
+    }
 }
 
 impl End {
@@ -88,9 +95,7 @@ impl End {
                 Refusal::Encode { .. } => ("answer", ""),
             },
             End::Frame(FrameError::Closed | FrameError::Io(_))
-            | End::Idle
-            | End::Silent
-            | End::TooSlow
+            | End::Late(_)
             | End::Unanswerable
             | End::Write(_) => return None,
         };
@@ -103,9 +108,19 @@ impl End {
 struct Unsent {
     bytes: AtomicUsize,
     taken: Notify,
+    /// Time at which the last response was written.
+    written: Mutex<Option<Instant>>,
 }
 
 impl Unsent {
+    /// Returns what is left of `idle`, counted from the end of the last response.
+    fn idle_left(&self, idle: Duration) -> Duration {
+        if self.bytes.load(Ordering::Acquire) > 0 {
+            return idle;
+        }
+        self.written.lock().map_or(Duration::ZERO, |written| idle.saturating_sub(written.elapsed()))
+    }
+
     async fn has_room(&self) {
         loop {
             let taken = self.taken.notified();
@@ -118,17 +133,20 @@ impl Unsent {
 }
 
 /// Serves a client until it disconnects or violates the protocol.
-pub async fn serve(front: Arc<KafkaFront>, io: ServedIo, stranger: Option<Stranger>) {
+pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<Stranger>) {
     let remote = io.remote().clone();
     let subject = io.certificate_subject().cloned();
     let login = Login::new(&front, host_of(&remote), subject.as_deref(), stranger);
+    let idle = front.context().config.connections_max_idle;
+    io.expect_first_bytes(1, idle);
+    let (closed, recipient) = (io.closed(), Recipient::new(io.disconnect()));
     let (reading, writing) = tokio::io::split(io);
     let (queue, pending) = mpsc::channel(QUEUE);
     let unsent = Arc::new(Unsent::default());
     // Kafka writes a client's address with a slash in front.
     let host: Arc<str> = format!("/{}", host_of(&remote)).into();
-    let mut writer = pin!(write(writing, pending, unsent.clone()));
-    let reader = pin!(read(front.clone(), reading, queue, unsent, host, login));
+    let mut writer = pin!(write(writing, pending, unsent.clone(), idle));
+    let reader = pin!(read(front.clone(), reading, queue, unsent, host, login, recipient));
     let ended = tokio::select! {
         biased;
         ended = &mut writer => ended,
@@ -137,7 +155,9 @@ pub async fn serve(front: Arc<KafkaFront>, io: ServedIo, stranger: Option<Strang
             ended
         }
     };
-    if let Err(end) = ended {
+    if let Err(End::Late(reason)) = ended {
+        closed.record(&remote, reason);
+    } else if let Err(end) = ended {
         match end.cause() {
             Some(cause) => front.notices.log(&remote, &cause),
             None => tracing::debug!(%remote, error = %end, "a Kafka connection was closed"),
@@ -154,6 +174,7 @@ async fn write(
     mut io: impl AsyncWrite + Unpin,
     mut pending: mpsc::Receiver<Pending>,
     unsent: Arc<Unsent>,
+    idle: Duration,
 ) -> Result<(), End> {
     while let Some(next) = pending.recv().await {
         let (answer, counted) = match next {
@@ -168,7 +189,8 @@ async fn write(
                 Ok(DeferredAnswer::Close) | Err(_) => return Err(End::Unanswerable),
             },
         };
-        let written = frame::write(&mut io, answer, STALL).await;
+        let written = frame::write(&mut io, answer, idle).await;
+        *unsent.written.lock() = Some(Instant::now());
         unsent.bytes.fetch_sub(counted, Ordering::AcqRel);
         unsent.taken.notify_one();
         written?;
@@ -183,6 +205,7 @@ async fn read(
     unsent: Arc<Unsent>,
     host: Arc<str>,
     mut login: Login,
+    recipient: Recipient,
 ) -> Result<(), End> {
     let config = &front.context().config;
     let (max_request, idle) = (config.kafka_max_request_bytes as usize, config.connections_max_idle);
@@ -190,19 +213,26 @@ async fn read(
     let limit =
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
-    let connection =
-        Arc::new(Connection::new(host, front.late_commits.accept(), front.context().image().index));
-    let mut first = true;
+    let connection = Arc::new(Connection::new(
+        host,
+        front.late_commits.accept(),
+        front.context().image().index,
+        recipient,
+    ));
     loop {
-        match (first, login.time_left()) {
-            (true, _) => arrive(&mut frames, FIRST_REQUEST, FIRST_REQUEST, End::Silent).await?,
-            (false, Some(left)) => {
-                let left = left.min(FIRST_REQUEST);
-                arrive(&mut frames, left, left, End::Silent).await?;
+        if let Some(left) = login.time_left() {
+            let left = left.min(LOGIN_REQUEST);
+            arrive(&mut frames, left, left, CloseReason::Login).await?;
+        } else {
+            // A client that reads a long response is not idle. The writer has its own limit.
+            let mut left = idle;
+            while let Err(end) = arrive(&mut frames, left, receiving::PATIENCE, CloseReason::Idle).await {
+                left = unsent.idle_left(idle);
+                if left.is_zero() || !matches!(end, End::Late(CloseReason::Idle)) {
+                    return Err(end);
+                }
             }
-            (false, None) => arrive(&mut frames, idle, receiving::PATIENCE, End::Idle).await?,
         }
-        first = false;
         // The frame's part of the budget is returned once the request has been started or answered.
         let Some((frame, held)) = frames.take() else { continue };
         unsent.has_room().await;
@@ -231,7 +261,7 @@ async fn read(
                     biased;
                     handled = &mut handling => break handled?,
                     // Meanwhile, reads at most one further request, or notices the end of the connection.
-                    arrived = arrive(&mut frames, Duration::MAX, receiving::PATIENCE, End::Idle),
+                    arrived = arrive(&mut frames, Duration::MAX, receiving::PATIENCE, CloseReason::Idle),
                         if !frames.is_ready() => arrived?,
                 }
             };
@@ -258,7 +288,7 @@ async fn arrive<R: AsyncRead + Unpin>(
     frames: &mut Frames<R>,
     idle: Duration,
     whole: Duration,
-    silent: End,
+    silent: CloseReason,
 ) -> Result<(), End> {
     let mut waited = Duration::ZERO;
     loop {
@@ -279,7 +309,7 @@ async fn arrive<R: AsyncRead + Unpin>(
                     return Ok(());
                 }
             }
-            () = late => return Err(if is_inside { End::TooSlow } else { silent }),
+            () = late => return Err(End::Late(if is_inside { CloseReason::SlowRequest } else { silent })),
         }
         if is_inside {
             waited += began.elapsed();
@@ -302,15 +332,15 @@ mod tests {
             let (mut client, server) = tokio::io::duplex(64);
             client.write_all(sent).await.unwrap();
             let mut frames = Frames::new(server, 100, Budget::new(1 << 20));
-            arrive(&mut frames, SOON, SOON, End::Idle).await
+            arrive(&mut frames, SOON, SOON, CloseReason::Idle).await
         })
     }
 
     #[test]
     fn a_client_that_sends_nothing_or_half_a_request_is_disconnected() {
-        assert!(matches!(ended(&[]), Err(End::Idle)));
-        assert!(matches!(ended(&[0, 0]), Err(End::TooSlow)));
-        assert!(matches!(ended(&[0, 0, 0, 2, 1]), Err(End::TooSlow)));
+        assert!(matches!(ended(&[]), Err(End::Late(CloseReason::Idle))));
+        assert!(matches!(ended(&[0, 0]), Err(End::Late(CloseReason::SlowRequest))));
+        assert!(matches!(ended(&[0, 0, 0, 2, 1]), Err(End::Late(CloseReason::SlowRequest))));
         assert!(matches!(ended(&[0, 0, 0, 2, 1, 2]), Ok(())));
     }
 }

@@ -10,6 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::time::Duration;
+use strandline_limits::{CloseReason, InFlight};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const LENGTH_BYTES: usize = 4;
@@ -151,6 +152,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
     pieces: Vec<Bytes>,
+    /// The part of `fetch.inflight.max.bytes` for its records.
+    memory: Option<InFlight>,
 }
 
 impl Answer {
@@ -161,7 +164,12 @@ impl Answer {
         first[..LENGTH_BYTES].copy_from_slice(&total.to_be_bytes());
         let mut pieces = vec![first.freeze()];
         pieces.extend(others);
-        Answer { pieces }
+        Answer { pieces, memory: None }
+    }
+
+    /// Holds `memory` until the response is written.
+    pub fn holding(self, memory: Option<InFlight>) -> Self {
+        Answer { memory, ..self }
     }
 
     /// Returns a buffer with room for the length.
@@ -176,14 +184,18 @@ impl Answer {
 
 /// Writes a whole response. Gives up if the client reads nothing for `stall`.
 pub async fn write<W: AsyncWrite + Unpin>(io: &mut W, answer: Answer, stall: Duration) -> io::Result<()> {
-    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the client does not read its responses");
-    let mut pieces: VecDeque<Bytes> = answer.pieces.into_iter().filter(|piece| !piece.is_empty()).collect();
+    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, CloseReason::Unread);
+    let Answer { pieces, memory } = answer;
+    let mut pieces: VecDeque<Bytes> = pieces.into_iter().filter(|piece| !piece.is_empty()).collect();
     while !pieces.is_empty() {
         let slices: Vec<IoSlice<'_>> = pieces.iter().take(SLICES).map(|piece| IoSlice::new(piece)).collect();
         let written = tokio::time::timeout(stall, io.write_vectored(&slices)).await;
         let mut written = written.map_err(stalled)??;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
+        }
+        if let Some(memory) = &memory {
+            memory.progressed();
         }
         while let Some(first) = pieces.front_mut() {
             if written < first.len() {

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use strandline_limits::Recipient;
 use strandline_metadata::transactions::ProducerIdentity;
 use strandline_record::BrokerId;
 
@@ -34,6 +35,8 @@ pub struct Connection {
     pub host: Arc<str>,
     pub number: ConnectionNumber,
     pub redirects: Redirects,
+    /// The connection as the budget for responses knows it.
+    pub recipient: Recipient,
     /// Raft index of this node's image when it accepted the connection.
     accepted_at: u64,
     changes: Mutex<BTreeMap<Box<str>, OwnChange>>,
@@ -51,11 +54,12 @@ struct OwnChange {
 }
 
 impl Connection {
-    pub fn new(host: Arc<str>, number: ConnectionNumber, accepted_at: u64) -> Self {
+    pub fn new(host: Arc<str>, number: ConnectionNumber, accepted_at: u64, recipient: Recipient) -> Self {
         Connection {
             host,
             number,
             redirects: Redirects::default(),
+            recipient,
             accepted_at,
             changes: Mutex::default(),
             used_in: Mutex::default(),
@@ -200,7 +204,8 @@ mod tests {
 
     #[test]
     fn a_connection_has_seen_its_own_changes_of_a_bounded_number_of_ids() {
-        let connection = Connection::new("/host".into(), ConnectionNumber(0), 10);
+        let connection =
+            Connection::new("/host".into(), ConnectionNumber(0), 10, Recipient::new(Default::default()));
         connection.changed("a", 20, true);
         assert_eq!((connection.seen("a"), connection.seen("b")), (20, 10));
         assert!(connection.has_opened("a") && !connection.has_opened("b"));

@@ -72,6 +72,7 @@ fn gather(broker: &Broker, limit: usize, page: &mut Page) -> Vec<PartitionMetric
     let mut partitions: Vec<_> = broker.partitions().iter().map(|partition| partition.metrics()).collect();
     partitions.sort_unstable_by(|a, b| (&a.topic, a.tp.partition).cmp(&(&b.topic, b.tp.partition)));
     requests::gather(&context.meters, page);
+    requests::gather_memory(context.responses.usage(), page);
     cluster::gather(context, broker, &partitions, limit, page);
     transactions::gather(context, page);
     registry::gather(context, page);

@@ -2,6 +2,7 @@
 
 use super::table::*;
 use crate::context::meters::{Meters, Requests, Volume};
+use strandline_limits::Usage;
 use strandline_metrics::{Labels, Page};
 
 pub(super) fn gather(meters: &Meters, page: &mut Page) {
@@ -31,7 +32,19 @@ pub(super) fn gather(meters: &Meters, page: &mut Page) {
         for (reason, count) in listener.unserved() {
             page.add(&CONNECTIONS_UNSERVED, &[&name, &reason], count);
         }
+        for (reason, count) in listener.closed() {
+            page.add(&CONNECTIONS_CLOSED, &[&name, &reason], count);
+        }
     }
+}
+
+pub(super) fn gather_memory(usage: Usage, page: &mut Page) {
+    page.add(&FETCH_MEMORY, &[], usage.bytes);
+    page.add(&FETCH_MEMORY_MAX, &[], usage.max_bytes);
+    page.add(&FETCH_SHORTENED, &[], usage.shortened);
+    page.add(&FETCH_WAITING, &[], usage.waiting);
+    page.add(&FETCH_WAITS, &[], usage.waits);
+    page.add(&FETCH_WAIT_SECONDS, &[], usage.waited.as_secs_f64());
 }
 
 fn of_requests(page: &mut Page, labels: &Labels, requests: &Requests) {

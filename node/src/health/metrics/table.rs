@@ -47,6 +47,18 @@ table! {
     CONNECTIONS_MAX = gauge("strandline_connections_max", &["listener"], "Maximum open connections");
     CONNECTIONS_UNSERVED = counter("strandline_connections_unserved_total", &["listener", "reason"],
         "Connections closed without service, by reason: refused (the maximum was reached), too_slow (no handshake in time), tls_failed (the TLS handshake failed, or the client expected the opposite), failed (the system could not accept them), limited (the client's address had too many)");
+    CONNECTIONS_CLOSED = counter("strandline_connections_closed_total", &["listener", "reason"],
+        "Connections of silent or slow clients that the node closed, by reason: idle (no request for connections.max.idle.ms), unread (nothing of a response was read for that time), crowded (no request yet while connections ran out), memory (nothing of a response was read while others waited for memory), login (no authentication in time), slow_request (a request did not arrive whole in time)");
+    FETCH_MEMORY = gauge("strandline_fetch_in_flight_bytes", &[],
+        "Bytes of records on their way to Kafka and SDK consumers");
+    FETCH_MEMORY_MAX = gauge("strandline_fetch_in_flight_bytes_max", &[],
+        "Memory for records on their way to Kafka and SDK consumers (their part of fetch.inflight.max.bytes)");
+    FETCH_SHORTENED = counter("strandline_fetch_shortened_total", &[],
+        "Fetch responses that got fewer batches because of fetch.inflight.max.bytes");
+    FETCH_WAITING = gauge("strandline_fetch_memory_waiting_requests", &[], "Fetch requests that wait for memory");
+    FETCH_WAITS = counter("strandline_fetch_memory_waits_total", &[], "Times that a fetch request waited for memory");
+    FETCH_WAIT_SECONDS = counter("strandline_fetch_memory_wait_seconds_total", &[],
+        "Time for which fetch requests waited for memory");
 
     // Topics.
     TOPIC_PRODUCED_RECORDS = counter("strandline_topic_produced_records_total", &["topic"],

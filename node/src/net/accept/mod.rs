@@ -8,25 +8,29 @@
 //! Invariants: a listener holds at most [`Limits::max_connections`] connections, each until its socket is
 //! closed; a connection takes its slot only after its TLS handshake, and those under way have their own limit
 //! ([`Handshakes`]), so that silent hosts keep nobody out; a connection that has not sent the HTTP/2 preface after
-//! [`Limits::handshake`] is closed (HTTP/2's own pings notice later silence); whatever remote hosts do, few lines
-//! are logged about it.
+//! [`Limits::handshake`], or the time of [`Acceptor::with_idle`], is closed (HTTP/2's own pings notice later silence);
+//! whatever remote hosts do, few lines are logged about it.
+
+mod closing;
 
 use super::first_bytes::{Farewell, TLS_HANDSHAKE};
 use super::notices::Notices;
 use super::tls::{Cause, Failed, Handshakes, ListenerTls, Ready};
 use crate::env::Listener;
 use bytes::Bytes;
-use std::future::Future;
+use closing::Closed;
+use futures::future::BoxFuture;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use strandline_limits::{Crowding, Disconnect};
 use strandline_raft::io::BoxedIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Instant;
 use tonic::transport::server::Connected;
 
 /// Maximum connections of other nodes: a few for each, and their probes. Separate from `max.connections`, so
@@ -77,6 +81,8 @@ pub struct Acceptor {
     reported: [u64; 3],
     /// Time before which no further line is logged.
     quiet_until: Option<Instant>,
+    /// Time for the preface while connections are plentiful, in place of [`Limits::handshake`].
+    idle: Option<Duration>,
 }
 
 /// Event for which an [`Acceptor`] waits.
@@ -99,12 +105,15 @@ struct Unserved {
     failed: AtomicU64,
     /// Its address had too many connections.
     limited: AtomicU64,
+    closed: Arc<Closed>,
+    crowding: Crowding,
 }
 
 impl Unserved {
-    fn new(listener: &'static str) -> Self {
+    fn new(listener: &'static str, crowding: Crowding) -> Self {
         let [tls_failed, refused, too_slow, failed, limited] = [0; 5].map(AtomicU64::new);
-        Unserved { notices: Notices::new(listener), tls_failed, refused, too_slow, failed, limited }
+        let (notices, closed) = (Notices::new(listener), Arc::new(Closed::new(listener)));
+        Unserved { notices, tls_failed, refused, too_slow, failed, limited, closed, crowding }
     }
 
     /// Counts and logs a connection that did not agree on TLS.
@@ -122,7 +131,7 @@ impl Unserved {
 impl Acceptor {
     pub fn new(name: &'static str, listener: Box<dyn Listener>, limits: Limits) -> Self {
         let slots = Arc::new(Semaphore::new(limits.max_connections));
-        let unserved = Arc::new(Unserved::new(name));
+        let unserved = Arc::new(Unserved::new(name, Crowding::new(slots.clone(), limits.max_connections)));
         Acceptor {
             name,
             listener,
@@ -132,6 +141,7 @@ impl Acceptor {
             unserved,
             reported: [0; 3],
             quiet_until: None,
+            idle: None,
         }
     }
 
@@ -218,12 +228,9 @@ impl Acceptor {
             return None;
         };
         let Ready { io, remote, certificate_subject } = ready;
-        let handshake = Handshake {
-            missing: PREFACE_BYTES,
-            deadline: Box::pin(tokio::time::sleep(self.limits.handshake)),
-            unserved: self.unserved.clone(),
-        };
-        Some(ServedIo {
+        self.unserved.crowding.slot_taken();
+        let handshake = Handshake::within(PREFACE_BYTES, self.limits.handshake, self.unserved.clone());
+        let mut served = ServedIo {
             io,
             remote,
             certificate_subject,
@@ -231,7 +238,14 @@ impl Acceptor {
             handshake: Some(handshake),
             refuses_tls: (!first_byte_seen).then(|| self.unserved.clone()),
             slot: Some(slot),
-        })
+            unserved: self.unserved.clone(),
+            disconnect: Disconnect::default(),
+            is_disconnected: false,
+        };
+        if let Some(idle) = self.idle {
+            served.expect_first_bytes(PREFACE_BYTES, idle);
+        }
+        Some(served)
     }
 
     /// Logs how many connections were closed without service since the last such line, and why; at most once per
@@ -280,6 +294,11 @@ impl Connections {
         self.unserved.notices.log(remote, cause);
     }
 
+    /// Connections closed because their clients were silent or slow, by reason.
+    pub fn closed(&self) -> impl IntoIterator<Item = (&'static str, u64)> {
+        self.unserved.closed.counts.read()
+    }
+
     /// Connections closed without service, by reason.
     pub fn unserved(&self) -> [(&'static str, u64); 5] {
         let Unserved { refused, too_slow, failed, tls_failed, limited, .. } = &*self.unserved;
@@ -301,6 +320,8 @@ fn count(counter: &AtomicU64) {
 /// The other end of a request's connection, stored in the request's extensions.
 #[derive(Clone, Debug)]
 pub struct Remote {
+    /// Closes the connection.
+    pub disconnect: Disconnect,
     pub address: Arc<str>,
     /// Subject of the verified client certificate, as RFC 2253 writes it: `CN=alice,O=acme`.
     pub certificate_subject: Option<Arc<str>>,
@@ -319,6 +340,10 @@ pub struct ServedIo {
     refuses_tls: Option<Arc<Unserved>>,
     /// `None` when the connection has been refused.
     slot: Option<OwnedSemaphorePermit>,
+    unserved: Arc<Unserved>,
+    disconnect: Disconnect,
+    /// Whether the close that `disconnect` has ordered is recorded.
+    is_disconnected: bool,
 }
 
 impl ServedIo {
@@ -357,17 +382,20 @@ impl ServedIo {
 
 struct Handshake {
     missing: usize,
-    deadline: Pin<Box<Sleep>>,
-    unserved: Arc<Unserved>,
+    /// Completes when the time is up.
+    late: BoxFuture<'static, io::Error>,
 }
 
 impl Handshake {
     /// Returns whether the preface is complete, or an error if it is late.
     fn progress(&mut self, cx: &mut Context<'_>, read: usize) -> io::Result<bool> {
         self.missing = self.missing.saturating_sub(read);
-        if self.missing > 0 && self.deadline.as_mut().poll(cx).is_ready() {
-            count(&self.unserved.too_slow);
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "no HTTP/2 preface in time"));
+        if self.missing > 0
+            && let Poll::Ready(error) = self.late.as_mut().poll(cx)
+        {
+            // A future must not be polled after its end.
+            self.late = Box::pin(std::future::ready(error.kind().into()));
+            return Err(error);
         }
         Ok(self.missing == 0)
     }
@@ -377,7 +405,11 @@ impl Connected for ServedIo {
     type ConnectInfo = Remote;
 
     fn connect_info(&self) -> Remote {
-        Remote { address: self.remote.clone(), certificate_subject: self.certificate_subject.clone() }
+        Remote {
+            disconnect: self.disconnect(),
+            address: self.remote.clone(),
+            certificate_subject: self.certificate_subject.clone(),
+        }
     }
 }
 
@@ -409,13 +441,14 @@ impl AsyncRead for ServedIo {
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }
-        polled
+        self.unless_disconnected(cx, polled)
     }
 }
 
 impl AsyncWrite for ServedIo {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
+        let polled = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.unless_disconnected(cx, polled)
     }
 
     fn poll_write_vectored(
@@ -423,7 +456,8 @@ impl AsyncWrite for ServedIo {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
+        let polled = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.unless_disconnected(cx, polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -431,7 +465,8 @@ impl AsyncWrite for ServedIo {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+        let polled = Pin::new(&mut self.io).poll_flush(cx);
+        self.unless_disconnected(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -53,7 +53,7 @@ async fn a_connection_without_a_handshake_in_time_is_closed() {
         let mut io = served.next().await.unwrap().unwrap();
         let error = io.read_to_end(&mut Vec::new()).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert_eq!(io.handshake.as_ref().map(|h| h.unserved.counts()[1] > 0), Some(true), "it is counted");
+        assert!(io.unserved.counts()[1] > 0, "it is counted");
         drop(io);
         assert!(is_closed(&mut client).await);
     }

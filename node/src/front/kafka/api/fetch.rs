@@ -24,6 +24,7 @@ use kafka_protocol::messages::{FetchRequest, TopicName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::Reservation;
 use strandline_metadata::Image;
 use strandline_record::{
     BatchBuilder, BatchHeader, BatchIter, BrokerId, Compression, Isolation, LeaderEpoch, Offset, PartitionId,
@@ -84,7 +85,7 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
     span.record_topic(&call.service.broker, || find(&context.image(), &begun.partitions.first()?.0).ok());
-    let read = wait(call, &request, &begun).await;
+    let (read, memory) = wait(call, &request, &begun).await;
     if begun.session != NO_SESSION {
         let outcomes: Vec<Outcome> = read.iter().map(outcome).collect();
         call.front.sessions.lock().finish(begun.session, &outcomes);
@@ -101,7 +102,10 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
         .filter(|read| read.news || !begun.incremental)
         .map(|read| (read.key.topic, read.answer))
         .collect();
-    Ok((encode(call, &request, (NONE, begun.session), &partitions, throttled), throttled))
+    Ok((
+        encode(call, &request, (NONE, begun.session), &partitions, throttled).holding(memory.send()),
+        throttled,
+    ))
 }
 
 /// Converts the isolation level of a Fetch or ListOffsets request.
@@ -162,16 +166,19 @@ fn outcome(read: &Read) -> Outcome {
 }
 
 /// Reads whenever something changes, until there is enough data for a response.
-async fn wait(call: &Call, request: &FetchRequest, begun: &SessionFetch) -> Vec<Read> {
+async fn wait(call: &Call, request: &FetchRequest, begun: &SessionFetch) -> (Vec<Read>, Reservation) {
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let mut wait = FetchWait::new(&call.service, max_wait);
     loop {
         let image = call.context().image();
         wait.watch(begun.partitions.iter().flat_map(|(key, ..)| find(&image, key)));
-        let (read, enough) = read_all(call, request, begun, &image).await;
-        if enough || !wait.changed().await {
-            return read;
+        let memory = call.context().responses.reservation(&call.connection.recipient);
+        let (read, enough) = read_all(call, request, begun, &image, &memory).await;
+        if enough || memory.is_short() || wait.is_over() {
+            return (read, memory);
         }
+        drop((read, memory, image));
+        wait.changed().await;
     }
 }
 
@@ -181,12 +188,15 @@ async fn read_all(
     request: &FetchRequest,
     begun: &SessionFetch,
     image: &Image,
+    memory: &Reservation,
 ) -> (Vec<Read>, bool) {
     let limit =
         usize::try_from(request.max_bytes).unwrap_or(0).min(call.context().config.fetch_max_bytes as usize);
     let read = |(key, wanted, _): &(Key, FetchPosition, Option<SentOffsets>), room| {
         let (key, wanted) = (key.clone(), *wanted);
-        async move { read_one(call, image, request, &key, &wanted, room).await.unwrap_or_else(|failed| failed) }
+        async move {
+            read_one(call, image, request, &key, &wanted, room, memory).await.unwrap_or_else(|failed| failed)
+        }
     };
     let mut rest = &begun.partitions[..];
     let (mut total, mut answers) = (0, Vec::with_capacity(rest.len()));
@@ -250,6 +260,7 @@ async fn read_one(
     key: &Key,
     wanted: &FetchPosition,
     (room, first): (usize, bool),
+    memory: &Reservation,
 ) -> Result<PartitionAnswer, PartitionAnswer> {
     let failed = |code| PartitionAnswer::error(key.partition, code);
     let found = find(image, key);
@@ -280,8 +291,10 @@ async fn read_one(
         None => whole,
     };
     let read = match call.service.broker.partition_or_error(tp) {
-        Ok(partition) => match partition.read(&asked).await {
-            Err(ServeError::NotLeader { .. }) if !rack.is_empty() => partition.read_following(&whole).await,
+        Ok(partition) => match partition.read(&asked, memory).await {
+            Err(ServeError::NotLeader { .. }) if !rack.is_empty() => {
+                partition.read_following(&whole, memory).await
+            }
             read => nothing_new(read, whole.from, || partition.offsets_with_stable_end()),
         },
         Err(error) => Err(error),

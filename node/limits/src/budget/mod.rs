@@ -1,0 +1,138 @@
+//! Memory for responses with records.
+//!
+//! ```text
+//! Budget::reservation ─▶ room, take, keep (for each read) ─▶ send ─▶ written or dropped: the memory is free
+//! ```
+//!
+//! The budget has three pools, so that slow readers delay neither readers at the log end nor fast ones:
+//!
+//! | Pool | Size | For |
+//! |---|---|---|
+//! | common | 3/4 | every read, while it has room |
+//! | prompt | 1/8 | recipients that took their previous response quickly |
+//! | tail | 1/8 | reads that reach the log end |
+//!
+//! Invariants
+//! - A pool admits a read of any size unless it is full. So it is exceeded by at most one read, and a batch that is
+//!   larger than the budget is served too.
+//! - Reads wait in the order of their arrival, and only while all of their pools are full.
+//! - Only the first read of a response waits, so that no reader holds memory while it waits for more.
+
+mod pools;
+mod reservation;
+
+pub use reservation::{InFlight, Part, Position, Recipient, Reservation};
+
+use crate::CloseReason;
+use parking_lot::Mutex;
+use pools::Pools;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// Time for which a recipient may read nothing while others wait for memory.
+const STALL: Duration = Duration::from_secs(5);
+/// Interval between checks for such recipients, while others wait.
+const STALL_CHECK: Duration = Duration::from_millis(250);
+
+/// The memory for responses of one node or gateway.
+#[derive(Clone, Debug)]
+pub struct Budget(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    bytes: usize,
+    state: Mutex<State>,
+    /// Notified when a read begins to wait.
+    wanted: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    pools: Pools,
+    /// Responses that are being written, by number, with the time at which each was complete.
+    in_flight: BTreeMap<u64, (Recipient, Instant)>,
+    next_response: u64,
+    waits: u64,
+    waited: Duration,
+    shortened: u64,
+}
+
+/// The use of a [`Budget`], for metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Usage {
+    /// Bytes of responses that are being read or written.
+    pub bytes: usize,
+    /// Size of the budget in bytes.
+    pub max_bytes: usize,
+    /// Reads that wait for memory.
+    pub waiting: usize,
+    /// Reads that have had to wait.
+    pub waits: u64,
+    /// Total time of the waits that have ended.
+    pub waited: Duration,
+    /// Responses that got fewer records for lack of memory.
+    pub shortened: u64,
+}
+
+impl Budget {
+    /// Creates a budget of so many bytes. Run [`Budget::watch`] for as long as it is used.
+    pub fn new(bytes: usize) -> Self {
+        let state = State {
+            pools: Pools::new(bytes),
+            in_flight: BTreeMap::new(),
+            next_response: 0,
+            waits: 0,
+            waited: Duration::ZERO,
+            shortened: 0,
+        };
+        Budget(Arc::new(Shared { bytes, state: Mutex::new(state), wanted: Notify::new() }))
+    }
+
+    /// Begins a response, which holds no memory yet.
+    pub fn reservation(&self, recipient: &Recipient) -> Reservation {
+        Reservation::new(self.clone(), recipient.clone())
+    }
+
+    /// Returns the current use.
+    pub fn usage(&self) -> Usage {
+        let state = self.0.state.lock();
+        Usage {
+            bytes: state.pools.used(),
+            max_bytes: self.0.bytes,
+            waiting: state.pools.waiting(),
+            waits: state.waits,
+            waited: state.waited,
+            shortened: state.shortened,
+        }
+    }
+
+    /// Disconnects recipients that have stopped reading: after `idle`, or after 5 s while others wait for memory.
+    pub async fn watch(&self, idle: Duration) -> ! {
+        loop {
+            if self.disconnect_stalled(idle) {
+                tokio::time::sleep(STALL_CHECK).await;
+            } else {
+                let _ = tokio::time::timeout(idle / 4, self.0.wanted.notified()).await;
+            }
+        }
+    }
+
+    /// Returns whether a read waits.
+    fn disconnect_stalled(&self, idle: Duration) -> bool {
+        let state = self.0.state.lock();
+        let (now, is_wanted) = (Instant::now(), state.pools.waiting() > 0);
+        for (recipient, sent) in state.in_flight.values() {
+            let stalled = now.saturating_duration_since(recipient.last_progress().max(*sent));
+            if stalled >= idle {
+                recipient.disconnect(CloseReason::Unread);
+            } else if is_wanted && stalled >= STALL {
+                recipient.disconnect(CloseReason::Memory);
+            }
+        }
+        is_wanted
+    }
+}
