@@ -312,7 +312,10 @@ fn store_config(config: &NodeConfig, env: &dyn Env) -> StoreConfig {
         reserved_bytes: config.disk_reserved_bytes,
         dedupe_buffer_bytes: config.log_cleaner_dedupe_buffer_size as usize,
         dedup_keys_max: config.dedup_max_keys,
-        open_files_max: descriptors::segment_files(env.open_files().map(|(_, limit)| limit)),
+        open_files_max: descriptors::segment_files(
+            env.open_files().map(|(_, limit)| limit),
+            config.max_connections,
+        ),
         ..StoreConfig::new(config.node_id, new_directory_id)
     }
 }
