@@ -122,7 +122,12 @@ impl<'a> FetchWait<'a> {
         self.timed_out || self.service.context().stopping.is_cancelled()
     }
 
-    /// Waits for a change or the deadline. One last read follows the deadline. Drop the records of the previous
+    /// Whether the last wait ended without a change of the partitions.
+    pub fn has_timed_out(&self) -> bool {
+        self.timed_out
+    }
+
+    /// Waits for a change or the deadline. One last read may follow the deadline. Drop the records of the previous
     /// read first, because they hold memory that others may wait for.
     pub async fn changed(&mut self) {
         self.timed_out = tokio::time::timeout_at(self.deadline, self.waiter.woken()).await.is_err();

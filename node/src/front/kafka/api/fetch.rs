@@ -177,8 +177,17 @@ async fn wait(call: &Call, request: &FetchRequest, begun: &SessionFetch) -> (Vec
         if enough || memory.is_short() || wait.is_over() {
             return (read, memory);
         }
-        drop((read, memory, image));
+        drop(image);
+        if read.iter().any(|read| !read.answer.records.is_empty()) {
+            drop((read, memory));
+            wait.changed().await;
+            continue;
+        }
         wait.changed().await;
+        // No partition has changed, so the result still holds. This is how most fetches of a quiet consumer end.
+        if wait.has_timed_out() {
+            return (read, memory);
+        }
     }
 }
 
