@@ -275,7 +275,7 @@ impl Jobs {
     fn add(&mut self, state: StoredState, delta: Delta) -> bool {
         let index = state.image.index;
         let since = if self.write.is_some() { self.deferred_since } else { Some(index) };
-        let may_wait = !delta.full && !delta.transactions.is_empty();
+        let may_wait = !delta.full && (!delta.transactions.is_empty() || !delta.offsets.is_empty());
         self.deferred_since = since.filter(|since| may_wait && index < since + DEFERRED_ENTRIES);
         let merged = match self.write.take() {
             Some((_, mut earlier)) => {
@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_of_transactions_are_written_together_and_others_at_once() {
+    fn changes_of_transactions_and_offsets_are_written_together_and_others_at_once() {
         let state = |index| StoredState {
             applied: Applied::default(),
             image: Arc::new(Image { index, ..Image::default() }),
@@ -448,5 +448,7 @@ mod tests {
         assert!(!jobs.add(state(10_000), of_id(1)));
         assert!(jobs.add(state(10_001), Delta { quotas: true, ..Delta::default() }));
         assert_eq!(jobs.take_write().unwrap().1, Delta { quotas: true, ..of_id(1) });
+
+        assert!(!jobs.add(state(10_002), Delta { offsets: ["g".into()].into(), ..Delta::default() }));
     }
 }
