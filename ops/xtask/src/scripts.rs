@@ -24,6 +24,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/released-names", "the flags, keys and routes of the releases and the manual exist"),
     ("ops/tests/rotate", "certificates, users and ACLs change under load"),
     ("ops/tests/sdk-examples", "the SDK's examples"),
+    ("ops/tests/test-fixtures", "the manual's fixtures for pytest, JUnit, Go and Node"),
     ("ops/tests/transactions", "exactly-once applications while nodes are killed"),
     ("ops/tests/upgrade", "a rolling upgrade under load"),
 ];
@@ -34,6 +35,7 @@ pub const TOOLS: &[(&str, &str)] = &[
     (".ci/full", "all other checks; --list names its steps"),
     ("ops/bench/clients", "the processor time of the SDK, compared with rust-rdkafka"),
     ("ops/bench/compare", "throughput and latency, compared with other brokers"),
+    ("ops/bench/dev-start", "the time until a test has a new cluster"),
     ("ops/bench/figures.sh", "start time, memory, catching up, HTTP"),
     ("ops/bench/profile", "throughput, latency and processor time of several programs in turns"),
     ("ops/bench/transactions", "the speed of transactions, compared with Kafka"),
