@@ -49,13 +49,14 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
 }
 
 /// Requests for features, each with the metadata version that it needs. They change nothing that other checks rely on.
-fn features(harness: &Harness<'_>) -> [(u32, AdminCommand); 3] {
+fn features(harness: &Harness<'_>) -> [(u32, AdminCommand); 4] {
     let setting = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
     let name = harness.plan.topics[0].name.clone();
     [
         (3, AdminCommand::Cordon { node: 1, cordoned: false }),
         (4, AdminCommand::AlterNodeSettings { set: setting("replica.copy.bytes.per.second", "33554432") }),
         (5, AdminCommand::AlterTopic { name, set: setting("confluent.value.schema.validation", "false") }),
+        (9, AdminCommand::AlterNodeSettings { set: setting("log.roll.ms", "604800000") }),
     ]
 }
 
