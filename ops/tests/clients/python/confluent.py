@@ -3,6 +3,7 @@ import time
 
 import confluent_kafka
 import confluent_scenarios
+import confluent_session
 import driver
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
@@ -159,6 +160,13 @@ class Driver(driver.Driver):
     def scenario(self, request):
         getattr(confluent_scenarios, request["name"])({**login(), "bootstrap.servers": self.bootstrap}, request["topic"])
         return {}
+
+    def open(self, request):
+        self.opened = confluent_session.Session({**login(), "bootstrap.servers": self.bootstrap}, STRATEGIES, request)
+        return {}
+
+    def session(self, request):
+        return getattr(self.opened, request["call"])(request)
 
     def delete(self, request):
         result(self.admin.delete_consumer_groups([request["group"]]))

@@ -6,10 +6,12 @@ mod admin;
 mod bulk;
 mod member;
 mod produce;
+mod session;
 mod transactions;
 
 use member::Member;
 use serde_json::{Value, json};
+use session::Session;
 use strandline_client::{Client, Credentials, Tls};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -29,8 +31,12 @@ fn ok() -> Result {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let mut driver =
-        Driver { client: client()?, member: None, producers: transactions::Producers::default() };
+    let mut driver = Driver {
+        client: client()?,
+        member: None,
+        session: None,
+        producers: transactions::Producers::default(),
+    };
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let response = driver.respond(&serde_json::from_str(&line)?).await;
@@ -57,6 +63,7 @@ fn client() -> Result<Client> {
 struct Driver {
     client: Client,
     member: Option<Member>,
+    session: Option<Session>,
     producers: transactions::Producers,
 }
 
@@ -76,6 +83,11 @@ impl Driver {
             "leave" => self.member.take().ok_or("no member")?.leave().await,
             "init" => self.producers.init(client, request).await,
             "transact" => self.producers.call(client, request).await,
+            "open" => {
+                self.session = Some(Session::open(client, request).await?);
+                ok()
+            }
+            "session" => self.session.as_mut().ok_or("no session")?.call(request).await,
             "lookup" => admin::lookup(client, request).await,
             "configs" => admin::configs(client, request).await,
             "groups" => admin::groups(client, request).await,

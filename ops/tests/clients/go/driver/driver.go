@@ -25,6 +25,14 @@ type Request struct {
 	TimeoutMs                                                int `json:"timeout_ms"`
 	Committed                                                bool
 	Records                                                  []Written
+
+	// The fields of a session's calls.
+	Assign map[string]int64
+	Sends  []struct{ Partition, Value string }
+	GapMs  int `json:"gap_ms"`
+	WaitMs int `json:"wait_ms"`
+	Max    int
+	Commit bool
 }
 
 // Topics are those that a member subscribes to.

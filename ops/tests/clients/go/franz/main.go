@@ -260,5 +260,5 @@ func remove(r driver.Request) (driver.Answer, error) {
 func main() {
 	driver.Serve(map[string]driver.Handler{"version": version, "create": create, "produce": produce, "join": join,
 		"state": state, "leave": leave, "lookup": lookup, "configs": configs, "groups": groups, "delete": remove,
-		"init": driver.Init(newTransactor), "transact": driver.Transact})
+		"init": driver.Init(newTransactor), "transact": driver.Transact, "open": openSession, "session": callSession})
 }
