@@ -12,6 +12,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/compare-with-kafka", "the same requests to Apache Kafka, and the responses compared"),
     ("ops/tests/fuzz", "the decoders of untrusted input"),
     ("ops/tests/fuzz-http", "requests generated from the OpenAPI document"),
+    ("ops/tests/host-faults", "five hosts under partitions, kills and pauses, with checked histories"),
     ("ops/tests/ingest-faults", "a million events while nodes, gateways and the store fail"),
     ("ops/tests/kafka-clients", "real Kafka clients, each through the same steps"),
     ("ops/tests/kafka-failover", "each node is killed under idempotent producers"),

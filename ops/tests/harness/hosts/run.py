@@ -1,0 +1,167 @@
+"""The course of a run: rounds of faults, a planted fault if one is asked for, and the final reads."""
+import contextlib
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Sequence
+from typing import Self
+
+from ..clients import Client
+from ..cluster import wait
+from ..script import say
+from .faults import Fault, Faults
+from .history import OK
+from .progress import Progress
+from .workload import COPIES, EVENTS, PARTITIONS, FinalReader, Finisher, Member, Sender, Transactor, Worker, Workload, workers_of
+
+
+class Run:
+    """The workers run while the context is entered. `patience` is the time for each recovery, in seconds."""
+
+    def __init__(self, workload: Workload, clients: list[Client], patience: float) -> None:
+        self.workload, self.clients, self.patience = workload, clients, patience
+        self.cluster, self.recorder = workload.cluster, workload.recorder
+        self.workers = [worker for client in clients for worker in workers_of(workload, client)]
+        self.faults = Faults(self.cluster, self.workers, workload.seed)
+        self.started: list[Worker] = []
+        self.progress, self.followed = Progress(), 0
+
+    def __enter__(self) -> Self:
+        for topic in ("events", "copies"):
+            self.cluster.cli("topic", "create", topic, f"--partitions={PARTITIONS}", "--replication=3", "--config=min.insync.replicas=2")
+        self.start(self.workers)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for worker in self.started:
+            worker.stopping.set()
+        for worker in self.started:
+            while worker.thread.is_alive():
+                if worker.driver:
+                    worker.driver.process.kill()
+                worker.thread.join(0.2)
+
+    def start(self, workers: Sequence[Worker]) -> None:
+        for worker in workers:
+            self.started.append(worker)
+            worker.thread.start()
+
+    def disturb(self, seconds: float) -> bool:
+        """Runs rounds of faults. Returns false after the first one that the cluster or a client has not recovered from."""
+        if not self.recover():
+            return False
+        sets, until = self.faults.sets(), time.monotonic() + seconds
+        while time.monotonic() < until:
+            # All but the first set hit a cluster that is still recovering.
+            for gap in [0, self.faults.random.uniform(0, 8), self.faults.random.uniform(0, 8)][:self.faults.random.randint(1, 3)]:
+                time.sleep(gap)
+                self.inflict(next(sets))
+            if not self.recover():
+                return False
+        return True
+
+    def inflict(self, faults: list[tuple[str, Fault, float]]) -> None:
+        with contextlib.ExitStack() as stack:
+            for kind, fault, seconds in faults:
+                description = stack.enter_context(fault)
+                self.recorder.note("fault", kind=kind, description=description)
+                say(f"{kind}: {description}")
+                time.sleep(seconds)
+
+    def recover(self) -> bool:
+        """Waits until every party has made progress and all replicas are in sync."""
+        heal = self.recorder.note("heal", expected={worker.party: worker.partitions for worker in self.workers})
+
+        def has_progressed() -> bool:
+            for server in self.cluster.servers.values():
+                server.check()
+            if not all(worker.thread.is_alive() for worker in self.workers):
+                raise RuntimeError("a worker has ended with the error above")
+            for operation in self.recorder.completed[self.followed:]:
+                self.progress.add(operation)
+                self.followed += 1
+            return not self.progress.missing
+
+        with contextlib.suppress(TimeoutError):
+            wait("progress", has_progressed, self.patience, every=0.2)
+        seconds = self.recorder.now() - heal.start
+        self.recorder.note("recovered", seconds=seconds)
+        say(f"  no progress: {self.progress.describe()}" if self.progress.missing else f"  all clients have made progress after {seconds:.1f} s")
+        return not self.progress.missing and self.succeeds(lambda: self.cluster.heal(self.patience))
+
+    def succeeds(self, waiting: Callable[[], object]) -> bool:
+        """Notes a timeout in the history."""
+        try:
+            waiting()
+        except TimeoutError as error:
+            self.recorder.note("gave-up", why=str(error))
+            return False
+        return True
+
+    def plant_duplicate(self) -> str:
+        """Writes an acknowledged record again, as a broker would that forgot its producer. Returns the value."""
+        sent = self.last_acknowledged()
+        topic, partition = sent["partition"].rsplit("-", 1)
+        self.cluster.cli("produce", topic, f"--partition={partition}", stdin=sent["value"] + "\n")
+        return sent["value"]
+
+    def plant_loss(self) -> str:
+        """Takes all nodes back to an earlier state, as disks would that only pretend to sync. Returns a value that is lost."""
+        data, earlier = self.cluster.directory / "data", self.cluster.directory / "earlier"
+        with self.faults.kill(list(self.cluster.nodes)):
+            subprocess.run(["cp", "--archive", "--sparse=always", data, earlier], check=True)
+        self.recover()
+        value = self.last_acknowledged()["value"]
+        with self.faults.kill(list(self.cluster.nodes)):
+            shutil.rmtree(data)
+            earlier.rename(data)
+            # New sessions do not notice that their offsets and sequence numbers are gone.
+            for worker in self.workers:
+                if worker.driver:
+                    worker.driver.process.kill()
+        self.cluster.heal(self.patience)
+        return value
+
+    def last_acknowledged(self) -> dict[str, str]:
+        senders = tuple(worker.name for worker in self.workers if isinstance(worker, Sender))
+        sends = [operation for operation in self.recorder.completed if operation.session.startswith(senders)]
+        return max(((operation.start, sent) for operation in sends for sent in operation.sends() if sent["outcome"] == OK), key=lambda each: each[0])[1]
+
+    def finish(self) -> None:
+        """Stops the producers, lets the groups catch up, stops all others, and reads everything with each client."""
+        self.stop([worker for worker in self.workers if isinstance(worker, Sender | Transactor)])
+        self.complete([Finisher(self.workload, self.clients[0], EVENTS)])
+        self.succeeds(lambda: wait("the groups to commit the last records", self.have_groups_finished, self.patience, every=1))
+        self.stop(self.workers)
+        self.complete([Finisher(self.workload, self.clients[0], COPIES)])
+        self.complete([FinalReader(self.workload, client) for client in self.clients])
+
+    def have_groups_finished(self) -> bool:
+        last: dict[str, int] = {}
+        behind = {(worker.party, partition) for worker in self.workers if isinstance(worker, Member) for partition in EVENTS}
+        finisher = next(worker for worker in self.started if isinstance(worker, Finisher))
+        operations = self.recorder.completed[self.followed:]
+        for operation in operations:
+            if operation.session.startswith(finisher.name):
+                last |= {sent["partition"]: sent["offset"] for sent in operation.sends() if sent.get("offset") is not None}
+        for operation in operations:
+            if operation.call == "committed" and operation.outcome == OK:
+                party = operation.session.rsplit(".", 1)[0]
+                behind -= {(party, partition) for partition, offset in operation.response["offsets"].items() if offset > last.get(partition, offset)}
+        return not behind
+
+    def stop(self, workers: Sequence[Worker]) -> None:
+        for worker in workers:
+            worker.stopping.set()
+        self.join(workers)
+
+    def complete(self, workers: Sequence[Worker]) -> None:
+        self.start(workers)
+        self.join(workers)
+
+    def join(self, workers: Sequence[Worker]) -> None:
+        until = time.monotonic() + self.patience
+        for worker in workers:
+            worker.thread.join(max(0, until - time.monotonic()))
+            if worker.thread.is_alive():
+                self.recorder.note("gave-up", why=f"waited {self.patience} s for {worker.name} to finish")
