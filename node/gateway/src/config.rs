@@ -23,6 +23,11 @@ pub struct GatewayConfig {
     pub max_inflight_reads: usize,
     /// Maximum number of bytes of request bodies in memory.
     pub max_inflight_bytes: usize,
+    /// Memory for responses with records, in bytes.
+    pub max_response_bytes: usize,
+    /// Time after which a connection is closed that sends no request, or reads nothing of a response. At least 75 s
+    /// count.
+    pub connections_max_idle: Duration,
     /// Requests per second allowed to one client; 0 means no limit.
     pub client_rate: u32,
     /// Burst that one client may send after a pause.
@@ -53,6 +58,8 @@ impl Default for GatewayConfig {
             max_inflight_requests: 4096,
             max_inflight_reads: 256,
             max_inflight_bytes: 64 << 20,
+            max_response_bytes: 16 << 20,
+            connections_max_idle: Duration::from_secs(600),
             client_rate: 0,
             client_burst: 1000,
             client_header: None,

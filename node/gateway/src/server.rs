@@ -9,7 +9,7 @@ use crate::config::{GatewayConfig, ServeError};
 use crate::http;
 use crate::http::admission::{EarlyRefusal, Peer};
 use crate::http::problem::Problem;
-use crate::keep_alive::{HeadTimer, IDLE};
+use crate::keep_alive::{HeadTimer, IDLE_MIN};
 use crate::metrics::AnsweredRequest;
 use crate::throttled_connection::{ReadControl, ThrottledConnection};
 use axum::Router;
@@ -27,6 +27,7 @@ use std::future::{Future, Ready};
 use std::net::SocketAddr;
 use std::time::Duration;
 use strandline_client::Client;
+use strandline_limits::{Crowding, Recipient};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tower::Service;
@@ -104,10 +105,14 @@ async fn serve_all(
     let running: Vec<_> = extensions.map(|extension| tokio::spawn(extension.run(stop.clone()))).collect();
     let router = http::routes(app.clone());
     let mut builder = http1::Builder::new();
-    builder.header_read_timeout(IDLE).max_buf_size(MAX_HEADER_BYTES).max_headers(MAX_HEADERS);
+    let idle = app.config.connections_max_idle.max(IDLE_MIN);
+    let between_requests = if app.config.access.login_required { IDLE_MIN } else { idle };
+    let crowding = Crowding::new(app.connections.clone(), app.config.max_connections);
+    builder.header_read_timeout(between_requests).max_buf_size(MAX_HEADER_BYTES).max_headers(MAX_HEADERS);
     let open = GracefulShutdown::new();
     let mut expiring = std::pin::pin!(app.instances.expire());
     let mut governing = std::pin::pin!(app.admission.govern());
+    let mut watching = std::pin::pin!(app.admission.responses.watch(idle));
     let mut following = std::pin::pin!(app.access.follow(&app.client));
     loop {
         let (io, peer) = tokio::select! {
@@ -115,6 +120,7 @@ async fn serve_all(
             () = &mut shutdown => break,
             () = &mut expiring => unreachable!("expire() never returns"),
             never = &mut governing => never,
+            never = &mut watching => never,
             never = &mut following => never,
             accepted = listener.accept() => accepted,
         };
@@ -122,19 +128,36 @@ async fn serve_all(
             tracing::debug!(%peer, "connection closed: the limit of HTTP connections (max.connections) is reached");
             continue;
         };
+        crowding.slot_taken();
         let control = ReadControl::default();
+        let disconnect = control.disconnect().clone();
+        let recipient = Recipient::new(disconnect.clone());
         let service = PerConnection {
             app: app.clone(),
             router: router.clone(),
             peer: Peer(peer),
             control: control.clone(),
+            recipient: recipient.clone(),
         };
-        builder.timer(HeadTimer::new(control.clone(), header_timeout));
-        let io = TokioIo::new(ThrottledConnection::new(io, app.clone(), control));
+        builder.timer(HeadTimer::new(control.clone(), crowding.clone(), header_timeout));
+        let io = TokioIo::new(ThrottledConnection::new(io, app.clone(), control, recipient));
         let connection = open.watch(builder.serve_connection(io, service));
+        let app = app.clone();
         tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%peer, %error, "HTTP connection ended");
+            // After a timeout of its own, hyper ends the connection before the reason is looked at.
+            let reason = tokio::select! {
+                biased;
+                ended = connection => {
+                    if let Err(error) = ended {
+                        tracing::debug!(%peer, %error, "HTTP connection ended");
+                    }
+                    disconnect.reason()
+                }
+                reason = std::future::poll_fn(|cx| disconnect.poll(cx)) => Some(reason),
+            };
+            if let Some(reason) = reason {
+                app.admission.closed.count(reason);
+                tracing::debug!(%peer, "disconnected an HTTP client: {reason}");
             }
             drop(slot);
         });
@@ -196,6 +219,7 @@ struct PerConnection {
     router: Router,
     peer: Peer,
     control: ReadControl,
+    recipient: Recipient,
 }
 
 /// Approximate size of the request line and headers, in bytes.
@@ -248,6 +272,7 @@ impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for Per
             return Either::Left(std::future::ready(Ok(response)));
         }
         request.extensions_mut().insert(self.peer);
+        request.extensions_mut().insert(self.recipient.clone());
         Either::Right(self.router.clone().call(request))
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use strandline_limits::{Disconnect, Recipient};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -29,9 +30,16 @@ struct ReadFlags {
     long_body: AtomicBool,
     /// Whether bytes arrived since the connection began to wait for a request.
     heard: AtomicBool,
+    /// Closes the connection.
+    disconnect: Disconnect,
 }
 
 impl ReadControl {
+    /// Returns the handle that closes the connection.
+    pub(crate) fn disconnect(&self) -> &Disconnect {
+        &self.0.disconnect
+    }
+
     /// Pauses reading for `wait`.
     pub(crate) fn pause(&self, wait: Duration) {
         self.0.pause.store(u32::try_from(wait.as_millis()).unwrap_or(u32::MAX), Ordering::Relaxed);
@@ -65,14 +73,23 @@ pub(crate) struct ThrottledConnection<C> {
     connection: C,
     app: AppState,
     control: ReadControl,
+    recipient: Recipient,
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Deadline for draining the connection, set once the last answer was sent.
     closing: Option<Pin<Box<Sleep>>>,
 }
 
 impl<C> ThrottledConnection<C> {
-    pub(crate) fn new(connection: C, app: AppState, control: ReadControl) -> Self {
-        ThrottledConnection { connection, app, control, waiting: None, closing: None }
+    pub(crate) fn new(connection: C, app: AppState, control: ReadControl, recipient: Recipient) -> Self {
+        ThrottledConnection { connection, app, control, recipient, waiting: None, closing: None }
+    }
+
+    /// Notes a write that has succeeded.
+    fn progress(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.recipient.progressed();
+        }
+        written
     }
 }
 
@@ -112,7 +129,8 @@ impl<C: AsyncRead + Unpin> AsyncRead for ThrottledConnection<C> {
 
 impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ThrottledConnection<C> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.connection).poll_write(cx, buf)
+        let written = Pin::new(&mut self.connection).poll_write(cx, buf);
+        self.progress(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -142,7 +160,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ThrottledConnection<C> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.connection).poll_write_vectored(cx, bufs)
+        let written = Pin::new(&mut self.connection).poll_write_vectored(cx, bufs);
+        self.progress(written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -49,6 +49,8 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
         max_inflight_requests: config.http_max_inflight_requests,
         max_inflight_reads: config.http_max_inflight_reads,
         max_inflight_bytes: bytes(config.http_max_inflight_bytes),
+        max_response_bytes: config.gateway_response_bytes(),
+        connections_max_idle: config.connections_max_idle,
         client_rate: config.http_client_rate,
         client_burst: config.http_client_burst,
         client_header: config.http_client_header.clone(),

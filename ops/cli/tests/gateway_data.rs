@@ -353,3 +353,25 @@ fn excess_requests_get_429_before_their_body_is_read() {
     let written = get(&address, "/consume").expect(200)["nextOffset"].clone();
     assert_eq!(readers["groups"][0]["lag"], written, "{readers}");
 }
+
+#[test]
+fn a_client_that_stops_reading_gives_up_the_memory_of_its_response_when_others_need_it() {
+    // Each response is larger than the parts of the gateway and of the node.
+    let dev = Dev::start_with_env(1, &[], &[("STRANDLINE_FETCH_INFLIGHT_MAX_BYTES", "1MiB")]);
+    let (address, value) = (dev.http(1), "x".repeat(900_000));
+    for _ in 0..2 {
+        post(&address, "/produce", &json!({ "value": value }).to_string()).expect(200);
+    }
+    let path = "/consume?offset=0&max=1";
+    let has_metric = |line: &str| get(&address, "/metrics").body.lines().any(|found| found == line);
+    // More responses than the sockets' buffers hold.
+    let mut stopped = TcpStream::connect(&address).unwrap();
+    stopped
+        .write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").repeat(50).as_bytes())
+        .unwrap();
+    wait_for("the client to be disconnected", || {
+        assert_eq!(get(&address, path).expect(200)["events"][0]["value"], *value);
+        has_metric(r#"strandline_http_connections_closed_total{reason="memory"} 1"#)
+    });
+    wait_for("the memory to be free", || has_metric("strandline_http_response_bytes 0"));
+}

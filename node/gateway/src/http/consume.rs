@@ -19,13 +19,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{ConsumerRecord, Isolation, OffsetSpec, Page, ReadOptions, TopicPartition};
+use strandline_limits::{Position, Reservation};
 use utoipa::{IntoParams, ToSchema};
 
 /// Default and maximum number of records in an answer.
 const DEFAULT_MAX: usize = 100;
 const MOST: usize = 10_000;
 /// Bytes of record batches to fetch for one answer. A single larger batch exceeds it.
-const PAGE_BYTES: u32 = 512 << 10;
+const PAGE_BYTES: usize = 512 << 10;
 /// Longest time that a request may wait for records.
 pub(crate) const MAX_WAIT_MS: u64 = 30_000;
 
@@ -138,9 +139,10 @@ pub(crate) async fn consume(
     ReadRequest(permit): ReadRequest,
 ) -> Result<Response, Problem> {
     let topic = params.topic.take().map_or_else(|| app.default_topic().clone(), Arc::from);
-    let (page, decoded) = read(&app, topic, &params).await?;
-    let events = Records { records: &page.records, decoded: &decoded, place: false };
-    Ok(guarded_json(&Events { events, next_offset: page.next_offset }, permit))
+    read(&app, topic, &params, permit, &|page, events| {
+        json(&Events { events, next_offset: page.next_offset })
+    })
+    .await
 }
 
 /// Read events of one partition of a topic
@@ -162,23 +164,30 @@ pub(crate) async fn consume_from(
     if params.topic.is_some() {
         return Err(Problem::invalid("the topic is given twice: remove it from the query"));
     }
-    let (page, decoded) = read(&app, topic.as_str().into(), &params).await?;
-    let answer = TopicEvents {
-        topic: &topic,
-        partition: params.partition,
-        events: Records { records: &page.records, decoded: &decoded, place: false },
-        next_offset: page.next_offset,
-        high_watermark: page.high_watermark,
-        log_start_offset: page.log_start_offset,
+    let encode = |page: &Page, events: Records<'_>| {
+        json(&TopicEvents {
+            topic: &topic,
+            partition: params.partition,
+            events,
+            next_offset: page.next_offset,
+            high_watermark: page.high_watermark,
+            log_start_offset: page.log_start_offset,
+        })
     };
-    Ok(guarded_json(&answer, permit))
+    read(&app, topic.as_str().into(), &params, permit, &encode).await
 }
 
+/// Reads a page and encodes it within the memory for responses.
+///
+/// The first attempt holds none of that memory: it may wait long for records or for a node, and the size of its result
+/// is unknown. If there is no room for the result, it is dropped and read again when there is.
 async fn read(
     app: &App,
     topic: Arc<str>,
     params: &ConsumeParams,
-) -> Result<(Page, Vec<DecodedRecord>), Problem> {
+    permit: Permit,
+    encode: &(dyn Fn(&Page, Records<'_>) -> Bytes + Sync),
+) -> Result<Response, Problem> {
     let from = match (params.offset, params.timestamp) {
         (None, None) => OffsetSpec::Earliest,
         (Some(offset), None) if offset >= 0 => OffsetSpec::Offset(offset),
@@ -186,17 +195,37 @@ async fn read(
         (Some(_), Some(_)) => return Err(Problem::invalid("give an offset or a timestamp, not both")),
         _ => return Err(Problem::invalid("offset and timestamp must not be negative")),
     };
-    let options = ReadOptions {
+    let memory = app.admission.reservation(&permit);
+    let mut options = ReadOptions {
         max_records: max_records(params.max)?,
-        max_bytes: PAGE_BYTES,
+        max_bytes: memory.room().clamp(1, PAGE_BYTES) as u32,
         max_wait: wait(params.wait_ms)?,
     };
     app.check_partition(&topic, params.partition).await?;
     let partition = TopicPartition { topic, partition: params.partition };
-    let mut page = app.client.with_isolation(params.isolation.into()).read(&partition, from, options).await?;
-    let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
-    app.meters.read(page.records.len());
-    Ok((page, decoded))
+    let client = app.client.with_isolation(params.isolation.into());
+    let mut taken = None;
+    let body = loop {
+        let mut page = client.read(&partition, from, options).await?;
+        let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
+        let body = encode(&page, Records { records: &page.records, decoded: &decoded, place: false });
+        if page.records.is_empty() {
+            break body;
+        }
+        let position =
+            if page.next_offset >= page.high_watermark { Position::Tail } else { Position::Behind };
+        let bytes = body.len();
+        if taken.take().or_else(|| memory.try_take(bytes, position)).is_some_and(|part| part.keep(bytes)) {
+            app.meters.read(page.records.len());
+            break body;
+        }
+        (options.max_records, options.max_wait) = (page.records.len(), Duration::ZERO);
+        drop((page, decoded, body));
+        let part = tokio::time::timeout(app.config.request_timeout, memory.take(bytes, position)).await;
+        taken = Some(part.map_err(|_| app.admission.no_memory())?);
+    };
+    drop(taken);
+    Ok(records_response(body, memory, permit))
 }
 
 /// Decodes the records of a page. Those that do not fit into the answer are left for the next one.
@@ -236,16 +265,35 @@ pub(crate) fn at_most(name: &str, number: usize, most: usize) -> Result<usize, P
     }
 }
 
-/// A JSON response that holds its admission permit until the client has received the body or has
-/// disconnected.
+/// Encodes the body of a response.
+pub(crate) fn json(answer: &impl Serialize) -> Bytes {
+    let mut json = serde_json::to_vec(answer).unwrap_or_default();
+    // The budget counts the length.
+    json.shrink_to_fit();
+    json.into()
+}
+
+/// A JSON response that holds its `memory` until the body is written, or the client has disconnected.
+pub(crate) fn records_response(json: Bytes, memory: Reservation, permit: Permit) -> Response {
+    let json = match memory.send() {
+        Some(memory) => memory.attach(json),
+        None => json,
+    };
+    guarded(json, permit)
+}
+
+/// A JSON response that holds its admission permit until the server has taken the body.
 pub(crate) fn guarded_json(answer: &impl Serialize, permit: Permit) -> Response {
-    let json = serde_json::to_vec(answer).unwrap_or_default();
+    guarded(json(answer), permit)
+}
+
+fn guarded(json: Bytes, permit: Permit) -> Response {
     // The body owns this function, and with it the permit.
     let hold_permit = move |never: Infallible| {
         let _held = &permit;
         never
     };
-    let mut response = Response::new(Body::new(Full::new(Bytes::from(json)).map_err(hold_permit)));
+    let mut response = Response::new(Body::new(Full::new(json).map_err(hold_permit)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }

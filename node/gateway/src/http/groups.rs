@@ -2,7 +2,7 @@
 //! HTTP clients ([`super::instances`]).
 
 use super::access;
-use super::consume::{IsolationLevel, Records, guarded_json, max_records, wait};
+use super::consume::{IsolationLevel, Records, json, max_records, records_response, wait};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::instances::Instance;
 use super::problem::Problem;
@@ -19,6 +19,7 @@ use std::time::Duration;
 use strandline_client::{
     AclResource, AutoOffsetReset, Consumer, ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicPartition,
 };
+use strandline_limits::Position;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
@@ -362,17 +363,33 @@ pub(crate) async fn poll(
     let instance = app.instances.get(&group, &id)?;
     access::topics(instance.topics()).await?;
     let decoder = params.decode.then(|| Decoder::new(&app));
-    let (records, decoded) =
-        instance.with(async |consumer| gather(&instance, consumer, max, wait, decoder).await).await?;
-    let events = Records { records: &records, decoded: &decoded, place: true };
-    Ok(guarded_json(&PollResponse { events }, permit))
+    let memory = app.admission.reservation(&permit);
+    let most = (max, memory.room().clamp(1, POLL_BYTES));
+    let body = instance
+        .with(async |consumer| {
+            let (records, decoded) = gather(&instance, consumer, most, wait, decoder).await?;
+            let body =
+                json(&PollResponse { events: Records { records: &records, decoded: &decoded, place: true } });
+            if !records.is_empty() {
+                let is_full = records.len() == max || body.len() >= most.1;
+                let position = if is_full { Position::Behind } else { Position::Tail };
+                drop((records, decoded));
+                // The consumer has moved past these records, so they must be sent. It serves no other request
+                // meanwhile, which bounds the responses that wait here.
+                let is_kept = memory.take(body.len(), position).await.keep(body.len());
+                debug_assert!(is_kept, "a part need not grow to its own size");
+            }
+            Ok(body)
+        })
+        .await?;
+    Ok(records_response(body, memory, permit))
 }
 
 /// Takes the records of one answer from a consumer, and decodes them if there is a decoder.
 async fn gather(
     instance: &Instance,
     consumer: &mut Consumer,
-    max: usize,
+    (max, max_bytes): (usize, usize),
     wait: Duration,
     mut decoder: Option<Decoder>,
 ) -> Result<(Vec<ConsumerRecord>, Vec<DecodedRecord>), Problem> {
@@ -381,7 +398,7 @@ async fn gather(
     }
     let deadline = Instant::now() + wait;
     let (mut records, mut decoded, mut bytes) = (Vec::new(), Vec::new(), 0);
-    while records.len() < max && bytes < POLL_BYTES && !decoder.as_ref().is_some_and(Decoder::is_full) {
+    while records.len() < max && bytes < max_bytes && !decoder.as_ref().is_some_and(Decoder::is_full) {
         // Once there is a record, only those that have already been fetched are added.
         let left = match records.is_empty() {
             true => deadline.saturating_duration_since(Instant::now()),

@@ -32,6 +32,14 @@ fn admission(app: &App, page: &mut Page) {
     for (reason, count) in app.admission.refusals() {
         page.add(&REFUSED, &[&reason], count);
     }
+    let responses = app.admission.responses.usage();
+    page.add(&RESPONSE_BYTES, &[], responses.bytes);
+    page.add(&RESPONSE_BYTES_MAX, &[], responses.max_bytes);
+    page.add(&MEMORY_WAITS, &[], responses.waits);
+    page.add(&MEMORY_WAIT_SECONDS, &[], responses.waited.as_secs_f64());
+    for (reason, count) in app.admission.closed.read() {
+        page.add(&CONNECTIONS_CLOSED, &[&reason], count);
+    }
     page.add(&CONNECTIONS, &[], config.max_connections.saturating_sub(app.connections.available_permits()));
     page.add(&CONNECTIONS_MAX, &[], config.max_connections);
     page.add(&STREAMS, &[], app.live.viewers());

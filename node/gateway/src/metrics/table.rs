@@ -30,6 +30,15 @@ table! {
     IN_FLIGHT_BYTES = gauge("strandline_http_in_flight_bytes", &[], "Bytes of request bodies in memory");
     IN_FLIGHT_BYTES_MAX = gauge("strandline_http_in_flight_bytes_max", &[],
         "Maximum bytes of request bodies in memory (http.max.inflight.bytes)");
+    RESPONSE_BYTES = gauge("strandline_http_response_bytes", &[], "Bytes of responses with records in memory");
+    RESPONSE_BYTES_MAX = gauge("strandline_http_response_bytes_max", &[],
+        "Memory for responses with records (the gateway's part of fetch.inflight.max.bytes)");
+    MEMORY_WAITS = counter("strandline_http_memory_waits_total", &[],
+        "Times that a read waited for the memory of its response");
+    MEMORY_WAIT_SECONDS = counter("strandline_http_memory_wait_seconds_total", &[],
+        "Time for which reads waited for the memory of their responses");
+    CONNECTIONS_CLOSED = counter("strandline_http_connections_closed_total", &["reason"],
+        "Connections of silent or slow clients that the gateway closed, with the reasons of strandline_connections_closed_total");
     CONNECTIONS = gauge("strandline_http_connections", &[], "Open HTTP connections");
     CONNECTIONS_MAX = gauge("strandline_http_connections_max", &[],
         "Maximum number of open HTTP connections (max.connections)");

@@ -27,6 +27,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use strandline_limits::{Budget, CloseCounts, Recipient, Reservation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
@@ -55,6 +56,11 @@ pub(crate) struct Admission {
     crowded: Notify,
     /// Wakes connections that are paused after a refusal: slots are free again.
     room: Notify,
+    /// Memory for responses with records. A node in the same process has its own part of `fetch.inflight.max.bytes`, so
+    /// that it can serve the reads of requests that hold this memory.
+    pub(crate) responses: Budget,
+    /// Connections that were closed because their clients were silent or slow.
+    pub(crate) closed: CloseCounts,
 }
 
 /// The limit that a request exceeded.
@@ -73,7 +79,7 @@ impl Refusal {
         let detail = match self {
             Refusal::Rate => "this client exceeds its request rate",
             Refusal::Requests => "too many requests are in flight on this gateway",
-            Refusal::Bytes => "too many bytes of request bodies are in flight on this gateway",
+            Refusal::Bytes => "too many bytes of requests or responses are in flight on this gateway",
         };
         Problem::new(StatusCode::TOO_MANY_REQUESTS, REASONS[self as usize], detail)
             .hint("nothing was done; retry after the time in Retry-After")
@@ -103,6 +109,8 @@ pub(crate) enum Class {
 pub struct Permit {
     _slot: AdjustablePermit,
     bytes: Option<OwnedSemaphorePermit>,
+    /// The request's connection.
+    recipient: Option<Recipient>,
 }
 
 impl Admission {
@@ -125,6 +133,8 @@ impl Admission {
             crowd: AtomicU64::new(0),
             crowded: Notify::new(),
             room: Notify::new(),
+            responses: Budget::new(config.max_response_bytes),
+            closed: CloseCounts::default(),
         }
     }
 
@@ -172,7 +182,18 @@ impl Admission {
             }
             Err(_) => return Err(too_large(self.max_body_bytes)),
         };
-        Ok(Permit { _slot: slot, bytes })
+        Ok(Permit { _slot: slot, bytes, recipient: parts.extensions.get::<Recipient>().cloned() })
+    }
+
+    /// Begins the response with records to an admitted request.
+    pub(crate) fn reservation(&self, permit: &Permit) -> Reservation {
+        let recipient = permit.recipient.clone().unwrap_or_else(|| Recipient::new(Default::default()));
+        self.responses.reservation(&recipient)
+    }
+
+    /// Refuses a read that has waited too long for the memory of its response.
+    pub(crate) fn no_memory(&self) -> Problem {
+        self.too_many(Refusal::Bytes)
     }
 
     /// Lets an admitted request hold `bytes` of memory in all.
