@@ -48,7 +48,12 @@ impl Given {
         let mut given = Given { values: BTreeMap::new(), arguments: arguments.to_vec() };
         for (variable, text) in variables {
             if let Some(key) = variable.strip_prefix("STRANDLINE_") {
-                given.set(key, &text, format!("environment variable {variable}"));
+                // Docker and Compose keep the quotes of an environment file.
+                given.set(
+                    key,
+                    text.trim().trim_matches(['"', '\'']),
+                    format!("environment variable {variable}"),
+                );
             }
         }
         for (flag, words) in flags(arguments) {
@@ -57,8 +62,9 @@ impl Given {
         }
         // The first node reports a file that cannot be used.
         if let Some(path) = given.get("config").map(|value| value.text.clone())
-            && let Ok(text) = std::fs::read_to_string(&path)
-            && let Ok(table) = text.trim_start_matches('\u{feff}').parse::<toml::Table>()
+            && let Ok(bytes) = std::fs::read(&path)
+            && let Ok(text) = strandline_gateway::input::decode(&bytes.into(), None)
+            && let Ok(table) = String::from_utf8_lossy(&text).parse::<toml::Table>()
         {
             let stronger = std::mem::take(&mut given.values);
             given.set_table("", &table, &path);

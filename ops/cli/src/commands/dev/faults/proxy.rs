@@ -99,7 +99,7 @@ impl Connection {
             let mut sink = tokio::io::sink();
             return tokio::select! {
                 read = tokio::io::copy(&mut caller, &mut sink) => read.map(drop),
-                open = self.until_open() => open,
+                open = self.until_passable(Instant::now(), Direction::ToNode) => open,
             };
         }
         let mut node = self.connect().await?;
@@ -148,19 +148,16 @@ impl Connection {
                 let link = self.link().await;
                 let passes = count > 0 && !self.loses_response(&buffer[..count], link, direction);
                 let chunk = if passes { buffer[..count].to_vec() } else { Vec::new() };
-                let due = Instant::now() + self.proxy.network.state().delay(link, direction);
+                let arrived = Instant::now();
                 let room = window.acquire_many(count.max(CHUNK_BYTES_MIN) as u32).await;
-                if queue.send((chunk, due, room)).is_err() || !passes {
+                if queue.send((chunk, arrived, room)).is_err() || !passes {
                     return std::future::pending().await;
                 }
             }
         };
         let writing = async {
-            while let Some((chunk, due, _room)) = queued.recv().await {
-                if due > Instant::now() {
-                    tokio::time::sleep_until(due).await;
-                }
-                self.until_open().await?;
+            while let Some((chunk, arrived, _room)) = queued.recv().await {
+                self.until_passable(arrived, direction).await?;
                 if chunk.is_empty() {
                     break;
                 }
@@ -188,13 +185,16 @@ impl Connection {
         }
     }
 
-    async fn until_open(&self) -> io::Result<()> {
+    /// Waits until bytes that arrived at this time may pass, by the faults that are in effect then.
+    async fn until_passable(&self, arrived: Instant, direction: Direction) -> io::Result<()> {
         let mut state = self.proxy.network.watch();
         loop {
             let link = self.link().await;
             let passage = state.borrow_and_update().passage(link);
+            let due = arrived + state.borrow().delay(link, direction);
             match passage {
-                Passage::Open => return Ok(()),
+                Passage::Open if due <= Instant::now() => return Ok(()),
+                Passage::Open => drop(tokio::time::timeout_at(due, state.changed()).await),
                 Passage::Broken => return Err(ErrorKind::ConnectionAborted.into()),
                 Passage::Cut => state.changed().await.map_err(io::Error::other)?,
             }

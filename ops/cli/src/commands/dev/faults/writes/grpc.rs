@@ -133,5 +133,5 @@ fn number(message: &[u8], wanted: u64) -> u64 {
 /// Returns a varint and the bytes after it.
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (digits, rest) = bytes.split_at(1 + bytes.iter().take(10).position(|byte| byte & 0x80 == 0)?);
-    Some((digits.iter().rev().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)), rest))
+    Some((digits.iter().rev().fold(0, |value, byte| (value << 7) | u64::from(byte & 0x7f)), rest))
 }

@@ -75,7 +75,7 @@ impl<const HEADER: usize, const FROM: usize, const TO: usize> Frames<HEADER, FRO
                     return;
                 }
                 self.to_come =
-                    self.kept[FROM..TO].iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
+                    self.kept[FROM..TO].iter().fold(0, |length, byte| (length << 8) | usize::from(*byte));
                 self.to_keep = keep;
             }
             let (body, rest) = bytes.split_at(bytes.len().min(self.to_come));
