@@ -1,9 +1,11 @@
 //! `strandline config`: documents the configuration keys, metrics and commands, and checks a node's configuration.
 
+mod import;
+
 use super::reference;
 use crate::exit::Failure;
 use crate::metrics;
-use crate::node_flags::NodeConfigArgs;
+use crate::node_flags::{NodeConfigArgs, aliases_of};
 use crate::output::Output;
 use crate::pipeline::ingest_config;
 use crate::table::table;
@@ -15,7 +17,7 @@ use strandline_node::config::{
 };
 use strandline_node::env::{Env, RealEnv};
 
-/// List configuration keys, metrics and commands, print a sample file, check a configuration
+/// List configuration keys, metrics and commands, check a configuration, import that of Kafka
 #[derive(Debug, clap::Subcommand)]
 pub enum ConfigCommand {
     /// List configuration keys with type, default and meaning
@@ -79,6 +81,7 @@ Examples:
     /// Show the configuration that a node would use and where each value comes from
     #[command(after_help = "Example:\n    strandline config check --config node.toml --log-level debug")]
     Check(Box<NodeConfigArgs>),
+    Import(import::ImportArgs),
 }
 
 pub fn run(command: ConfigCommand, out: Output) -> Result<(), Failure> {
@@ -94,11 +97,13 @@ pub fn run(command: ConfigCommand, out: Output) -> Result<(), Failure> {
         ConfigCommand::KafkaTables => out.line(&strandline_node::kafka_tables()),
         ConfigCommand::Sample => out.show(&json!({ "toml": sample_toml() }), sample_toml),
         ConfigCommand::Check(args) => check(&args, out),
+        ConfigCommand::Import(args) => import::run(&args, out),
     }
 }
 
 fn list(name: &str, out: Output) -> Result<(), Failure> {
-    let keys: Vec<&Key> = KEYS.iter().filter(|key| key.name.contains(name)).collect();
+    let is_alias = |key: &Key| aliases_of(key).any(|alias| alias.name == name);
+    let keys: Vec<&Key> = KEYS.iter().filter(|key| key.name.contains(name) || is_alias(key)).collect();
     if keys.is_empty() {
         return Err(no_such_key(name, suggest(name, KEYS.iter().map(|key| key.name))));
     }
@@ -109,10 +114,11 @@ fn list(name: &str, out: Output) -> Result<(), Failure> {
                 "name": key.name, "type": key.kind(), "allowed": key.allowed(), "default": key.default(),
                 "required": key.required, "example": key.example, "environment": key.env(),
                 "flag": format!("--{}", key.flag()), "documentation": key.documentation,
+                "aliases": aliases_of(key).map(|alias| alias.name).collect::<Vec<_>>(),
             })
         })
         .collect();
-    out.show(&documents, || match keys.iter().find(|key| key.name == name) {
+    out.show(&documents, || match keys.iter().find(|key| key.name == name || is_alias(key)) {
         Some(key) => details(key),
         None => {
             let rows = keys.iter().map(|key| {
@@ -174,6 +180,7 @@ fn details(key: &Key) -> String {
         ("example", key.example.to_owned()),
         ("environment", key.env()),
         ("flag", format!("--{}", key.flag())),
+        ("aliases", crate::table::list(aliases_of(key).map(|alias| alias.name))),
     ])
 }
 
