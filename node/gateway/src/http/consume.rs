@@ -196,9 +196,11 @@ async fn read(
         _ => return Err(Problem::invalid("offset and timestamp must not be negative")),
     };
     let memory = app.admission.reservation(&permit);
+    // Pages that wait to be encoded are outside the budget, so they get smaller as reads get more.
+    let page_bytes = app.config.max_response_bytes / app.admission.in_use().reads.max(1);
     let mut options = ReadOptions {
         max_records: max_records(params.max)?,
-        max_bytes: memory.room().clamp(1, PAGE_BYTES) as u32,
+        max_bytes: memory.room().min(page_bytes).clamp(1, PAGE_BYTES) as u32,
         max_wait: wait(params.wait_ms)?,
     };
     app.check_partition(&topic, params.partition).await?;
