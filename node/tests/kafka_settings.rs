@@ -85,3 +85,41 @@ fn the_speed_of_copies_changes_without_a_restart_and_survives_one() {
         until(&mut wire, &usual, 5).await;
     });
 }
+
+/// Returns a key's value, and each synonym with its value and source.
+async fn sources(wire: &mut Wire, kind: i8, name: &str, key: &str) -> (String, Vec<(String, i8)>) {
+    let resource = DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
+    let resource = resource.with_configuration_keys(Some(vec![text(key)]));
+    let request =
+        DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true);
+    let config = wire.ask(4, &request).await.results.remove(0).configs.remove(0);
+    assert_eq!(config.config_source, config.synonyms[0].source);
+    let synonyms = config
+        .synonyms
+        .iter()
+        .map(|it| (format!("{}={}", &*it.name, it.value.as_deref().unwrap()), it.source));
+    (config.value.as_deref().unwrap().to_owned(), synonyms.collect())
+}
+
+#[test]
+fn a_default_of_topics_is_described_with_its_source_and_synonyms() {
+    const TOPIC: i8 = 2;
+    const KEY: &str = "log.retention.ms";
+    let mut nodes = cluster(1, 32);
+    nodes[0].start();
+    block_on(async {
+        common::client(&nodes[0], 1).await;
+        let mut wire = Wire::introduced(&nodes[0]).await;
+        assert_eq!(wire.create_topic("t", 1, &[]).await, 0);
+        let (built_in, changed) = ((format!("{KEY}=604800000"), 5), (format!("{KEY}=86400000"), 3));
+        assert_eq!(alter(&mut wire, "1", KEY, SET, Some("86400000")).await, InvalidConfig.code());
+        assert_eq!(alter(&mut wire, "", KEY, SET, Some("86400000")).await, 0);
+        let in_force = ("86400000".to_owned(), vec![changed.clone(), built_in.clone()]);
+        assert_eq!(sources(&mut wire, TOPIC, "t", "retention.ms").await, in_force);
+        assert_eq!(sources(&mut wire, BROKER, "1", KEY).await, in_force);
+        assert_eq!(sources(&mut wire, BROKER, "", KEY).await.1, [changed]);
+        assert!(!describe(&mut wire, KEY).await.2);
+        assert_eq!(alter(&mut wire, "", KEY, DELETE, None).await, 0);
+        assert_eq!(sources(&mut wire, TOPIC, "t", "retention.ms").await.1, [built_in]);
+    });
+}

@@ -2,7 +2,7 @@
 //! set, and the allowed values.
 
 use super::advice::{Notation, advice};
-use super::aliases::{ALIASES, Translated, translate};
+use super::aliases::{ALIASES, Alias, Translated, translate};
 use super::keys::{KEYS, NodeConfig, key};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -209,7 +209,22 @@ impl Merge {
             Err(error) => {
                 let line = line_of(file.text, error.span().map_or(0, |span| span.start));
                 let origin = Origin::File { name: file.name.to_owned(), line };
-                self.problem(origin, format!("invalid TOML: {}", error.message()));
+                let name = file
+                    .text
+                    .lines()
+                    .nth(line - 1)
+                    .and_then(|text| text.split('=').next())
+                    .unwrap_or_default()
+                    .trim();
+                let is_nested =
+                    |alias: &Alias| alias.name == name && KEYS.iter().any(|key| is_below(name, key.name));
+                let advice = if begins_an_alias(name) && key(name).is_some() || ALIASES.iter().any(is_nested)
+                {
+                    format!("; TOML needs quotes if one key begins with another: write `\"{name}\"`")
+                } else {
+                    String::new()
+                };
+                self.problem(origin, format!("invalid TOML: {}{advice}", error.message()));
             }
         }
         let is_of_kafka =
@@ -233,7 +248,9 @@ impl Merge {
             let line = line_of(file.text, name.span().start);
             let origin = Origin::File { name: file.name.to_owned(), line };
             match value.get_ref() {
-                DeValue::Table(inner) if key(&path).is_none() => self.table(file, &path, inner),
+                DeValue::Table(inner) if key(&path).is_none() || begins_an_alias(&path) => {
+                    self.table(file, &path, inner)
+                }
                 _ => match text_of(value) {
                     Some(text) => self.set(&path, &text, origin),
                     None => self.problem(
@@ -244,6 +261,15 @@ impl Merge {
             }
         }
     }
+}
+
+/// Whether an alias continues this name, as `max.connections.per.ip` does `max.connections`.
+fn begins_an_alias(name: &str) -> bool {
+    ALIASES.iter().any(|alias| is_below(alias.name, name))
+}
+
+fn is_below(name: &str, table: &str) -> bool {
+    name.strip_prefix(table).is_some_and(|rest| rest.starts_with('.'))
 }
 
 /// Removes what an environment file leaves around a value: Docker and Compose lists keep quotes, and a CR.

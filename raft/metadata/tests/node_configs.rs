@@ -1,7 +1,7 @@
 //! Configuration of nodes that changes while they run.
 
-use crate::common::{World, id};
-use strandline_metadata::{Command, Rejection, snapshot};
+use crate::common::{World, create_topic, id};
+use strandline_metadata::{Command, MetadataVersion, Rejection, snapshot};
 use strandline_record::BrokerId;
 
 fn alter(node: Option<BrokerId>, set: &[(&str, &str)], unset: &[&str]) -> Command {
@@ -38,4 +38,42 @@ fn values_are_bounded_and_need_a_node() {
     let many: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), "1")).collect();
     assert!(matches!(world.rejected(alter(None, &many, &[])), Rejection::Invalid(_)));
     assert!(world.image.node_configs.is_empty());
+}
+
+const MINIMUM: &str = "min.insync.replicas";
+
+#[test]
+fn the_minimum_of_the_cluster_decides_about_eligible_leaders_of_topics_without_their_own() {
+    let mut world = World::with_partition(&[]);
+    let epoch = world.epochs().1;
+    world.done(alter(None, &[(MINIMUM, "3")], &[]));
+    assert_eq!(world.epochs().1, epoch + 1, "a leader's proposal under the old minimum is stale");
+    world.done(alter(None, &[(MINIMUM, "3")], &[]));
+    assert_eq!(world.epochs().1, epoch + 1, "a repeated command changes nothing");
+    world.fence(3);
+    assert_eq!(world.roles(), (1, vec![1, 2], vec![3]));
+    // The high watermark moves on with two replicas, so the third one may lack records.
+    world.done(alter(None, &[], &[MINIMUM]));
+    assert_eq!(world.roles(), (1, vec![1, 2], vec![]));
+}
+
+#[test]
+fn a_topics_own_minimum_counts_before_that_of_the_cluster_and_an_inherited_one_after_it() {
+    let mut world = World::with_partition(&[(MINIMUM, "3")]);
+    world.fence(3);
+    world.done(alter(None, &[(MINIMUM, "2")], &[]));
+    assert_eq!(world.roles(), (1, vec![1, 2], vec![3]));
+    world.done(Command::InheritConfigs { topic: world.tp().topic, keys: [MINIMUM.into()].into() });
+    assert_eq!(world.roles(), (1, vec![1, 2], vec![]));
+}
+
+#[test]
+fn earlier_versions_store_a_minimum_without_effect_as_their_releases_do() {
+    let mut world = World::with_version(MetadataVersion::V8, 3);
+    world.apply(create_topic("events", &[&[1, 2, 3]], &[]));
+    let before = world.partition();
+    world.done(alter(None, &[(MINIMUM, "3")], &[]));
+    assert_eq!(world.partition(), before);
+    world.fence(3);
+    assert_eq!(world.roles(), (1, vec![1, 2], vec![]));
 }
