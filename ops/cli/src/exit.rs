@@ -28,7 +28,8 @@ pub enum Exit {
     Removed = 7,
     /// `strandline cluster doctor` has found something that needs attention soon, a backup lacks partitions that could
     /// not be read, a node cannot be stopped without harm, a checked schema is not compatible, an import or a
-    /// restore has left out schemas, something is in the way of a move, or the copy of a partition has stopped.
+    /// restore has left out schemas, something is in the way of a move, the copy of a partition has stopped, or an imported
+    /// configuration has open points.
     Warning = 8,
     /// `strandline cluster doctor` has found something that needs attention now.
     Critical = 9,
@@ -49,8 +50,8 @@ Exit codes:
     6  refused by the cluster (exists already, too few replicas, not empty, …); nothing was done
     7  the node was removed from its cluster; starting it again does not help
     8  `strandline cluster doctor` has warnings, `cluster backup` could not read some partitions, `cluster restore`
-       or `schema import` left something out, `cluster can-stop`, `schema check` or `migrate check` says no, or a link
-       has stopped copying a partition
+       or `schema import` left something out, `cluster can-stop`, `schema check` or `migrate check` says no, a link
+       has stopped copying a partition, or `config import` has left something to do
     9  `strandline cluster doctor` has critical findings
    70  the node stopped because a disk operation failed; it recovers at its next start
   130  interrupted";

@@ -65,6 +65,7 @@ fn convert_key(line: &mut Line, written: &mut Written) {
     }
     let mut config = NodeConfig::default();
     if let Err(why) = key.set(&mut config, &value) {
+        let why = if value.is_empty() { "the value is empty" } else { &why };
         return line.decide(Outcome::Invalid, format!("{why}; allowed: {}", key.allowed()));
     }
     let rank = if line.number.is_some() { translated.rank + 1 } else { 0 };
