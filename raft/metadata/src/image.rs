@@ -136,6 +136,9 @@ pub struct Image {
     /// From metadata version 7 on.
     #[serde(skip)]
     pub links: Links,
+    /// All client listeners of each broker that has a named one, from metadata version 9 on.
+    #[serde(skip)]
+    pub listeners: BTreeMap<BrokerId, Vec<BrokerListener>>,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.
@@ -189,13 +192,64 @@ pub struct Broker {
     pub draining: bool,
 }
 
-/// Advertised addresses, `host:port`.
+/// Advertised addresses, `host:port`: for each protocol that of the first listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerEndpoints {
     pub peer: Arc<str>,
     pub grpc: Arc<str>,
     pub kafka: Option<Arc<str>>,
     pub http: Option<Arc<str>>,
+}
+
+impl BrokerEndpoints {
+    /// Returns the address for the clients of a protocol.
+    pub fn of(&self, protocol: ListenerProtocol) -> Option<&Arc<str>> {
+        match protocol {
+            ListenerProtocol::Grpc => Some(&self.grpc),
+            ListenerProtocol::Kafka => self.kafka.as_ref(),
+            ListenerProtocol::Http => self.http.as_ref(),
+        }
+    }
+}
+
+/// A broker's listener for clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokerListener {
+    /// In upper case.
+    pub name: Arc<str>,
+    pub protocol: ListenerProtocol,
+    /// Advertised address, `host:port`.
+    pub address: Arc<str>,
+}
+
+/// The protocol of a listener for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListenerProtocol {
+    Grpc,
+    Kafka,
+    Http,
+}
+
+impl ListenerProtocol {
+    pub const ALL: [Self; 3] = [Self::Grpc, Self::Kafka, Self::Http];
+
+    /// Its name in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Grpc => "grpc",
+            Self::Kafka => "kafka",
+            Self::Http => "http",
+        }
+    }
+
+    /// Name of the listener that the protocol's `listen.` key defines.
+    pub fn default_listener(self) -> &'static str {
+        match self {
+            Self::Grpc => "GRPC",
+            Self::Kafka => "KAFKA",
+            Self::Http => "HTTP",
+        }
+    }
 }
 
 /// A topic and its configuration.

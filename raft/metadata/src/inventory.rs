@@ -58,7 +58,7 @@ inventory! {
     "the identity and history of this cluster"
         [index, cluster_id, formed_at_ms, metadata_version, recoveries, links],
     "another cluster has its own nodes, and places replicas by itself"
-        [brokers, processes, cordoned, standby, partitions, former_members, new_replicas, given_up],
+        [brokers, processes, listeners, cordoned, standby, partitions, former_members, new_replicas, given_up],
     "members join again in the other cluster"
         [groups, consumer_groups],
     "only the committed results of transactions are copied, as records and offsets; producers begin again"

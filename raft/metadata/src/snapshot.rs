@@ -107,6 +107,7 @@ part_table! {
         13 node_configs,
         14 transaction_clock,
         20 transaction_limit,
+        21 listeners,
     }
     // These grow with the number of partitions, groups, topics, users, rules, schemas, transactional ids or links. The
     // state store stores them with the items that they belong to.

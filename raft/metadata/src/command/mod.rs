@@ -38,7 +38,9 @@
 
 use crate::access::{Acl, CredentialChange};
 use crate::consumer_group::ConsumerGroupChange;
-use crate::image::{BrokerEndpoints, BrokerProcess, CommittedOffset, Group, Partition, TopicConfigs};
+use crate::image::{
+    BrokerEndpoints, BrokerListener, BrokerProcess, CommittedOffset, Group, Partition, TopicConfigs,
+};
 use crate::links::{Link, LinkChange, LinkNote, LinkTopicChange, LinkedTopic};
 use crate::quotas::QuotaEntity;
 use crate::registry::{NewVersion, ScopeChange, Subject, Versions};
@@ -507,6 +509,12 @@ pub enum Command {
         link: Arc<str>,
         change: LinkChange,
         seen: u64,
+    },
+    /// Replaces the client listeners of a broker. They outlast its registration, until the next process replaces them.
+    SetListeners {
+        id: BrokerId,
+        epoch: BrokerEpoch,
+        listeners: Vec<BrokerListener>,
     },
 }
 

@@ -510,6 +510,16 @@ fn transaction_commands_of_version_8_keep_their_bytes() {
 }
 
 #[test]
+fn the_listeners_of_version_9_keep_their_bytes() {
+    let protocol = crate::ListenerProtocol::Kafka;
+    let listeners = vec![crate::BrokerListener { name: "A".into(), protocol, address: "h:1".into() }];
+    let command = Command::SetListeners { id: BrokerId(1), epoch: BrokerEpoch(2), listeners };
+    let agreed = bytes("3e01020101410103683a31");
+    assert_eq!((command.required_version(), command.encode()), (MetadataVersion::V9, agreed.clone()));
+    assert_eq!(Command::decode(&agreed), Ok(command));
+}
+
+#[test]
 fn released_responses_keep_their_bytes() {
     let released = bytes(RELEASED_RESPONSES);
     assert_eq!(postcard::to_stdvec(&responses()).unwrap(), released);

@@ -81,6 +81,7 @@ impl Command {
             | Command::DeleteLinkedTopics { .. }
             | Command::AlterLinkedConfigs { .. } => MetadataVersion::V7,
             Command::SetTransactionLimit { .. } | Command::AgeTransactions { .. } => MetadataVersion::V8,
+            Command::SetListeners { .. } => MetadataVersion::V9,
         }
     }
 

@@ -1,4 +1,4 @@
-//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker.
+//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker, SetListeners.
 //!
 //! A broker's epoch is the Raft index of its registration. Commands in one entry (a batch) have the same
 //! index, so a second registration of a broker in the same entry is rejected: the epochs of one broker
@@ -9,7 +9,7 @@ use super::store::{Applied, current_broker, put_partition, settings};
 use super::{election, replication};
 use crate::command::{Rejection, Response};
 use crate::configs::FlushMode;
-use crate::image::{Broker, BrokerEndpoints, BrokerProcess, Delta, Image};
+use crate::image::{Broker, BrokerEndpoints, BrokerListener, BrokerProcess, Delta, Image};
 use crate::version::MetadataVersion;
 use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
@@ -105,6 +105,23 @@ pub(super) fn unfence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta
     Ok(Response::Done)
 }
 
+pub(super) fn set_listeners(
+    image: &mut Image,
+    id: BrokerId,
+    epoch: BrokerEpoch,
+    listeners: &[BrokerListener],
+    delta: &mut Delta,
+) -> Applied {
+    current_broker(image, id, epoch)?;
+    if listeners.is_empty() {
+        image.listeners.remove(&id);
+    } else {
+        image.listeners.insert(id, listeners.to_vec());
+    }
+    delta.brokers.insert(id);
+    Ok(Response::Done)
+}
+
 pub(super) fn set_draining(image: &mut Image, id: BrokerId, draining: bool, delta: &mut Delta) -> Applied {
     let broker = image.brokers.get(&id).cloned().ok_or(Rejection::UnknownBroker(id))?;
     if broker.draining != draining {
@@ -135,6 +152,7 @@ pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mu
     image.brokers.remove_mut(&id);
     image.fenced_at.remove(&id);
     image.processes.remove(&id);
+    image.listeners.remove(&id);
     image.cordoned.remove(&id);
     image.standby.remove(&id);
     delta.node_configs |= image.node_configs.remove(&Some(id)).is_some();

@@ -2,7 +2,7 @@
 //! ops/docs/internals/replication.md; each file here implements some of its rows.
 //!
 //! ```text
-//!   brokers     RegisterBroker  UnfenceBroker  FenceBroker  SetDraining  UnregisterBroker
+//!   brokers     RegisterBroker  UnfenceBroker  FenceBroker  SetDraining  UnregisterBroker  SetListeners
 //!   topics      CreateTopic  DeleteTopic  AddPartitions  AlterTopicConfigs (SetMinInsyncReplicas)
 //!   partitions  AlterPartition  SetReplicas  SetReassignment
 //!   election    ElectLeader  RecoverPartition  ReplicaDamaged, and "elect" itself
@@ -123,6 +123,9 @@ fn decide(
         }
         Command::UnfenceBroker { id, epoch } => brokers::unfence(image, *id, *epoch, delta),
         Command::FenceBroker { id, epoch } => brokers::fence(image, *id, *epoch, delta),
+        Command::SetListeners { id, epoch, listeners } => {
+            brokers::set_listeners(image, *id, *epoch, listeners, delta)
+        }
         Command::SetDraining { id, draining } => brokers::set_draining(image, *id, *draining, delta),
         Command::UnregisterBroker { id } => brokers::unregister(image, index, *id, delta),
         Command::CreateTopic { id, name, assignments, configs, now_ms } => {
