@@ -118,7 +118,7 @@ pub(crate) fn current_runtime() -> Result<Handle> {
 }
 
 /// Whether `host:port` is on this machine.
-fn is_loopback(address: &str) -> bool {
+pub(crate) fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
@@ -197,6 +197,11 @@ impl Pool {
         let connection = Connection { wire, channel };
         channels.by_address.insert(address.into(), connection.clone());
         Ok(connection)
+    }
+
+    /// Opens a byte stream without TLS and without a login.
+    pub(crate) async fn open_plain(&self, address: &str) -> io::Result<Box<dyn Io>> {
+        (self.connector)(address.to_owned()).await
     }
 
     /// Names this cluster in all further calls, so that a node of another one refuses them. The first id stays.

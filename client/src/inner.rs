@@ -42,7 +42,7 @@ pub(crate) struct Inner {
     pub(crate) options: Options,
     pub(crate) clock: Clock,
     pub(crate) metadata: Mutex<Metadata>,
-    pool: Pool,
+    pub(crate) pool: Pool,
     /// Incremented at every change of `metadata`.
     version: watch::Sender<u64>,
     /// Held during a refresh.

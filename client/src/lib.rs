@@ -46,7 +46,7 @@ pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalPr
 pub use admin::groups::{GroupDescription, GroupListing, GroupMember};
 pub use admin::node_settings::NodeSetting;
 pub use admin::nodes::{
-    CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, NodeReport, NodeStatus,
+    CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, ListenerReport, NodeReport, NodeStatus,
 };
 pub use admin::observe::NodeView;
 pub use admin::replicas::{MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};

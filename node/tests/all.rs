@@ -26,6 +26,8 @@ mod link_pull;
 mod link_push;
 mod link_state;
 mod linked_clients;
+mod listener_config;
+mod listeners;
 mod peer_listener;
 mod power_loss;
 mod quotas;

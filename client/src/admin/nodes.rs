@@ -64,12 +64,28 @@ pub struct DiskReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateReport {
-    /// Listener: `grpc`, `kafka`, `http` or `peer`.
+    /// Listener: `grpc`, `kafka`, `http`, `peer`, or the name of another listener in lower case.
     pub listener: String,
     /// Subject of the certificate.
     pub subject: String,
     /// End of its validity in milliseconds since the Unix epoch.
     pub expires_at_ms: i64,
+}
+
+/// A node's listener for clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListenerReport {
+    /// Name in upper case. The listeners of the `listen.` keys are `GRPC`, `KAFKA` and `HTTP`.
+    pub name: String,
+    /// `grpc`, `kafka` or `http`.
+    pub protocol: String,
+    /// `PLAINTEXT`, `SSL`, `SASL_PLAINTEXT` or `SASL_SSL`: whether it uses TLS, and whether clients must log in.
+    pub security_protocol: String,
+    /// Address that the node has bound, as `host:port`.
+    pub bound: String,
+    /// Address that its clients connect to, as `host:port`.
+    pub advertised: String,
 }
 
 /// A node's report about itself.
@@ -103,6 +119,9 @@ pub struct NodeReport {
     pub problems: Vec<String>,
     /// Whether it serves other machines without authentication.
     pub open_to_strangers: bool,
+    /// Its listeners for clients. Empty if this node, or the one that passed the report on, runs a release without named
+    /// listeners.
+    pub listeners: Vec<ListenerReport>,
 }
 
 impl NodeReport {
@@ -112,6 +131,13 @@ impl NodeReport {
             listener: certificate.listener,
             subject: certificate.subject,
             expires_at_ms: certificate.expires_at_ms,
+        };
+        let listener = |listener: v1::ListenerReport| ListenerReport {
+            name: listener.name,
+            protocol: listener.protocol,
+            security_protocol: listener.security_protocol,
+            bound: listener.bound,
+            advertised: listener.advertised,
         };
         NodeReport {
             version: report.version,
@@ -142,6 +168,7 @@ impl NodeReport {
             certificates: report.certificates.into_iter().map(certificate).collect(),
             problems: report.problems,
             open_to_strangers: report.open_to_strangers,
+            listeners: report.listeners.into_iter().map(listener).collect(),
         }
     }
 }

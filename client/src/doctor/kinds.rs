@@ -54,6 +54,7 @@ kinds! {
     DISK_FULL: "disk-full", "Disk full", Critical;
     CERTIFICATE_EXPIRED: "certificate-expired", "Certificate expired", Critical;
     NODE_DOWN: "node-down", "Node down", Critical;
+    ADDRESS_WRONG: "advertised-address-wrong", "Advertised address wrong", Critical;
     NODE_STARTING: "node-not-in-service", "Node not in service", Warning;
     NO_SPARE_VOTER: "no-spare-voter", "No spare voter", Warning;
     AT_MINIMUM: "partitions-at-minimum", "Partitions at minimum", Warning;
@@ -70,6 +71,7 @@ kinds! {
     GROUP_STUCK: "group-makes-no-progress", "Group makes no progress", Warning;
     TRANSACTION_OVERDUE: "transaction-overdue", "Transaction overdue", Warning;
     CONFIG_DIFFERS: "configuration-differs", "Configuration differs", Warning;
+    LISTENER_MISSING: "listener-missing", "Listener missing", Warning;
     REPLACEMENT_SUSPENDED: "replacement-suspended", "Replacement suspended", Warning;
     VERSIONS_DIFFER: "versions-differ", "Versions differ", Notice;
     UPGRADE: "upgrade-not-finished", "Upgrade not finished", Notice;

@@ -12,6 +12,7 @@ mod examine;
 mod facts;
 mod groups;
 mod kinds;
+mod listeners;
 mod partitions;
 mod transactions;
 
@@ -58,16 +59,20 @@ impl Diagnosis {
 }
 
 impl Admin {
-    /// Examines nodes, partitions, groups and transactions. [`Diagnosis::skipped`] lists those that did not answer in
+    /// Examines nodes, advertised addresses, partitions, groups and transactions. [`Diagnosis::skipped`] lists those that did not answer in
     /// time and those that the user may not see.
     ///
     /// # Errors
     /// The last error if no node answers.
     pub async fn diagnose(&self) -> Result<Diagnosis> {
-        let facts = facts::gather(self).await?;
+        let mut facts = facts::gather(self).await?;
         let mut findings = examine::all(&facts);
         findings.extend(groups::examine(&facts.groups, facts.now_ms));
         findings.extend(transactions::examine(&facts.transactions, facts.now_ms));
+        let answers = listeners::ask(self, &facts).await;
+        let (wrong, unchecked) = listeners::examine(&facts, &answers);
+        findings.extend(wrong);
+        facts.skipped.extend(unchecked);
         // Stable, so that findings of one kind keep the order of their subjects.
         findings.sort_by_key(|finding| kinds::rank(finding.kind));
         Ok(Diagnosis { findings, skipped: facts.skipped, nodes: facts.nodes, moves: facts.moves })

@@ -37,6 +37,7 @@ fn healthy() -> Facts {
         certificates: Vec::new(),
         problems: Vec::new(),
         open_to_strangers: false,
+        listeners: Vec::new(),
     };
     let node = |id| NodeStatus {
         id,

@@ -446,17 +446,28 @@ impl Service<Request<Body>> for AuthorizedChannel {
         // The clone takes the place of the channel that `poll_ready` has made ready.
         let next = self.channel.clone();
         let mut channel = std::mem::replace(&mut self.channel, next);
-        let (login, finding) = (self.login.clone(), self.finding.clone());
+        let (login, finding, cluster) = (self.login.clone(), self.finding.clone(), self.cluster.clone());
+        // Any response may have addresses of other nodes, so the first one decides the cluster.
+        let learn = move |response: &Response<Body>| {
+            if let Some(id) = response.headers().get(CLUSTER_HEADER) {
+                cluster.get_or_init(|| id.clone());
+            }
+        };
         Box::pin(async move {
             let Some(login) = login else {
-                return channel.call(request).await.map_err(|error| explained(error, &finding));
+                return channel
+                    .call(request)
+                    .await
+                    .inspect(learn)
+                    .map_err(|error| explained(error, &finding));
             };
             let header = login.header().await?;
             // See `Token::none`.
             if !header.is_empty() {
                 request.headers_mut().insert(header::AUTHORIZATION, header.clone());
             }
-            let mut response = channel.call(request).await.map_err(|error| explained(error, &finding))?;
+            let mut response =
+                channel.call(request).await.inspect(learn).map_err(|error| explained(error, &finding))?;
             // A refusal has its status in the response headers.
             let refused = response
                 .headers()

@@ -3,6 +3,7 @@
 
 pub mod assign;
 pub mod codec;
+pub mod introduction;
 pub mod produce;
 pub mod rpc;
 #[cfg(feature = "scram")]
@@ -12,7 +13,7 @@ pub mod scram;
 pub mod shell;
 
 /// Header with the id of the cluster that a call is meant for. A node of another cluster refuses the call, and returns
-/// its own cluster's id in the same header.
+/// its own cluster's id in the same header. So does any node that answers a call without this header.
 pub const CLUSTER_HEADER: &str = "strandline-cluster-id";
 
 #[doc(hidden)]

@@ -6,7 +6,7 @@
 
 pub use crate::app::is_topic_name;
 pub use crate::draft::Draft;
-pub use crate::http::access::{Requester, for_caller};
+pub use crate::http::access::{Accepted, HttpListener, Requester, as_seen_by_caller, for_caller};
 pub use crate::http::idempotency::once_per_key;
 pub use crate::http::nesting::is_readable;
 pub use crate::metrics::Latency;

@@ -7,6 +7,7 @@
 use crate::app::{App, AppState, Host};
 use crate::config::{GatewayConfig, ServeError};
 use crate::http;
+use crate::http::access::{Accepted, Via};
 use crate::http::admission::{EarlyRefusal, Peer};
 use crate::http::problem::Problem;
 use crate::keep_alive::{HeadTimer, IDLE_MIN};
@@ -24,7 +25,6 @@ use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulShutdown;
 use std::convert::Infallible;
 use std::future::{Future, Ready};
-use std::net::SocketAddr;
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_limits::{Crowding, Recipient};
@@ -53,14 +53,14 @@ pub async fn serve<L>(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError>
 where
-    L: Listener<Addr = SocketAddr>,
+    L: Listener<Addr: Into<Accepted>>,
 {
     serve_boxed(config, Box::new(listener), client, host, Box::pin(shutdown)).await
 }
 
 /// An object-safe listener.
 trait Accept: Send {
-    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, SocketAddr)>;
+    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, Accepted)>;
 }
 
 /// The byte stream of a connection.
@@ -70,11 +70,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 type BoxedIo = Box<dyn Io>;
 
-impl<L: Listener<Addr = SocketAddr>> Accept for L {
-    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, SocketAddr)> {
+impl<L: Listener<Addr: Into<Accepted>>> Accept for L {
+    fn accept(&mut self) -> BoxFuture<'_, (BoxedIo, Accepted)> {
         Box::pin(async {
             let (io, peer) = Listener::accept(self).await;
-            (Box::new(io) as BoxedIo, peer)
+            (Box::new(io) as BoxedIo, peer.into())
         })
     }
 }
@@ -115,7 +115,7 @@ async fn serve_all(
     let mut watching = std::pin::pin!(app.admission.responses.watch(idle));
     let mut following = std::pin::pin!(app.access.follow(&app.client));
     loop {
-        let (io, peer) = tokio::select! {
+        let (io, Accepted { peer, via }) = tokio::select! {
             biased;
             () = &mut shutdown => break,
             () = &mut expiring => unreachable!("expire() never returns"),
@@ -134,6 +134,7 @@ async fn serve_all(
         let recipient = Recipient::new(disconnect.clone());
         let service = PerConnection {
             app: app.clone(),
+            via,
             router: router.clone(),
             peer: Peer(peer),
             control: control.clone(),
@@ -216,6 +217,7 @@ fn is_forwarded(headers: &HeaderMap) -> bool {
 /// The service of one connection.
 struct PerConnection {
     app: AppState,
+    via: Via,
     router: Router,
     peer: Peer,
     control: ReadControl,
@@ -271,6 +273,7 @@ impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for Per
             let response = http::registry::refusal(problem, request.uri().path(), request.headers());
             return Either::Left(std::future::ready(Ok(response)));
         }
+        request.extensions_mut().insert(self.via.clone());
         request.extensions_mut().insert(self.peer);
         request.extensions_mut().insert(self.recipient.clone());
         Either::Right(self.router.clone().call(request))

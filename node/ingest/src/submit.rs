@@ -25,6 +25,7 @@ use super::topics::NoTopics;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use strandline_client::{Delivery, DeliveryHandle, Error, Record};
 use tokio::time::Instant;
 
@@ -66,6 +67,27 @@ pub(super) enum NotSubmitted {
     Refused(#[from] Refusal),
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The only case in which events may have been written.
+    #[error("the cluster did not answer within http.request.timeout.ms")]
+    TimedOut { may_be_written: bool },
+}
+
+/// The time for which a request may still wait for the cluster. The time for reading its events does not count.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Patience(pub(super) Duration);
+
+impl Patience {
+    /// Waits for something that writes no event.
+    pub(super) async fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, NotSubmitted> {
+        let began = Instant::now();
+        let done = tokio::time::timeout(self.0, work).await;
+        self.0 = self.0.saturating_sub(began.elapsed());
+        done.map_err(|_| NotSubmitted::TimedOut { may_be_written: false })
+    }
+
+    async fn write<T>(&mut self, work: impl Future<Output = T>) -> Result<T, NotSubmitted> {
+        self.wait(work).await.map_err(|_| NotSubmitted::TimedOut { may_be_written: true })
+    }
 }
 
 /// The rows of those events whose outcome does not follow from their records.
@@ -78,8 +100,9 @@ type MakeRecord<'a> = &'a (dyn Fn(usize, &str) -> Record + Sync);
 type Written = Result<Delivery, Error>;
 
 /// How to submit the events of a request.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Options {
+    pub(super) patience: Patience,
     /// The tenant for which the events are sent.
     pub(super) sender: Sender,
     /// Simulates a failure of the store for these events.
@@ -185,17 +208,19 @@ impl Ingest {
     /// Writes events.
     ///
     /// # Errors
-    /// If the topics or the schemas are not available, or a tenant is at its limit. Nothing was written.
+    /// If the topics or the schemas are not available, or a tenant is at its limit. Nothing was written, unless
+    /// the time ran out.
     pub(super) async fn submit(
         &self,
         events: &[&RawValue],
         options: Options,
     ) -> Result<Vec<Submitted>, NotSubmitted> {
         let arrived = Instant::now();
+        let mut patience = options.patience;
         if matches!(self.stage(), Stage::Starting | Stage::Idle) {
-            self.topics.ensure().await?;
+            patience.wait(self.topics.ensure()).await??;
         }
-        let rules = self.rules().await?;
+        let rules = patience.wait(self.rules()).await??;
         let (tenants, found) = self.judge(&rules, events, &options).await?;
         let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
         let (limits, clock) = (&rules.in_force.document.tenants, || self.client.now_ms());
@@ -218,7 +243,7 @@ impl Ingest {
             rules.stamp(record::with_upload(record(at, suffix), options.upload.clone()))
         };
         let owned: Vec<_> = tenants.iter().zip(&found).map(|(tenant, (id, _))| (tenant, *id)).collect();
-        let mut written = self.write_events(&owned, &record).await?;
+        let mut written = patience.write(self.write_events(&owned, &record)).await??;
         if written.iter().all(Result::is_ok) {
             self.enqueued.record(arrived.elapsed());
         }
@@ -235,7 +260,7 @@ impl Ingest {
             (0..events.len()).filter(is_resent).filter(|_| !options.simulate_failure).collect();
         let mut rows = None;
         if options.wait || (!retried.is_empty() && self.store_is_up() != Some(false)) {
-            rows = self.rows(&tenants, &found, &written).await;
+            rows = patience.wait(self.rows(&tenants, &found, &written)).await.ok().flatten();
         }
         let has = |rows: &Option<Rows>, at: usize, status| {
             rows.as_ref()
@@ -246,12 +271,12 @@ impl Ingest {
         if !retried.is_empty() {
             let suffix = format!("#{:016x}", self.client.fork_seed());
             let records = retried.iter().map(|at| (*at, record(*at, &suffix))).collect();
-            self.write_again(records, &mut written).await?;
-            rows = self.rows(&tenants, &found, &written).await;
+            patience.write(self.write_again(records, &mut written)).await??;
+            rows = patience.wait(self.rows(&tenants, &found, &written)).await.ok().flatten();
             retried.retain(|at| has(&rows, *at, Status::Processed));
             let marks: Vec<Record> = retried.iter().map(|at| record::letter_done(found[*at].0)).collect();
             // A dead letter that stays open does no harm.
-            let _ = self.write(marks.into_iter()).await;
+            let _ = patience.wait(self.write(marks.into_iter())).await;
         }
         let rows = rows.filter(|_| options.wait);
         let outcomes = tenants.into_iter().zip(found).zip(written).map(|((tenant, (id, found)), written)| {

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// the next step is to demand logins, one node after another, and then all gateways need the secret.
 pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
     let config = &access.config;
-    let has_logins = access.login_required()
+    let has_logins = access.has_logins()
         || access.rules_apply()
         || config.super_user_password_file.is_some()
         || config.sasl_oauthbearer_jwks_endpoint_url.is_some()

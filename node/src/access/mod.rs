@@ -48,6 +48,7 @@ pub struct Access {
     metadata: Metadata,
     clock: Arc<Clock>,
     super_users: BTreeSet<Arc<str>>,
+    has_logins: bool,
     indexed: Mutex<Indexed>,
     /// For nonces and secrets; seeded with 256 random bits.
     rng: Mutex<StdRng>,
@@ -81,6 +82,8 @@ impl Access {
             metadata: metadata.clone(),
             clock: clock.clone(),
             super_users: config.super_users.0.iter().cloned().collect(),
+            has_logins: config.client_authentication == ClientAuthentication::Required
+                || config.client_listeners().iter().any(|listener| listener.login_required),
             indexed: Mutex::default(),
             audit: Audit::new(config.audit_log),
             logins: Logins::new(&mut rng),
@@ -89,9 +92,9 @@ impl Access {
         }
     }
 
-    /// Whether clients must log in (key `client.authentication`).
-    pub fn login_required(&self) -> bool {
-        self.config.client_authentication == ClientAuthentication::Required
+    /// Whether the clients of any listener must log in.
+    pub fn has_logins(&self) -> bool {
+        self.has_logins
     }
 
     /// Whether the access rules apply (key `authorizer.enable`).
@@ -178,7 +181,7 @@ impl Access {
 
     /// Without logins and rules there is nothing to audit: everybody is anonymous and may do everything.
     fn is_audited(&self, who: &Identity) -> bool {
-        !who.is_node && (self.rules_apply() || self.login_required())
+        !who.is_node && (self.rules_apply() || self.has_logins())
     }
 
     /// Returns the current rules. They are arranged again after a change of the metadata.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 use strandline_record::BrokerId;
 
@@ -19,7 +20,16 @@ impl HostPort {
 
     /// Whether this stands for all interfaces, which is an address to listen on but not to connect to.
     pub fn is_unspecified(&self) -> bool {
-        matches!(self.host.as_str(), "0.0.0.0" | "[::]")
+        self.ip().is_some_and(|ip| ip.is_unspecified())
+    }
+
+    /// Whether only this machine can reach it.
+    pub fn is_loopback(&self) -> bool {
+        self.host.eq_ignore_ascii_case("localhost") || self.ip().is_some_and(|ip| ip.is_loopback())
+    }
+
+    fn ip(&self) -> Option<IpAddr> {
+        self.host.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| ip.to_canonical())
     }
 }
 

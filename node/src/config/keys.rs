@@ -4,6 +4,7 @@
 //! No key is a dotted prefix of another, because TOML could not hold both; a test checks it.
 
 use super::address::{FormCluster, HostPort};
+use super::listeners::{ByListener, ListenerProtocol, ListenerSettings, SecurityProtocol};
 use super::security::{AuditLog, ClientAuthentication, Principals, TopicRights};
 use super::tls::{NodeNames, TlsClientAuth, TlsListener};
 use super::value::{ConfigValue, FlushMode, LogFormat, TimestampType, Unit};
@@ -241,6 +242,24 @@ node_config! {
         listen_http: Option<HostPort> = None, "listen.http", "127.0.0.1:8080";
         /// Address that HTTP clients connect to. Defaults to `listen.http`.
         advertise_http: Option<HostPort> = None, "advertise.http", "node-1.example:8080";
+        /// Further listeners for clients, each with a name and the address that it binds. A client gets the
+        /// addresses of the listener through which it came, so use the same names on every node.
+        listeners: ByListener<HostPort> = ByListener::default(), "listeners", "OUTSIDE://:19092,WEB://:18080";
+        /// Addresses that the clients of `listeners` connect to. Each defaults to the bound address. An empty
+        /// host is the name of the machine.
+        advertised_listeners: ByListener<HostPort> = ByListener::default(), "advertised.listeners", "OUTSIDE://node-1.example:9094,WEB://node-1.example:8443";
+        /// Protocols of `listeners`. A listener without an entry speaks the Kafka protocol.
+        listener_protocol_map: ByListener<ListenerProtocol> = ByListener::default(), "listener.protocol.map", "WEB:http";
+        /// TLS (`SSL`) and required logins (`SASL`) by listener. The four values are also names that need no
+        /// entry. Other listeners without one follow `tls.listeners` and `client.authentication`.
+        listener_security_protocol_map: ByListener<SecurityProtocol> = ByListener::default(), "listener.security.protocol.map", "OUTSIDE:SASL_SSL,WEB:SASL_SSL";
+        /// Keys that have another value for one listener. Each is also a key `listener.name.NAME.KEY`, with
+        /// its variable. A listener can set `tls.certificate.file`, `tls.key.file`, `tls.ca.file`,
+        /// `tls.client.auth`, `client.authentication`, `sasl.enabled.mechanisms` and `max.connections`.
+        listener_settings: ListenerSettings = ListenerSettings::default(), "listener.settings", "outside.sasl.enabled.mechanisms=SCRAM-SHA-512";
+        /// Name of the entry in `listeners` that serves the other nodes. It stands for `listen.peer`, and in
+        /// `advertised.listeners` for `advertise.peer`.
+        controller_listener_names: String = "CONTROLLER".to_owned(), "controller.listener.names", "CONTROLLER";
         /// Maximum client connections per listener. Further connections are closed at once. Connections of
         /// other nodes do not count.
         max_connections: usize = 10_000, "max.connections", "2000" [1, 1_000_000];
@@ -573,31 +592,5 @@ impl NodeConfig {
     /// Defaults for node `node_id`, keeping its data in `data_dir`.
     pub fn new(node_id: BrokerId, data_dir: impl AsRef<Path>) -> Self {
         NodeConfig { node_id, data_dir: data_dir.as_ref().to_owned(), ..NodeConfig::default() }
-    }
-
-    /// Address at which clients reach this node: `advertise.grpc`, otherwise `listen.grpc`.
-    pub fn advertised_grpc(&self) -> HostPort {
-        self.advertise_grpc.clone().unwrap_or_else(|| self.listen_grpc.clone())
-    }
-
-    /// Address at which Kafka clients reach this node, if it serves them: `advertise.kafka`, otherwise
-    /// `listen.kafka`.
-    pub fn advertised_kafka(&self) -> Option<HostPort> {
-        let listen = self.listen_kafka.clone()?;
-        Some(self.advertise_kafka.clone().unwrap_or(listen))
-    }
-
-    /// Address at which HTTP clients reach this node, if it serves them: `advertise.http`, otherwise
-    /// `listen.http`.
-    pub fn advertised_http(&self) -> Option<HostPort> {
-        let listen = self.listen_http.clone()?;
-        Some(self.advertise_http.clone().unwrap_or(listen))
-    }
-
-    /// Address at which other nodes reach this node: `advertise.peer`, otherwise this node's entry in
-    /// `form.cluster`, otherwise `listen.peer`.
-    pub fn advertised_peer(&self) -> HostPort {
-        let formed = || self.form_cluster.as_ref().and_then(|nodes| nodes.0.get(&self.node_id)).cloned();
-        self.advertise_peer.clone().or_else(formed).unwrap_or_else(|| self.listen_peer.clone())
     }
 }

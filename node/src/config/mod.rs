@@ -25,6 +25,7 @@ mod aliases;
 mod docs;
 mod kafka_keys;
 mod keys;
+mod listeners;
 mod security;
 mod source;
 mod tls;
@@ -39,6 +40,9 @@ pub use aliases::{ALIASES, Alias, Translated, translate};
 pub use docs::{markdown, sample_toml};
 pub use kafka_keys::{WithoutEquivalent, without_equivalent};
 pub use keys::{KEYS, Key, NodeConfig, key};
+pub use listeners::{
+    ByListener, Listener, ListenerProtocol, ListenerSettings, SecurityProtocol, TlsSettings,
+};
 pub use security::{AuditLog, ClientAuthentication, Principals, TopicRights, without_secrets};
 pub use source::{
     ConfigError, ConfigFile, Loaded, Origin, Problem, Sources, import_advice, load, suggest, unquoted,

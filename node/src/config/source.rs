@@ -141,6 +141,12 @@ struct Merge {
 
 impl Merge {
     fn set(&mut self, name: &str, value: &str, origin: Origin) {
+        if let Some(set) = self.config.set_for_listener(name, value) {
+            return match set {
+                Ok(row) => drop(self.origins.insert(row, origin)),
+                Err(why) => self.problem(origin, format!("{name}: {why}")),
+            };
+        }
         let Translated { key, value, rank } = match translate(name, value) {
             None => return self.unknown(name, value, origin),
             Some(Err(why)) => return self.problem(origin, format!("{name}: {why}")),
@@ -187,6 +193,8 @@ impl Merge {
             let (origin, value) = (Origin::Env(variable.clone()), unquoted(value));
             if let Some(name) = names().find(|name| Notation::Variable.name(name) == *variable) {
                 self.set(name, value, origin);
+            } else if let Some(name) = super::listeners::key_of_variable(variable) {
+                self.set(&name, value, origin);
             } else if !NOT_KEYS.contains(&variable.as_str()) && !set_by_kubernetes(variable) {
                 let name = variable[PREFIX.len()..].to_lowercase().replace('_', ".");
                 let advice = advice(&name, value, Notation::Variable).unwrap_or_else(|| SEE_LIST.to_owned());

@@ -161,35 +161,31 @@ impl NodeConfig {
 
     /// Checks the rules between the keys that begin with `tls.`.
     pub(super) fn check_tls(&self, refuse: &mut dyn FnMut(&'static str, String)) {
-        let (of_peers, of_clients): (Vec<TlsListener>, Vec<TlsListener>) =
-            self.tls_listeners.iter().partition(|listener| **listener == TlsListener::Peer);
-        let clients: Vec<&str> = of_clients.iter().map(|listener| listener.name()).collect();
-        let clients = clients.join(",");
+        let listeners = self.client_listeners();
+        let mut missing = Vec::new();
         let mut must = |key, file: &Option<String>, why: &str| {
-            if file.is_none() {
+            if file.is_none() && !missing.contains(&key) {
+                missing.push(key);
                 refuse(key, format!("must be given: {why}"));
             }
         };
-        if !of_clients.is_empty() {
-            let why = format!("tls.listeners is {clients}");
-            must("tls.certificate.file", &self.tls_certificate_file, &why);
-            must("tls.key.file", &self.tls_key_file, &why);
-            if self.tls_client_auth != TlsClientAuth::None {
-                must(
-                    "tls.ca.file",
-                    &self.tls_ca_file,
-                    "it verifies the clients' certificates (tls.client.auth)",
-                );
-            }
-            if self.uses_tls(TlsListener::Grpc) && self.listen_http.is_some() {
-                must(
-                    "tls.ca.file",
-                    &self.tls_ca_file,
-                    "the HTTP gateway verifies the certificates of the nodes with it",
-                );
+        for listener in &listeners {
+            let Some(tls) = &listener.tls else { continue };
+            let why = format!("the listener {} uses TLS", listener.name);
+            must("tls.certificate.file", &tls.certificate_file, &why);
+            must("tls.key.file", &tls.key_file, &why);
+            if tls.client_auth != TlsClientAuth::None {
+                must("tls.ca.file", &tls.ca_file, "it verifies the clients' certificates (tls.client.auth)");
             }
         }
-        if !of_peers.is_empty() {
+        if self.uses_tls(TlsListener::Grpc) && self.listen_http.is_some() {
+            must(
+                "tls.ca.file",
+                &self.tls_ca_file,
+                "the HTTP gateway verifies the certificates of the nodes with it",
+            );
+        }
+        if self.uses_tls(TlsListener::Peer) {
             let why = "tls.listeners has peer, and this is the certificate for the other nodes";
             must("tls.certificate.file", &self.peer_certificate_file(), why);
             must("tls.key.file", &self.peer_key_file(), why);
@@ -201,7 +197,9 @@ impl NodeConfig {
                 "and tls.peer.key.file belong together: give both or neither".to_owned(),
             );
         }
-        if self.tls_client_auth != TlsClientAuth::None && of_clients.is_empty() {
+        if self.tls_client_auth != TlsClientAuth::None
+            && listeners.iter().all(|listener| listener.tls.is_none())
+        {
             refuse(
                 "tls.client.auth",
                 "has no effect while tls.listeners has none of grpc, kafka and http".to_owned(),
@@ -211,10 +209,8 @@ impl NodeConfig {
             let message = format!("has {}, which is not in tls.listeners", other.name());
             refuse("tls.optional.listeners", message);
         }
-        for (listener, key, bound) in [
-            (TlsListener::Kafka, "listen.kafka", self.listen_kafka.is_some()),
-            (TlsListener::Http, "listen.http", self.listen_http.is_some()),
-        ] {
+        for (listener, key) in [(TlsListener::Kafka, "listen.kafka"), (TlsListener::Http, "listen.http")] {
+            let bound = listeners.iter().any(|known| TlsListener::from(known.protocol) == listener);
             if self.uses_tls(listener) && !bound {
                 let message = format!("has {}, but {key} is not set", listener.name());
                 refuse("tls.listeners", message);

@@ -57,63 +57,7 @@ impl NodeConfig {
                 Some(_) => {}
             }
         }
-        for (key, listen, advertised) in [
-            ("advertise.grpc", &self.listen_grpc, self.advertised_grpc()),
-            ("advertise.peer", &self.listen_peer, self.advertised_peer()),
-        ]
-        .into_iter()
-        .chain(
-            self.listen_kafka.as_ref().zip(self.advertised_kafka()).map(|(l, a)| ("advertise.kafka", l, a)),
-        )
-        .chain(self.listen_http.as_ref().zip(self.advertised_http()).map(|(l, a)| ("advertise.http", l, a)))
-        {
-            if advertised.is_unspecified() {
-                let of = key.replace("advertise", "listen");
-                refuse(
-                    key,
-                    format!("must be given when {of} is {listen}: others cannot connect to {advertised}"),
-                );
-            }
-        }
-        match &self.listen_kafka {
-            None if self.advertise_kafka.is_some() => {
-                refuse("advertise.kafka", "has no effect without listen.kafka".to_owned());
-            }
-            Some(listen) if *listen == self.listen_grpc || *listen == self.listen_peer => {
-                refuse(
-                    "listen.kafka",
-                    format!("is another listener's address ({listen}); each needs its own port"),
-                );
-            }
-            Some(_) if i32::try_from(self.node_id.get()).is_err() => {
-                refuse(
-                    "listen.kafka",
-                    "needs a node.id of at most 2147483647, as Kafka has 32 bits for it".to_owned(),
-                );
-            }
-            _ => {}
-        }
-        match &self.listen_http {
-            None if self.advertise_http.is_some() => {
-                refuse("advertise.http", "has no effect without listen.http".to_owned());
-            }
-            Some(listen)
-                if [&self.listen_grpc, &self.listen_peer].contains(&listen)
-                    || self.listen_kafka.as_ref() == Some(listen) =>
-            {
-                refuse(
-                    "listen.http",
-                    format!("is another listener's address ({listen}); each needs its own port"),
-                );
-            }
-            _ => {}
-        }
-        if self.listen_grpc == self.listen_peer {
-            refuse(
-                "listen.peer",
-                format!("is the same as listen.grpc ({}); they need two ports", self.listen_grpc),
-            );
-        }
+        self.check_listeners(&mut refuse);
 
         self.check_tls(&mut refuse);
 

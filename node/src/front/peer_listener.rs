@@ -3,14 +3,15 @@
 //!
 //! ```text
 //! net::Acceptor ─▶ first 8 bytes ─┬─ replica::PREFACE ─▶ replica::serve
+//!                                 ├─ internal::PREFACE ▶ the gRPC server for gateways
 //!                                 └─ anything else ────▶ tonic, which reads them again
 //! ```
 //!
 //! Limited are connections and the time for their first bytes (both by the acceptor), replication streams,
 //! and connections that wait for tonic.
 
-use crate::config::TlsListener;
 use crate::env::Listener;
+use crate::net::internal::{self, InternalListener};
 use crate::net::{Acceptor, Limits, MAX_PEER_CONNECTIONS, ServedIo};
 use crate::partition::broker::Broker;
 use crate::partition::replica;
@@ -29,14 +30,20 @@ const GRPC_QUEUE: usize = 64;
 pub fn start(
     broker: Arc<Broker>,
     listener: Box<dyn Listener>,
+    gateways: InternalListener,
 ) -> (impl Future<Output = ()> + Send, ReceiverStream<io::Result<ServedIo>>) {
     let (grpc, connections) = mpsc::channel(GRPC_QUEUE);
-    (accept(broker, listener, grpc), ReceiverStream::new(connections))
+    (accept(broker, listener, grpc, gateways), ReceiverStream::new(connections))
 }
 
-async fn accept(broker: Arc<Broker>, listener: Box<dyn Listener>, grpc: mpsc::Sender<io::Result<ServedIo>>) {
+async fn accept(
+    broker: Arc<Broker>,
+    listener: Box<dyn Listener>,
+    grpc: mpsc::Sender<io::Result<ServedIo>>,
+    gateways: InternalListener,
+) {
     let stopping = broker.context().stopping.clone();
-    let tls = broker.context().tls.listener(TlsListener::Peer);
+    let tls = broker.context().tls.peer_listener();
     let mut acceptor = Acceptor::new("peer", listener, Limits::new(MAX_PEER_CONNECTIONS)).with_tls(tls);
     broker.context().meters.add_listener(acceptor.connections());
     let streams = Arc::new(Semaphore::new(MAX_REPLICATION_STREAMS));
@@ -44,12 +51,12 @@ async fn accept(broker: Arc<Broker>, listener: Box<dyn Listener>, grpc: mpsc::Se
         loop {
             let io = acceptor.next().await;
             let (broker, streams, grpc) = (broker.clone(), streams.clone(), grpc.clone());
-            let stopping = stopping.clone();
+            let (stopping, gateways) = (stopping.clone(), gateways.clone());
             crate::env::spawn(async move {
                 tokio::select! {
                     biased;
                     () = stopping.cancelled() => {}
-                    () = serve_connection(broker, io, &streams, &grpc) => {}
+                    () = serve_connection(broker, io, &streams, &grpc, &gateways) => {}
                 }
             });
         }
@@ -66,10 +73,16 @@ async fn serve_connection(
     mut io: ServedIo,
     streams: &Arc<Semaphore>,
     grpc: &mpsc::Sender<io::Result<ServedIo>>,
+    gateways: &InternalListener,
 ) {
     let mut first = [0; replica::PREFACE.len()];
     if io.read_exact(&mut first).await.is_err() {
         // A port scan, a health check or an attack: there is nothing to answer.
+        return;
+    }
+    if first == internal::PREFACE {
+        io.handshake_is_done();
+        let _ = gateways.serve(io.without_certificate()).await; // Fails only when the node stops.
         return;
     }
     if first != replica::PREFACE {

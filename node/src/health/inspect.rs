@@ -3,12 +3,17 @@
 //! It returns values, not references: readers cannot change the node, and hold no lock longer than a
 //! partition's short one.
 
+use crate::config::ListenerProtocol;
 use crate::context::Context;
 use crate::error::ServeError;
 use crate::link::Links;
+use crate::net::addresses::Addresses;
+use crate::net::internal::{self, InternalListener};
 use crate::partition::broker::Broker;
+use std::io;
 use std::sync::Arc;
-use strandline_metadata::Image;
+use strandline_metadata::{Image, MetadataVersion};
+use strandline_raft::io::BoxedIo;
 use strandline_record::{BrokerEpoch, BrokerId, Offset, TopicPartition};
 
 pub use crate::partition::{PartitionOffsets, ReplicaRole};
@@ -21,11 +26,43 @@ pub struct Inspect {
     context: Arc<Context>,
     broker: Arc<Broker>,
     links: Arc<Links>,
+    addresses: Arc<Addresses>,
+    gateways: InternalListener,
 }
 
 impl Inspect {
-    pub(crate) fn new(links: Arc<Links>) -> Self {
-        Inspect { context: links.context.clone(), broker: links.broker.clone(), links }
+    pub(crate) fn new(links: Arc<Links>, addresses: Arc<Addresses>, gateways: InternalListener) -> Self {
+        Inspect { context: links.context.clone(), broker: links.broker.clone(), links, addresses, gateways }
+    }
+
+    /// Opens a gRPC connection for the gateway in this process to the node with this peer or gRPC address. Returns `None`
+    /// for another node before metadata version 9: the gateway must use its gRPC listener.
+    pub async fn connect_gateway(&self, address: &str) -> Option<io::Result<BoxedIo>> {
+        let image = self.image();
+        if address == self.context.advertised_peer() {
+            return Some(self.gateways.connect().await);
+        }
+        // A node that has not heard of the upgrade yet names gRPC addresses.
+        let endpoints = || image.brokers.values().map(|broker| (broker.id, &broker.endpoints));
+        let by_peer = endpoints().find(|(_, endpoints)| *endpoints.peer == *address);
+        match by_peer.or_else(|| endpoints().find(|(_, endpoints)| *endpoints.grpc == *address)) {
+            Some((id, _)) if id == self.node() => Some(self.gateways.connect().await),
+            _ if image.metadata_version < MetadataVersion::V9 => None,
+            Some((_, endpoints)) => Some(internal::connect(&self.context.peers, &endpoints.peer).await),
+            None => Some(internal::connect(&self.context.peers, address).await),
+        }
+    }
+
+    /// Returns the address of a node for any protocol, as the clients of this node's listener `listener` should see it.
+    pub fn address_for(
+        &self,
+        listener: &str,
+        protocol: ListenerProtocol,
+        node: BrokerId,
+    ) -> Option<Arc<str>> {
+        let listener = self.addresses.listeners().iter().find(|known| *known.name == *listener)?;
+        let image = self.image();
+        self.addresses.beside(listener, protocol, &image, image.broker(node)?)
     }
 
     /// A token with which the gateway in this process logs in at any node of the cluster. Valid for ten minutes;

@@ -1,12 +1,12 @@
 //! The node's report about itself, for `cluster status`, `cluster doctor` and the dashboard.
 
-use crate::config::{KEYS, NodeConfig, without_secrets};
+use crate::config::{KEYS, Listener, NodeConfig, without_secrets};
 use crate::context::Context;
 use crate::net::strangers;
 use crate::partition::broker::Broker;
 use std::collections::BTreeMap;
 use strandline_raft::MemberProgress;
-use strandline_wire::v1::{MetadataMember, NodeReport};
+use strandline_wire::v1::{ListenerReport, MetadataMember, NodeReport};
 
 /// Returns the report of this node. Figures are optional, because gathering them visits every partition.
 pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
@@ -33,6 +33,17 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
         open_to_strangers: strangers::is_open(&context.config),
         metadata_members: metadata_members(context),
         figures: if with_figures { super::metrics::figures(broker) } else { BTreeMap::new() },
+        listeners: context.config.client_listeners().iter().map(listener).collect(),
+    }
+}
+
+fn listener(listener: &Listener) -> ListenerReport {
+    ListenerReport {
+        name: listener.name.to_string(),
+        protocol: listener.protocol.name().to_owned(),
+        security_protocol: listener.security_protocol().to_string(),
+        bound: listener.bound.to_string(),
+        advertised: listener.advertised.to_string(),
     }
 }
 

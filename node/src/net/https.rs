@@ -1,13 +1,15 @@
-//! The TLS listener of the HTTP gateway, which runs in the same process as a node or in a separate one.
+//! A listener of the HTTP gateway, which runs in the same process as a node or in a separate one.
 
 use super::accept::{Acceptor, Limits, ServedIo};
+use super::introduction::Introducer;
 use super::tls::NodeTls;
-use crate::config::{HostPort, NodeConfig, TlsListener};
+use crate::config::{Listener, NodeConfig};
 use crate::env::Env;
 use std::io;
 use std::sync::Arc;
+use uuid::Uuid;
 
-/// Accepts HTTPS connections.
+/// Accepts HTTP connections, with TLS if the listener has it.
 pub struct HttpsListener {
     acceptor: Acceptor,
     address: String,
@@ -20,7 +22,7 @@ impl std::fmt::Debug for HttpsListener {
     }
 }
 
-/// Reason why an HTTPS listener cannot be opened.
+/// Reason why an HTTP listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpsError {
     /// A certificate file cannot be used.
@@ -31,21 +33,24 @@ pub enum HttpsError {
 }
 
 impl HttpsListener {
-    /// Listens on `address` with the certificate that the configuration names.
+    /// Binds one of the listeners of `config`. `cluster` returns the cluster of the node in this process, if there is one.
     pub async fn bind(
         config: &NodeConfig,
         env: &Arc<dyn Env>,
-        address: &HostPort,
+        listener: &Listener,
+        cluster: Arc<dyn Fn() -> Option<Uuid> + Send + Sync>,
     ) -> Result<Self, HttpsError> {
-        let only_http = NodeConfig { tls_listeners: vec![TlsListener::Http], ..config.clone() };
-        let tls = NodeTls::open(&only_http, env).map_err(HttpsError::Files)?;
-        let listener = env.listen(&address.to_string()).await?;
-        let address = listener.local_addr()?;
-        let acceptor = Acceptor::new("HTTP", listener, Limits::new(config.max_connections));
-        Ok(HttpsListener { acceptor: acceptor.with_tls(tls.listener(TlsListener::Http)), address, tls })
+        let tls =
+            NodeTls::for_clients(config, env, std::slice::from_ref(listener)).map_err(HttpsError::Files)?;
+        let socket = env.listen(&listener.bound.to_string()).await?;
+        let address = socket.local_addr()?;
+        let acceptor = Acceptor::new(listener.label(), socket, Limits::new(listener.max_connections))
+            .with_tls(tls.listener(&listener.name))
+            .with_introducer(Introducer { node: config.node_id, listener: listener.name.clone(), cluster });
+        Ok(HttpsListener { acceptor, address, tls })
     }
 
-    /// Returns the next connection whose TLS handshake is complete. Cancel safe.
+    /// Returns the next connection, after its TLS handshake if it has one. Cancel safe.
     pub async fn accept(&mut self) -> ServedIo {
         let mut io = self.acceptor.next().await;
         // The gateway waits for the first request.

@@ -1,8 +1,11 @@
 //! gRPC servers and clients on the sockets of [`Env`](crate::env::Env).
 
 mod accept;
+pub mod addresses;
 mod first_bytes;
 pub mod https;
+pub mod internal;
+pub mod introduction;
 pub mod notices;
 pub mod peers;
 pub mod strangers;

@@ -1,40 +1,33 @@
 //! Whether a node serves people whom nobody has let in: listeners that other machines can reach, without
 //! authentication.
 
-use crate::config::{ClientAuthentication, HostPort, NodeConfig, TlsClientAuth, TlsListener};
-use std::net::IpAddr;
+use crate::config::{HostPort, NodeConfig, TlsListener};
 
 /// Whether strangers can read or change something on this node.
 pub fn is_open(config: &NodeConfig) -> bool {
     !open_listeners(config).is_empty()
 }
 
-/// Returns the keys of the listeners that other machines can reach and that ask nobody who they are, with their
+/// Returns the keys or names of the listeners that other machines can reach and that ask nobody who they are, with their
 /// addresses.
-fn open_listeners(config: &NodeConfig) -> Vec<(&'static str, &HostPort)> {
-    let logs_in = config.client_authentication == ClientAuthentication::Required;
+fn open_listeners(config: &NodeConfig) -> Vec<(String, HostPort)> {
     // Without a login, somebody may do what the rules allow to everybody.
     let has_rules = config.authorizer_enable && !config.allow_everyone_if_no_acl_found;
-    let is_known = |listener| {
-        let shows_certificate = config.client_auth(listener) == TlsClientAuth::Required;
-        logs_in || has_rules || (config.demands_tls(listener) && shows_certificate)
-    };
-    let all = [
-        ("listen.grpc", Some(&config.listen_grpc), is_known(TlsListener::Grpc)),
-        ("listen.kafka", config.listen_kafka.as_ref(), is_known(TlsListener::Kafka)),
-        ("listen.http", config.listen_http.as_ref(), is_known(TlsListener::Http)),
-        ("listen.peer", Some(&config.listen_peer), config.demands_tls(TlsListener::Peer)),
-    ];
-    all.into_iter()
-        .filter_map(|(key, address, known)| Some((key, address?, known)))
-        .filter(|(_, address, known)| !known && !is_loopback(address))
-        .map(|(key, address, _)| (key, address))
-        .collect()
-}
-
-fn is_loopback(address: &HostPort) -> bool {
-    let host = address.host.trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+    let mut open = Vec::new();
+    for listener in
+        config.client_listeners().into_iter().filter(|listener| !has_rules && !listener.authenticates())
+    {
+        let key = format!("listen.{}", listener.protocol.name());
+        open.push((
+            if listener.is_named() { format!("the listener {}", listener.name) } else { key },
+            listener.bound,
+        ));
+    }
+    if !config.demands_tls(TlsListener::Peer) {
+        open.push(("listen.peer".to_owned(), config.bound_peer()));
+    }
+    open.retain(|(_, address)| !address.is_loopback());
+    open
 }
 
 /// Logs a warning if strangers can use this node.
@@ -54,6 +47,7 @@ pub fn warn_if_open(config: &NodeConfig) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::ClientAuthentication;
 
     #[test]
     fn a_listener_is_open_if_others_can_reach_it_and_nobody_must_log_in() {
@@ -64,8 +58,8 @@ mod tests {
         };
         let address = |text: &str| text.parse::<HostPort>().unwrap();
         assert_eq!(open(|_| {}), [""; 0], "the defaults serve this machine only");
-        assert!(is_loopback(&address("[::1]:1")) && is_loopback(&address("127.8.0.1:1")));
-        assert!(!is_loopback(&address("0.0.0.0:1")) && !is_loopback(&address("node-1:1")));
+        assert!(address("[::1]:1").is_loopback() && address("127.8.0.1:1").is_loopback());
+        assert!(!address("0.0.0.0:1").is_loopback() && !address("node-1:1").is_loopback());
         let everywhere = |config: &mut NodeConfig| {
             config.listen_grpc = "0.0.0.0:7070".parse().unwrap();
             config.listen_peer = "10.0.0.1:7170".parse().unwrap();

@@ -8,25 +8,21 @@
 //! ```
 
 mod background;
+mod clients;
 mod dedup;
 mod paced;
 mod transactions;
 
 use crate::access;
-use crate::config::{NodeConfig, TlsListener};
+use crate::config::NodeConfig;
 use crate::context::Context;
 use crate::controller::Controller;
 use crate::controller::settings;
 use crate::env::Env;
 use crate::env::descriptors;
 use crate::error::RunError;
-use crate::front::grpc::{
-    AccessFront, GrpcFront, LinksFront, LoginLayer, OperationsFront, RegistryFront, TransactionsFront,
-};
-use crate::front::kafka::KafkaFront;
 use crate::front::peer_listener;
 use crate::front::peer_service::PeerService;
-use crate::front::spans;
 use crate::group::Groups;
 use crate::health::cluster_log;
 use crate::health::inspect::Inspect;
@@ -36,6 +32,8 @@ use crate::membership::majority;
 use crate::membership::removal;
 use crate::membership::session::Session;
 use crate::net;
+use crate::net::addresses::Addresses;
+use crate::net::internal::InternalListener;
 use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
 use crate::partition::broker::Broker;
@@ -45,17 +43,12 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_metadata::MetadataVersion;
 use strandline_raft::io::Connect;
 use strandline_raft::{LogConfig, RaftConfig, RaftHandle};
 use strandline_storage::disk::Watchdog;
 use strandline_storage::{RecoveryReport, Store, StoreConfig, TIME_UNKNOWN};
 use strandline_wire::peer::peer_server::PeerServer;
-use strandline_wire::v1::access_server::AccessServer;
-use strandline_wire::v1::links_server::LinksServer;
-use strandline_wire::v1::operations_server::OperationsServer;
-use strandline_wire::v1::registry_server::RegistryServer;
-use strandline_wire::v1::strandline_server::StrandlineServer;
-use strandline_wire::v1::transactions_server::TransactionsServer;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -110,16 +103,13 @@ async fn run_node(
             violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
         ));
     }
+    let config = config.with_host_name(&env.host());
     let disk = env.disk();
     let workers = env.workers();
     Watchdog::start(disk.clone(), config.disk_hang_timeout, &*workers);
     // Listeners come first, so that a port in use is reported before anything on disk changes.
-    let peer_listener = listen(&env, &config.listen_peer.to_string()).await?;
-    let grpc_listener = listen(&env, &config.listen_grpc.to_string()).await?;
-    let kafka_listener = match &config.listen_kafka {
-        Some(addr) => Some(env.reserve(&addr.to_string()).await.map_err(cannot_listen(&addr.to_string()))?),
-        None => None,
-    };
+    let peer_listener = listen(&env, &config.bound_peer().to_string()).await?;
+    let sockets = clients::Sockets::bind(&config, &env).await?;
     if config.form_cluster.is_none()
         && config.join.is_empty()
         && matches!(Store::is_new(&*disk, &config.data_dir), Ok(true))
@@ -142,26 +132,29 @@ async fn run_node(
     let broker = Broker::new(context.clone());
     let groups = Groups::new(context.clone());
     let links = Links::new(broker.clone());
-    on_start(Inspect::new(links.clone()));
+    let addresses = Addresses::new(&context.config);
+    let (gateways, gateway_connections) = InternalListener::new();
+    on_start(Inspect::new(links.clone(), addresses.clone(), gateways.clone()));
     let controller = Controller::new(context.clone());
     let session = Arc::new(Session::default());
     let gate = RaftGate::default();
 
     let tasks = CriticalTasks { tracker: TaskTracker::new(), env: context.env.clone() };
-    tasks.spawn("peer listener", serve_peers(&context, &broker, &controller, &links, &gate, peer_listener));
+    tasks.spawn(
+        "peer listener",
+        serve_peers(&context, &broker, &controller, &links, &gate, peer_listener, gateways),
+    );
     let service = Arc::new(Service {
         broker: broker.clone(),
         groups: groups.clone(),
         controller: controller.clone(),
         links: links.clone(),
+        addresses,
+        listener: context.config.internal_listener(),
     });
-    tasks.spawn("gRPC listener", serve_grpc(&service, grpc_listener));
+    sockets.serve(&tasks, &service, gateway_connections);
     tasks.spawn("logins", access::keep(context.access.clone(), stopping.clone()));
     tasks.spawn("settings", settings::follow(context.clone()));
-    if let Some(listener) = kafka_listener {
-        let front = KafkaFront::new(service);
-        tasks.spawn("Kafka listener", front.serve(listener));
-    }
 
     let observed = context.clone();
     let problems = async move { observed.problems.run(&observed.stopping).await };
@@ -181,7 +174,15 @@ async fn run_node(
         tasks.spawn("controller", controller.clone().run());
         tasks.spawn("missing nodes", majority::report(context.clone(), session.clone()));
         let cluster_id = lifecycle::cluster_identity(&context).await?;
-        lifecycle::register(&context, cluster_id).await
+        let epoch = lifecycle::register(&context, cluster_id).await?;
+        // Before the session, so that clients are never sent to the addresses of an earlier process.
+        let publishing = lifecycle::publish_listeners(context.clone());
+        if context.image().metadata_version >= MetadataVersion::V9 {
+            publishing.await;
+        } else {
+            tasks.spawn("listeners", publishing);
+        }
+        Ok(epoch)
     };
     let mut dismissed = Box::pin(removal::wait_until_dismissed(&context, &session));
     let registered = tokio::select! {
@@ -356,6 +357,7 @@ fn serve_peers(
     links: &Arc<Links>,
     gate: &RaftGate,
     listener: Box<dyn crate::env::Listener>,
+    gateways: InternalListener,
 ) -> impl Future<Output = ()> + use<> {
     let service = PeerServer::new(PeerService {
         broker: broker.clone(),
@@ -376,40 +378,11 @@ fn serve_peers(
         });
     let router = net::server().add_service(service).add_service(guarded);
     let stopping = context.stopping.clone();
-    let (accepting, connections) = peer_listener::start(broker.clone(), listener);
+    let (accepting, connections) = peer_listener::start(broker.clone(), listener, gateways);
     async move {
         let serving = router.serve_with_incoming_shutdown(connections, stopping.cancelled());
         let serving = async { tokio::join!(serving, accepting).0 };
         until_stopped(serving, &stopping, "the peer listener ended").await;
-    }
-}
-
-fn serve_grpc(
-    service: &Arc<Service>,
-    listener: Box<dyn crate::env::Listener>,
-) -> impl Future<Output = ()> + use<> {
-    let context = service.context();
-    let strandline = StrandlineServer::new(GrpcFront { service: service.clone() });
-    let transactions = TransactionsServer::new(TransactionsFront { service: service.clone() });
-    let idle = context.config.connections_max_idle;
-    let router = net::client_server(idle)
-        .trace_fn(spans::call_span)
-        .layer(LoginLayer::new(service.clone()))
-        .add_service(strandline.max_decoding_message_size(net::MAX_MESSAGE))
-        .add_service(OperationsServer::new(OperationsFront { service: service.clone() }))
-        .add_service(transactions.max_decoding_message_size(net::MAX_MESSAGE))
-        .add_service(LinksServer::new(LinksFront { service: service.clone() }))
-        .add_service(AccessServer::new(AccessFront { service: service.clone() }))
-        .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
-    let stopping = context.stopping.clone();
-    let acceptor = net::Acceptor::new("gRPC", listener, net::Limits::new(context.config.max_connections))
-        .with_idle((!context.access.login_required()).then_some(idle))
-        .with_tls(context.tls.listener(TlsListener::Grpc));
-    context.meters.add_listener(acceptor.connections());
-    async move {
-        let connections = net::incoming(acceptor);
-        let serving = router.serve_with_incoming_shutdown(connections, stopping.cancelled());
-        until_stopped(serving, &stopping, "the gRPC listener ended").await;
     }
 }
 

@@ -26,21 +26,28 @@ pub use caller::{Caller, TopicRef};
 pub use groups::{OffsetChange, OffsetToCommit};
 pub use records::{Appends, FetchWait, Replicas};
 
+use crate::config::{Listener, ListenerProtocol};
 use crate::context::Context;
 use crate::controller::Controller;
 use crate::error::ServeError;
 use crate::group::Groups;
 use crate::link::Links;
+use crate::net::addresses::Addresses;
+use crate::net::introduction::Introducer;
+use crate::net::{Acceptor, Limits};
 use crate::partition::broker::Broker;
 use std::sync::Arc;
 use strandline_metadata::Image;
 
-/// The parts of a node that serve clients.
+/// The parts of a node that serve the clients of one listener.
+#[derive(Clone)]
 pub struct Service {
     pub broker: Arc<Broker>,
     pub groups: Arc<Groups>,
     pub controller: Arc<Controller>,
     pub links: Arc<Links>,
+    pub addresses: Arc<Addresses>,
+    pub listener: Listener,
 }
 
 impl Service {
@@ -48,10 +55,40 @@ impl Service {
         self.broker.context()
     }
 
+    /// Returns the same parts for the clients of another listener.
+    pub fn for_listener(&self, listener: Listener) -> Arc<Self> {
+        Arc::new(Service { listener, ..self.clone() })
+    }
+
+    /// Returns an acceptor with the listener's TLS and limits, and adds it to the metrics.
+    pub fn acceptor(&self, socket: Box<dyn crate::env::Listener>) -> Acceptor {
+        let (context, listener) = (self.context(), &self.listener);
+        let metadata = context.metadata.clone();
+        let cluster = Arc::new(move || metadata.image().cluster_id);
+        let acceptor = Acceptor::new(listener.label(), socket, Limits::new(listener.max_connections))
+            .with_tls(context.tls.listener(&listener.name))
+            .with_introducer(Introducer { node: context.id, listener: listener.name.clone(), cluster });
+        context.meters.add_listener(acceptor.connections());
+        acceptor
+    }
+
+    /// Returns the address at which the clients of this listener reach a broker; `None` if they cannot.
+    pub fn address_of(&self, image: &Image, broker: &strandline_metadata::Broker) -> Option<Arc<str>> {
+        self.addresses.of(&self.listener, image, broker)
+    }
+
+    /// Whether the caller of a gateway must log in. `is_demanded` is what the gateway says. Only a gateway inside a node
+    /// may waive the login, and only if this node has an HTTP listener without logins too.
+    pub fn caller_must_log_in(&self, is_demanded: bool) -> bool {
+        let is_open =
+            |listener: &Listener| listener.protocol == ListenerProtocol::Http && !listener.login_required;
+        let may_waive = self.listener.is_internal() && self.addresses.listeners().iter().any(is_open);
+        is_demanded || (self.listener.login_required && !may_waive)
+    }
+
     /// Whether everybody may do everything, so that clients need no identity.
     pub fn is_open(&self) -> bool {
-        let access = &self.context().access;
-        !access.login_required() && !access.rules_apply()
+        !self.listener.login_required && !self.context().access.rules_apply()
     }
 
     /// Returns an error until this process is registered, because its image may date from before the restart.

@@ -2,8 +2,6 @@
 
 use crate::exit::{Exit, Failure};
 use crate::pipeline::{self, IngestConfig};
-use axum::serve::{Listener, ListenerExt};
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use strandline_client::{Client, ClientBuilder};
 use strandline_demo::Demonstration;
@@ -43,7 +41,7 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
     GatewayConfig {
         name: config.advertised_http().map_or_else(|| "a gateway".to_owned(), |address| address.to_string()),
         default_topic: config.http_default_topic.clone(),
-        max_connections: config.max_connections,
+        max_connections: crate::https::listeners(config).map(|listener| listener.max_connections).sum(),
         max_body_bytes: bytes(config.http_max_body_bytes),
         request_timeout: config.http_request_timeout,
         max_inflight_requests: config.http_max_inflight_requests,
@@ -64,18 +62,6 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
             https: config.uses_tls(TlsListener::Http),
         },
     }
-}
-
-/// Binds the HTTP listener. Callers do this first, so that a port in use is reported before anything else is
-/// done.
-pub async fn listen(address: &HostPort) -> Result<impl Listener<Addr = SocketAddr> + use<>, Failure> {
-    let bound = tokio::net::TcpListener::bind((address.host.trim_matches(['[', ']']), address.port)).await;
-    let listener = bound.map_err(|error| cannot_listen(address, &error))?;
-    Ok(listener.tap_io(|stream| {
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "could not set TCP_NODELAY on a connection");
-        }
-    }))
 }
 
 pub fn cannot_listen(address: &HostPort, error: &std::io::Error) -> Failure {
@@ -107,19 +93,4 @@ pub fn extensions(
     let mut extensions = pipeline::extensions(ingest, client)?;
     extensions.push(Arc::new(demonstration));
     Ok(extensions)
-}
-
-/// Address at which a gateway reaches the node in the same process.
-pub fn own_node(config: &NodeConfig) -> String {
-    if config.uses_tls(TlsListener::Grpc) {
-        // The name that the node's certificate has.
-        return config.advertised_grpc().to_string();
-    }
-    let listen = &config.listen_grpc;
-    match listen.host.as_str() {
-        "0.0.0.0" => HostPort::new("127.0.0.1", listen.port),
-        "[::]" => HostPort::new("[::1]", listen.port),
-        _ => listen.clone(),
-    }
-    .to_string()
 }

@@ -1,99 +1,146 @@
-//! The listener of a gateway in this process, with TLS if `tls.listeners` has `http`, and how that gateway reaches
-//! nodes that use TLS.
+//! The listeners of a gateway in this process, and how the gateway inside a node reaches the nodes.
 
 use crate::exit::Failure;
 use crate::gateway_host;
-use axum::serve::Listener;
+use futures::FutureExt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use strandline_client::{Client, ClientBuilder, Connector, Tls};
-use strandline_node::config::{HostPort, NodeConfig, TlsListener};
+use strandline_client::{Client, ClientBuilder, Connector, Tls, tcp_connector};
+use strandline_gateway::extension::{Accepted, HttpListener};
+use strandline_node::config::{ClientAuthentication, Listener, ListenerProtocol, NodeConfig, TlsListener};
 use strandline_node::env::{Env, RealEnv};
-use strandline_node::{HttpsError, HttpsListener, NodeTls};
-use tokio::io::{AsyncRead, AsyncWrite};
+use strandline_node::inspect::Inspect;
+use strandline_node::{HttpsError, HttpsListener, NodeTls, ServedIo};
+use strandline_record::BrokerId;
 
 /// Interval between checks for changed certificate files.
 const CHECK: Duration = Duration::from_secs(3);
 
-/// The byte stream of a connection.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+/// The node in this process, once it has started.
+type Node = Arc<OnceLock<Inspect>>;
 
-pub enum HttpListener<P> {
-    Plain(P),
-    Tls(Box<HttpsListener>),
+/// The bound HTTP listeners; at least one.
+pub struct HttpListeners(Vec<(HttpsListener, Arc<dyn HttpListener>)>);
+
+/// A listener as the gateway sees it.
+#[derive(Debug)]
+struct Served {
+    listener: Listener,
+    /// Whether `client.authentication` is `required`.
+    cluster_logs_in: bool,
+    node: Node,
 }
 
-/// Binds the HTTP listener as the configuration wants it.
-pub async fn listen(
-    config: &NodeConfig,
-    address: &HostPort,
-) -> Result<impl Listener<Addr = SocketAddr> + use<>, Failure> {
-    if !config.uses_tls(TlsListener::Http) {
-        return gateway_host::listen(address).await.map(HttpListener::Plain);
+impl HttpListener for Served {
+    fn login_required(&self) -> Option<bool> {
+        Some(self.listener.login_required).filter(|own| *own != self.cluster_logs_in)
     }
+
+    fn is_https(&self) -> bool {
+        self.listener.tls.is_some()
+    }
+
+    fn addresses(&self, id: u64) -> Option<[String; 3]> {
+        let node = self.node.get()?;
+        Some([ListenerProtocol::Grpc, ListenerProtocol::Kafka, ListenerProtocol::Http].map(|protocol| {
+            let address = node.address_for(&self.listener.name, protocol, BrokerId(id));
+            address.as_deref().unwrap_or_default().to_owned()
+        }))
+    }
+}
+
+/// Returns the HTTP listeners of a configuration.
+pub fn listeners(config: &NodeConfig) -> impl Iterator<Item = Listener> + use<> {
+    config.client_listeners().into_iter().filter(|listener| listener.protocol == ListenerProtocol::Http)
+}
+
+/// Binds the HTTP listeners. Callers do this first, so that a port in use is reported before anything else is done.
+pub async fn listen(config: &NodeConfig, node: &Node) -> Result<HttpListeners, Failure> {
     let env: Arc<dyn Env> = Arc::new(RealEnv::new());
-    let listener = HttpsListener::bind(config, &env, address).await.map_err(|error| match error {
-        HttpsError::Files(why) => Failure::usage(why),
-        HttpsError::Listen(error) => gateway_host::cannot_listen(address, &error),
-    })?;
-    let tls = listener.tls();
-    tokio::spawn(async move {
-        loop {
-            tokio::time::sleep(CHECK).await;
-            let tls = tls.clone();
-            // Fails only when the process ends.
-            let _ = tokio::task::spawn_blocking(move || tls.check_files()).await;
+    let cluster_logs_in = config.client_authentication == ClientAuthentication::Required;
+    let mut all = HttpListeners(Vec::new());
+    for listener in listeners(config) {
+        let own = node.clone();
+        let cluster = Arc::new(move || own.get().and_then(|node| node.image().cluster_id));
+        let bound =
+            HttpsListener::bind(config, &env, &listener, cluster).await.map_err(|error| match error {
+                HttpsError::Files(why) => Failure::usage(why),
+                HttpsError::Listen(error) => gateway_host::cannot_listen(&listener.bound, &error),
+            })?;
+        if listener.tls.is_some() {
+            tokio::spawn(follow_files(bound.tls()));
         }
-    });
-    Ok(HttpListener::Tls(Box::new(listener)))
+        all.0.push((bound, Arc::new(Served { listener, cluster_logs_in, node: node.clone() })));
+    }
+    Ok(all)
 }
 
-impl<P: Listener<Addr = SocketAddr>> Listener for HttpListener<P> {
-    type Io = Box<dyn Io>;
-    type Addr = SocketAddr;
+async fn follow_files(tls: NodeTls) {
+    loop {
+        tokio::time::sleep(CHECK).await;
+        let tls = tls.clone();
+        // Fails only when the process ends.
+        let _ = tokio::task::spawn_blocking(move || tls.check_files()).await;
+    }
+}
 
-    async fn accept(&mut self) -> (Self::Io, SocketAddr) {
-        match self {
-            HttpListener::Plain(listener) => {
-                let (io, peer) = listener.accept().await;
-                (Box::new(io), peer)
-            }
-            HttpListener::Tls(listener) => {
-                let io = listener.accept().await;
-                let peer = io.remote().parse().expect("the system gives an address");
-                (Box::new(io), peer)
-            }
-        }
+impl axum::serve::Listener for HttpListeners {
+    type Io = ServedIo;
+    type Addr = Accepted;
+
+    async fn accept(&mut self) -> (ServedIo, Accepted) {
+        // The first one that is ready wins, so they take turns.
+        self.0.rotate_left(1);
+        let accepting: Vec<_> = self.0.iter_mut().map(|(bound, _)| bound.accept().boxed()).collect();
+        let (io, at) = futures::future::select_all(accepting).map(|(io, at, _)| (io, at)).await;
+        let peer = io.remote().parse().expect("the system gives an address");
+        (io, Accepted::new(peer, self.0[at].1.clone()))
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        match self {
-            HttpListener::Plain(listener) => listener.local_addr(),
-            HttpListener::Tls(listener) => listener.local_addr().parse().map_err(io::Error::other),
-        }
+    fn local_addr(&self) -> io::Result<Accepted> {
+        self.0[0].0.local_addr().parse::<SocketAddr>().map(Accepted::from).map_err(io::Error::other)
     }
 }
 
 /// Returns the client with which the gateway inside a node reaches it and the other nodes.
-pub fn client_of_own_node(config: &NodeConfig) -> ClientBuilder {
-    let client = Client::builder().bootstrap(gateway_host::own_node(config));
-    if !config.uses_tls(TlsListener::Grpc) {
-        return client;
-    }
-    if !config.demands_tls(TlsListener::Grpc) {
-        return client.connector(where_possible(config));
+pub fn client_of_own_node(config: &NodeConfig, node: &Node) -> ClientBuilder {
+    let (node, as_client) = (node.clone(), as_client(config));
+    let connector: Connector = Arc::new(move |address| {
+        let (node, as_client) = (node.get().cloned(), as_client.clone());
+        Box::pin(async move {
+            let starting = || io::Error::new(io::ErrorKind::ConnectionRefused, "this node is starting");
+            match node.ok_or_else(starting)?.connect_gateway(&address).await {
+                Some(io) => Ok(Box::new(io?) as Box<dyn strandline_client::Io>),
+                None => as_client(address).await,
+            }
+        })
+    });
+    Client::builder().bootstrap(config.advertised_peer().to_string()).connector(connector)
+}
+
+/// Returns a connector for the first gRPC listener of other nodes, which is needed before metadata version 9.
+fn as_client(config: &NodeConfig) -> Connector {
+    let first =
+        config.client_listeners().into_iter().find(|listener| listener.protocol == ListenerProtocol::Grpc);
+    let Some(settings) = first.and_then(|listener| listener.tls) else { return tcp_connector() };
+    if settings.optional {
+        return where_possible(config);
     }
     let mut tls = Tls::new();
-    if let Some(file) = &config.tls_ca_file {
+    if let Some(file) = &settings.ca_file {
         tls = tls.ca_file(file);
     }
-    if let (Some(certificate), Some(key)) = (&config.tls_certificate_file, &config.tls_key_file) {
+    if let (Some(certificate), Some(key)) = (&settings.certificate_file, &settings.key_file) {
         tls = tls.client_certificate_files(certificate, key);
     }
-    client.tls(tls)
+    match tls.connector(tcp_connector()) {
+        Ok(connector) => connector,
+        Err(error) => {
+            Arc::new(move |_| Box::pin(std::future::ready(Err(io::Error::other(error.to_string())))))
+        }
+    }
 }
 
 /// Returns a connector that uses TLS for the nodes that have it already, while a running cluster changes.

@@ -27,6 +27,7 @@ mod ingest_validation;
 mod ingest_webhooks;
 mod limits;
 mod links;
+mod listeners;
 mod load;
 mod main_job;
 mod membership;

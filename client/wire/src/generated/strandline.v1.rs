@@ -1347,6 +1347,25 @@ pub struct NodeReport {
         ::prost::alloc::string::String,
         Figure,
     >,
+    /// for clients
+    #[prost(message, repeated, tag = "17")]
+    pub listeners: ::prost::alloc::vec::Vec<ListenerReport>,
+}
+/// A listener for clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListenerReport {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// grpc, kafka or http
+    #[prost(string, tag = "2")]
+    pub protocol: ::prost::alloc::string::String,
+    /// PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL
+    #[prost(string, tag = "3")]
+    pub security_protocol: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub bound: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub advertised: ::prost::alloc::string::String,
 }
 /// The current value of a counter or gauge without labels.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,8 +1,8 @@
-//! Whether the gateway can serve: it reaches the cluster, and a majority of the voters agree.
+//! Whether the gateway can serve: it reaches the cluster at the addresses that the nodes name, and a majority of the voters agree.
 
 use super::problem::{self, LOGIN_OF_GATEWAY};
 use std::time::Duration;
-use strandline_client::{Client, ErrorKind};
+use strandline_client::{Broker, Client, Error, ErrorKind};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -13,6 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_millis(200);
 const MAY_NOT_DESCRIBE: &str =
     "the gateway's own user needs this right: strandline acl add --user GATEWAY --cluster --allow describe";
+const CHECK_ADDRESSES: &str = "give the gateway a listener whose advertised addresses it can reach; `strandline cluster doctor` checks them";
 
 /// Why the cluster cannot serve this gateway, and what to do.
 #[derive(Clone, Debug)]
@@ -53,7 +54,18 @@ async fn agreement(client: &Client, patient: bool) -> Result<(), NotReady> {
     let agreed = async {
         loop {
             match client.admin().cluster_status().await {
-                Ok(status) if status.confirmed => return Ok(()),
+                Ok(status) if status.confirmed => {
+                    let unreachable = |why| NotReady { why, hint: CHECK_ADDRESSES };
+                    last = unreachable(format!(
+                        "no node answered at its advertised address within {PATIENCE:?}"
+                    ));
+                    match reach_any(client, &status.brokers).await {
+                        Ok(()) => return Ok(()),
+                        Err(error) => {
+                            last = unreachable(format!("no node answers at its advertised address: {error}"))
+                        }
+                    }
+                }
                 Ok(status) => {
                     last =
                         no_majority(format!("node {} cannot reach a majority of the nodes", status.node_id));
@@ -74,4 +86,16 @@ async fn agreement(client: &Client, patient: bool) -> Result<(), NotReady> {
     };
     let agreed = tokio::time::timeout(PATIENCE, agreed).await;
     agreed.unwrap_or(Err(last))
+}
+
+/// Succeeds as soon as one node answers at the address to which records would go. The bootstrap address does not show that.
+async fn reach_any(client: &Client, brokers: &[Broker]) -> Result<(), Error> {
+    let admin = client.admin();
+    let reachable = brokers.iter().filter(|broker| !broker.grpc.is_empty());
+    let asked: Vec<_> =
+        reachable.map(|broker| Box::pin(admin.node_view(&broker.grpc, false, PATIENCE))).collect();
+    if asked.is_empty() {
+        return Ok(());
+    }
+    futures::future::select_ok(asked).await.map(drop)
 }

@@ -281,6 +281,7 @@ pub(crate) async fn cluster(State(app): State<AppState>, _: ReadRequest) -> Resu
     let status = app.client.admin().cluster_status().await?;
     let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let node = |broker: &Broker| {
+        let broker = super::access::as_seen_by_caller(broker);
         let share = status.leaders.iter().find(|share| share.broker_id == broker.id);
         Node {
             id: broker.id,

@@ -30,6 +30,7 @@ pub(crate) use documents::{GroupSummary, PartitionRow, TopicSummary};
 pub(crate) use meters::Meters;
 
 use crate::extension::GatewayExtension;
+use crate::http::access::Via;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ring::{Position, Ring};
@@ -107,6 +108,7 @@ impl Drop for Running {
 pub(crate) struct Viewer {
     live: Arc<Live>,
     position: Position,
+    via: Via,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -219,7 +221,7 @@ impl Live {
         let slot = self.viewers.clone().try_acquire_owned().ok()?;
         self.ensure_running();
         let position = last_id.map_or(Position::Start, Position::parse);
-        Some(Viewer { live: self.clone(), position, _slot: slot })
+        Some(Viewer { live: self.clone(), position, via: Via::current(), _slot: slot })
     }
 }
 
@@ -234,7 +236,7 @@ impl Viewer {
                 return None;
             }
             if let Some(messages) = self.take() {
-                return Some(messages);
+                return Some(self.via.in_events(messages));
             }
             live.ensure_running();
             tokio::select! {

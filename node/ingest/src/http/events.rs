@@ -9,7 +9,7 @@ use crate::otlp;
 use crate::pipeline::Ingest;
 use crate::record::upload_id;
 use crate::store::{Status, StoredEvent};
-use crate::submit::{Options, Outcome, Submitted};
+use crate::submit::{Options, Outcome, Patience, Submitted};
 use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -220,7 +220,7 @@ pub(super) async fn post(
     uri: Uri,
     Upload(request): Upload,
 ) -> Response {
-    let submission = match Submission::check(&mounted, &uri).await {
+    let submission = match Submission::check(&app, &mounted, &uri).await {
         Ok(submission) => submission,
         Err(problem) => return problem.into_response(),
     };
@@ -239,12 +239,12 @@ pub(super) async fn post(
 
 async fn ingest_and_wait(
     mounted: Mounted,
-    Submission { mut scope, sender, simulate_failure, choice, dry_run, is_upload }: Submission,
+    Submission { mut scope, sender, simulate_failure, choice, dry_run, is_upload, mut patience }: Submission,
     request: WriteRequest,
     max_inflight_bytes: usize,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let ingest = pipeline(&mounted)?;
-    let rules = &ingest.rules().await?;
+    let rules = &patience.wait(ingest.rules()).await??;
     let body = text_of_events(&request, rules)?;
     let Body { events, columns, mut warnings } = parse(&body, ingest.config.max_events, rules, &choice)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
@@ -252,6 +252,7 @@ async fn ingest_and_wait(
     let _held = ingest.expansion.hold(bytes.saturating_sub(request.body.len()), max_inflight_bytes)?;
     let upload = (!dry_run && (is_upload || columns.is_some())).then(|| upload_id(&ingest.client));
     let options = Options {
+        patience,
         sender,
         simulate_failure,
         wait: true,
@@ -335,7 +336,7 @@ async fn ingest_logs(
     uri: Uri,
     request: WriteRequest,
 ) -> Result<Json<LogsExported>, Problem> {
-    let submission = Submission::check(&mounted, &uri).await?;
+    let submission = Submission::check(&app, &mounted, &uri).await?;
     let text = request.text()?;
     let text = String::from_utf8_lossy(&text);
     match otlp::split(text.trim(), 1, &mut { otlp::MAX_SPLIT_BYTES }).map_err(Problem::invalid)? {
@@ -421,7 +422,7 @@ pub(super) async fn register(
     uri: Uri,
     Upload(request): Upload,
 ) -> Response {
-    let submission = match Submission::check(&mounted, &uri).await {
+    let submission = match Submission::check(&app, &mounted, &uri).await {
         Ok(submission) => submission,
         Err(problem) => return problem.into_response(),
     };
@@ -432,16 +433,22 @@ pub(super) async fn register(
 
 async fn register_one(
     mounted: Mounted,
-    Submission { scope, sender, simulate_failure, choice, .. }: Submission,
+    Submission { scope, sender, simulate_failure, choice, mut patience, .. }: Submission,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Registered>), Problem> {
     let ingest = pipeline(&mounted)?;
-    let rules = &ingest.rules().await?;
+    let rules = &patience.wait(ingest.rules()).await??;
     let body = text_of_events(&request, rules)?;
     let events = parse(&body, 1, rules, &choice)?.events;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
-    let options =
-        Options { sender, simulate_failure, wait: false, upload: None, delivery: delivery(&request, rules) };
+    let options = Options {
+        patience,
+        sender,
+        simulate_failure,
+        wait: false,
+        upload: None,
+        delivery: delivery(&request, rules),
+    };
     let Some(one) = ingest.submit(&events, options).await?.pop() else {
         return Err(no_events());
     };
@@ -476,11 +483,12 @@ struct Submission {
     choice: ColumnChoice,
     dry_run: bool,
     is_upload: bool,
+    patience: Patience,
 }
 
 impl Submission {
     /// Checks the caller's right. That must happen before it gets the answer to an earlier request.
-    async fn check(mounted: &Mounted, uri: &Uri) -> Result<Submission, Problem> {
+    async fn check(app: &AppState, mounted: &Mounted, uri: &Uri) -> Result<Submission, Problem> {
         let ingest = pipeline(mounted)?;
         let columns = ["clientColumn", "metricColumn", "amountColumn", "timeColumn"];
         let mut known = vec!["simulateFailure", "tenant", "sheet"];
@@ -490,7 +498,8 @@ impl Submission {
         let parameters = Parameters::parse(uri, &known)?;
         let [client, metric, amount, time] = columns.map(|name| parameters.text(name));
         let requested = parameters.text("tenant")?;
-        let scope = scope(ingest, AclOperation::Write, requested.as_deref()).await?;
+        let mut patience = Patience(app.config.request_timeout);
+        let scope = patience.wait(scope(ingest, AclOperation::Write, requested.as_deref())).await??;
         let may_name_tenant = scope.is_operator && requested.is_none();
         let sender = Sender { tenant: scope.tenant.clone(), may_name_tenant };
         Ok(Submission {
@@ -503,6 +512,7 @@ impl Submission {
             },
             dry_run: parameters.flag("dryRun")?,
             is_upload: parameters.flag("upload")?,
+            patience,
         })
     }
 }

@@ -275,6 +275,17 @@ impl From<NotSubmitted> for Problem {
             NotSubmitted::Topics(error) => error.into(),
             NotSubmitted::Cluster(error) => error.into(),
             NotSubmitted::Store(error) => of_store(error),
+            NotSubmitted::TimedOut { may_be_written } => {
+                let (status, kind) = if may_be_written {
+                    (StatusCode::GATEWAY_TIMEOUT, "outcome-unknown")
+                } else {
+                    (StatusCode::SERVICE_UNAVAILABLE, "timed-out")
+                };
+                Problem::new(status, kind, error.to_string())
+                    .may_have_happened(may_be_written)
+                    .hint("send the same request again; events with a timestamp that were already written count once")
+                    .retry_after(Duration::from_secs(1))
+            }
 NotSubmitted::Refused(refusal) => refusal.into(),
             NotSubmitted::Unchecked(error @ Unchecked::Store(_)) => unavailable(error.to_string()),
             NotSubmitted::Unchecked(error @ Unchecked::Schema { .. }) => {

@@ -146,7 +146,7 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
         .iter()
         .map(|broker| Node {
             id: broker.id,
-            http: broker.http.clone(),
+            http: strandline_gateway::extension::as_seen_by_caller(broker).http,
             state: match broker.fenced {
                 true => "fenced",
                 false if !cluster.confirmed && broker.id != cluster.node_id => "unknown",

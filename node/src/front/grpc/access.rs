@@ -155,13 +155,19 @@ impl AccessFront {
         }
         let access = &self.context().access;
         // While a running cluster is secured, node by node, this one would still allow everything.
-        if request.login_required && !access.login_required() || request.rules_apply && !access.rules_apply()
-        {
+        if request.login_required && !access.has_logins() || request.rules_apply && !access.rules_apply() {
             return Ok(CheckAccessResponse { undecided: Some(true), ..Default::default() });
         }
         let version = self.context().image().access_changed_at;
         let undecided = Some(false);
-        let identity = match gateway_caller(self.context(), &request.authorization, &request.host).await? {
+        let identity = match gateway_caller(
+            &self.service,
+            &request.authorization,
+            &request.host,
+            request.login_required,
+        )
+        .await?
+        {
             Ok(identity) => identity,
             Err(refused) => {
                 return Ok(CheckAccessResponse { refused, version, undecided, ..Default::default() });
@@ -202,10 +208,12 @@ impl AccessFront {
 
 /// Logs in the caller of a gateway. The inner error says why its login is refused.
 pub(super) async fn gateway_caller(
-    context: &Context,
+    service: &Service,
     authorization: &str,
     host: &str,
+    login_required: bool,
 ) -> Result<Result<Identity, String>, ServeError> {
+    let context = service.context();
     let identity = match authorization {
         "" => Identity::anonymous(host).at(Door::Http),
         header => {
@@ -221,7 +229,7 @@ pub(super) async fn gateway_caller(
             }
         }
     };
-    if identity.is_anonymous() && context.access.login_required() {
+    if identity.is_anonymous() && service.caller_must_log_in(login_required) {
         return Ok(Err("clients of this cluster must log in".to_owned()));
     }
     Ok(Ok(identity))
@@ -240,7 +248,7 @@ impl Access for AccessFront {
             principal: identity.principal.to_string(),
             host: identity.host.to_string(),
             expires_at_ms: identity.expires_at_ms.unwrap_or(0),
-            login_required: self.context().access.login_required(),
+            login_required: self.service.listener.login_required,
             rules_apply: self.context().access.rules_apply(),
         }))
     }

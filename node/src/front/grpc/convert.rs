@@ -3,11 +3,11 @@
 
 use crate::context::Context;
 use crate::error::ServeError;
-use crate::service::TopicRef;
+use crate::service::{Service, TopicRef};
 use strandline_core::group::GroupError;
+use strandline_metadata::Rejection;
 use strandline_metadata::links::LinkRejection;
 use strandline_metadata::transactions::TransactionRejection;
-use strandline_metadata::{Image, Rejection};
 use strandline_record::{BrokerId, Isolation, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use strandline_wire::v1::{self, ErrorCode};
 use uuid::Uuid;
@@ -44,7 +44,7 @@ pub fn isolation(wire: i32) -> Isolation {
     }
 }
 
-/// Converts an error. "Not leader" contains the leader and its address.
+/// Converts an error. "Not leader" contains the leader; [`redirect`] adds its address.
 pub fn error(context: &Context, error: &ServeError) -> v1::Error {
     let code = code(error);
     context.meters.grpc.failed(code);
@@ -53,19 +53,27 @@ pub fn error(context: &Context, error: &ServeError) -> v1::Error {
         matches!(error, ServeError::Rejected(Rejection::Link(LinkRejection::CopiedTopic { .. })));
     if let ServeError::NotLeader { leader, epoch } = error {
         wire.leader_epoch = Some(epoch.0);
-        if let Some(leader) = leader {
-            point_at(&mut wire, &context.image(), *leader);
-        }
+        wire.leader_id = leader.map(|leader| leader.0);
     }
     if let ServeError::NotCoordinator(Some(broker)) | ServeError::NotController(Some(broker)) = error {
-        point_at(&mut wire, &context.image(), *broker);
+        wire.leader_id = Some(broker.0);
     }
     wire
 }
 
-pub fn point_at(wire: &mut v1::Error, image: &Image, broker: BrokerId) {
-    wire.leader_id = Some(broker.0);
-    wire.leader_endpoint = image.broker(broker).map(|b| b.endpoints.grpc.to_string()).unwrap_or_default();
+/// Like [`error`], with the address of the node that the error names.
+pub fn redirect(service: &Service, cause: &ServeError) -> v1::Error {
+    let mut wire = error(service.context(), cause);
+    add_address(service, &mut wire);
+    wire
+}
+
+/// Adds the address at which the clients of a listener reach the node that an error names.
+pub fn add_address(service: &Service, wire: &mut v1::Error) {
+    let Some(id) = wire.leader_id else { return };
+    let image = service.context().image();
+    let address = image.broker(BrokerId(id)).and_then(|broker| service.address_of(&image, broker));
+    wire.leader_endpoint = address.as_deref().unwrap_or_default().to_owned();
 }
 
 fn code(error: &ServeError) -> ErrorCode {

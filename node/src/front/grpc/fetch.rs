@@ -151,8 +151,10 @@ async fn throttle(caller: &Caller, request: &mut v1::FetchRequest) {
     }
 }
 
-/// Counts a response that is sent.
-fn counted(broker: &Broker, caller: &Caller, response: v1::FetchResponse) -> v1::FetchResponse {
+/// Counts a response that is sent, and adds the addresses of the leaders that it names.
+fn counted(broker: &Broker, caller: &Caller, mut response: v1::FetchResponse) -> v1::FetchResponse {
+    let errors = response.partitions.iter_mut().filter_map(|result| result.error.as_mut());
+    errors.for_each(|error| convert::add_address(&caller.service, error));
     caller.count(Traffic::Consumed, response.partitions.iter().map(|result| result.batches.len()).sum());
     for result in response.partitions.iter().filter(|result| !result.batches.is_empty()) {
         let tp = convert::topic_partition(&result.topic_id, result.partition).ok();

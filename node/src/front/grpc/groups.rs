@@ -40,11 +40,13 @@ fn if_known<T>(found: Result<T, ServeError>) -> Result<Option<T>, ServeError> {
 pub fn find_coordinator(caller: &Caller, group: &str) -> Result<FindCoordinatorResponse, ServeError> {
     let none = || ServeError::ClusterNotReady("no broker is ready to coordinate groups".to_owned());
     let broker = caller.find_coordinator(group)?.ok_or_else(none)?;
-    Ok(FindCoordinatorResponse {
-        error: None,
-        broker_id: broker.id.0,
-        endpoint: broker.endpoints.grpc.to_string(),
-    })
+    let endpoint = caller.service.address_of(&caller.context().image(), &broker).ok_or_else(|| {
+        let (id, listener) = (broker.id, &caller.service.listener.name);
+        ServeError::ClusterNotReady(format!(
+            "node {id} coordinates the group, but has no listener {listener}"
+        ))
+    })?;
+    Ok(FindCoordinatorResponse { error: None, broker_id: broker.id.0, endpoint: endpoint.to_string() })
 }
 
 pub async fn join(
@@ -122,7 +124,7 @@ pub async fn commit(
 ) -> Result<OffsetCommitResponse, ServeError> {
     let change = caller.begin_commit(&request.group)?;
     check_listed(request.partitions.len(), "partitions")?;
-    let wire = |error: ServeError| convert::error(caller.context(), &error);
+    let wire = |error: ServeError| convert::redirect(&caller.service, &error);
     let (mut offsets, mut partitions) = (Vec::new(), Vec::new());
     for wanted in &request.partitions {
         let error = offset_to_commit(&change, wanted).map(|offset| offsets.push(offset)).err();

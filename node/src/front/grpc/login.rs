@@ -37,6 +37,11 @@ impl LoginLayer {
         let receiving = Budget::new(service.context().config.queued_max_request_bytes as usize);
         LoginLayer { service, receiving }
     }
+
+    /// Returns the layer for another listener, which shares the memory of this one.
+    pub fn for_service(&self, service: Arc<Service>) -> Self {
+        LoginLayer { service, ..self.clone() }
+    }
 }
 
 impl<S> tower::Layer<S> for LoginLayer {
@@ -75,11 +80,23 @@ where
         // The clone takes the place of the service that `poll_ready` has made ready.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
+        // The client names this cluster in its further calls.
+        let cluster = if head.headers.contains_key(CLUSTER_HEADER) {
+            None
+        } else {
+            service.context().image().cluster_id
+        };
         Box::pin(async move {
             match admit(service, &head).await {
                 Ok(login) => {
                     head.extensions.insert(login);
-                    inner.call(Request::from_parts(head, body)).await.map(fetch_body::put_in_place)
+                    let mut response = inner.call(Request::from_parts(head, body)).await?;
+                    if let Some(id) = cluster {
+                        response
+                            .headers_mut()
+                            .insert(CLUSTER_HEADER, id.to_string().parse().expect("an id is ASCII"));
+                    }
+                    Ok(fetch_body::put_in_place(response))
                 }
                 Err(status) => Ok(status.into_http()),
             }
@@ -108,7 +125,7 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
         }
         None => without_credentials(context, remote),
     };
-    if identity.is_anonymous() && context.access.login_required() {
+    if identity.is_anonymous() && service.listener.login_required {
         let subject = remote.and_then(|remote| remote.certificate_subject.as_deref());
         return Err(Status::unauthenticated(match subject {
             Some(subject) => format!(
@@ -142,8 +159,8 @@ fn check_cluster(context: &Context, headers: &HeaderMap) -> Result<(), Status> {
         return Ok(());
     }
     let mut status = Status::failed_precondition(format!(
-        "it is a node of cluster {own}, but this client belongs to cluster {}; check advertise.grpc of that cluster's \
-         nodes, and the bootstrap addresses",
+        "it is a node of cluster {own}, but this client belongs to cluster {}; check advertise.grpc (or \
+         advertised.listeners) of that cluster's nodes, and the bootstrap addresses",
         expected.as_bytes().escape_ascii()
     ));
     status.metadata_mut().insert(CLUSTER_HEADER, own.parse().expect("an id is ASCII"));

@@ -3,20 +3,25 @@
 use super::MAX_LISTED;
 use super::answer::Reply;
 use super::convert::{self, topic_id_bytes};
-use crate::context::Context;
-use crate::service::{Caller, TopicRef};
+use crate::config::ListenerProtocol;
+use crate::service::{Caller, Service, TopicRef};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::{AclOperation, Broker, Image, Partition, Topic, TopicConfigs, configs};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 use strandline_wire::v1;
 
-pub fn broker_info(broker: &Broker) -> v1::BrokerInfo {
+/// Describes a broker with the addresses for the clients of one listener.
+fn broker_info(service: &Service, image: &Image, broker: &Broker) -> v1::BrokerInfo {
+    let address = |protocol| {
+        let address = service.addresses.beside(&service.listener, protocol, image, broker);
+        address.as_deref().unwrap_or_default().to_owned()
+    };
     v1::BrokerInfo {
         id: broker.id.0,
-        grpc: broker.endpoints.grpc.to_string(),
+        grpc: address(ListenerProtocol::Grpc),
         peer: broker.endpoints.peer.to_string(),
-        kafka: broker.endpoints.kafka.as_deref().unwrap_or_default().to_owned(),
-        http: broker.endpoints.http.as_deref().unwrap_or_default().to_owned(),
+        kafka: address(ListenerProtocol::Kafka),
+        http: address(ListenerProtocol::Http),
         rack: broker.rack.as_deref().unwrap_or_default().to_owned(),
         fenced: broker.fenced,
         draining: broker.draining,
@@ -93,12 +98,17 @@ pub fn metadata(caller: &Caller, request: &v1::MetadataRequest) -> v1::MetadataR
         cluster_id: image.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
         metadata_index: image.index,
         controller_id: context.raft.leader().map(|(id, _)| id),
-        brokers: image.brokers.iter().map(|(_, broker)| broker_info(broker)).collect(),
+        brokers: image
+            .brokers
+            .iter()
+            .map(|(_, broker)| broker_info(&caller.service, image, broker))
+            .collect(),
         topics,
     }
 }
 
-pub fn cluster_status(context: &Context, image: &Image) -> v1::ClusterStatusResponse {
+pub fn cluster_status(service: &Service, image: &Image) -> v1::ClusterStatusResponse {
+    let context = service.context();
     let mut leads: BTreeMap<BrokerId, (u32, u32)> = image.brokers.keys().map(|id| (*id, (0, 0))).collect();
     let (mut under_replicated, mut leaderless) = (0, 0);
     for (tp, partition) in image.partitions.iter() {
@@ -122,7 +132,7 @@ pub fn cluster_status(context: &Context, image: &Image) -> v1::ClusterStatusResp
         raft_applied_index: metrics.applied.unwrap_or(0),
         voters: context.raft.voters().into_keys().collect(),
         learners: context.raft.learners().into_keys().collect(),
-        brokers: image.brokers.iter().map(|(_, broker)| broker_info(broker)).collect(),
+        brokers: image.brokers.iter().map(|(_, broker)| broker_info(service, image, broker)).collect(),
         topics: image.topics.size() as u32,
         partitions: image.partitions.size() as u32,
         under_replicated,

@@ -60,7 +60,7 @@ type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Answers for GrpcFront {
     fn error(&self, error: &ServeError) -> v1::Error {
-        convert::error(self.context(), error)
+        convert::redirect(&self.service, error)
     }
 }
 
@@ -271,7 +271,7 @@ impl Strandline for GrpcFront {
         // A node without a majority still answers with what it knows, marked as unconfirmed.
         let confirmed = self.is_current().await;
         let image = self.context().image();
-        let mut status = metadata::cluster_status(self.context(), &image);
+        let mut status = metadata::cluster_status(&self.service, &image);
         status.unconfirmed = !confirmed;
         status.error = self.service.ready().err().map(|error| self.error(&error));
         Ok(Response::new(status))

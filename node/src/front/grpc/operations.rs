@@ -33,7 +33,9 @@ pub struct OperationsFront {
 
 impl Answers for OperationsFront {
     fn error(&self, error: &ServeError) -> v1::Error {
-        in_words(self.service.context(), error)
+        let mut wire = in_words(self.service.context(), error);
+        convert::add_address(&self.service, &mut wire);
+        wire
     }
 }
 

@@ -8,7 +8,6 @@ use super::login::{Login, login_ended};
 use super::stream_rights::StreamRights;
 use super::{MAX_LISTED, convert};
 use crate::access::quota::Traffic;
-use crate::context::Context;
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::spans;
@@ -227,7 +226,7 @@ async fn start(
         .iter()
         .map(|p| (Bytes::copy_from_slice(&p.topic_id), p.partition, Sent::of(&p.batches)))
         .collect();
-    let context = service.context().clone();
+    let answering = rights.login.caller.service.clone();
     let done = Box::new(move |results: Vec<ProduceResult>| {
         span.produced(&results);
         let partitions = names
@@ -237,9 +236,9 @@ async fn start(
                 if let Ok(produced) = &result
                     && !produced.duplicate
                 {
-                    context.meters.grpc.produce.produced(sent, produced.repeats.len());
+                    answering.context().meters.grpc.produce.produced(sent, produced.repeats.len());
                 }
-                wire_result(&context, topic_id, partition, result)
+                wire_result(&answering, topic_id, partition, result)
             })
             .collect();
         answer(v1::ProduceResponse { request_id, partitions, throttle_ms: 0 });
@@ -275,7 +274,7 @@ async fn enlist(
 }
 
 fn wire_result(
-    context: &Context,
+    service: &Service,
     topic_id: Bytes,
     partition: i32,
     result: ProduceResult,
@@ -298,7 +297,7 @@ fn wire_result(
         Err(error) => v1::ProducePartitionResult {
             topic_id,
             partition,
-            ..Reply::failed(convert::error(context, &error))
+            ..Reply::failed(convert::redirect(service, &error))
         },
     }
 }

@@ -94,16 +94,17 @@ impl RegistryFront {
         let of_gateway = |error| Failure { error: convert::error(context, &error), registry_code: 0 };
         login.caller.may(AclOperation::ClusterAction, Resource::Cluster).map_err(of_gateway)?;
         // While a running cluster is secured, node by node, this one would still allow everything.
-        if behind.login_required && !access.login_required() || behind.rules_apply && !access.rules_apply() {
+        if behind.login_required && !access.has_logins() || behind.rules_apply && !access.rules_apply() {
             let why =
                 "this node does not check logins and rights as the others do; restart it with their settings";
             return Err(self.failure(ServeError::ClusterNotReady(why.to_owned()).into()));
         }
         let name = if behind.request.is_empty() { name } else { &behind.request };
-        if !access.login_required() && !access.rules_apply() {
+        let service = &login.caller.service;
+        if service.is_open() && !behind.login_required {
             return Ok(Call { registry: &context.registry, identity: None, name });
         }
-        match gateway_caller(context, &behind.authorization, &behind.host).await {
+        match gateway_caller(service, &behind.authorization, &behind.host, behind.login_required).await {
             Ok(Ok(identity)) => Ok(Call { registry: &context.registry, identity: Some(identity), name }),
             Ok(Err(why)) => Err(self.refusal(ErrorCode::AccessDenied, UNAUTHENTICATED, why)),
             Err(error) => Err(self.failure(error.into())),

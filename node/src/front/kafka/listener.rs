@@ -7,10 +7,8 @@
 
 use super::KafkaFront;
 use super::connection::{self, host_of};
-use crate::config::TlsListener;
 use crate::env::Listener;
 use crate::net::tls::Cause;
-use crate::net::{Acceptor, Limits};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,13 +24,10 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
         while context.broker_epoch().is_none() {
             tokio::time::sleep(NOT_REGISTERED_YET).await;
         }
-        let limits = Limits::new(context.config.max_connections);
-        let tls = context.tls.listener(TlsListener::Kafka);
-        let mut acceptor = Acceptor::new("Kafka", listener, limits).with_tls(tls);
+        let mut acceptor = front.service.acceptor(listener);
         let connections = acceptor.connections();
-        context.meters.add_listener(connections.clone());
         let addresses = Arc::new(Addresses::new(context.config.connections_max_per_ip));
-        let strangers = Strangers::new(context.config.max_connections);
+        let strangers = Strangers::new(front.service.listener.max_connections);
         loop {
             let mut io = acceptor.next().await;
             // The connection itself waits for the first Kafka request.
@@ -46,7 +41,7 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
                 connections.limited(&address, &Cause::new("address", text));
                 continue;
             };
-            let stranger = match context.access.login_required() {
+            let stranger = match front.service.listener.login_required {
                 true => match strangers.enter(host_of(&address)) {
                     Some(stranger) => Some(stranger),
                     None => {

@@ -40,41 +40,45 @@ use std::future::Future;
 use std::sync::Arc;
 use takeovers::Takeovers;
 
-/// State shared by all connections.
+/// The state of one listener. All but `service` is shared with the other listeners.
+#[derive(Clone)]
 pub struct KafkaFront {
     service: Arc<Service>,
-    sessions: Mutex<Sessions>,
+    sessions: Arc<Mutex<Sessions>>,
     /// Memory for requests that are being received.
     receiving: Budget,
     /// Log lines about disconnected clients.
-    notices: Notices,
-    late_commits: LateCommits,
-    takeovers: Takeovers,
+    notices: Arc<Notices>,
+    late_commits: Arc<LateCommits>,
+    takeovers: Arc<Takeovers>,
 }
 
 impl KafkaFront {
-    pub fn new(service: Arc<Service>) -> Arc<Self> {
-        let sessions = Mutex::new(Sessions::new(session::Limits::default()));
-        let receiving = Budget::new(service.context().config.queued_max_request_bytes as usize);
-        let (notices, late_commits) = (Notices::of_ended("Kafka"), LateCommits::default());
-        Arc::new(KafkaFront {
+    /// Creates the state that all listeners share.
+    pub fn start(service: Arc<Service>) -> Self {
+        let front = KafkaFront {
+            sessions: Arc::new(Mutex::new(Sessions::new(session::Limits::default()))),
+            receiving: Budget::new(service.context().config.queued_max_request_bytes as usize),
+            notices: Arc::new(Notices::of_ended("Kafka")),
+            late_commits: Arc::default(),
+            takeovers: Arc::default(),
             service,
-            sessions,
-            receiving,
-            notices,
-            late_commits,
-            takeovers: Takeovers::default(),
-        })
+        };
+        let following = front.clone();
+        crate::env::spawn(async move { following.takeovers.follow(following.context()).await });
+        front
     }
 
     fn context(&self) -> &Arc<Context> {
         self.service.context()
     }
 
-    /// Serves the listener until the node stops.
-    pub fn serve(self: Arc<Self>, listener: Box<dyn Listener>) -> impl Future<Output = ()> + Send + use<> {
-        let front = self.clone();
-        crate::env::spawn(async move { front.takeovers.follow(front.context()).await });
-        listener::run(self, listener)
+    /// Serves the listener of `service` until the node stops.
+    pub fn serve(
+        &self,
+        service: Arc<Service>,
+        socket: Box<dyn Listener>,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        listener::run(Arc::new(KafkaFront { service, ..self.clone() }), socket)
     }
 }

@@ -14,6 +14,7 @@ use super::frame::Answer;
 use super::listener::Stranger;
 use crate::access::{Credentials, Door, Identity, LoginError, Proven, Rights, ScramLogin, Secret};
 use crate::context::Context;
+use crate::service::Service;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
     IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism,
@@ -37,6 +38,7 @@ const MAX_MESSAGE: usize = 32 << 10;
 /// The client of a connection, and its login.
 pub struct Login {
     context: Arc<Context>,
+    service: Arc<Service>,
     /// Subject of a client certificate that no mapping rule makes a user.
     unmapped: Option<Arc<str>>,
     rights: Arc<Rights>,
@@ -117,6 +119,7 @@ impl Login {
         let unmapped = subject.filter(|_| identity.is_anonymous()).map(Arc::from);
         let mut login = Login {
             context,
+            service: front.service.clone(),
             unmapped,
             rights: Rights::new(identity.at(Door::Kafka)),
             stage: Stage::Idle,
@@ -141,7 +144,7 @@ impl Login {
 
     /// Whether the client has logged in, or need not.
     pub fn is_complete(&self) -> bool {
-        !self.context.access.login_required() || !self.rights.identity().is_anonymous()
+        !self.service.listener.login_required || !self.rights.identity().is_anonymous()
     }
 
     /// Time left to log in; `None` if that is done.
@@ -199,7 +202,7 @@ impl Login {
     }
 
     fn handshake(&mut self, call: &Call, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
-        let enabled = &self.context.config.sasl_enabled_mechanisms;
+        let enabled = &self.service.listener.sasl_mechanisms;
         let names = enabled.iter().map(|mechanism| StrBytes::from_static_str(mechanism.name()));
         let response = SaslHandshakeResponse::default().with_mechanisms(names.collect());
         let chosen = SaslMechanism::by_name(&request.mechanism).filter(|chosen| enabled.contains(chosen));

@@ -17,6 +17,7 @@
 //! * `claim`, `standing`: is another process this node, or another copy of its directory newer?
 //! * `forming`, `joining`: the two ways into a cluster;
 //! * `registration`: this process as the current incarnation of its node, until another one takes its place;
+//! * `listeners`: its named listeners;
 //! * `address`: a member that has moved.
 //!
 //! Raft state alone does not prove membership while a node joins: the leader may have added it without
@@ -34,11 +35,13 @@ mod address;
 mod claim;
 mod forming;
 mod joining;
+mod listeners;
 mod registration;
 mod standing;
 
 pub use address::report_address;
 pub use claim::older_copy;
+pub use listeners::publish_listeners;
 pub use registration::{holds_registration, register, wait_until_replaced};
 
 use crate::context::Context;

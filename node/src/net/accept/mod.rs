@@ -14,6 +14,7 @@
 mod closing;
 
 use super::first_bytes::{Farewell, TLS_HANDSHAKE};
+use super::introduction::Introducer;
 use super::notices::Notices;
 use super::tls::{Cause, Failed, Handshakes, ListenerTls, Ready};
 use crate::env::Listener;
@@ -28,6 +29,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_limits::{Crowding, Disconnect};
 use strandline_raft::io::BoxedIo;
+use strandline_wire::introduction;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -76,6 +78,7 @@ pub struct Acceptor {
     slots: Arc<Semaphore>,
     /// `None` without TLS.
     handshakes: Option<Handshakes>,
+    introducer: Option<Introducer>,
     unserved: Arc<Unserved>,
     /// Counts when the last line was logged.
     reported: [u64; 3],
@@ -138,6 +141,7 @@ impl Acceptor {
             limits,
             slots,
             handshakes: None,
+            introducer: None,
             unserved,
             reported: [0; 3],
             quiet_until: None,
@@ -148,6 +152,12 @@ impl Acceptor {
     /// Serves connections with TLS, if this is given.
     pub fn with_tls(mut self, tls: Option<ListenerTls>) -> Self {
         self.handshakes = tls.map(Handshakes::new);
+        self
+    }
+
+    /// Answers the question which listener this is.
+    pub fn with_introducer(mut self, introducer: Introducer) -> Self {
+        self.introducer = Some(introducer);
         self
     }
 
@@ -190,7 +200,7 @@ impl Acceptor {
                 }
                 Event::Accepted(Ok((io, remote))) => match &mut self.handshakes {
                     Some(handshakes) => {
-                        if let Some(host) = handshakes.begin(io, remote) {
+                        if let Some(host) = handshakes.begin(io, remote, self.introducer.clone()) {
                             let text =
                                 "too many TLS handshakes are under way, and this host has most of them";
                             self.unserved.without_tls(&host, &Cause::new("crowded", text));
@@ -237,6 +247,7 @@ impl Acceptor {
             unread: Bytes::new(),
             handshake: Some(handshake),
             refuses_tls: (!first_byte_seen).then(|| self.unserved.clone()),
+            introducer: self.introducer.clone().filter(|_| !first_byte_seen),
             slot: Some(slot),
             unserved: self.unserved.clone(),
             disconnect: Disconnect::default(),
@@ -338,7 +349,9 @@ pub struct ServedIo {
     handshake: Option<Handshake>,
     /// On a listener without TLS, until the first byte has arrived.
     refuses_tls: Option<Arc<Unserved>>,
-    /// `None` when the connection has been refused.
+    /// Likewise, on a listener for clients.
+    introducer: Option<Introducer>,
+    /// `None` when the connection has been refused, or is within the process.
     slot: Option<OwnedSemaphorePermit>,
     unserved: Arc<Unserved>,
     disconnect: Disconnect,
@@ -347,6 +360,28 @@ pub struct ServedIo {
 }
 
 impl ServedIo {
+    /// A connection from the same process.
+    pub(super) fn within_process(io: BoxedIo) -> Self {
+        ServedIo {
+            io,
+            remote: "127.0.0.1:0".into(),
+            certificate_subject: None,
+            unread: Bytes::new(),
+            handshake: None,
+            refuses_tls: None,
+            introducer: None,
+            slot: None,
+            unserved: Arc::new(Unserved::new("gateway", Crowding::new(Arc::new(Semaphore::new(1)), 1))),
+            disconnect: Disconnect::default(),
+            is_disconnected: false,
+        }
+    }
+
+    /// Drops the certificate, so that it does not count as a login.
+    pub(crate) fn without_certificate(self) -> Self {
+        ServedIo { certificate_subject: None, ..self }
+    }
+
     pub fn remote(&self) -> &Arc<str> {
         &self.remote
     }
@@ -360,13 +395,18 @@ impl ServedIo {
     fn refuse_tls(&mut self, unserved: &Unserved) -> io::Error {
         let text = "the client uses TLS, but this listener does not (tls.listeners)";
         unserved.without_tls(&self.remote, &Cause::new("tls", text));
-        let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
+        self.hand_over(|io| Farewell::NoTls.send(io));
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    }
+
+    /// Lets a task have the last word on the connection. The reader sees its end.
+    fn hand_over<F: Future<Output = ()> + Send + 'static>(&mut self, last_word: impl FnOnce(BoxedIo) -> F) {
+        let talking = last_word(std::mem::replace(&mut self.io, Box::new(tokio::io::empty())));
         let slot = self.slot.take();
         crate::env::spawn(async move {
-            Farewell::NoTls.send(io).await;
+            talking.await;
             drop(slot);
         });
-        io::Error::new(io::ErrorKind::InvalidData, text)
     }
 
     /// Returns bytes to the connection; the next read yields them first.
@@ -426,6 +466,16 @@ impl AsyncRead for ServedIo {
         }
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.io).poll_read(cx, buf);
+        if let Some(first) = buf.filled().get(before).copied()
+            && let Some(introducer) = self.introducer.take()
+            && first == introduction::FIRST_BYTE
+        {
+            let question = buf.filled()[before..].to_vec();
+            buf.set_filled(before);
+            self.handshake = None;
+            self.hand_over(|io| async move { introducer.answer(io, question).await });
+            return Poll::Ready(Ok(()));
+        }
         if self.refuses_tls.is_some()
             && let Some(first) = buf.filled().get(before).copied()
             && let Some(unserved) = self.refuses_tls.take()

@@ -10,11 +10,13 @@
 
 use super::explain::{Cause, Other, explain};
 use crate::net::first_bytes::{Farewell, TLS_HANDSHAKE};
+use crate::net::introduction::Introducer;
 use rustls::ServerConfig;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_raft::io::BoxedIo;
+use strandline_wire::introduction;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
@@ -67,12 +69,17 @@ impl Handshakes {
     }
 
     /// Begins a handshake. Returns the host that had to give up one of its own for it.
-    pub fn begin(&mut self, io: BoxedIo, remote: Arc<str>) -> Option<Box<str>> {
+    pub fn begin(
+        &mut self,
+        io: BoxedIo,
+        remote: Arc<str>,
+        introducer: Option<Introducer>,
+    ) -> Option<Box<str>> {
         let displaced = self.make_room();
         let host = remote.rsplit_once(':').map_or(&*remote, |(host, _)| host).into();
         let tls = self.tls.clone();
         let task = self.tasks.spawn(async move {
-            match tokio::time::timeout(HANDSHAKE, shake_hands(tls, io, remote.clone())).await {
+            match tokio::time::timeout(HANDSHAKE, shake_hands(tls, io, remote.clone(), introducer)).await {
                 Ok(done) => done,
                 Err(_) => {
                     let cause = Cause::new("slow", "the TLS handshake was not complete in time");
@@ -114,11 +121,20 @@ impl Handshakes {
     }
 }
 
-async fn shake_hands(tls: ListenerTls, io: BoxedIo, remote: Arc<str>) -> Result<Ready, Failed> {
+async fn shake_hands(
+    tls: ListenerTls,
+    io: BoxedIo,
+    remote: Arc<str>,
+    introducer: Option<Introducer>,
+) -> Result<Ready, Failed> {
     let gone = |_| Failed { remote: remote.clone(), cause: None };
     // Keeps the first bytes for the next reader. Reads of at least this size bypass the buffer once it is empty.
     let mut io = BufReader::with_capacity(8, io);
     let first = io.fill_buf().await.map_err(gone)?.first().copied();
+    if let Some(introducer) = introducer.filter(|_| first == Some(introduction::FIRST_BYTE)) {
+        introducer.answer(Box::new(io), Vec::new()).await;
+        return Err(Failed { remote, cause: None });
+    }
     match first {
         None => return Err(Failed { remote, cause: None }),
         Some(TLS_HANDSHAKE) => {}

@@ -21,7 +21,7 @@ pub use explain::Cause;
 pub use handshakes::{Failed, Handshakes, ListenerTls, Ready};
 pub use watch::watch;
 
-use crate::config::{NodeConfig, TlsClientAuth, TlsListener};
+use crate::config::{Listener, ListenerProtocol, NodeConfig, TlsClientAuth, TlsListener};
 use crate::env::Env;
 use crate::net::first_bytes::Farewell;
 use dial::Dialer;
@@ -35,6 +35,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{CipherSuite, ClientConfig, ServerConfig, SupportedCipherSuite};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,28 +45,30 @@ use verify::{ClientVerifier, NodeVerifier};
 /// The node's certificates, with the configurations made of them. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct NodeTls {
-    listeners: Vec<TlsListener>,
-    /// For the listeners for clients.
-    clients: Option<Arc<Following<ForClients>>>,
+    /// One entry for each set of files that listeners for clients use.
+    clients: Vec<ClientCertificate>,
     /// For connections between nodes.
     peers: Option<Arc<Following<ForPeers>>>,
     dialer: Option<Arc<Dialer>>,
-    /// Listeners that also accept connections without TLS.
+    /// The value of `tls.optional.listeners`.
     optional: Vec<TlsListener>,
 }
 
 impl std::fmt::Debug for NodeTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NodeTls").field("listeners", &self.listeners).finish_non_exhaustive()
+        f.debug_struct("NodeTls").finish_non_exhaustive()
     }
 }
 
-/// Configurations that differ in the protocol that they offer.
-struct ForClients {
-    grpc: Arc<ServerConfig>,
-    kafka: Arc<ServerConfig>,
-    http: Arc<ServerConfig>,
+/// A certificate and the listeners that show it.
+#[derive(Clone)]
+struct ClientCertificate {
+    listeners: Vec<Listener>,
+    configs: Arc<Following<ForClients>>,
 }
+
+/// Configurations by the name of their listener.
+type ForClients = BTreeMap<Arc<str>, Arc<ServerConfig>>;
 
 struct ForPeers {
     server: Arc<ServerConfig>,
@@ -86,36 +89,12 @@ impl TimeProvider for EnvClock {
 impl NodeTls {
     /// Reads the files that the configuration names. The error says which file cannot be used, and why.
     pub fn open(config: &NodeConfig, env: &Arc<dyn Env>) -> Result<Self, String> {
-        if config.tls_listeners.is_empty() {
-            return Ok(NodeTls::default());
-        }
-        let path = |file: Option<String>| file.map(PathBuf::from);
-        let files = |certificate, key, authorities| {
-            let (certificate, key) = (path(certificate), path(key));
-            let (Some(certificate), Some(key)) = (certificate, key) else {
-                return Err("tls.listeners needs tls.certificate.file and tls.key.file".to_owned());
-            };
-            Ok(KeyFiles { certificate, key, authorities: path(authorities) })
-        };
-        let provider = Arc::new(provider());
-        let build = Build { provider: provider.clone(), env: env.clone(), config: config.clone() };
-        let mut tls = NodeTls {
-            listeners: config.tls_listeners.clone(),
-            optional: config.tls_optional_listeners.clone(),
-            ..NodeTls::default()
-        };
-        if config.tls_listeners.iter().any(|listener| *listener != TlsListener::Peer) {
-            let own = files(
-                config.tls_certificate_file.clone(),
-                config.tls_key_file.clone(),
-                config.tls_ca_file.clone(),
-            )?;
-            let build = build.clone();
-            let made = move |material| build.for_clients(&material);
-            tls.clients = Some(Arc::new(Following::open(env.disk(), own, provider.clone(), made)?));
-        }
+        let mut tls = NodeTls::for_clients(config, env, &config.client_listeners())?;
         if config.uses_tls(TlsListener::Peer) {
-            let own = files(config.peer_certificate_file(), config.peer_key_file(), config.peer_ca_file())?;
+            let own =
+                key_files(config.peer_certificate_file(), config.peer_key_file(), config.peer_ca_file())?;
+            let build = Build::new(config, env);
+            let provider = build.provider.clone();
             let made = move |material| build.for_peers(&material);
             let peers = Arc::new(Following::open(env.disk(), own, provider, made)?);
             let current = peers.clone();
@@ -123,6 +102,32 @@ impl NodeTls {
             let dialer = Dialer::new(move || current.current().client.clone(), optional);
             tls.dialer = Some(Arc::new(dialer));
             tls.peers = Some(peers);
+        }
+        Ok(tls)
+    }
+
+    /// Like [`NodeTls::open`], for these listeners only.
+    pub(super) fn for_clients(
+        config: &NodeConfig,
+        env: &Arc<dyn Env>,
+        listeners: &[Listener],
+    ) -> Result<Self, String> {
+        let mut by_files: Vec<(KeyFiles, Vec<Listener>)> = Vec::new();
+        for listener in listeners {
+            let Some(tls) = listener.tls.clone() else { continue };
+            let files = key_files(tls.certificate_file, tls.key_file, tls.ca_file)?;
+            match by_files.iter_mut().find(|(known, _)| *known == files) {
+                Some((_, sharing)) => sharing.push(listener.clone()),
+                None => by_files.push((files, vec![listener.clone()])),
+            }
+        }
+        let mut tls = NodeTls { optional: config.tls_optional_listeners.clone(), ..NodeTls::default() };
+        for (files, listeners) in by_files {
+            let (build, served) = (Build::new(config, env), listeners.clone());
+            let provider = build.provider.clone();
+            let made = move |material| build.for_clients(&served, &material);
+            let configs = Arc::new(Following::open(env.disk(), files, provider, made)?);
+            tls.clients.push(ClientCertificate { listeners, configs });
         }
         Ok(tls)
     }
@@ -135,39 +140,51 @@ impl NodeTls {
         }
     }
 
-    /// Returns how a listener speaks TLS; `None` if it does not.
-    pub fn listener(&self, listener: TlsListener) -> Option<ListenerTls> {
-        if !self.listeners.contains(&listener) {
-            return None;
-        }
-        let optional = self.optional.contains(&listener);
-        if listener == TlsListener::Peer {
-            let peers = self.peers.clone()?;
-            let config = Arc::new(move || peers.current().server.clone());
-            return Some(ListenerTls { config, optional, farewell: Farewell::Alert, other: Other::Node });
-        }
-        let clients = self.clients.clone()?;
-        let config = Arc::new(move || {
-            let current = clients.current();
-            match listener {
-                TlsListener::Kafka => current.kafka.clone(),
-                TlsListener::Http => current.http.clone(),
-                TlsListener::Grpc | TlsListener::Peer => current.grpc.clone(),
-            }
-        });
-        let farewell = if listener == TlsListener::Http { Farewell::Https } else { Farewell::Alert };
-        Some(ListenerTls { config, optional, farewell, other: Other::Client })
+    /// Returns how the peer listener speaks TLS; `None` if it does not.
+    pub fn peer_listener(&self) -> Option<ListenerTls> {
+        let (peers, optional) = (self.peers.clone()?, self.optional.contains(&TlsListener::Peer));
+        let config = Arc::new(move || peers.current().server.clone());
+        Some(ListenerTls { config, optional, farewell: Farewell::Alert, other: Other::Node })
+    }
+
+    /// Returns how the client listener with this name speaks TLS; `None` if it does not.
+    pub fn listener(&self, name: &str) -> Option<ListenerTls> {
+        self.clients.iter().find_map(|certificate| {
+            let listener = certificate.listeners.iter().find(|listener| *listener.name == *name)?;
+            let (configs, name) = (certificate.configs.clone(), listener.name.clone());
+            let is_http = listener.protocol == ListenerProtocol::Http;
+            Some(ListenerTls {
+                config: Arc::new(move || configs.current()[&name].clone()),
+                optional: listener.tls.as_ref()?.optional,
+                farewell: if is_http { Farewell::Https } else { Farewell::Alert },
+                other: Other::Client,
+            })
+        })
     }
 
     /// Reads changed files. Blocks while it reads. For a process without [`watch()`].
     pub fn check_files(&self) {
-        let checks = [self.clients.as_ref().map(|f| f.check()), self.peers.as_ref().map(|f| f.check())];
-        for check in checks.into_iter().flatten() {
+        let of_clients = self.clients.iter().map(|certificate| certificate.configs.check());
+        for check in of_clients.chain(self.peers.iter().map(|peers| peers.check())) {
             if let files::Check::Unusable(why) = check {
                 tracing::debug!(%why, "the changed TLS files cannot be used; the old ones stay in use");
             }
         }
     }
+}
+
+fn key_files(
+    certificate: Option<String>,
+    key: Option<String>,
+    authorities: Option<String>,
+) -> Result<KeyFiles, String> {
+    let (certificate, key) =
+        certificate.zip(key).ok_or("tls.listeners needs tls.certificate.file and tls.key.file")?;
+    Ok(KeyFiles {
+        certificate: certificate.into(),
+        key: key.into(),
+        authorities: authorities.map(PathBuf::from),
+    })
 }
 
 /// The cryptography of this node. AES-128 comes first: it costs a quarter less than AES-256, which many clients
@@ -187,7 +204,6 @@ fn provider() -> CryptoProvider {
 }
 
 /// Makes configurations from certificates.
-#[derive(Clone)]
 struct Build {
     provider: Arc<CryptoProvider>,
     env: Arc<dyn Env>,
@@ -195,6 +211,10 @@ struct Build {
 }
 
 impl Build {
+    fn new(config: &NodeConfig, env: &Arc<dyn Env>) -> Self {
+        Build { provider: Arc::new(provider()), env: env.clone(), config: config.clone() }
+    }
+
     fn nodes(&self, material: &Material) -> NodeVerifier {
         let names = self.config.tls_peer_names.clone();
         NodeVerifier::new(
@@ -204,18 +224,18 @@ impl Build {
         )
     }
 
-    fn for_clients(&self, material: &Material) -> Result<ForClients, String> {
-        let server = |listener, protocol: &[u8]| {
-            let verifier = self.client_verifier(self.config.client_auth(listener), material)?;
-            let mut config = self.server(verifier, &material.key)?;
-            config.alpn_protocols = if protocol.is_empty() { Vec::new() } else { vec![protocol.to_vec()] };
-            Ok::<_, String>(Arc::new(config))
+    fn for_clients(&self, listeners: &[Listener], material: &Material) -> Result<ForClients, String> {
+        let server = |listener: &Listener| {
+            let wanted = listener.tls.as_ref().map(|tls| tls.client_auth).unwrap_or_default();
+            let mut config = self.server(self.client_verifier(wanted, material)?, &material.key)?;
+            config.alpn_protocols = match listener.protocol {
+                ListenerProtocol::Grpc => vec![b"h2".to_vec()],
+                ListenerProtocol::Kafka => Vec::new(),
+                ListenerProtocol::Http => vec![b"http/1.1".to_vec()],
+            };
+            Ok((listener.name.clone(), Arc::new(config)))
         };
-        Ok(ForClients {
-            grpc: server(TlsListener::Grpc, b"h2")?,
-            kafka: server(TlsListener::Kafka, b"")?,
-            http: server(TlsListener::Http, b"http/1.1")?,
-        })
+        listeners.iter().map(server).collect()
     }
 
     fn client_verifier(

@@ -63,6 +63,8 @@ impl Authority {
             tls_key_file: Some(self.path(&format!("{file}.key"))),
             tls_ca_file: Some(self.path("ca.pem")),
             tls_client_auth: TlsClientAuth::Requested,
+            listen_kafka: "127.0.0.1:9092".parse().ok(),
+            listen_http: "127.0.0.1:8080".parse().ok(),
             ..NodeConfig::new(BrokerId(1), Path::new("unused"))
         };
         change(&mut config);
@@ -96,7 +98,7 @@ async fn beside<T>(acceptor: &mut Acceptor, client: impl Future<Output = T>) -> 
 }
 
 async fn exchange(tls: &NodeTls, to: &NodeTls) -> io::Result<ServedIo> {
-    let (mut acceptor, address) = listen(to.listener(TlsListener::Peer)).await;
+    let (mut acceptor, address) = listen(to.peer_listener()).await;
     let connect = tls.connector(env().connect());
     let dial = async {
         let mut io = connect(address).await?;
@@ -193,7 +195,7 @@ async fn silent_connections_keep_nobody_out() {
     let ca = Authority::new();
     ca.issue("node", "node-1", &["strandline-node"], VALID);
     let tls = ca.tls("node", |_| {});
-    let (mut acceptor, address) = listen(tls.listener(TlsListener::Peer)).await;
+    let (mut acceptor, address) = listen(tls.peer_listener()).await;
     let silent = async {
         let mut open = Vec::new();
         for _ in 0..handshakes::MAX_HANDSHAKES + 8 {
@@ -214,7 +216,7 @@ async fn clients_that_expect_the_opposite_get_an_answer_that_they_understand() {
     let ca = Authority::new();
     ca.issue("node", "node-1", &["strandline-node", "localhost"], VALID);
     let tls = ca.tls("node", |_| {});
-    for (listener, answer) in [(TlsListener::Http, &b"HTTP/1.1 400"[..]), (TlsListener::Kafka, &[21, 3, 1])] {
+    for (listener, answer) in [("HTTP", &b"HTTP/1.1 400"[..]), ("KAFKA", &[21, 3, 1])] {
         let (mut acceptor, address) = listen(tls.listener(listener)).await;
         let talk = async {
             let mut client = TcpStream::connect(&address).await.unwrap();

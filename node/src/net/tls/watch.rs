@@ -4,7 +4,6 @@ use super::NodeTls;
 use super::certificate::Facts;
 use super::explain::duration;
 use super::files::{Check, Following};
-use crate::config::TlsListener;
 use crate::env::Env;
 use crate::env::disk_reads::DiskReads;
 use crate::env::metadata::Metadata;
@@ -31,7 +30,7 @@ pub async fn watch(
     problems: &Problems,
     stopping: &CancellationToken,
 ) {
-    if tls.listeners.is_empty() {
+    if tls.clients.is_empty() && tls.peers.is_none() {
         return;
     }
     if !tls.optional.is_empty() {
@@ -44,8 +43,13 @@ pub async fn watch(
     }
     let mut unreachable = BTreeSet::new();
     loop {
-        check(env, reads, problems, "clients", &tls.clients).await;
-        check(env, reads, problems, "nodes", &tls.peers).await;
+        for (at, certificate) in tls.clients.iter().enumerate() {
+            let of = if at == 0 { String::new() } else { format!(" of {}", certificate.listeners[0].name) };
+            check(env, reads, problems, &format!("clients{of}"), &certificate.configs).await;
+        }
+        if let Some(peers) = &tls.peers {
+            check(env, reads, problems, "nodes", peers).await;
+        }
         report_failures(tls, metadata, problems, &mut unreachable);
         tokio::select! {
             biased;
@@ -60,10 +64,9 @@ async fn check<T: Send + Sync + 'static>(
     env: &dyn Env,
     reads: &DiskReads,
     problems: &Problems,
-    role: &'static str,
-    following: &Option<Arc<Following<T>>>,
+    role: &str,
+    following: &Arc<Following<T>>,
 ) {
-    let Some(following) = following else { return };
     let (key, reader) = (format!("certificate:{role} files"), following.clone());
     match reads.run(move || reader.check()).await {
         Some(Check::Unchanged) => problems.clear(&key),
@@ -140,19 +143,18 @@ fn report_failures(tls: &NodeTls, metadata: &Metadata, problems: &Problems, know
 impl NodeTls {
     /// Returns the certificate of each listener that uses TLS.
     pub(crate) fn reports(&self) -> Vec<CertificateReport> {
-        let facts = |listener: &TlsListener| match listener {
-            TlsListener::Peer => self.peers.as_ref().map(|peers| peers.facts()),
-            _ => self.clients.as_ref().map(|clients| clients.facts()),
+        let report = |listener: &str, facts: Facts| CertificateReport {
+            listener: listener.to_ascii_lowercase(),
+            subject: facts.subject.to_string(),
+            expires_at_ms: facts.valid_until_ms,
         };
-        let report = |listener: &TlsListener| {
-            let facts = facts(listener)?;
-            Some(CertificateReport {
-                listener: listener.name().to_owned(),
-                subject: facts.subject.to_string(),
-                expires_at_ms: facts.valid_until_ms,
-            })
-        };
-        self.listeners.iter().filter_map(report).collect()
+        let mut reports = Vec::new();
+        for certificate in &self.clients {
+            let listeners = certificate.listeners.iter();
+            reports.extend(listeners.map(|listener| report(&listener.name, certificate.configs.facts())));
+        }
+        reports.extend(self.peers.iter().map(|peers| report("peer", peers.facts())));
+        reports
     }
 }
 

@@ -60,7 +60,7 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
     budgets.log();
     runtime.block_on(async {
         let signals = Signals::listen_as_server()?;
-        let listener = https::listen(&config, &address).await?;
+        let listener = https::listen(&config, &Arc::default()).await?;
         let client = client_with(&gateway, global.client()?).map_err(name_bootstrap)?;
         let host = Host {
             sources: vec![Arc::new(ProcessMetrics)],

@@ -17,8 +17,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_client::{Credentials, Token};
 use strandline_gateway::Host;
-use strandline_node::config::{ClientAuthentication, HostPort, LogFormat, NodeConfig, TlsListener};
-use strandline_node::env::RealEnv;
+use strandline_node::config::{ClientAuthentication, LogFormat, NodeConfig, TlsListener};
+use strandline_node::env::{Env, RealEnv};
 use strandline_node::inspect::Inspect;
 
 /// Time after which the gateway asks its node for another token.
@@ -53,7 +53,7 @@ pub fn run(args: &ServeArgs, out: Output) -> Result<(), Failure> {
     keep_others_from_writing();
     let mut loaded = args.config.load()?;
     let budgets = Budgets::fit_node(&mut loaded)?;
-    let config = loaded.config;
+    let config = loaded.config.with_host_name(&RealEnv::new().host());
     let timeout = config.shutdown_timeout;
     let format = if out.json { LogFormat::Json } else { config.log_format };
     let runtime = runtime(config.worker_threads)?;
@@ -67,8 +67,8 @@ pub fn run(args: &ServeArgs, out: Output) -> Result<(), Failure> {
     let stop = runtime.spawn(stopped_within(signals, timeout));
     let stop = async { drop(stop.await) };
     let done = runtime.block_on(async {
-        match config.listen_http.clone() {
-            Some(address) => with_gateway(config, &address, stop).await,
+        match config.advertised_http() {
+            Some(_) => with_gateway(config, stop).await,
             None => run_node(config, |_| {}, stop).await,
         }
     });
@@ -95,14 +95,13 @@ async fn run_node(
 /// open requests are answered while the node still serves. If the node ends on its own, so does the gateway.
 async fn with_gateway(
     config: NodeConfig,
-    address: &HostPort,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), Failure> {
     let ingest = ingest_config(&config, &config.data_dir)?;
     let gateway = gateway_config(&config);
-    let listener = https::listen(&config, address).await?;
     let node: Arc<OnceLock<Inspect>> = Arc::default();
-    let mut client = https::client_of_own_node(&config);
+    let listener = https::listen(&config, &node).await?;
+    let mut client = https::client_of_own_node(&config, &node);
     let needs_login =
         config.client_authentication == ClientAuthentication::Required || config.authorizer_enable;
     // When a cluster with TLS begins to demand logins, this node may be the last one to restart.

@@ -141,7 +141,7 @@ async fn log_in(
         principal: "".into(),
         request: "POST /login".into(),
         on_topics: None,
-        demands,
+        demands: super::Via::current().demands(demands),
         app: app.clone(),
     };
     let principal = match caller.login().await {
@@ -159,11 +159,15 @@ async fn log_in(
     let user = principal.strip_prefix("User:").unwrap_or(&principal);
     app.access.sessions.end(&headers);
     match app.access.sessions.begin(authorization) {
-        Some(cookie) => to("/", &headers, Some((&cookie, user)), app.access.config.https),
+        Some(cookie) => to("./", &headers, Some((&cookie, user)), is_https(&app)),
         None => {
             page(StatusCode::SERVICE_UNAVAILABLE, Some("This machine has no random numbers yet. Try again."))
         }
     }
+}
+
+fn is_https(app: &AppState) -> bool {
+    super::Via::current().is_https().unwrap_or(app.access.config.https)
 }
 
 async fn log_out(State(app): State<AppState>, headers: HeaderMap) -> Response {
@@ -171,7 +175,7 @@ async fn log_out(State(app): State<AppState>, headers: HeaderMap) -> Response {
         return problem.into_response();
     }
     app.access.sessions.end(&headers);
-    to("/login", &headers, None, app.access.config.https)
+    to("./login", &headers, None, is_https(&app))
 }
 
 /// Redirects the browser, and sets the cookies of a session and its user, or removes them.
@@ -220,7 +224,7 @@ pub(super) fn page(status: StatusCode, problem: Option<&'static str>) -> Respons
     let problem = problem.map(|text| format!("<p role=alert>{text}</p>")).unwrap_or_default();
     let html = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
-         <title>Log in to Strandline</title><style>{STYLE}</style><form method=post action=/login>\
+         <title>Log in to Strandline</title><style>{STYLE}</style><form method=post action=login>\
          <h1><svg viewBox='0 0 32 32' aria-hidden=true><path d='{WAVES}'/></svg>Strandline</h1>{problem}<label>User (none for a token)<input name=user autocomplete=username autofocus></label>\
          <label>Password or token<input name=password type=password autocomplete=current-password required></label>\
          <button>Log in</button></form></html>"

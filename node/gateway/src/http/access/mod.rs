@@ -12,12 +12,15 @@
 
 mod codecs;
 mod demands;
+mod listener;
 mod login;
 mod origin;
 mod requester;
 mod rules;
 
 pub(crate) use codecs::codec;
+pub(crate) use listener::Via;
+pub use listener::{Accepted, HttpListener, as_seen_by_caller};
 pub(crate) use login::routes;
 pub use requester::Requester;
 pub(crate) use requester::until_refused;
@@ -137,8 +140,14 @@ impl Access {
 }
 
 /// Checks login and rights before a handler runs.
-pub(super) async fn checked(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
-    if app.access.demands.is_open() {
+pub(super) async fn checked(State(app): State<AppState>, request: Request, next: Next) -> Response {
+    let via = request.extensions().get::<Via>().cloned().unwrap_or_default();
+    listener::VIA.scope(via.clone(), check_request(app, via, request, next)).await
+}
+
+async fn check_request(app: AppState, via: Via, mut request: Request, next: Next) -> Response {
+    let adds_nothing = !via.demands(Demands::default()).login;
+    if adds_nothing && app.access.demands.is_open() {
         return unchecked(&app, request, next).await;
     }
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
@@ -147,8 +156,10 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         return next.run(request).await;
     }
     let demands = match app.access.demands.get().await {
-        Some(demands) if demands == Demands::default() => return unchecked(&app, request, next).await,
-        Some(demands) => demands,
+        Some(demands) if adds_nothing && demands == Demands::default() => {
+            return unchecked(&app, request, next).await;
+        }
+        Some(demands) => via.demands(demands),
         // The page itself has no data, and shows that the cluster does not answer.
         None if rule == Rule::Page => return next.run(request).await,
         None => return refused(unknown_demands(), request.uri().path(), request.headers()),
@@ -175,6 +186,10 @@ pub(super) async fn checked(State(app): State<AppState>, mut request: Request, n
         app: app.clone(),
     };
     let answer = match rule {
+        // A remembered answer may be from a listener that serves anonymous callers.
+        _ if demands.login && caller.authorization.is_empty() => {
+            Err(not_logged_in("clients of this cluster must log in".to_owned()))
+        }
         // Everybody who may log in gets the page; what it shows is checked with each of its requests.
         Rule::Page => caller.login().await,
         _ => match request.extract_parts::<RawPathParams>().await {
@@ -206,6 +221,11 @@ fn check_origin_without_login(app: &App, request: &Request) -> Result<(), Proble
     let Some(route) = request.extensions().get::<MatchedPath>() else { return Ok(()) };
     let purpose = || rules::purpose(request.method(), route.as_str(), &app.host);
     origin::check_without_login(request.method(), request.headers(), purpose)
+}
+
+fn not_logged_in(why: String) -> Problem {
+    Problem::new(StatusCode::UNAUTHORIZED, "not-logged-in", why)
+        .hint("send the header Authorization: Basic … or Bearer …")
 }
 
 fn unknown_demands() -> Problem {
@@ -309,8 +329,7 @@ impl Caller {
             let end = allowed.len() + some.len();
             let answer = self.ask_node(some, is_list).await?;
             if let Some(why) = answer.refused {
-                return Err(Problem::new(StatusCode::UNAUTHORIZED, "not-logged-in", why)
-                    .hint("send the header Authorization: Basic … or Bearer …"));
+                return Err(not_logged_in(why));
             }
             allowed.extend(answer.allowed);
             // A missing answer allows nothing.

@@ -49,7 +49,7 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
         denied = call.auto_create(&names).await;
     }
     let image = call.context().image();
-    let known = Brokers::of(&image);
+    let known = Brokers::of(call, &image);
     let topics = match wanted {
         None => {
             call.visible_topics(&image).map(|topic| described(call, &image, &known, topic, asked)).collect()
@@ -77,13 +77,13 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
             })
             .collect(),
     };
-    let brokers = live_nodes(&image).map(|Node { id, host, port, rack }| {
+    let brokers = live_nodes(call, &image).map(|Node { id, host, port, rack }| {
         MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack)
     });
     MetadataResponse::default()
         .with_brokers(brokers.collect())
         .with_cluster_id(image.cluster_id.map(|id| text(&id.to_string())))
-        .with_controller_id(controller_of(&image, call.context().raft.leader().map(|(id, _)| id)))
+        .with_controller_id(controller_of(call, &image))
         .with_topics(topics)
         .with_cluster_authorized_operations(on_cluster)
 }
@@ -117,9 +117,11 @@ struct Brokers {
 }
 
 impl Brokers {
-    fn of(image: &Image) -> Self {
-        let known =
-            image.brokers.iter().map(|(id, broker)| (*id, (!broker.fenced, node_of(broker).is_some())));
+    fn of(call: &Call, image: &Image) -> Self {
+        let known = image
+            .brokers
+            .iter()
+            .map(|(id, broker)| (*id, (!broker.fenced, node_of(call, image, broker).is_some())));
         Brokers { known: known.collect() }
     }
 
@@ -182,7 +184,7 @@ pub fn describe_cluster(call: &Call, request: &DescribeClusterRequest) -> Descri
     }
     let fenced_too = request.include_fenced_brokers;
     let brokers = image.brokers.values().filter(|broker| fenced_too || !broker.fenced).filter_map(|broker| {
-        let Node { id, host, port, rack } = node_of(broker)?;
+        let Node { id, host, port, rack } = node_of(call, &image, broker)?;
         let fenced = call.version >= 2 && broker.fenced;
         Some(
             DescribeClusterBroker::default()
@@ -195,7 +197,7 @@ pub fn describe_cluster(call: &Call, request: &DescribeClusterRequest) -> Descri
     });
     response
         .with_cluster_id(text(&image.cluster_id.map(|id| id.to_string()).unwrap_or_default()))
-        .with_controller_id(controller_of(&image, call.context().raft.leader().map(|(id, _)| id)))
+        .with_controller_id(controller_of(call, &image))
         .with_brokers(brokers.collect())
 }
 
@@ -205,7 +207,7 @@ pub fn describe_topic_partitions(
     request: &DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let image = call.context().image();
-    let known = Brokers::of(&image);
+    let known = Brokers::of(call, &image);
     let named: BTreeSet<String> = match request.topics.is_empty() {
         true => call.visible_topics(&image).map(|topic| topic.name.to_string()).collect(),
         false => request.topics.iter().map(|topic| topic.name.to_string()).collect(),

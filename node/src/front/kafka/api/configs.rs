@@ -5,7 +5,7 @@ use super::cluster::refused;
 use super::{Code, NONE, text, wire_id};
 use crate::access::Resource;
 use crate::config::{ALIASES, without_secrets};
-use crate::config::{ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener, TopicValue, ValueSource};
+use crate::config::{HostPort, KEYS, Listener, ListenerProtocol, NodeConfig, TopicValue, ValueSource};
 use crate::controller::settings::{self, SettingSource, Settings, SettingsChange, TEMPORARY};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
@@ -58,21 +58,18 @@ pub fn source_of(value: &TopicValue) -> i8 {
 /// Returns keys of Kafka's brokers that this node has under another name or not at all, with their values and
 /// sources. Tools derive from them what a cluster supports.
 fn kafka_broker_values(config: &NodeConfig) -> [(&'static str, String, i8); 8] {
-    let is_encrypted = config.tls_listeners.contains(&TlsListener::Kafka);
-    let logs_in = config.client_authentication == ClientAuthentication::Required;
-    let protocol = match (logs_in && !config.sasl_enabled_mechanisms.is_empty(), is_encrypted) {
-        (true, true) => "SASL_SSL",
-        (true, false) => "SASL_PLAINTEXT",
-        (false, true) => "SSL",
-        (false, false) => "PLAINTEXT",
+    let listeners = config.client_listeners();
+    let list = |address: fn(&Listener) -> &HostPort| {
+        let of_kafka = listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Kafka);
+        let entries =
+            of_kafka.map(|listener| format!("{}://{}", super::listener_name(listener), address(listener)));
+        entries.collect::<Vec<_>>().join(",")
     };
-    let listener =
-        |address: Option<HostPort>| address.map_or_else(String::new, |at| format!("{protocol}://{at}"));
     [
-        ("advertised.listeners", listener(config.advertised_kafka()), STATIC_BROKER_CONFIG),
+        ("advertised.listeners", list(|listener| &listener.advertised), STATIC_BROKER_CONFIG),
         ("delete.topic.enable", "true".to_owned(), DEFAULT_CONFIG),
         ("inter.broker.protocol.version", METADATA_VERSION.name.to_owned(), DEFAULT_CONFIG),
-        ("listeners", listener(config.listen_kafka.clone()), STATIC_BROKER_CONFIG),
+        ("listeners", list(|listener| &listener.bound), STATIC_BROKER_CONFIG),
         ("log.cleanup.policy", "delete".to_owned(), DEFAULT_CONFIG),
         ("log.dirs", config.data_dir.display().to_string(), STATIC_BROKER_CONFIG),
         ("process.roles", "broker,controller".to_owned(), STATIC_BROKER_CONFIG),
@@ -226,11 +223,8 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
     }
     let config = settings.over(&call.context().config);
     let derived = kafka_broker_values(&config);
-    // A key that is set counts before what is derived from other keys.
-    let is_derived = |name: &str| {
-        derived.iter().any(|(known, ..)| *known == name)
-            && crate::config::key(name).is_none_or(|key| key.get(&config).is_empty())
-    };
+    // `listeners` and `advertised.listeners` are keys too, but Kafka's tools expect all Kafka listeners and no others.
+    let is_derived = |name: &str| derived.iter().any(|(known, ..)| *known == name);
     let renamed = ALIASES.iter().filter(|alias| alias.is_renaming()).map(|alias| (alias.name, alias.key()));
     let keys = KEYS.iter().map(|key| (key.name, key)).chain(renamed);
     let rows = keys.filter(|(name, _)| wanted(name) && !is_derived(name)).map(|(name, key)| {
@@ -258,14 +252,12 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
         result.documentation = detail.documentation.then(|| text(key.documentation));
         result
     });
-    let kafkas = derived.iter().cloned().filter(|(name, ..)| wanted(name) && is_derived(name)).map(
-        |(name, value, source)| {
-            let value = (!value.is_empty()).then(|| text(&value));
-            let result = DescribeConfigsResourceResult::default().with_name(text(name)).with_value(value);
-            let result = result.with_read_only(true).with_config_source(source);
-            if detail.types { result.with_config_type(STRING) } else { result }
-        },
-    );
+    let kafkas = derived.iter().cloned().filter(|(name, ..)| wanted(name)).map(|(name, value, source)| {
+        let value = (!value.is_empty()).then(|| text(&value));
+        let result = DescribeConfigsResourceResult::default().with_name(text(name)).with_value(value);
+        let result = result.with_read_only(true).with_config_source(source);
+        if detail.types { result.with_config_type(STRING) } else { result }
+    });
     // `kafka-configs` deletes only what it finds here.
     let temporary = TEMPORARY.into_iter().filter(|key| wanted(key)).filter_map(|key| {
         let (source, value) = settings.changed(key)?;

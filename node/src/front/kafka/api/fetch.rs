@@ -250,7 +250,7 @@ fn near_replica(call: &Call, image: &Image, tp: TopicPartition, rack: &str) -> O
     let agreed = image.partition(tp)?;
     let stands_there = |id: &BrokerId| {
         image.broker(*id).is_some_and(|broker| {
-            !broker.fenced && broker.rack.as_deref() == Some(rack) && node_of(broker).is_some()
+            !broker.fenced && broker.rack.as_deref() == Some(rack) && node_of(call, image, broker).is_some()
         })
     };
     if rack.is_empty() || agreed.leader != Some(own) || stands_there(&own) {
@@ -404,7 +404,7 @@ fn encode(
     let endpoints: BTreeMap<i32, Node> = leaders
         .filter_map(|(id, _)| {
             let broker = image.broker(BrokerId(u64::try_from(id).ok()?))?;
-            Some((id, node_of(broker)?))
+            Some((id, node_of(call, &image, broker)?))
         })
         .collect();
     let endpoints: Vec<Node> = endpoints.into_values().collect();

@@ -105,7 +105,7 @@ async fn coordinator_of(
     if let Err(error @ (ServeError::TransactionsUnavailable | ServeError::ClusterNotReady(_))) = &found {
         *unavailable = Some(error.clone());
     }
-    match found.map(|broker| broker.and_then(|broker| node_of(&broker))) {
+    match found.map(|broker| broker.and_then(|broker| node_of(call, &call.context().image(), &broker))) {
         Ok(Some(Node { id, host, port, .. })) => {
             Coordinator::default().with_key(key.clone()).with_node_id(id).with_host(host).with_port(port)
         }

@@ -21,6 +21,7 @@ pub mod transaction_admin;
 pub mod transactions;
 
 use crate::access::Resource;
+use crate::config::Listener;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use kafka_protocol::messages::{self, TopicName};
@@ -112,9 +113,10 @@ pub struct Node {
     pub rack: Option<StrBytes>,
 }
 
-/// Returns `None` for a broker without a Kafka listener.
-pub fn node_of(broker: &Broker) -> Option<Node> {
-    let (host, port) = broker.endpoints.kafka.as_deref()?.rsplit_once(':')?;
+/// Returns `None` for a broker without the listener through which the call came.
+pub fn node_of(call: &Call, image: &Image, broker: &Broker) -> Option<Node> {
+    let address = call.service.address_of(image, broker)?;
+    let (host, port) = address.rsplit_once(':')?;
     Some(Node {
         id: wire_id(broker.id),
         // An IPv6 address has brackets only if a port follows.
@@ -124,20 +126,28 @@ pub fn node_of(broker: &Broker) -> Option<Node> {
     })
 }
 
+/// The name of a listener for Kafka's tools. That of `listen.kafka` is its security protocol, as is usual in Kafka.
+pub fn listener_name(listener: &Listener) -> &str {
+    if listener.is_named() { &listener.name } else { listener.security_protocol().name() }
+}
+
 /// Brokers that accept requests now.
-pub fn live_nodes(image: &Image) -> impl Iterator<Item = Node> {
-    image.brokers.values().filter(|broker| !broker.fenced).filter_map(|broker| node_of(broker))
+pub fn live_nodes(call: &Call, image: &Image) -> impl Iterator<Item = Node> {
+    image.brokers.values().filter(|broker| !broker.fenced).filter_map(|broker| node_of(call, image, broker))
 }
 
 /// The broker named as the controller: the metadata leader if clients can reach it, otherwise any broker.
 /// Every broker accepts the requests that Kafka sends to its controller.
-pub fn controller_of(image: &Image, leader: Option<u64>) -> messages::BrokerId {
+pub fn controller_of(call: &Call, image: &Image) -> messages::BrokerId {
+    let leader = call.context().raft.leader().map(|(id, _)| id);
     let reachable = |id: &u64| {
-        image.broker(BrokerId(*id)).is_some_and(|broker| !broker.fenced && node_of(broker).is_some())
+        image
+            .broker(BrokerId(*id))
+            .is_some_and(|broker| !broker.fenced && node_of(call, image, broker).is_some())
     };
     match leader.filter(reachable) {
         Some(id) => wire_id(BrokerId(id)),
-        None => live_nodes(image).next().map_or(messages::BrokerId(-1), |node| node.id),
+        None => live_nodes(call, image).next().map_or(messages::BrokerId(-1), |node| node.id),
     }
 }
 

@@ -249,7 +249,9 @@ fn of_partition(
     match error {
         ServeError::NotLeader { leader: Some(leader), epoch } if call.version >= NAMES_LEADER => {
             let image = call.context().image();
-            if let Some(Node { id, host, port, rack }) = image.broker(leader).and_then(|b| node_of(b)) {
+            if let Some(Node { id, host, port, rack }) =
+                image.broker(leader).and_then(|b| node_of(call, &image, b))
+            {
                 let endpoint = NodeEndpoint::default();
                 endpoints
                     .insert(id.0, endpoint.with_node_id(id).with_host(host).with_port(port).with_rack(rack));

@@ -1,7 +1,7 @@
 //! DescribeQuorum, UnregisterBroker, UpdateFeatures: the cluster's metadata for Kafka's tools.
 
 use super::cluster::refused;
-use super::{NONE, live_nodes, text, topic_name, wire_id};
+use super::{NONE, listener_name, live_nodes, text, topic_name, wire_id};
 use crate::access::Resource;
 use crate::context::Context;
 use crate::front::kafka::call::Call;
@@ -100,9 +100,12 @@ pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQ
     if call.version < 2 {
         return response;
     }
-    let nodes = live_nodes(&image).map(|node| {
+    let nodes = live_nodes(call, &image).map(|node| {
         let port = u16::try_from(node.port).unwrap_or(0);
-        let listener = Listener::default().with_name(text("PLAINTEXT")).with_host(node.host).with_port(port);
+        let listener = Listener::default()
+            .with_name(text(listener_name(&call.service.listener)))
+            .with_host(node.host)
+            .with_port(port);
         Node::default().with_node_id(node.id).with_listeners(vec![listener])
     });
     response.with_nodes(nodes.collect())

@@ -35,7 +35,7 @@ pub async fn run(args: &TransferArgs, admin: &Admin, global: &Global, out: Outpu
         }
         failure => failure,
     })?;
-    let leader = tokio::time::timeout_at(deadline, new_leader(admin, global)).await.map_err(|_| {
+    let leader = tokio::time::timeout_at(deadline, new_leader(admin)).await.map_err(|_| {
         let message = "leadership was handed over, but no new leader was observed";
         Failure::new(Exit::OutcomeUnknown, message).hint("`strandline cluster status` shows the leader")
     })?;
@@ -50,12 +50,12 @@ pub async fn run(args: &TransferArgs, admin: &Admin, global: &Global, out: Outpu
 
 /// Waits until a node reports itself as the leader, and returns its id. After a transfer the old leader no
 /// longer does so, while other nodes may still name it.
-async fn new_leader(admin: &Admin, global: &Global) -> u64 {
+async fn new_leader(admin: &Admin) -> u64 {
     loop {
         if let Ok(status) = admin.cluster_status().await
             && let Some(leader) = status.raft_leader
             && let Some(broker) = status.brokers.iter().find(|broker| broker.id == leader)
-            && reports_itself_as_leader(broker, global).await
+            && reports_itself_as_leader(broker, admin).await
         {
             return leader;
         }
@@ -63,15 +63,7 @@ async fn new_leader(admin: &Admin, global: &Global) -> u64 {
     }
 }
 
-async fn reports_itself_as_leader(broker: &Broker, global: &Global) -> bool {
-    let Ok(client) = global.client() else { return false };
-    let client = client
-        .bootstrap(broker.grpc.as_str())
-        .client_id("strandline-cli")
-        .connect_timeout(ANSWER_TIMEOUT)
-        .request_timeout(ANSWER_TIMEOUT)
-        .operation_timeout(ANSWER_TIMEOUT);
-    let Ok(client) = client.build() else { return false };
-    let status = client.admin().cluster_status().await;
-    status.is_ok_and(|status| status.node_id == broker.id && status.raft_leader == Some(broker.id))
+async fn reports_itself_as_leader(broker: &Broker, admin: &Admin) -> bool {
+    let view = admin.node_view(&broker.grpc, false, ANSWER_TIMEOUT).await;
+    view.is_ok_and(|view| view.controller == Some(broker.id))
 }

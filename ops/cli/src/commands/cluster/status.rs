@@ -7,7 +7,9 @@ use crate::output::{Output, grouped, human_bytes};
 use crate::table::{facts, list, or_dash, table};
 use serde_json::{Value, json};
 use std::time::Duration;
-use strandline_client::{Admin, Broker, ClusterStatus, DiskHealth, DiskReport, MoveProgress, NodeStatus};
+use strandline_client::{
+    Admin, Broker, ClusterStatus, DiskHealth, DiskReport, ListenerReport, MoveProgress, NodeStatus,
+};
 use tokio::time::Instant;
 
 /// Time for the details that are not part of the status itself. Without them the status is still shown.
@@ -68,6 +70,10 @@ impl Details {
 
     fn node(&self, id: u64) -> Option<&NodeStatus> {
         self.nodes.iter().find(|node| node.id == id)
+    }
+
+    fn listeners(&self, id: u64) -> &[ListenerReport] {
+        self.node(id).and_then(|node| node.report.as_ref()).map_or(&[], |report| &report.listeners)
     }
 
     fn disk(&self, id: u64) -> Option<&DiskReport> {
@@ -188,6 +194,12 @@ fn document(status: &ClusterStatus, details: &Details) -> Value {
         .iter()
         .map(|broker| {
             let node = details.node(broker.id);
+            let listeners = details.listeners(broker.id).iter().map(|listener| {
+                json!({
+                    "name": listener.name, "protocol": listener.protocol, "bound": listener.bound,
+                    "advertised": listener.advertised, "security_protocol": listener.security_protocol,
+                })
+            });
             json!({
                 "id": broker.id, "grpc": broker.grpc, "peer": broker.peer, "rack": broker.rack,
                 "fenced": broker.fenced, "draining": broker.draining, "epoch": broker.epoch,
@@ -196,7 +208,7 @@ fn document(status: &ClusterStatus, details: &Details) -> Value {
                 "state": state(broker, details), "cordoned": node.map(|node| node.cordoned),
                 "standby": node.map(|node| node.standby),
                 "replacement_suspended": node.map(|node| node.replacement_suspended),
-                "disk": disk(broker.id),
+                "disk": disk(broker.id), "listeners": listeners.collect::<Vec<_>>(),
             })
         })
         .collect();
@@ -260,10 +272,25 @@ fn page(status: &ClusterStatus, details: &Details) -> String {
         ),
     };
     format!(
-        "{summary}{warning}\n{}{}",
+        "{summary}{warning}\n{}{}{}",
         table(["node", "state", "leads", "replicas", "grpc", "peer", "rack"], rows),
+        listeners(status, details),
         disks(status, details)
     )
+}
+
+/// The table of listeners, if a node has a named one.
+fn listeners(status: &ClusterStatus, details: &Details) -> String {
+    let all =
+        || status.brokers.iter().flat_map(|node| details.listeners(node.id).iter().map(|one| (node.id, one)));
+    if all().all(|(_, listener)| listener.name.eq_ignore_ascii_case(&listener.protocol)) {
+        return String::new();
+    }
+    let rows = all().map(|(id, listener)| {
+        let ListenerReport { name, protocol, security_protocol, bound, advertised, .. } = listener.clone();
+        [id.to_string(), name, protocol, security_protocol, bound, advertised]
+    });
+    format!("\n\n{}", table(["node", "listener", "protocol", "security", "bound", "advertised"], rows))
 }
 
 /// One line for each disk with a problem, with what the operator needs to know.

@@ -1,0 +1,277 @@
+//! Checks that each advertised address leads to its listener. [`ask`] connects to the addresses; [`examine`] is pure.
+//!
+//! A listener may be meant for another network than that of this program. So an address that does not answer is a
+//! finding only if there is a sign that it should: see [`Place::is_expected`].
+
+use super::Finding;
+use super::examine::{add, nodes};
+use super::facts::Facts;
+use super::kinds::{ADDRESS_WRONG, LISTENER_MISSING};
+use crate::admin::Admin;
+use crate::admin::nodes::ListenerReport;
+use crate::connection::is_loopback;
+use futures::StreamExt;
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+use strandline_wire::introduction::{self, Introduction, MAX_BYTES};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// Time for an address to answer.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum addresses that are asked at once.
+const AT_ONCE: usize = 64;
+
+/// The result of asking an address which listener it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    Node(Introduction),
+    /// Something answers that may pass other requests on, such as a reverse proxy.
+    Proxy,
+    /// No node answers, for this reason.
+    Missing(String),
+}
+
+/// Answers by node and name of the listener that advertises the address.
+pub(super) type Answers = BTreeMap<(u64, String), Answer>;
+
+/// The listeners of the nodes that are in service, by name.
+type Groups<'a> = BTreeMap<&'a str, Vec<(u64, &'a ListenerReport)>>;
+
+fn groups(facts: &Facts) -> Groups<'_> {
+    let serves = |id: u64| facts.status.brokers.iter().any(|broker| broker.id == id && !broker.fenced);
+    let mut groups = Groups::new();
+    for node in facts.nodes.iter().filter(|node| serves(node.id)) {
+        for listener in node.report.iter().flat_map(|report| &report.listeners) {
+            groups.entry(&listener.name).or_default().push((node.id, listener));
+        }
+    }
+    groups
+}
+
+fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// The place of this program in the network, as far as the listener through which it came tells.
+struct Place<'a> {
+    node: u64,
+    own: &'a ListenerReport,
+}
+
+impl<'a> Place<'a> {
+    /// Returns `None` for a gateway inside a node, which uses no listener for clients.
+    fn of(facts: &Facts, groups: &Groups<'a>) -> Option<Self> {
+        let node = facts.status.node_id;
+        let address = &facts.status.brokers.iter().find(|broker| broker.id == node)?.grpc;
+        let mut all = groups.values().flatten();
+        let (_, own) =
+            all.find(|(id, one)| *id == node && one.protocol == "grpc" && one.advertised == *address)?;
+        Some(Place { node, own })
+    }
+
+    /// Whether the advertised address means the same here as for its clients. A loopback address belongs to one machine.
+    fn shares(&self, listener: &ListenerReport) -> bool {
+        !is_loopback(&listener.advertised)
+            || (is_loopback(&self.own.advertised)
+                && is_loopback(&self.own.bound) == is_loopback(&listener.bound))
+    }
+
+    /// Whether the listeners of one name should answer here: this program uses them, one of them does answer, or the
+    /// node has no other for their protocol and advertises the same host as for this program.
+    fn is_expected(&self, name: &str, groups: &Groups<'_>, answers: &Answers) -> bool {
+        let here =
+            || groups.values().flatten().filter(|(id, _)| *id == self.node).map(|(_, listener)| listener);
+        let is_only_choice = here().any(|listener| {
+            listener.name == name
+                && host(&listener.advertised) == host(&self.own.advertised)
+                && here().filter(|other| other.protocol == listener.protocol).count() == 1
+        });
+        let is_right =
+            |((id, asked), answer): (&(u64, String), &Answer)| asked == name && is_at(answer, *id, name);
+        self.own.name == name || is_only_choice || answers.iter().any(is_right)
+    }
+}
+
+fn is_at(answer: &Answer, id: u64, listener: &str) -> bool {
+    matches!(answer, Answer::Node(Introduction::Listener { node, name }) if *node == id && name == listener)
+}
+
+/// Asks the advertised addresses that have a meaning here. No login is sent to one that this client does not use.
+pub(super) async fn ask(admin: &Admin, facts: &Facts) -> Answers {
+    let groups = groups(facts);
+    let Some(place) = Place::of(facts, &groups) else { return Answers::new() };
+    let mut questions = Vec::new();
+    for (node, listener) in groups.values().flatten().filter(|(_, listener)| place.shares(listener)) {
+        let is_used = listener.name == place.own.name;
+        questions.push(ask_listener(admin, &facts.status.cluster_id, *node, listener, is_used));
+    }
+    futures::stream::iter(questions).buffered(AT_ONCE).collect().await
+}
+
+async fn ask_listener(
+    admin: &Admin,
+    cluster: &str,
+    node: u64,
+    listener: &ListenerReport,
+    is_used: bool,
+) -> ((u64, String), Answer) {
+    let (address, name) = (&listener.advertised, listener.name.clone());
+    let mut answer = match tokio::time::timeout(TIMEOUT, exchange(admin, address, cluster)).await {
+        Ok(Ok(bytes)) => match Introduction::decode(&bytes) {
+            Some(introduction) => Answer::Node(introduction),
+            // 21 begins an alert of TLS.
+            None if bytes.first() == Some(&21)
+                || (listener.protocol == "http" && bytes.starts_with(b"HTTP/")) =>
+            {
+                Answer::Proxy
+            }
+            None if bytes.is_empty() => {
+                Answer::Missing("the connection is closed without an answer".to_owned())
+            }
+            None => Answer::Missing("another program answers".to_owned()),
+        },
+        Ok(Err(error)) => Answer::Missing(error.to_string()),
+        Err(_) => Answer::Missing(format!("no answer within {} s", TIMEOUT.as_secs())),
+    };
+    // A proxy that routes by TLS passes only real calls on.
+    if is_used && !matches!(answer, Answer::Node(_)) && admin.node_view(address, false, TIMEOUT).await.is_ok()
+    {
+        answer = Answer::Node(Introduction::Listener { node, name: name.clone() });
+    }
+    ((node, name), answer)
+}
+
+/// Sends the question, and returns the first bytes of the answer.
+async fn exchange(admin: &Admin, address: &str, cluster: &str) -> io::Result<Vec<u8>> {
+    let mut io = admin.client.inner.pool.open_plain(address).await?;
+    io.write_all(introduction::question(address, cluster).as_bytes()).await?;
+    io.flush().await?;
+    let (mut io, mut answer) = (io.take(MAX_BYTES as u64), Vec::new());
+    // A reset after the answer does not count.
+    while !introduction::is_complete(&answer) && io.read_buf(&mut answer).await.is_ok_and(|read| read > 0) {}
+    Ok(answer)
+}
+
+/// Returns the findings, and the listeners that could not be checked from here.
+pub(super) fn examine(facts: &Facts, answers: &Answers) -> (Vec<Finding>, Vec<String>) {
+    let (groups, mut findings, mut unchecked) = (groups(facts), Vec::new(), Vec::new());
+    let place = Place::of(facts, &groups);
+    for (name, group) in &groups {
+        missing(name, &groups, &mut findings);
+        if shared(group, place.as_ref(), &mut findings) {
+            continue;
+        }
+        let Some(place) = &place else { continue };
+        let is_expected = place.is_expected(name, &groups, answers);
+        let mut is_checked = true;
+        for (id, listener) in group {
+            let leads = match answers.get(&(*id, listener.name.clone())) {
+                Some(answer) if is_at(answer, *id, name) => continue,
+                // A load balancer may stand in front of the gateways.
+                Some(Answer::Node(Introduction::Listener { name: found, .. }))
+                    if found == name && listener.protocol == "http" && users(group, listener).len() > 1 =>
+                {
+                    continue;
+                }
+                Some(Answer::Node(Introduction::Listener { node, name })) => {
+                    format!("leads to the listener {name} of node {node}")
+                }
+                Some(Answer::Node(_)) => "leads to another cluster".to_owned(),
+                Some(Answer::Missing(why)) if is_expected => format!("does not lead to it from here ({why})"),
+                // It serves only its own machine.
+                None if is_loopback(&listener.bound) => continue,
+                _ => {
+                    is_checked = false;
+                    continue;
+                }
+            };
+            let what = format!(
+                "node {id} advertises {} for its listener {name}, which {leads}",
+                listener.advertised
+            );
+            let cure = format!(
+                "Set {} on node {id} to an address at which its clients reach {}, or correct the port mapping, \
+                 firewall or DNS entry",
+                key(listener),
+                listener.bound
+            );
+            add(&mut findings, &ADDRESS_WRONG, vec![*id], what, cure);
+        }
+        if !is_checked {
+            unchecked.push(format!(
+                "listener {name}: its addresses can be checked only from the network of its clients"
+            ));
+        }
+    }
+    (findings, unchecked)
+}
+
+fn is_named(listener: &ListenerReport) -> bool {
+    !listener.name.eq_ignore_ascii_case(&listener.protocol)
+}
+
+/// Names the key with the advertised address.
+fn key(listener: &ListenerReport) -> String {
+    if is_named(listener) {
+        format!("{} in advertised.listeners", listener.name)
+    } else {
+        format!("advertise.{}", listener.protocol)
+    }
+}
+
+/// Returns the nodes that advertise the same address as `listener`.
+fn users(group: &[(u64, &ListenerReport)], listener: &ListenerReport) -> Vec<u64> {
+    let same = group.iter().filter(|(_, other)| other.advertised.eq_ignore_ascii_case(&listener.advertised));
+    same.map(|(id, _)| *id).collect()
+}
+
+/// Reports addresses that several nodes advertise, and returns whether there is one.
+fn shared(group: &[(u64, &ListenerReport)], place: Option<&Place<'_>>, findings: &mut Vec<Finding>) -> bool {
+    let before = findings.len();
+    for (id, listener) in group {
+        // Each machine may have a listener on its loopback interface that nobody uses.
+        let is_used =
+            !is_loopback(&listener.bound) || place.is_some_and(|place| place.own.name == listener.name);
+        let users = users(group, listener);
+        if is_used && listener.protocol != "http" && users.len() > 1 && users[0] == *id {
+            let ListenerReport { name, advertised, .. } = listener;
+            let what = format!(
+                "{} advertise the same address {advertised} for the listener {name}, so its clients reach only one",
+                nodes(&users)
+            );
+            let cure =
+                format!("Set {} on each node to an address that leads to that node alone", key(listener));
+            add(findings, &ADDRESS_WRONG, users, what, cure);
+        }
+    }
+    findings.len() > before
+}
+
+/// Reports the nodes that lack a listener which others have.
+fn missing(name: &str, groups: &Groups<'_>, findings: &mut Vec<Finding>) {
+    let group = &groups[name];
+    let (first, listener) = group[0];
+    let mut of_protocol: BTreeMap<u64, Vec<&ListenerReport>> = BTreeMap::new();
+    for (id, other) in groups.values().flatten() {
+        of_protocol.entry(*id).or_default().extend((other.protocol == listener.protocol).then_some(*other));
+    }
+    // Any gateway serves any request, and a cluster without named listeners may have nodes without Kafka.
+    if listener.protocol == "http" || !of_protocol.values().flatten().any(|other| is_named(other)) {
+        return;
+    }
+    let is_alone = group.iter().all(|(id, _)| of_protocol[id].len() == 1);
+    let has_it =
+        |own: &[&ListenerReport]| (is_alone && own.len() == 1) || own.iter().any(|one| one.name == name);
+    let lacking: Vec<u64> = of_protocol.iter().filter(|(_, own)| !has_it(own)).map(|(id, _)| *id).collect();
+    if !lacking.is_empty() {
+        let what = format!(
+            "the {} listener {name} of node {first} is missing on {}, so its clients cannot use the partitions and \
+             groups there",
+            listener.protocol,
+            nodes(&lacking)
+        );
+        let cure = format!("Give every node a listener {name} with this protocol, or remove it everywhere");
+        add(findings, &LISTENER_MISSING, lacking, what, cure);
+    }
+}
