@@ -1,6 +1,6 @@
 //! Defaults that follow the limits of the process.
 
-use crate::common::{BIN, Single, assert_says, wait_for};
+use crate::common::{BIN, Dev, Single, assert_says, wait_for};
 use serde_json::Value;
 use std::process::Command;
 
@@ -38,6 +38,19 @@ fn budgets_beyond_the_limits_are_named() {
     let (keys, errors) = check("ulimit -n 256", &flags);
     assert_says(&errors, &["has 256 MiB of memory", "lower tail.cache.bytes (1024 MiB)\n", "allows only 86"]);
     assert_eq!(shown(&keys, "max.connections"), "86 fitted to 256 open files (ulimit -Hn)");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_nodes_of_a_development_cluster_share_the_memory() {
+    let dev = Dev::start(2);
+    let variables =
+        std::fs::read(format!("/proc/{}/environ", dev.pid(1).expect("it runs"))).expect("a process");
+    let variables = String::from_utf8_lossy(&variables);
+    let share = variables.split('\0').find_map(|each| each.strip_prefix("STRANDLINE_MEMORY_LIMIT_BYTES="));
+    // SAFETY: sysconf takes no pointers.
+    let machine = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) * libc::sysconf(libc::_SC_PAGESIZE) };
+    assert!(share.expect("a share").parse::<u64>().expect("a number") <= machine as u64 / 2);
 }
 
 #[test]

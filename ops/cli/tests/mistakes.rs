@@ -1,7 +1,9 @@
 //! Addresses and certificates as people give them, and clients at the wrong port.
 
-use crate::common::{BIN, Cli, Node, NodeFlags, Single, assert_says, wait_for};
+use crate::common::{BIN, Cli, GUARD, Node, NodeFlags, Single, assert_says, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Command;
 
 #[test]
@@ -17,6 +19,47 @@ fn bootstrap_addresses_may_have_schemes_slashes_quotes_and_blanks() {
     at("ftp://ADDRESS").refuses(&["topic", "list"], "", 2, &["host:port"]);
     let (_, message) = at("grpc://alice:hunter2@ADDRESS").fails(&["topic", "list"], "");
     assert!(message.contains("login") && !message.contains("hunter2"), "{message}");
+}
+
+/// Sends bytes, and returns everything that arrives until the node closes the connection.
+fn exchange(address: &str, bytes: &[u8]) -> String {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    stream.set_read_timeout(Some(GUARD)).expect("a timeout");
+    stream.write_all(bytes).expect("it can be written");
+    let mut response = Vec::new();
+    // Unread bytes make the close a reset.
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+#[test]
+fn clients_of_another_protocol_and_proxy_headers_are_named_once() {
+    const API_VERSIONS: &[u8] = b"\0\0\0\x0e\0\x12\0\0\0\0\0\x01\0\x04test";
+    let port = free_ports(2);
+    let (kafka, web) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
+    let mut node = Single::start(&["--listen-kafka", &kafka, "--listen-http", &web]);
+    let (grpc, peer) = (node.cli.bootstrap.clone(), format!("127.0.0.1:{}", node.flags.peer));
+    wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
+    for _ in 0..3 {
+        for address in [&grpc, &peer, &kafka] {
+            let answer = http::get(address, "/healthz");
+            assert_eq!(answer.status, 400);
+            assert_says(&answer.body, &["the client speaks HTTP/1", "listen.http"]);
+        }
+        for address in [&grpc, &peer, &kafka, &web] {
+            drop(TcpStream::connect(address).expect("it listens"));
+            exchange(address, b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n");
+            exchange(address, b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0");
+        }
+        assert_eq!(exchange(&grpc, API_VERSIONS), "");
+        assert_says(&exchange(&web, API_VERSIONS), &["HTTP/1.1 400", "listen.kafka"]);
+        assert_eq!(exchange(&kafka, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), "");
+    }
+    node.cli.ok(&["topic", "list"]);
+    node.stop();
+    let log = std::fs::read_to_string(node.flags.dir.with_extension("log")).expect("a log");
+    let lines = ["speaks HTTP/1", "PROXY protocol", "speaks Kafka's", "speaks gRPC", "net::notices"];
+    assert_eq!(lines.map(|text| log.matches(text).count()), [3, 4, 2, 1, 10], "{log}");
 }
 
 #[test]

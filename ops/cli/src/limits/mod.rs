@@ -42,10 +42,10 @@ const SHARES: &[Share] = &[
     // Kafka clients and those of the SDK have it each.
     share("queued.max.request.bytes", 16, 2, |_| MIB),
     share("produce.inflight.max.bytes", 16, 1, |config| config.message_max_bytes.max(MIB)),
-    share("fetch.max.bytes", 64, 0, |_| MIB),
-    share("fetch.inflight.max.bytes", 16, 1, |config| config.fetch_max_bytes.max(MIB)),
+    share("fetch.inflight.max.bytes", 16, 1, |_| MIB),
     share("http.max.inflight.bytes", 32, 1, |config| config.http_max_body_bytes),
     share("log.cleaner.dedupe.buffer.size", 64, 1, |_| MIB),
+    share("http.max.consumers", 8 * MIB, 0, |_| 16),
     share(CONNECTIONS, 64 << 10, 0, |_| 256),
 ];
 
@@ -90,9 +90,12 @@ impl Budgets {
     pub fn fit_gateway(config: &mut NodeConfig, is_set: &dyn Fn(&str) -> bool) -> Budgets {
         // Without a data directory, running out of descriptors only delays connections.
         let _ = raise_limit();
-        let of_gateway = ["http.max.inflight.bytes", CONNECTIONS, "worker.threads"];
+        let of_gateway = |key: &str| {
+            key.starts_with("http.")
+                || ["fetch.inflight.max.bytes", CONNECTIONS, "worker.threads"].contains(&key)
+        };
         let limits = limits(config);
-        Budgets::fit(config, &limits, cores(), &|key| is_set(key) || !of_gateway.contains(&key))
+        Budgets::fit(config, &limits, cores(), &|key| is_set(key) || !of_gateway(key))
     }
 
     fn fit(config: &mut NodeConfig, limits: &Limits, cores: u64, stays: &dyn Fn(&str) -> bool) -> Budgets {
@@ -159,6 +162,11 @@ impl Budgets {
     }
 }
 
+/// Returns the memory in bytes that this process may use, if it is known.
+pub fn memory() -> Option<u64> {
+    Limits::read(Path::new("/")).memory.map(|limit| limit.amount)
+}
+
 fn limits(config: &NodeConfig) -> Limits {
     let mut limits = Limits::read(Path::new("/"));
     if config.memory_limit_bytes > 0 {
@@ -205,7 +213,7 @@ fn too_little(memory: &Limit, config: &NodeConfig, is_set: &dyn Fn(&str) -> bool
     let large = SHARES.iter().filter(|share| used(share) > memory.amount / share.divisor * share.uses);
     let large: Vec<String> = large
         .map(|share| {
-            let cause = if is_set(share.key) { "" } else { ", to hold the largest batch, body or response" };
+            let cause = if is_set(share.key) { "" } else { ", to hold the largest batch or body" };
             format!("{} ({}{cause})", share.key, size(get(config, share.key)))
         })
         .collect();
@@ -257,7 +265,7 @@ mod tests {
 
     #[test]
     fn limits_change_no_key_that_nodes_must_agree_on() {
-        assert!(SHARES.iter().all(|share| key(share.key).is_none_or(|key| !key.same_everywhere)));
+        assert!(SHARES.iter().all(|share| key(share.key).is_some_and(|key| !key.same_everywhere)));
     }
 
     #[test]

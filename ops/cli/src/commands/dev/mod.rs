@@ -129,7 +129,7 @@ pub fn run(args: DevArgs, _global: &crate::cli::Global, out: Output) -> Result<(
 
 async fn run_cluster(args: DevArgs, out: Output) -> Result<(), Failure> {
     // First, because process 1 of a container does not get signals for which it has no handler.
-    let signals = Signals::listen()?;
+    let signals = Signals::listen_as_server()?;
     let abandoned = lifetime::abandoned(&args.stop_with);
     let given = Given::of_this_process(&args.node_flags);
     let temporary = args.temporary.then(TemporaryDir::create).transpose()?;

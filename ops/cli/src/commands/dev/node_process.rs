@@ -45,6 +45,7 @@ impl NodeProcess {
         let second = log.try_clone().map_err(|e| fail("sharing its log", e))?;
         let mut command = Command::new(this_program().map_err(|e| fail("finding this program", e))?);
         command.arg0("strandline").args(plan.arguments(node)).stdin(Stdio::null()).stdout(log).stderr(second);
+        command.envs(plan.memory_of_node().map(|bytes| ("STRANDLINE_MEMORY_LIMIT_BYTES", bytes.to_string())));
         // Ctrl-C on the terminal must reach only the supervisor, which then stops the nodes.
         command.process_group(0);
         die_with_supervisor(&mut command);

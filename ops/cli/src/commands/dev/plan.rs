@@ -131,6 +131,12 @@ impl Plan {
         })
     }
 
+    /// Each node's share of the memory in bytes, unless the user has set it or there is only one node.
+    pub fn memory_of_node(&self) -> Option<u64> {
+        let is_shared = self.nodes.len() > 1 && self.given.get("memory.limit.bytes").is_none();
+        crate::limits::memory().filter(|_| is_shared).map(|memory| memory / self.nodes.len() as u64)
+    }
+
     /// Nodes that join an existing cluster.
     pub fn joining(&self) -> impl Iterator<Item = u64> {
         self.nodes.iter().filter(|node| node.entry == Entry::Join).map(|node| node.id)
