@@ -16,7 +16,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
 /// Reads a small file. This blocks the caller for a moment, as reading a certificate or a token does at most
 /// once for each connection or minute.
 #[allow(clippy::disallowed_methods, reason = "the only place where the SDK reads files")]
-pub(crate) fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     use io::Read;
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;

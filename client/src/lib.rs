@@ -64,6 +64,8 @@ pub use consumer::{
 };
 pub use doctor::{Diagnosis, FINDING_KINDS, Finding, FindingKind, Urgency};
 pub use error::{Error, ErrorCode, ErrorKind, LeaderHint, Reason, Result};
+#[doc(hidden)]
+pub use files::read_bytes as read_small_file;
 pub use health::ConnectionState;
 pub use inner::Clock;
 pub use isolation::Isolation;
@@ -78,7 +80,7 @@ pub use read::{Page, ReadOptions};
 pub use record_ref::RecordRef;
 pub use settings::{SETTINGS, Settings};
 #[doc(hidden)]
-pub use strandline_wire::shell;
+pub use strandline_wire::{pem, shell};
 pub use tls::Tls;
 pub use types::{
     ConsumerRecord, Delivery, Header, OffsetAndMetadata, OffsetSpec, Record, TopicId, TopicPartition,

@@ -113,8 +113,9 @@ impl WebhooksConfig {
         let Some(path) = &self.ca_file else { return Ok(Vec::new()) };
         let unusable = |why: &dyn fmt::Display| format!("ingest.webhooks.ca_file {}: {why}", path.display());
         let mut found = Vec::new();
-        for certificate in CertificateDer::pem_file_iter(path).map_err(|error| unusable(&error))? {
-            let certificate = certificate.map_err(|error| unusable(&error))?;
+        let text = strandline_client::read_small_file(path).map_err(|error| unusable(&error))?;
+        for certificate in CertificateDer::pem_slice_iter(&strandline_client::pem::tidy(&text)) {
+            let certificate = certificate.map_err(|_| unusable(&"the PEM text is damaged"))?;
             found.push(Certificate::from_der(&certificate).map_err(|error| unusable(&error))?);
         }
         if found.is_empty() { Err(unusable(&"it has no certificate")) } else { Ok(found) }

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use strandline_client::pem;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect};
 use tokio_rustls::TlsConnector;
@@ -84,8 +85,10 @@ impl Connector {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificates(certificate, "sslcert")?;
-                let private = PrivateKeyDer::from_pem_file(key)
-                    .map_err(|error| format!("no private key in {} (sslkey): {error}", key.display()))?;
+                let text = read(key, "sslkey")?;
+                let private = PrivateKeyDer::from_pem_slice(&pem::tidy(&text)).map_err(|_| {
+                    format!("no private key in {} (sslkey): {}", key.display(), pem::why_no_key(&text))
+                })?;
                 builder.with_client_auth_cert(chain, private).map_err(|error| {
                     format!(
                         "{} (sslkey) does not fit {} (sslcert): {error}",
@@ -111,12 +114,17 @@ impl Connector {
 }
 
 fn certificates(path: &Path, option: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    match read {
-        Ok(read) if !read.is_empty() => Ok(read),
-        Ok(_) => Err(format!("{} ({option}) has no certificate in PEM form", path.display())),
-        Err(error) => Err(format!("cannot read {} ({option}): {error}", path.display())),
-    }
+    let text = read(path, option)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem::tidy(&text)).collect();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| {
+        let why = pem::why_no_certificate(&text);
+        format!("{} ({option}) has no certificate in PEM form: {why}", path.display())
+    })
+}
+
+fn read(path: &Path, option: &str) -> Result<Vec<u8>, String> {
+    strandline_client::read_small_file(path)
+        .map_err(|error| format!("cannot read {} ({option}): {error}", path.display()))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for Connector {

@@ -5,6 +5,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use std::net::IpAddr;
 use std::path::Path;
+use strandline_client::pem;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -54,12 +55,11 @@ impl Inspected {
 /// Reads all certificates of a PEM file; there is at least one.
 pub fn read(path: &Path) -> Result<Vec<Inspected>, Failure> {
     let text = std::fs::read(path).map_err(|error| Failure::file("use", path, &error))?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let found = found
-        .map_err(|error| Failure::usage(format_args!("{} is not valid PEM: {error}", path.display())))?;
-    if found.is_empty() {
-        return Err(Failure::usage(format_args!("{} has no certificate in PEM form", path.display())));
-    }
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem::tidy(&text)).collect();
+    let found = found.ok().filter(|found| !found.is_empty()).ok_or_else(|| {
+        let why = pem::why_no_certificate(&text);
+        Failure::usage(format_args!("{} has no certificate in PEM form: {why}", path.display()))
+    })?;
     let inspected = found.iter().map(inspect).collect::<Option<_>>();
     inspected.ok_or_else(|| Failure::usage(format_args!("a certificate in {} is damaged", path.display())))
 }

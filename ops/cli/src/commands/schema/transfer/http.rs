@@ -245,8 +245,10 @@ fn authorities(file: Option<&Path>) -> Result<RootCertStore, Failure> {
         Some(path) => {
             let unusable =
                 |cause: &str| Failure::usage(format_args!("cannot use {}: {cause}", path.display()));
-            let found = CertificateDer::pem_file_iter(path).map_err(|error| unusable(&error.to_string()))?;
-            (found.map_while(Result::ok).collect(), unusable("it has no certificate"))
+            let text = std::fs::read(path).map_err(|error| unusable(&error.to_string()))?;
+            let text = strandline_client::pem::tidy(&text);
+            let found = CertificateDer::pem_slice_iter(&text).map_while(Result::ok).collect();
+            (found, unusable("it has no certificate"))
         }
         None => (
             rustls_native_certs::load_native_certs().certs,
