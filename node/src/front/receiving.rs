@@ -80,6 +80,11 @@ impl Held {
         self.held() == 0
     }
 
+    /// Whether this part is enough for a request of so many bytes.
+    pub fn covers(&self, bytes: usize) -> bool {
+        self.units(bytes) <= self.held()
+    }
+
     fn held(&self) -> usize {
         self.permits.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }

@@ -112,7 +112,9 @@ impl Receiver {
     /// Returns the next frame. The reader asks for it once it has decoded all messages that are complete.
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
         let unfinished = self.message.received;
-        self.held.shrink(self.message.expected());
+        // Streams that kept the room of their last message while they wait for more would wait for each other.
+        let expected = self.message.expected();
+        self.held.shrink(if self.held.covers(expected) { expected } else { 0 });
         let frame = if unfinished == 0 {
             self.waited = Duration::ZERO;
             self.body.frame().await?
@@ -132,6 +134,10 @@ impl Receiver {
         let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) else { return Some(frame) };
         if let Err(status) = self.message.follow(data, self.largest) {
             return Some(Err(status));
+        }
+        if !self.held.is_empty() {
+            // The room is for the message that this frame continues. The next one asks for its own.
+            return Some(frame);
         }
         let arrived = unfinished + data.len();
         let room = self.held.grow(arrived, self.message.expected().max(arrived));
@@ -228,6 +234,23 @@ mod tests {
         let (length, more) =
             tokio::join!(next(&mut waits), tokio::time::timeout(Duration::from_secs(1), first.frame()));
         assert!(length == Ok(MIB + PREFIX) && more.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_whose_messages_grow_do_not_wait_for_each_other() {
+        let budget = Budget::new(MIB);
+        let sent = [message(MIB / 2), message(MIB)].concat();
+        let read = async || {
+            let (tx, mut body) = body(4 * MIB, &budget);
+            sent.chunks(100_000).for_each(|data| tx.send(Bytes::copy_from_slice(data)).unwrap());
+            let mut received = 0;
+            while received < sent.len() {
+                received += next(&mut body).await?;
+                tokio::task::yield_now().await;
+            }
+            Ok::<_, Code>(())
+        };
+        assert_eq!(tokio::join!(read(), read()), (Ok(()), Ok(())));
     }
 
     #[tokio::test(start_paused = true)]
