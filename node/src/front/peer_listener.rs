@@ -10,6 +10,7 @@
 //! Limited are connections and the time for their first bytes (both by the acceptor), replication streams,
 //! and connections that wait for tonic.
 
+use crate::config::TlsListener;
 use crate::env::Listener;
 use crate::net::internal::{self, InternalListener};
 use crate::net::{Acceptor, Limits, MAX_PEER_CONNECTIONS, ServedIo};
@@ -44,7 +45,9 @@ async fn accept(
 ) {
     let stopping = broker.context().stopping.clone();
     let tls = broker.context().tls.peer_listener();
-    let mut acceptor = Acceptor::new("peer", listener, Limits::new(MAX_PEER_CONNECTIONS)).with_tls(tls);
+    let mut acceptor = Acceptor::new("peer", listener, Limits::new(MAX_PEER_CONNECTIONS))
+        .with_protocol(TlsListener::Peer)
+        .with_tls(tls);
     broker.context().meters.add_listener(acceptor.connections());
     let streams = Arc::new(Semaphore::new(MAX_REPLICATION_STREAMS));
     let accepting = async {

@@ -31,21 +31,26 @@ pub enum Farewell {
 
 impl Farewell {
     /// Sends the answer and closes the connection.
-    pub async fn send(self, mut io: BoxedIo) {
+    pub async fn send(self, io: BoxedIo) {
         let text = match self {
             Farewell::NoTls => NO_TLS,
             Farewell::Alert => ALERT,
             Farewell::Https => HTTPS,
         };
-        let talk = async {
-            io.write_all(text).await?;
-            io.flush().await?;
-            io.shutdown().await?;
-            tokio::io::copy(&mut io.take(FAREWELL_BYTES), &mut tokio::io::sink()).await
-        };
-        // The client may be gone; nothing is left to tell it then.
-        let _ = tokio::time::timeout(FAREWELL, talk).await;
+        farewell(io, text).await;
     }
+}
+
+/// Sends `text` and closes the connection.
+pub async fn farewell(mut io: BoxedIo, text: &[u8]) {
+    let talk = async {
+        io.write_all(text).await?;
+        io.flush().await?;
+        io.shutdown().await?;
+        tokio::io::copy(&mut io.take(FAREWELL_BYTES), &mut tokio::io::sink()).await
+    };
+    // The client may be gone; nothing is left to tell it then.
+    let _ = tokio::time::timeout(FAREWELL, talk).await;
 }
 
 #[cfg(test)]

@@ -45,6 +45,7 @@ impl HttpsListener {
         let socket = env.listen(&listener.bound.to_string()).await?;
         let address = socket.local_addr()?;
         let acceptor = Acceptor::new(listener.label(), socket, Limits::new(listener.max_connections))
+            .with_protocol(listener.protocol.into())
             .with_tls(tls.listener(&listener.name))
             .with_introducer(Introducer { node: config.node_id, listener: listener.name.clone(), cluster });
         Ok(HttpsListener { acceptor, address, tls })

@@ -10,6 +10,7 @@ pub mod notices;
 pub mod peers;
 pub mod strangers;
 pub mod tls;
+mod wrong_port;
 
 pub use accept::{Acceptor, Connections, Limits, MAX_PEER_CONNECTIONS, Remote, ServedIo, incoming};
 
@@ -58,8 +59,12 @@ pub fn server() -> Server {
 
 /// Returns a [`server`] for clients. The answer to a ping may wait behind responses on a slow network, or for a process
 /// that is paused, so it may take as long as a connection may be `idle`.
-pub fn client_server(idle: Duration) -> Server {
-    server().http2_keepalive_timeout(Some(idle))
+///
+/// A stream that is not read still receives a whole window, which no budget counts. So the window shrinks with
+/// `queued_bytes`, the budget for requests.
+pub fn client_server(idle: Duration, queued_bytes: u64) -> Server {
+    let window = (queued_bytes / 64).clamp(MAX_FRAME.into(), STREAM_WINDOW.into()) as u32;
+    server().initial_stream_window_size(window).http2_keepalive_timeout(Some(idle))
 }
 
 /// Returns a channel to `host:port` that connects on first use and reconnects after a failure.

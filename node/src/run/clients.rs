@@ -76,15 +76,16 @@ fn serve_grpc(
     let context = service.context();
     let strandline = StrandlineServer::new(GrpcFront { service: service.clone() });
     let transactions = TransactionsServer::new(TransactionsFront { service: service.clone() });
-    let router = net::client_server(context.config.connections_max_idle)
-        .trace_fn(spans::call_span)
-        .layer(login.for_service(service.clone()))
-        .add_service(strandline.max_decoding_message_size(net::MAX_MESSAGE))
-        .add_service(OperationsServer::new(OperationsFront { service: service.clone() }))
-        .add_service(transactions.max_decoding_message_size(net::MAX_MESSAGE))
-        .add_service(LinksServer::new(LinksFront { service: service.clone() }))
-        .add_service(AccessServer::new(AccessFront { service: service.clone() }))
-        .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
+    let router =
+        net::client_server(context.config.connections_max_idle, context.config.queued_max_request_bytes)
+            .trace_fn(spans::call_span)
+            .layer(login.for_service(service.clone()))
+            .add_service(strandline.max_decoding_message_size(net::MAX_MESSAGE))
+            .add_service(OperationsServer::new(OperationsFront { service: service.clone() }))
+            .add_service(transactions.max_decoding_message_size(net::MAX_MESSAGE))
+            .add_service(LinksServer::new(LinksFront { service: service.clone() }))
+            .add_service(AccessServer::new(AccessFront { service: service.clone() }))
+            .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
     let stopping = context.stopping.clone();
     async move {
         let serving = router.serve_with_incoming_shutdown(connections, stopping.cancelled());

@@ -17,6 +17,8 @@ use super::first_bytes::{Farewell, TLS_HANDSHAKE};
 use super::introduction::Introducer;
 use super::notices::Notices;
 use super::tls::{Cause, Failed, Handshakes, ListenerTls, Ready};
+use super::wrong_port;
+use crate::config::TlsListener;
 use crate::env::Listener;
 use bytes::Bytes;
 use closing::Closed;
@@ -76,6 +78,8 @@ pub struct Acceptor {
     listener: Box<dyn Listener>,
     limits: Limits,
     slots: Arc<Semaphore>,
+    /// `None` if clients of other protocols are not told apart.
+    protocol: Option<TlsListener>,
     /// `None` without TLS.
     handshakes: Option<Handshakes>,
     introducer: Option<Introducer>,
@@ -125,6 +129,12 @@ impl Unserved {
         self.notices.log(remote, cause);
     }
 
+    /// Wraps a connection, so that it is logged and ended if it begins in another protocol.
+    fn screen(self: &Arc<Self>, io: BoxedIo, remote: &Arc<str>, protocol: Option<TlsListener>) -> BoxedIo {
+        let (unserved, remote) = (self.clone(), remote.clone());
+        wrong_port::screen(io, protocol, move |cause| unserved.notices.log(&remote, cause))
+    }
+
     /// Counts of the reasons that [`Acceptor::report`] logs: refused, too slow, failed.
     fn counts(&self) -> [u64; 3] {
         [&self.refused, &self.too_slow, &self.failed].map(|count| count.load(Ordering::Relaxed))
@@ -140,6 +150,7 @@ impl Acceptor {
             listener,
             limits,
             slots,
+            protocol: None,
             handshakes: None,
             introducer: None,
             unserved,
@@ -147,6 +158,12 @@ impl Acceptor {
             quiet_until: None,
             idle: None,
         }
+    }
+
+    /// Refuses clients of other protocols than this one, and names their mistake.
+    pub fn with_protocol(mut self, protocol: TlsListener) -> Self {
+        self.protocol = Some(protocol);
+        self
     }
 
     /// Serves connections with TLS, if this is given.
@@ -200,6 +217,7 @@ impl Acceptor {
                 }
                 Event::Accepted(Ok((io, remote))) => match &mut self.handshakes {
                     Some(handshakes) => {
+                        let io = self.unserved.screen(io, &remote, None);
                         if let Some(host) = handshakes.begin(io, remote, self.introducer.clone()) {
                             let text =
                                 "too many TLS handshakes are under way, and this host has most of them";
@@ -238,6 +256,7 @@ impl Acceptor {
             return None;
         };
         let Ready { io, remote, certificate_subject } = ready;
+        let io = self.unserved.screen(io, &remote, self.protocol);
         self.unserved.crowding.slot_taken();
         let handshake = Handshake::within(PREFACE_BYTES, self.limits.handshake, self.unserved.clone());
         let mut served = ServedIo {
