@@ -17,8 +17,9 @@ const CONCURRENCY: usize = 8;
 /// Intended bytes of the records that one partition reads at a time.
 const MIN_WINDOW_BYTES: u64 = 64 << 10;
 const MAX_WINDOW_BYTES: u64 = 2 << 20;
-/// Offsets that a search with a filter reads first.
+/// Offsets that a search with a filter reads first. If it is continued, matches are rare and it reads more.
 const FIRST_WINDOW: usize = 128;
+const LATER_FIRST_WINDOW: usize = 1024;
 /// Bytes of matches that wait for their turn. As many again are allowed for matches above a partition's share.
 const HELD_BYTES: u64 = 4 << 20;
 
@@ -26,6 +27,10 @@ pub(super) struct Budget {
     pub(super) matches: usize,
     pub(super) bytes: u64,
     pub(super) deadline: Instant,
+    /// The deadline while a partition was not read at all. The order of the answer depends on each.
+    pub(super) last_deadline: Instant,
+    /// Whether earlier requests have begun the search, and the bytes allow large reads.
+    pub(super) reads_ahead: bool,
 }
 
 /// The reason why a request has ended.
@@ -85,7 +90,8 @@ impl Budget {
         if scans.iter().map(|scan| scan.bytes_read).sum::<u64>() >= self.bytes {
             return Some(Stop::Bytes);
         }
-        (Instant::now() >= self.deadline).then_some(Stop::Time)
+        let deadline = if scans.iter().any(Scan::is_unread) { self.last_deadline } else { self.deadline };
+        (Instant::now() >= deadline).then_some(Stop::Time)
     }
 }
 
@@ -98,8 +104,13 @@ async fn read_round(
 ) -> Result<(), Problem> {
     let has_room = scans.iter().map(|scan| scan.bytes_held).sum::<u64>() < 2 * HELD_BYTES;
     let unfinished = scans.iter().filter(|scan| scan.remaining() > 0).count().max(1);
-    let first_window =
-        if query.filter.is_empty() { matches.min(2 * matches / unfinished + 2) } else { FIRST_WINDOW };
+    let first_window = if query.filter.is_empty() {
+        matches.min(2 * matches / unfinished + 2)
+    } else if budget.reads_ahead {
+        LATER_FIRST_WINDOW
+    } else {
+        FIRST_WINDOW
+    };
     let step = Step {
         first_window: first_window as i64,
         window_bytes: (budget.bytes / CONCURRENCY as u64).clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES),

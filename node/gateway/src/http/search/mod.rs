@@ -82,7 +82,8 @@ struct SearchRequest {
     cursor: Option<String>,
     /// Records to return, from 1 to 1000; 50 by default.
     max: Option<usize>,
-    /// Milliseconds after which no further read begins, from 1 to 5000; 2000 by default.
+    /// Milliseconds after which no further read begins, from 1 to 5000; 2000 by default. Up to 5000 are
+    /// taken to read each partition once.
     time_ms: Option<usize>,
     /// Bytes of records after which no further read begins.
     max_bytes: Option<u64>,
@@ -202,8 +203,15 @@ async fn run(
     let topic = client.admin().describe_topic(name).await?;
     let located = ranges::locate(&client, &topic, request).await?;
 
-    let query = Query { client, codec: super::access::codec(app), filter, order: request.order };
-    let budget = Budget { matches, bytes, deadline: Instant::now() + Duration::from_millis(time_ms as u64) };
+    let query = Query { client, codec: super::access::codec(app), filter };
+    let after = |ms: usize| Instant::now() + Duration::from_millis(ms as u64);
+    let budget = Budget {
+        matches,
+        bytes,
+        deadline: after(time_ms),
+        last_deadline: after(MAX_TIME_MS),
+        reads_ahead: request.cursor.is_some() && bytes > QUOTA_BYTES,
+    };
     let scans = located.ranges.into_iter().map(|(partition, range)| {
         Scan::new(TopicPartition::new(topic.name.clone(), partition), range, request.order)
     });

@@ -35,7 +35,6 @@ pub(super) struct Query {
     pub(super) client: Client,
     pub(super) codec: Codec,
     pub(super) filter: Filter,
-    pub(super) order: Order,
 }
 
 /// The limits of one [`Scan::advance`].
