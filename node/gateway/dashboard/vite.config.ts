@@ -19,6 +19,8 @@ function licences(): Plugin {
 }
 
 export default defineConfig({
+  // A proxy may serve the gateway under a path of its own.
+  base: "./",
   plugins: [react(), licences()],
   build: {
     target: "es2022",
@@ -30,7 +32,7 @@ export default defineConfig({
   // Forwards API requests of `npm run dev` to a running cluster: STRANDLINE=http://localhost:8081 npm run dev
   server: {
     proxy: Object.fromEntries(
-      ["/v1", "/api", "/get_status", "/consume", "/produce", "/subjects", "/schemas", "/contexts", "/config", "/mode"].map((path) => [
+      ["/v1", "/api", "/get_status", "/consume", "/produce", "/subjects", "/schemas", "/contexts", "/compatibility", "/config", "/mode"].map((path) => [
         path,
         process.env["STRANDLINE"] ?? "http://localhost:8080",
       ]),

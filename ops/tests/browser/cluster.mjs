@@ -24,11 +24,11 @@ async function freePort(from) {
   }
 }
 
-export async function start(binary, flags = []) {
+export async function start(binary, flags = [], nodeFlags = []) {
   const directory = mkdtempSync(join(tmpdir(), "strandline-browser-"));
   const port = await freePort(21_000 + (process.pid % 300) * 20);
   const ports = ["--grpc-port", port, "--peer-port", port + 3, "--kafka-port", port + 6, "--http-port", port + 9];
-  const child = spawn(binary, ["dev", "--data-dir", join(directory, "data"), ...flags, ...ports.map(String)], { stdio: ["ignore", "pipe", "inherit"] });
+  const child = spawn(binary, ["dev", "--data-dir", join(directory, "data"), ...flags, ...ports.map(String), ...(nodeFlags.length > 0 ? ["--", ...nodeFlags] : [])], { stdio: ["ignore", "pipe", "inherit"] });
   const ended = new Promise((done) => child.once("exit", done));
   let output = "";
   await new Promise((ready, failed) => {

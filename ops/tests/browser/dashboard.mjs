@@ -118,73 +118,14 @@ test("rates, latency and lag are shown while there is traffic", async () => {
   await page.getByRole("link", { name: "analytics" }).waitFor();
 });
 
-test("records are found by offset, time and key, and their JSON is shown", async () => {
-  await go(`topics/${TOPIC}?partition=3`);
-  await page.waitForSelector(".record");
-  await page.getByLabel("Find by").selectOption("offset");
-  await page.getByLabel("From offset").fill("2");
-  await page.getByRole("button", { name: "Show" }).click();
-  await until(() => document.querySelector(".record .offset")?.textContent === "2");
-  await page.locator(".record").first().press("Enter");
-  assert.match(await page.textContent(".record-more pre"), /"total": \{\n {4}"amount": /);
-  await shot("records-light");
-  await page.getByLabel("Find by").selectOption("time");
-  await page.getByRole("button", { name: "Show" }).click();
-  await until(() => document.querySelector(".record .offset")?.textContent === "0");
-  await page.getByLabel("Find by").selectOption("key");
-  await page.getByLabel("Exact key").fill("customer-7");
-  await page.getByRole("button", { name: "Search" }).click();
-  await page.waitForSelector(".record .key");
-  await until(() => [...document.querySelectorAll(".record .key")].every((key) => key.textContent === "customer-7"));
-});
-
-test("records with timestamps that are no dates are shown", async () => {
-  await call("POST", `${cluster.http(1)}/v1/topics`, { name: "times", partitions: 1 });
-  const times = [1_767_225_600_000_000, 1_767_225_600_000_000_000];
-  await call("POST", `${cluster.http(1)}/v1/topics/times/records`, times.map((timestamp) => ({ value: 1, timestamp })));
-  await go("topics/times");
-  await until(() => document.querySelectorAll(".record").length === 2);
-  assert.equal(await page.locator(".record time").last().textContent(), String(times[1]));
-});
-
-test("older records are found behind thousands of removed ones", async () => {
-  // Offsets that compaction left.
-  const left = [...Array.from({ length: 80 }, (_, i) => i * 3), 9_000, 9_001];
-  const highWatermark = 20_000;
-  await page.route("**/v1/topics/times/records?*", (route) => {
-    const parameters = new URL(route.request().url()).searchParams;
-    const from = left.filter((offset) => offset >= Number(parameters.get("offset") ?? 0));
-    const offsets = from.slice(0, Number(parameters.get("max")));
-    const nextOffset = offsets.length < from.length ? offsets.at(-1) + 1 : highWatermark;
-    const events = offsets.map((offset) => ({ offset, timestamp: offset, key: `key-${offset}`, value: offset, headers: {} }));
-    return route.fulfill({ json: { topic: "times", partition: 0, events, nextOffset, highWatermark, logStartOffset: 0 } });
-  });
-  const shown = () => page.$$eval(".record .offset", (found) => found.map((one) => Number(one.textContent)));
-  const older = page.getByRole("button", { name: "Older" });
-  await go("topics");
-  await go("topics/times");
-  await until(() => document.querySelectorAll(".record").length === 50);
-  assert.deepEqual(await shown(), left.slice(-50));
-  await older.click();
-  await until(() => document.querySelector(".record .offset")?.textContent === "0");
-  assert.deepEqual(await shown(), left.slice(0, -50));
-  assert.ok(await older.isDisabled());
-  await page.getByLabel("Find by").selectOption("key");
-  await page.getByLabel("Exact key").fill("key-0");
-  await page.getByRole("button", { name: "Search" }).click();
-  await page.getByText("Searched the newest 82 records of 1 partitions (all of them)").waitFor();
-  assert.deepEqual(await page.locator(".record .key").allTextContents(), ["key-0"]);
-  await page.unroute("**/v1/topics/times/records?*");
-});
-
 test("a page that cannot be drawn leaves the others as they are", async () => {
-  await page.route("**/v1/topics/times/records?*", (route) => route.fulfill({ json: { events: [{ offset: 0 }], nextOffset: 1, highWatermark: 1, logStartOffset: 0 } }));
+  await page.route("**/search", (route) => route.fulfill({ json: { records: [{ offset: 0 }], cursor: null } }));
   await go("topics");
-  await go("topics/times");
+  await go(`topics/${TOPIC}`);
   await page.getByText("This page cannot be shown").waitFor();
   await page.getByRole("link", { name: "Groups", exact: true }).click();
   await page.getByRole("heading", { name: "Groups" }).first().waitFor();
-  await page.unroute("**/v1/topics/times/records?*");
+  await page.unroute("**/search");
 });
 
 test("a group shows its members, their partitions and their lag", async () => {

@@ -39,9 +39,10 @@ try {
   await page.setViewportSize({ width: 1280, height: 860 });
 
   await go(`topics/${TOPIC}`);
-  await page.locator(".record").last().click();
-  await seconds(0.5);
-  await page.locator(".record-more").scrollIntoViewIfNeeded();
+  await page.getByLabel("Filter").fill("key=customer-7 value.total.amount>50");
+  await page.keyboard.press("Enter");
+  await page.getByText("50 matches").waitFor();
+  await page.locator(".record").nth(1).click();
   await shot("records-light");
 
   await orderSchemas(cluster.http(1));

@@ -86,7 +86,7 @@ test("references and topics are links in both directions", async () => {
   await page.getByRole("list", { name: "Referring versions" }).getByRole("link", { name: "orders-value, version 1" }).click();
   await version(1);
   await page.getByRole("link", { name: "orders", exact: true }).click();
-  await page.getByRole("heading", { name: "Records" }).waitFor();
+  await page.getByRole("tab", { name: "Records" }).waitFor();
   await page.getByRole("link", { name: "orders-value" }).click();
   await version(2);
 });
@@ -97,29 +97,28 @@ test("records are decoded, link to their schema, and say why they are not", asyn
   const body = `{"key":{"shop":4},"keySchema":{"version":1},"value":${value},"valueSchema":{"id":${orders[0]}}}
     {"value":"AAAAA+f/","valueEncoding":"base64"} {"key":"plain","value":"text"}`;
   assert.ok((await fetch(`${http}/v1/topics/orders/records`, { method: "POST", body })).ok);
-  await go("topics/orders");
+  await go("topics/orders?start=oldest");
   await until(() => document.querySelectorAll(".record").length === 3);
   assert.deepEqual(await texts(".record .key"), ['{"shop":4}', "no key", "plain"]);
-  assert.deepEqual(await texts(".record .value"), [value, "not decodedAAAAA+f/", "text"]);
+  assert.deepEqual(await texts(".record .value"), [value, "not decoded00 00 00 03 e7 ff", '"text"']);
   await page.locator(".record").nth(1).click();
   await page.getByText(/Value not decoded:.*999/).waitFor();
   await page.locator(".record").first().click();
   await shot("records-decoded");
-  await page.getByLabel("Find by").selectOption("key");
-  await page.getByLabel("Exact key").fill('{"shop":4}');
+  await page.getByLabel("Filter").fill(`key.shop=4 value.id=${BIG}`);
   await page.getByRole("button", { name: "Search" }).click();
-  await page.getByText("1 found").waitFor();
+  await page.getByText("1 match.").waitFor();
   await page.locator(".record").click();
-  await page.getByRole("link", { name: `schema ${orders[0]}` }).click();
+  await page.getByRole("link", { name: `schema ${orders[0]}`, exact: true }).click();
   await version(1);
   await page.goBack();
-  await page.getByRole("heading", { name: "Records" }).waitFor();
+  await page.getByRole("tab", { name: "Records" }).waitFor();
 });
 
 test("records are shown as they are stored while the registry fails, and its page says why", async () => {
-  const decoding = (url) => url.searchParams.has("decode");
+  const decoding = (url) => url.pathname.endsWith("/search");
   const subjects = (url) => url.pathname.startsWith("/subjects");
-  await page.route(decoding, (route) => route.fulfill({ status: 503, json: { type: "/docs#schemas-unavailable", detail: "no majority" } }));
+  await page.route(decoding, async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), schemaError: "no majority" } }));
   await page.route(subjects, (route) => route.fulfill({ status: 500, json: { error_code: 50001, message: "no majority" } }));
   await go("topics/orders");
   await page.getByText("Shown as stored: no majority").waitFor();

@@ -99,6 +99,8 @@ try {
 
   await page.goto(`${http}/#/ingest?tab=uploads`);
   await upload("fees.csv", Buffer.from("client,Net,date\nMüller,40,2024-01-15\n", "latin1"));
+  await button("Dry run").click();
+  await page.getByRole("alert").getByText("choose its encoding in this form").waitFor();
   await page.getByLabel("Encoding").selectOption("windows-1252");
   await page.getByLabel("Column of the amount").fill("Net");
   await button("Dry run").click();

@@ -39,13 +39,18 @@ function logIn() {
   location.reload();
 }
 
+/// The address of a path of the gateway, which a proxy may serve under a prefix.
+export function urlOf(path: string): string {
+  return new URL(".", location.href).href.slice(0, -1) + path;
+}
+
 export async function request<T>(path: string, init: RequestInit = {}): Promise<T> {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
   const signal = init.signal ? AbortSignal.any([init.signal, timeout]) : timeout;
   let response: Response;
   let text: string;
   try {
-    response = await fetch(path, { ...init, signal });
+    response = await fetch(urlOf(path), { ...init, signal });
     text = await response.text();
   } catch (error) {
     if (init.signal?.aborted) throw error;

@@ -1,18 +1,20 @@
 // The page frame: navigation, connection status, and the current page.
 
-import { useEffect } from "react";
+import { useEffect, useRef } from "react";
 import { Boundary } from "./boundary";
 import { AccessPage } from "./pages/access";
 import { ClusterPage } from "./pages/cluster";
 import { GroupsPage } from "./pages/groups";
 import { IngestPage } from "./pages/ingest";
 import { LinksPage } from "./pages/links";
+import { NodePage } from "./pages/node_config";
 import { Overview } from "./pages/overview";
 import { SchemasPage } from "./pages/schemas";
 import { TopicsPage } from "./pages/topics";
+import { TransactionsPage } from "./pages/transactions";
 import { startLive, useLive, type Live } from "./live";
 import { useRights } from "./rights";
-import { link, useRoute } from "./route";
+import { link, useRoute, type Route } from "./route";
 import { useTheme, type Choice } from "./theme";
 import { Empty, Panel } from "./ui";
 import { useVisiblePages } from "./visible";
@@ -51,12 +53,12 @@ function Session({ refused }: { refused: boolean }) {
   const user = userName();
   if (user === undefined) {
     return refused ? (
-      <a className="quiet" href="/login">
+      <a className="quiet" href="login">
         Log in
       </a>
     ) : null;
   }
-  const logOut = () => fetch("/logout", { method: "POST" }).finally(() => location.reload());
+  const logOut = () => fetch("logout", { method: "POST" }).finally(() => location.reload());
   return (
     <button type="button" className="quiet" onClick={logOut} title={`Logged in as ${user}`}>
       Log out <span className="user">{user}</span>
@@ -92,6 +94,20 @@ function Banner({ live }: { live: Live }) {
   return null;
 }
 
+/// The most specific part comes first, such as "Settings · orders · Topics · Strandline".
+function titleOf(page: string, { parts, parameters }: Route): string {
+  const capital = (word: string) => word.charAt(0).toUpperCase() + word.slice(1);
+  const tab = parameters.get("tab") ?? "";
+  const view = tab === "failed" ? "Dead letters" : capital(tab) || parameters.get("filter");
+  const thing = page !== "cluster" ? parts[1] : parts[1] === "nodes" ? `Node ${parts[2]}` : capital(parts[1] ?? "");
+  return [view, thing, PAGES.find(([path]) => path === page)?.[1] ?? "Not found", "Strandline"].filter(Boolean).join(" · ");
+}
+
+function ClusterView({ live, route: { parts } }: { live: Live; route: Route }) {
+  if (parts[1] === "nodes" && parts[2] !== undefined) return <NodePage node={parts[2]} />;
+  return parts[1] === "transactions" ? <TransactionsPage /> : <ClusterPage live={live} />;
+}
+
 export function App() {
   const live = useLive();
   const route = useRoute();
@@ -102,8 +118,15 @@ export function App() {
   const page = route.parts[0] ?? visible?.[0] ?? "";
   const seesCluster = cluster.may("describe");
   useEffect(() => void (seesCluster && startLive()), [seesCluster]);
-  const title = [route.parts[1], PAGES.find(([path]) => path === page)?.[1], "Strandline"].filter(Boolean).join(" · ");
+  const title = titleOf(page, route);
   useEffect(() => void (document.title = title), [title]);
+  const path = route.parts.join("/");
+  const shownPath = useRef(path);
+  useEffect(() => {
+    // The link that led here is gone with its page, and the keyboard would begin at the top again.
+    if (shownPath.current !== path && document.activeElement === document.body) document.getElementById("main")?.focus({ preventScroll: true });
+    shownPath.current = path;
+  }, [path]);
   const [next, themeName] = THEMES[choice];
   const isRefused = isLimited || (live.status === "refused" && live.cluster === null);
   const showsCluster = cluster.known && !isRefused;
@@ -136,7 +159,7 @@ export function App() {
           <button type="button" className="quiet" onClick={() => choose(next)} title="Theme: light, dark or system">
             {themeName}
           </button>
-          <a className="quiet docs" href="/docs">
+          <a className="quiet docs" href="docs">
             API
           </a>
           <Session refused={isRefused || cluster.me?.rulesApply === true} />
@@ -144,13 +167,13 @@ export function App() {
       </header>
       {!isLimited && <Banner live={live} />}
       <main id="main" tabIndex={-1}>
-        <Boundary key={route.parts.join("/")}>
+        <Boundary key={path}>
           {page === "" && showsCluster && <Overview live={live} theme={theme} />}
-          {page === "cluster" && showsCluster && <ClusterPage live={live} />}
+          {page === "cluster" && showsCluster && <ClusterView live={live} route={route} />}
           {page === "links" && showsCluster && <LinksPage topic={route.parts[1]} />}
           {page === "access" && showsCluster && <AccessPage />}
           {OF_CLUSTER.includes(page) && isRefused && visible !== undefined && <NotAllowed />}
-          {page === "topics" && <TopicsPage name={route.parts[1]} parameters={route.parameters} />}
+          {page === "topics" && <TopicsPage name={route.parts[1]} />}
           {page === "groups" && <GroupsPage name={route.parts[1]} />}
           {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}
           {page === "ingest" && <IngestPage theme={theme} />}

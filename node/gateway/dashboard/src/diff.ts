@@ -41,6 +41,17 @@ function shortEnd(all: string[], start: number): number | undefined {
   return undefined;
 }
 
+/// The text of the first member with this name, at any depth, without the white space between its tokens.
+export function memberText(json: string, name: string): string | undefined {
+  const all = tokens(json);
+  const start = 2 + all.findIndex((token, at) => token === `"${name}"` && all[at + 1] === ":");
+  for (let at = start, depth = 0; start >= 2 && at < all.length; at += 1) {
+    depth += opens(all[at] ?? "") ? 1 : closes(all[at] ?? "") ? -1 : 0;
+    if (depth === 0) return all.slice(start, at + 1).join("");
+  }
+  return undefined;
+}
+
 /// Indents JSON without parsing it: members keep their order, and numbers their digits.
 export function jsonLines(json: string): string[] {
   const all = tokens(json);

@@ -79,7 +79,7 @@ function follow(patienceMs: number) {
 }
 
 function connect() {
-  const source = new EventSource("/v1/live");
+  const source = new EventSource("v1/live");
   own = { turn: Date.now() + Math.random(), source };
   set({});
   watchdog = setTimeout(() => reconnect(), 2 * SILENCE_MS);

@@ -2,6 +2,7 @@
 
 import { useEffect, useRef, useState, type CSSProperties, type KeyboardEvent, type ReactNode } from "react";
 import { Problem, request } from "./api";
+import type { Sorting } from "./sorting";
 import { Empty, ProblemMessage } from "./ui";
 
 const ROW_HEIGHT = 32;
@@ -16,6 +17,8 @@ export interface Column<T> {
   number?: boolean;
   /// Hidden on small screens.
   extra?: boolean;
+  /// The member of the rows by which a click on the title sorts.
+  sort?: string;
 }
 
 /// The rows from `first` to before `last` are rendered.
@@ -39,6 +42,13 @@ interface Layout<T> {
   columns: Column<T>[];
   rowKey: (row: T) => string;
   open?: (row: T) => void;
+  sorting?: Sorting;
+}
+
+function ColumnTitle<T>({ column: { title, sort, number }, sorting }: { column: Column<T>; sorting: Sorting | undefined }) {
+  if (sort === undefined || sorting === undefined) return <>{title}</>;
+  // Numbers begin with the largest.
+  return <button type="button" className="sort" onClick={() => sorting.set(sort, sorting.by === sort ? !sorting.descending : number === true)}>{title}</button>;
 }
 
 /// A table whose rows come from the gateway, a page at a time.
@@ -112,6 +122,12 @@ export function ScrollingTable<T>(props: Layout<T> & Viewport & { total: number 
   const { columns, total, at, first, last, shown } = props;
   const scroller = useRef<HTMLDivElement>(null);
   const [focus, setFocus] = useState(0);
+  const { sorting } = props;
+  useEffect(() => {
+    setFocus(0);
+    scroller.current?.scrollTo({ top: 0 });
+  }, [sorting?.by, sorting?.descending]);
+  const order = (column: Column<T>) => (sorting === undefined || sorting.by !== column.sort ? undefined : sorting.descending ? "descending" : "ascending");
   const move = (event: KeyboardEvent) => {
     const steps: Record<string, number> = { ArrowDown: 1, ArrowUp: -1, PageDown: shown, PageUp: -shown };
     const row = at(focus);
@@ -130,7 +146,7 @@ export function ScrollingTable<T>(props: Layout<T> & Viewport & { total: number 
   const grid = { "--columns": tracks(columns), "--narrow": tracks(columns.filter((column) => column.extra !== true)) } as CSSProperties;
   const cells = (content: (column: Column<T>) => ReactNode, role: string) =>
     columns.map((column) => (
-      <span key={column.title} role={role} className={`${column.number === true ? "num" : ""} ${column.extra === true ? "extra" : ""}`}>
+      <span key={column.title} role={role} aria-sort={role === "cell" ? undefined : order(column)} className={`${column.number === true ? "num" : ""} ${column.extra === true ? "extra" : ""}`}>
         {content(column)}
       </span>
     ));
@@ -138,7 +154,7 @@ export function ScrollingTable<T>(props: Layout<T> & Viewport & { total: number 
   return (
     <div className="paged" style={grid} role="table" aria-label={props.label} aria-rowcount={total ?? -1}>
       <div className="paged-head" role="row">
-        {cells((column) => column.title, "columnheader")}
+        {cells((column) => <ColumnTitle column={column} sorting={sorting} />, "columnheader")}
       </div>
       <div
         className="paged-body"

@@ -1,6 +1,7 @@
 // Requests to the schema registry, whose API is Confluent's.
 
 import { Problem, query, request } from "./api";
+import { jsonLines } from "./diff";
 import { link } from "./route";
 
 export const DEFAULT_CONTEXT = ".";
@@ -72,6 +73,10 @@ export function within(context: string, subject: string): string {
 export function typeName(version: Version): string {
   const type = version.schemaType ?? "AVRO";
   return { AVRO: "Avro", PROTOBUF: "Protobuf", JSON: "JSON Schema" }[type] ?? type;
+}
+
+export function schemaLines({ schemaType, schema }: { schemaType?: string; schema: string }): string[] {
+  return schemaType === "PROTOBUF" ? schema.trimEnd().split("\n") : jsonLines(schema);
 }
 
 export function subjectLink(subject: string, version?: number): string {

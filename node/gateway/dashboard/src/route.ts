@@ -44,3 +44,27 @@ export function link(...parts: string[]): string {
 export function go(hash: string) {
   location.hash = hash;
 }
+
+/// The address of a record, which is shown open, with those that follow it.
+export function recordLink(topic: string, partition: number | undefined, offset: number | undefined): string {
+  return `${link("topics", topic)}?partition=${partition}&offset=${offset}`;
+}
+
+/// Sets parameters in the URL; an empty value removes one. With `replace`, the history gets no new entry.
+export function setParameters(changes: Record<string, string | undefined>, replace = false) {
+  const parameters = new URLSearchParams(location.hash.split("?", 2)[1] ?? "");
+  for (const [name, value] of Object.entries(changes)) {
+    if (value === undefined || value === "") parameters.delete(name);
+    else parameters.set(name, value);
+  }
+  const hash = `${location.hash.split("?", 1)[0] || "#/"}${parameters.size === 0 ? "" : `?${parameters}`}`;
+  history[replace || hash === location.hash ? "replaceState" : "pushState"](null, "", hash);
+  // At once, so that a text field that shows a parameter keeps its caret.
+  dispatchEvent(new HashChangeEvent("hashchange"));
+}
+
+/// A function that returns a parameter of the URL, or "" if it is absent.
+export function useParameters(): (name: string) => string {
+  const { parameters } = useRoute();
+  return (name) => parameters.get(name) ?? "";
+}

@@ -138,31 +138,6 @@ export interface UsedSchema {
   message?: string;
 }
 
-export interface StoredRecord {
-  offset: number;
-  timestamp: number;
-  /// A string or null, unless it was decoded.
-  key: unknown;
-  value: unknown;
-  headers: Record<string, string>;
-  keyEncoding?: string;
-  valueEncoding?: string;
-  keySchema?: UsedSchema;
-  valueSchema?: UsedSchema;
-  /// The reason why a key or value that names a schema was not decoded.
-  keyError?: string;
-  valueError?: string;
-}
-
-export interface RecordPage {
-  topic: string;
-  partition: number;
-  events: StoredRecord[];
-  nextOffset: number;
-  highWatermark: number;
-  logStartOffset: number;
-}
-
 export interface Group {
   group: string;
   state: string;
@@ -266,7 +241,7 @@ export interface IngestStatus {
   archiveError?: string;
   store: { state: string; shared: boolean; error?: string };
   /// `null` if the store does not answer.
-  counts: { processed: number; rejected: number; failed: number; duplicates: number } | null;
+  counts: { processed: number; rejected: number; failed: number; duplicates: number; resent?: number } | null;
   lag: number | null;
 }
 

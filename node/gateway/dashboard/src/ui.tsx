@@ -2,6 +2,7 @@
 
 import type { KeyboardEvent, ReactNode } from "react";
 import type { Problem } from "./api";
+import { setParameters, useParameters } from "./route";
 
 export function Panel(props: { title?: ReactNode; aside?: ReactNode; children: ReactNode; className?: string }) {
   return (
@@ -72,6 +73,12 @@ export function Field(props: { label: string; children: ReactNode; wide?: boolea
       {props.children}
     </label>
   );
+}
+
+/// A text field for the parameter `search` of the address.
+export function SearchBox({ label }: { label: string }) {
+  const text = useParameters()("search");
+  return <input type="search" placeholder="Search" aria-label={label} value={text} onChange={(event) => setParameters({ search: event.target.value }, true)} />;
 }
 
 export function Tabs<T extends string>(props: { label: string; tabs: [T, string][]; now: T; go: (tab: T) => void }) {

@@ -1,9 +1,10 @@
 // The pages and lists of a user who may not describe the cluster, and so sees only what access rules name.
 
-import type { ReactNode } from "react";
+import { useMemo, type ReactNode } from "react";
 import { useLoad } from "./api";
 import { ScrollingTable, useViewport, type Column } from "./paged";
 import { useRights } from "./rights";
+import { sorted, useSorting } from "./sorting";
 import { Empty, ProblemMessage } from "./ui";
 
 const RELOAD_MS = 15_000;
@@ -31,7 +32,10 @@ export function useVisiblePages(all: string[]): string[] | undefined {
 /// A table of rows that the page has all of.
 export function RowsTable<T>(props: { label: string; rows: T[]; columns: Column<T>[]; rowKey: (row: T) => string; open: (row: T) => void }) {
   const viewport = useViewport(props.rows.length, MAX_ROWS);
-  return <ScrollingTable {...props} {...viewport} total={props.rows.length} at={(index) => props.rows[index]} />;
+  const sorting = useSorting(props.columns.map((column) => column.sort));
+  const { by, descending } = sorting;
+  const rows = useMemo(() => sorted(props.rows, { by, descending }), [props.rows, by, descending]);
+  return <ScrollingTable {...props} {...viewport} sorting={sorting} total={rows.length} at={(index) => rows[index]} />;
 }
 
 /// The topics or groups that the user may describe, and whose name contains `search`.

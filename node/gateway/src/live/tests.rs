@@ -199,6 +199,7 @@ async fn dashboard_files_have_a_security_policy_and_an_etag_and_are_compressed()
     assert_ne!(compressed.headers()["etag"], tag);
 
     let script = html.split('"').find(|part| part.ends_with(".js")).expect("a script");
+    let script = script.strip_prefix('.').expect("a relative address, for proxies with a path prefix");
     let plain = get(&app, script, &[]).await;
     assert_eq!(plain.status(), StatusCode::OK);
     assert!(plain.headers()["cache-control"].to_str().unwrap().contains("immutable"));

@@ -7,8 +7,10 @@ import { Figures } from "./figures";
 import { Findings } from "./findings";
 import { MoveList } from "./moves";
 import { Partitions } from "./partitions";
+import { TransactionsStat } from "./transactions";
 import { bytes, compact, plural, elapsed } from "../format";
 import type { Live } from "../live";
+import { link, setParameters, useParameters } from "../route";
 import type { ClusterNode, NodeDisk, PartitionRow } from "../types";
 import { Badge, Empty, Panel, Stat, Tabs, ProblemMessage, type Tone } from "../ui";
 
@@ -91,7 +93,7 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
             <article key={node.id} className={`node ${tone}`} aria-label={`Node ${node.id}: ${words}`} data-node={node.id}>
               <header>
                 <span className={`dot ${tone}`} aria-hidden="true" />
-                <h3>Node {node.id}</h3>
+                <h3><a href={link("cluster", "nodes", String(node.id))} title="Configuration of this node">Node {node.id}</a></h3>
                 {cluster.controller === node.id && <Badge tone="info" title="This node leads the metadata Raft group and runs the controller">controller</Badge>}
               </header>
               <p className={`verdict ${tone}`}>{words}</p>
@@ -128,7 +130,8 @@ type Filter = "all" | "under-replicated" | "leaderless";
 
 export function ClusterPage({ live }: { live: Live }) {
   const [now, setNow] = useState(() => Date.now());
-  const [filter, setFilter] = useState<Filter>("all");
+  const wanted = useParameters()("partitions");
+  const filter: Filter = wanted === "under-replicated" || wanted === "leaderless" ? wanted : "all";
   const cluster = live.cluster;
   useEffect(() => {
     const timer = setInterval(() => setNow(Date.now()), 1000);
@@ -144,6 +147,7 @@ export function ClusterPage({ live }: { live: Live }) {
         <Stat label="Partitions" value={compact(cluster?.partitions)} />
         <Stat label="Under-replicated" value={compact(cluster?.underReplicated)} tone={(cluster?.underReplicated ?? 0) > 0 ? "warn" : undefined} />
         <Stat label="Without a leader" value={compact(cluster?.leaderless)} tone={(cluster?.leaderless ?? 0) > 0 ? "bad" : undefined} />
+        <TransactionsStat />
       </div>
       <Findings cluster={cluster} />
       <Panel title="Nodes and replicas">
@@ -158,7 +162,7 @@ export function ClusterPage({ live }: { live: Live }) {
               label="Filter partitions"
               tabs={[["all", "All"], ["under-replicated", "Under-replicated"], ["leaderless", "No leader"]]}
               now={filter}
-              go={setFilter}
+              go={(next) => setParameters({ partitions: next === "all" ? "" : next }, true)}
             />
           }
         >

@@ -2,24 +2,27 @@
 
 import { useState } from "react";
 import { query, useLoad } from "../api";
+import { change } from "../change";
 import { compact, count, dateTime, plural, rate } from "../format";
+import { Action, Dialog } from "../forms";
 import { PagedTable } from "../paged";
 import { useRights } from "../rights";
-import { go, link } from "../route";
+import { go, link, recordLink, useParameters } from "../route";
+import { useSorting } from "../sorting";
 import type { Group, GroupLag, GroupSummary } from "../types";
-import { Badge, Empty, Meter, Panel, Stat, ProblemMessage, groupTone } from "../ui";
+import { Badge, Empty, Meter, Panel, SearchBox, Stat, ProblemMessage, groupTone } from "../ui";
 import { VisibleList } from "../visible";
 import { ResetOffsets } from "./group_reset";
 
 const SHOWN = 300;
 
 function List() {
-  const [search, setSearch] = useState("");
+  const search = useParameters()("search").trim();
   const cluster = useRights();
   return (
     <Panel
       title="Groups"
-      aside={<input type="search" placeholder="Search" aria-label="Search groups by name" value={search} onChange={(event) => setSearch(event.target.value)} />}
+      aside={<SearchBox label="Search groups by name" />}
     >
       {cluster.known && (cluster.may("describe") ? <AllGroups search={search} /> : <OwnGroups search={search} />)}
     </Panel>
@@ -35,18 +38,22 @@ function OwnGroups({ search }: { search: string }) {
       name={(group) => group.group}
       open={(group) => go(link("groups", group.group))}
       columns={[
-        { title: "Group", cell: (group) => <a href={link("groups", group.group)} tabIndex={-1}>{group.group}</a>, width: "minmax(8rem, 2fr)" },
-        { title: "State", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
+        { title: "Group", sort: "group", cell: (group) => <a href={link("groups", group.group)} tabIndex={-1}>{group.group}</a>, width: "minmax(8rem, 2fr)" },
+        { title: "State", sort: "state", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
       ]}
     />
   );
 }
 
 function AllGroups({ search }: { search: string }) {
+  const sorting = useSorting(["group", "state", "partitions", "rate", "lag"]);
+  // Among thousands of groups, the gateway needs a while to learn the offsets of each.
+  const known = (group: GroupSummary, value: number) => (group.partitions === 0 ? null : value);
   return (
     <PagedTable<GroupSummary>
+      sorting={sorting}
       label="Groups"
-      path={(page, size) => `/v1/cluster/groups${query({ search, page, size })}`}
+      path={(page, size) => `/v1/cluster/groups${query({ search, sort: sorting.by, descending: String(sorting.descending), page, size })}`}
       rows={(answer: { groups: GroupSummary[] }) => answer.groups}
       rowKey={(group) => group.group}
       everyMs={2_000}
@@ -64,6 +71,7 @@ function AllGroups({ search }: { search: string }) {
       columns={[
         {
           title: "Group",
+          sort: "group",
           cell: (group) =>
             group.state === "View" ? (
               <>{group.group} <span className="muted">offsets kept in the store</span></>
@@ -72,12 +80,32 @@ function AllGroups({ search }: { search: string }) {
             ),
           width: "minmax(8rem, 2fr)",
         },
-        { title: "State", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
-        { title: "Partitions", cell: (group) => compact(group.partitions), width: "5.5rem", number: true, extra: true },
-        { title: "Read rate", cell: (group) => rate(group.rate), width: "5.5rem", number: true, extra: true },
-        { title: "Lag", cell: (group) => compact(group.lag), width: "5rem", number: true },
+        { title: "State", sort: "state", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
+        { title: "Partitions", sort: "partitions", cell: (group) => compact(known(group, group.partitions)), width: "5.5rem", number: true, extra: true },
+        { title: "Read rate", sort: "rate", cell: (group) => rate(known(group, group.rate)), width: "5.5rem", number: true, extra: true },
+        { title: "Lag", sort: "lag", cell: (group) => compact(known(group, group.lag)), width: "5rem", number: true },
       ]}
     />
+  );
+}
+
+function DeleteGroup({ group, members, lag }: { group: string; members: number; lag: GroupLag | undefined }) {
+  const [open, setOpen] = useState(false);
+  const refusal = useRights("group", group).refusal("delete") ?? (members > 0 ? `Stop the group's ${plural(members, "member")} first` : undefined);
+  const submit = async () => {
+    await change("DELETE", `/v1/groups/${encodeURIComponent(group)}`);
+    go(link("groups"));
+    return `Deleted group ${group}.`;
+  };
+  const losses = [
+    <>Deletes its committed offsets{lag !== undefined && <> in <strong>{plural(lag.partitions.length, "partition")}</strong>, with {plural(lag.lag, "unread record")}</>}. This cannot be undone.</>,
+    <>A consumer that joins later starts where its <code>auto.offset.reset</code> says, so it skips records or reads them again.</>,
+  ];
+  return (
+    <>
+      <Action kind="danger" refusal={refusal} onClick={() => setOpen(true)}>Delete group</Action>
+      {open && <Dialog title={`Delete group ${group}`} action="Delete group" submit={submit} close={() => setOpen(false)} losses={losses} typed={group} />}
+    </>
   );
 }
 
@@ -93,7 +121,12 @@ function Detail({ name }: { name: string }) {
         <p className="crumbs">
           <a href={link("groups")}>Groups</a> / <strong>{name}</strong>
         </p>
-        {group !== undefined && <ResetOffsets group={name} members={group.members.length} topics={lag && [...new Set(lag.partitions.map((p) => p.topic))]} changed={reload} />}
+        {group !== undefined && (
+          <div className="actions">
+            <ResetOffsets group={name} members={group.members.length} topics={lag && [...new Set(lag.partitions.map((p) => p.topic))]} changed={reload} />
+            <DeleteGroup group={name} members={group.members.length} lag={lag} />
+          </div>
+        )}
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
       <div className="stats">
@@ -134,7 +167,7 @@ function Detail({ name }: { name: string }) {
                     <tr key={`${p.topic}-${p.partition}`} title={p.committedAt === null ? undefined : `committed ${dateTime(p.committedAt)}`}>
                       <td><a href={`${link("topics", p.topic)}?partition=${p.partition}`}>{p.topic}-{p.partition}</a></td>
                       <td className="muted extra">{owners.get(`${p.topic}-${p.partition}`) ?? "none"}</td>
-                      <td className="num extra">{count(p.committed)}</td>
+                      <td className="num extra"><a href={recordLink(p.topic, p.partition, p.committed)} title="The next record that the group reads">{count(p.committed)}</a></td>
                       <td className="num extra">{count(p.highWatermark)}</td>
                       <td className="num">{compact(p.lag)}</td>
                       <td className="bar"><Meter part={p.lag ?? 0} whole={most} /></td>

@@ -1,8 +1,9 @@
 // Aggregates of processed events.
 
-import { useState } from "react";
 import { query, useLoad } from "../api";
 import { count, plural } from "../format";
+import { setParameters, useParameters } from "../route";
+import { NameFilter } from "./ingest_filter";
 import type { TabProps } from "./ingest_tab";
 import type { Aggregation } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
@@ -15,9 +16,10 @@ function decimal(value: number | null): string {
 }
 
 export function Aggregates({ sent, tenant, zone }: TabProps) {
-  const [filter, setFilter] = useState({ clientId: "", metric: "", startDate: "", endDate: "", groupBy: "both" });
+  const parameter = useParameters();
+  const filter = { clientId: parameter("clientId"), metric: parameter("metric"), startDate: parameter("startDate"), endDate: parameter("endDate"), groupBy: parameter("groupBy") || "both" };
   const { data, problem } = useLoad<{ aggregations: Aggregation[] }>(`/api/aggregations${query({ ...filter, tenant })}`, 3_000, sent);
-  const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setFilter({ ...filter, [name]: event.target.value });
+  const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setParameters({ [name]: event.target.value }, true);
   const by = filter.groupBy;
   const groups = (data?.aggregations ?? []).filter((group) => by !== "none" || group.count > 0);
   return (
@@ -31,8 +33,8 @@ export function Aggregates({ sent, tenant, zone }: TabProps) {
             <option value="none">None</option>
           </select>
         </Field>
-        <Field label="Client"><input value={filter.clientId} onChange={set("clientId")} /></Field>
-        <Field label="Metric"><input value={filter.metric} onChange={set("metric")} /></Field>
+        <NameFilter name="clientId" tenant={tenant} />
+        <NameFilter name="metric" tenant={tenant} />
         <Field label="From"><input type="date" value={filter.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={filter.endDate} onChange={set("endDate")} /></Field>
         <span className="muted">Days in {zone}</span>

@@ -149,7 +149,7 @@ function Files({ tenant, period, version }: { tenant: string | undefined; period
                   <td className="num extra">{bytes(file.bytes)}</td>
                   <td className="extra" title={file.path}>{file.format === "parquet" ? "Parquet" : "JSON Lines"}</td>
                   <td className="extra nowrap">{dateTime(Date.parse(file.archivedAt))}</td>
-                  <td><a href={`/api/archive/events${query({ file: file.id, tenant, ...period })}`} download>Download</a></td>
+                  <td><a href={`api/archive/events${query({ file: file.id, tenant, ...period })}`} download>Download</a></td>
                 </tr>
               ))}
             </tbody>

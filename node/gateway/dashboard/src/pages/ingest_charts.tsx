@@ -6,7 +6,8 @@ import { query, useLoad } from "../api";
 import { Chart, figureText } from "./chart";
 import { intervalName, justBefore, moved, periodName, recent, RECENT, type Interval, type Period } from "./chart_time";
 import { NameFilter, PatientInput } from "./ingest_filter";
-import { setParameters, useParameters, type TabProps } from "./ingest_tab";
+import { setParameters, useParameters } from "../route";
+import type { TabProps } from "./ingest_tab";
 import { NONE, plural } from "../format";
 import type { Aggregation } from "../types";
 import { Empty, Field, ProblemMessage, Tabs } from "../ui";
@@ -243,7 +244,7 @@ export function Charts({ tenant, sent, zone: rulesZone }: TabProps) {
         <h3>{current && `${current.figure.title} by ${current.report.interval}`}</h3>
         <span className="chart-steps">{step("Earlier", "←", -1, -1)}{step("Zoom out", "Zoom out", -1, 1)}{step("Later", "→", 1, 1)}</span>
         <Tabs label="Presentation" tabs={[["chart", "Chart"], ["table", "Table"]]} now={view} go={(id) => setParameters({ view: id === "table" ? id : "" }, true)} />
-        {data !== undefined && hasEvents && <a className="chart-export" download href={`/api/aggregations${query({ ...question, format: CSV })}`}>Export CSV</a>}
+        {data !== undefined && hasEvents && <a className="chart-export" download href={`api/aggregations${query({ ...question, format: CSV })}`}>Export CSV</a>}
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} retrying={problem.status === 0 || problem.status >= 500} />}
       {fitting !== undefined && <p className="note"><button type="button" onClick={() => setParameters({ interval: fitting })}>Show by {fitting}</button></p>}

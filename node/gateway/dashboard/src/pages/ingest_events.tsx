@@ -2,7 +2,9 @@
 
 import { useState } from "react";
 import { query, useLoad } from "../api";
-import { link } from "../route";
+import { recordLink, setParameters, useParameters } from "../route";
+import { NameFilter } from "./ingest_filter";
+import { useOriginals } from "./ingest_originals";
 import { Pager, useCursors } from "./ingest_pager";
 import { ResubmitAll, ResubmitOne } from "./ingest_resubmit";
 import type { TabProps } from "./ingest_tab";
@@ -16,21 +18,26 @@ const EMPTY = {
 };
 
 export function IngestEvents(props: TabProps & { status: "processed" | "rejected" }) {
-  const [filter, setFilter] = useState({ clientId: "", startDate: "", endDate: "" });
+  const parameter = useParameters();
+  const filter = { clientId: parameter("clientId"), startDate: parameter("startDate"), endDate: parameter("endDate") };
   const cursors = useCursors();
-  const { data, problem, reload } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
-  const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => {
+  const [filtered, setFiltered] = useState(query(filter));
+  if (filtered !== query(filter)) {
+    setFiltered(query(filter));
     cursors.restart();
-    setFilter({ ...filter, [name]: event.target.value });
-  };
+  }
+  const { data, problem, reload } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
+  const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setParameters({ [name]: event.target.value }, true);
   const events = data?.events ?? [];
+  const original = useOriginals(events);
   // Only operators are told the positions in the log.
   const hasRecords = events[0]?.topic !== undefined;
+  const hasOriginals = hasRecords || props.status !== "processed";
   const [title, more] = EMPTY[props.status];
   return (
     <>
       <div className="controls">
-        <Field label="Client"><input value={filter.clientId} onChange={set("clientId")} /></Field>
+        <NameFilter name="clientId" tenant={props.tenant} />
         <Field label="From"><input type="date" value={filter.startDate} onChange={set("startDate")} /></Field>
         <Field label="To (inclusive)"><input type="date" value={filter.endDate} onChange={set("endDate")} /></Field>
         <span className="muted">Days in {props.zone}</span>
@@ -47,7 +54,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
                 {props.status === "rejected" ? <th className="extra">Received</th> : <th>Time</th>}<th>Client</th>
                 {props.status !== "rejected" && <><th>Metric</th><th className="num">Amount</th></>}
                 {props.status !== "processed" && <th>Reason</th>}
-                {props.status !== "processed" && <th className="extra">Original event</th>}
+                {hasOriginals && <th className="extra">Original event</th>}
                 {hasRecords && <th className="extra">Record</th>}
                 {props.status === "rejected" && <th><span className="sr">Actions</span></th>}
               </tr>
@@ -59,8 +66,8 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
                   <td>{event.clientId ?? "–"}</td>
                   {props.status !== "rejected" && <><td>{event.metric ?? "–"}</td><td className="num">{event.amount === null ? "–" : JSON.stringify(event.amount)}</td></>}
                   {props.status !== "processed" && <td className="reason">{event.reason}</td>}
-                  {props.status !== "processed" && <td className="mono extra clip" title={JSON.stringify(event.original)}>{JSON.stringify(event.original)}</td>}
-                  {event.topic !== undefined && <td className="extra nowrap"><a href={`${link("topics", event.topic)}?partition=${event.partition}`}>{event.topic}-{event.partition}</a> @{event.offset}</td>}
+                  {hasOriginals && <td className="mono extra clip" title={original(event)}>{original(event)}</td>}
+                  {event.topic !== undefined && <td className="extra nowrap"><a href={recordLink(event.topic, event.partition, event.offset)}>{event.topic}-{event.partition} @{event.offset}</a></td>}
                   {props.status === "rejected" && <td className="num"><ResubmitOne event={event} tenant={props.tenant} reload={reload} /></td>}
                 </tr>
               ))}

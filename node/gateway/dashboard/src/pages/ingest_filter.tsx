@@ -2,7 +2,7 @@
 
 import { useEffect, useId, useRef, useState, type InputHTMLAttributes } from "react";
 import { query, useLoad } from "../api";
-import { setParameters, useParameters } from "./ingest_tab";
+import { setParameters, useParameters } from "../route";
 import type { Aggregation } from "../types";
 import { Field } from "../ui";
 

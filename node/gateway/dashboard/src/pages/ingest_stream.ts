@@ -2,7 +2,7 @@
 // the ids of keep-alives.
 
 import { useEffect, useRef, useState } from "react";
-import { parseJson, Problem, request } from "../api";
+import { parseJson, Problem, request, urlOf } from "../api";
 import type { IngestEvent } from "../types";
 
 /// Number of rows that are kept.
@@ -36,7 +36,7 @@ async function read(path: string, id: string, signal: AbortSignal, handle: (fiel
   const init = { signal: AbortSignal.any([signal, silence.signal]), headers: { "last-event-id": id } };
   let watchdog = setTimeout(() => silence.abort(), SILENCE_MS);
   try {
-    const response = await fetch(path, init);
+    const response = await fetch(urlOf(path), init);
     if (!response.ok || response.body === null) {
       // A stream without events gets the same refusal, which `request` explains.
       await request(`${path}${path.includes("?") ? "&" : "?"}limit=0`, init);

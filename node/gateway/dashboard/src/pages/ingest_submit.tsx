@@ -28,6 +28,11 @@ function indented(text: string): string {
   }
 }
 
+/// The gateway advises a header for the encoding, which this form sets by a field.
+function forForm(problem: Problem): Problem {
+  return new Problem(problem.status, problem.message.replace(/declare its encoding, as in "[^"]*"/, "choose its encoding in this form"), problem.hint);
+}
+
 function Result({ result }: { result: IngestResult }) {
   const event = result.event;
   return (
@@ -72,7 +77,7 @@ export function Submit({ tenant, done }: { tenant: string | undefined; done: () 
       setAnswer(await request<IngestAnswer>(`/api/events${query({ tenant, sheet, ...columns, dryRun, upload: "true", simulateFailure: fail ? "true" : "" })}`, init));
     } catch (error) {
       setAnswer(null);
-      setProblem(error instanceof Problem ? error : new Problem(0, String(error)));
+      setProblem(error instanceof Problem ? forForm(error) : new Problem(0, String(error)));
     }
     setBusy(false);
     done();

@@ -8,7 +8,8 @@ import { count, dateTime, plural } from "../format";
 import { Action, ChangeProblem, Dialog, announce } from "../forms";
 import { useRights, type Operation } from "../rights";
 import { Badge, Empty, ProblemMessage, Tabs, type Tone } from "../ui";
-import { setParameters, useParameters, type TabProps } from "./ingest_tab";
+import { setParameters, useParameters } from "../route";
+import type { TabProps } from "./ingest_tab";
 
 /// For a tenant, the members from `receiver` on are null if the webhook reports on all tenants.
 interface Webhook {

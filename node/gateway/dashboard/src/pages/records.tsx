@@ -1,82 +1,31 @@
-// The records of a partition: the newest, from an offset or time, or those with a given key.
+// The records of a topic: the form of a search, its progress and its results. The address holds the search.
 
-import { useCallback, useEffect, useRef, useState } from "react";
-import { Problem, query } from "../api";
-import { count, dateTime } from "../format";
-import { findKey, type Found } from "./find_key";
-import { keyText, readRecords, type Place, type ReadPage } from "./read_records";
-import { go, link } from "../route";
-import type { StoredRecord, UsedSchema } from "../types";
-import { Badge, Empty, Field, Panel, ProblemMessage } from "../ui";
+import "./records.css";
+import { useState, type KeyboardEvent } from "react";
+import { bytes, count, plural } from "../format";
+import { CheckField } from "../forms";
+import { setParameters, useParameters } from "../route";
+import { Empty, Field, ProblemMessage } from "../ui";
+import { Download } from "./record_download";
+import { RecordRow } from "./record_row";
+import { MAX_SHOWN, useSearch, type Results, type Search } from "./record_search";
 
-const SHOWN = 50;
+const STARTS = [["newest", "Newest"], ["oldest", "Oldest"], ["time", "From a time"], ["before", "Before a time"], ["offset", "From an offset"]] as const;
+type Start = (typeof STARTS)[number][0];
 
-function isTombstone(record: StoredRecord): boolean {
-  return record.value === null && record.valueSchema === undefined;
-}
+const EXAMPLES = [
+  ['acme "two words"', "Text in the key, the value or a header, in any letter case. All terms must match."],
+  ["key=user-17", "The key is exactly this."],
+  ["key:user-", "The key contains this."],
+  ["header.source=web", "A header has this value."],
+  ["value.customer.name:acme", "A field of JSON or of a decoded value. An array stands for each of its elements."],
+  ["value.total>=100", "Numbers by value, other text by its characters. Also < <= > and !=."],
+  ["value.status~paid|sent", "A regular expression."],
+];
+const NAMED_PARTITIONS = 5;
 
-function preview(record: StoredRecord): string {
-  if (isTombstone(record)) return "no value (tombstone)";
-  return typeof record.value === "string" ? record.value : JSON.stringify(record.value);
-}
-
-function pretty(record: StoredRecord): string {
-  if (typeof record.value !== "string") return JSON.stringify(record.value, null, 2);
-  try {
-    // The text may itself be JSON.
-    return record.valueEncoding === "text" ? JSON.stringify(JSON.parse(record.value), null, 2) : JSON.stringify(record.value);
-  } catch {
-    return record.value;
-  }
-}
-
-/// Names the schema of a decoded key or value, or says why it was not decoded.
-function Decoding(props: { part: "Key" | "Value"; topic: string; schema: UsedSchema | undefined; error: string | undefined }) {
-  const { part, schema, error } = props;
-  if (error !== undefined) return <p className="undecoded"><strong>{part} not decoded:</strong> {error}</p>;
-  if (schema === undefined) return null;
-  const target = link("schemas") + query({ id: schema.id, guid: schema.guid, prefer: `${props.topic}-${part.toLowerCase()}` });
-  return (
-    <p className="muted">
-      {part} decoded with <a href={target}>schema {schema.id}</a>
-      {schema.message !== undefined && <>, message <code>{schema.message}</code></>}
-      {schema.guid !== undefined && ", which a header names"}
-    </p>
-  );
-}
-
-function Row({ topic, record, partition }: { topic: string; record: StoredRecord; partition?: number }) {
-  const [open, setOpen] = useState(false);
-  const headers = Object.entries(record.headers);
-  return (
-    <li className={open ? "open" : ""}>
-      <button type="button" className="record" aria-expanded={open} onClick={() => setOpen(!open)}>
-        <span className="num offset">{partition === undefined ? record.offset : `${partition}:${record.offset}`}</span>
-        <time className="extra">{dateTime(record.timestamp)}</time>
-        <span className="key">{keyText(record) ?? <i>no key</i>}</span>
-        <span className="value">
-          {record.valueError !== undefined && <Badge tone="warn" title={record.valueError}>not decoded</Badge>}
-          {preview(record).slice(0, 300)}
-        </span>
-      </button>
-      {open && (
-        <div className="record-more">
-          <p className="muted">{dateTime(record.timestamp)}{record.valueEncoding !== undefined && ` · stored as ${record.valueEncoding}`}</p>
-          <Decoding part="Key" topic={topic} schema={record.keySchema} error={record.keyError} />
-          {record.keySchema !== undefined && <pre className="decoded-key" tabIndex={0}>{JSON.stringify(record.key)}</pre>}
-          <Decoding part="Value" topic={topic} schema={record.valueSchema} error={record.valueError} />
-          <pre tabIndex={0}>{isTombstone(record) ? "no value" : pretty(record)}</pre>
-          {headers.length > 0 && (
-            <dl>
-              {headers.map(([name, value]) => (
-                <div key={name}><dt>{name}</dt><dd>{typeof value === "string" ? value : JSON.stringify(value)}</dd></div>
-              ))}
-            </dl>
-          )}
-        </div>
-      )}
-    </li>
-  );
+function whole(text: string): number | undefined {
+  return /^\d{1,15}$/.test(text) ? Number(text) : undefined;
 }
 
 function local(ms: number): string {
@@ -84,114 +33,177 @@ function local(ms: number): string {
   return date.toISOString().slice(0, 19);
 }
 
-type By = "newest" | "offset" | "time" | "key";
-
-export function Records(props: { topic: string; partitions: number | undefined; partition: number }) {
-  const { topic, partition } = props;
-  const [by, setBy] = useState<By>("newest");
-  const [offset, setOffset] = useState("0");
-  const [time, setTime] = useState(() => local(Date.now() - 3_600_000));
-  const [key, setKey] = useState("");
-  const [page, setPage] = useState<ReadPage | null>(null);
-  const [found, setFound] = useState<Found | null>(null);
-  const [problem, setProblem] = useState<Problem | undefined>();
-  const [busy, setBusy] = useState(false);
-  const running = useRef<AbortController | null>(null);
-  const list = useRef<HTMLOListElement>(null);
-  // Records are in the order of their offsets, so the newest ones are at the end of the list.
-  const [atEnd, setAtEnd] = useState(false);
-
-  useEffect(() => {
-    list.current?.scrollTo({ top: atEnd ? list.current.scrollHeight : 0 });
-  }, [page, atEnd]);
-
-  const run = useCallback(async (work: (signal: AbortSignal) => Promise<void>) => {
-    running.current?.abort();
-    const abort = new AbortController();
-    running.current = abort;
-    setBusy(true);
-    setProblem(undefined);
-    try {
-      await work(abort.signal);
-    } catch (error) {
-      if (!abort.signal.aborted) setProblem(error instanceof Problem ? error : new Problem(0, String(error)));
-    } finally {
-      if (running.current === abort) setBusy(false);
-    }
-  }, []);
-  const show = useCallback(
-    (place: Place) =>
-      run(async (signal) => {
-        const page = await readRecords(topic, partition, place, SHOWN, signal);
-        setFound(null);
-        setAtEnd(place.by === "newest" || place.by === "before");
-        setPage(page);
-      }),
-    [run, topic, partition],
-  );
-  useEffect(() => {
-    void show({ by: "newest" });
-    return () => running.current?.abort();
-  }, [show]);
-
-  const submit = () => {
-    if (by === "newest") void show({ by });
-    else if (by === "offset") void show({ by, offset: Math.max(0, Math.trunc(Number(offset) || 0)) });
-    else if (by === "time") void show({ by, ms: Math.max(0, new Date(time).getTime() || 0) });
-    else if (props.partitions !== undefined) {
-      const partitions = props.partitions;
-      void run((signal) => findKey(topic, partitions, key, signal, (found) => (setPage(null), setFound(found))));
-    }
+function searchOf(parameter: (name: string) => string): { search: Search; start: Start } {
+  const start = (["offset", "time", "before"] as const).find((name) => whole(parameter(name)) !== undefined) ?? (parameter("start") === "oldest" ? "oldest" : "newest");
+  const search: Search = {
+    filter: parameter("filter").trim(),
+    order: start === "newest" || start === "before" ? "newest" : "oldest",
+    partition: whole(parameter("partition")) ?? (start === "offset" ? 0 : undefined),
+    offset: start === "offset" ? whole(parameter(start)) : undefined,
+    timestamp: start === "time" || start === "before" ? whole(parameter(start)) : undefined,
+    isolation: parameter("uncommitted") === "" ? "committed" : "uncommitted",
   };
-  const records = page?.events ?? [];
+  return { search, start };
+}
+
+interface Draft {
+  filter: string;
+  partition: string;
+  start: Start;
+  time: string;
+  offset: string;
+}
+
+function draftOf(search: Search, start: Start): Draft {
+  return { filter: search.filter, partition: String(search.partition ?? ""), start, time: local(search.timestamp ?? Date.now() - 3_600_000), offset: String(search.offset ?? 0) };
+}
+
+function SearchForm({ search, start, partitions, again }: { search: Search; start: Start; partitions: number; again: () => void }) {
+  const address = JSON.stringify(search);
+  const [edited, setEdited] = useState({ address, draft: draftOf(search, start) });
+  if (edited.address !== address) setEdited({ address, draft: draftOf(search, start) });
+  const { draft } = edited;
+  const [showsHelp, setShowsHelp] = useState(false);
+  const apply = (next: Draft) => {
+    const at = (start: Start, value: string) => (next.start === start ? value : "");
+    const ms = String(Math.max(0, new Date(next.time).getTime() || 0));
+    const partition = next.partition || at("offset", "0");
+    const places = { start: at("oldest", "oldest"), time: at("time", ms), before: at("before", ms), offset: at("offset", String(Number(next.offset))) };
+    again();
+    setParameters({ filter: next.filter.trim(), partition, ...places, ...(next.start === "newest" ? {} : { follow: "" }) });
+  };
+  const edit = (changes: Partial<Draft>, isFinal = false) => {
+    setEdited({ address, draft: { ...draft, ...changes } });
+    if (isFinal) apply({ ...draft, ...changes });
+  };
+  const hasTime = draft.start === "time" || draft.start === "before";
   return (
-    <Panel
-      title="Records"
-      aside={page !== null && <span className="muted">partition {page.partition}: offsets {count(page.logStartOffset)} to {count(page.highWatermark)} (exclusive)</span>}
-    >
-      <form className="controls" onSubmit={(event) => (event.preventDefault(), submit())}>
+    <form role="search" onSubmit={(event) => (event.preventDefault(), apply(draft))}>
+      <div className="controls">
+        <label className="field record-filter">
+          <span>Filter</span>
+          <input type="search" className="mono" autoCapitalize="none" spellCheck={false} placeholder="text   key=user-17   value.total>100" value={draft.filter} onChange={(event) => edit({ filter: event.target.value })} />
+        </label>
         <Field label="Partition">
-          <select value={partition} disabled={by === "key"} onChange={(event) => go(`${link("topics", topic)}?partition=${event.target.value}`)}>
-            {Array.from({ length: Math.max(props.partitions ?? 0, partition + 1) }, (_, number) => (
-              <option key={number} value={number}>{number}</option>
-            ))}
+          <select value={draft.partition} onChange={(event) => edit({ partition: event.target.value }, true)}>
+            <option value="" disabled={draft.start === "offset"}>All</option>
+            {Array.from({ length: partitions }, (_, number) => <option key={number} value={number}>{number}</option>)}
           </select>
         </Field>
-        <Field label="Find by">
-          <select value={by} onChange={(event) => setBy(event.target.value as By)}>
-            <option value="newest">Newest</option>
-            <option value="offset">Offset</option>
-            <option value="time">Time</option>
-            <option value="key">Key</option>
+        <Field label="Start">
+          <select value={draft.start} onChange={({ target: { value } }) => edit({ start: value as Start, partition: draft.partition || (value === "offset" ? "0" : "") }, value === "newest" || value === "oldest")}>
+            {STARTS.map(([value, title]) => <option key={value} value={value}>{title}</option>)}
           </select>
         </Field>
-        {by === "offset" && <Field label="From offset"><input type="number" min={0} value={offset} onChange={(event) => setOffset(event.target.value)} /></Field>}
-        {by === "time" && <Field label="From (local time)"><input type="datetime-local" step={1} value={time} onChange={(event) => setTime(event.target.value)} /></Field>}
-        {by === "key" && <Field label="Exact key"><input value={key} required onChange={(event) => setKey(event.target.value)} /></Field>}
-        <button type="submit" className="primary">{by === "key" ? "Search" : "Show"}</button>
-        {busy && by === "key" && <button type="button" onClick={() => running.current?.abort()}>Stop</button>}
-        {page !== null && (
-          <span className="pager">
-            <button type="button" disabled={busy || page.from <= page.logStartOffset} onClick={() => show({ by: "before", offset: page.from })}>Older</button>
-            <button type="button" disabled={busy || page.nextOffset >= page.highWatermark} onClick={() => show({ by: "offset", offset: page.nextOffset })}>Newer</button>
-          </span>
-        )}
-      </form>
+        {draft.start === "offset" && <Field label="Offset"><input type="number" min={0} required value={draft.offset} onChange={(event) => edit({ offset: event.target.value })} /></Field>}
+        {hasTime && <Field label="Local time"><input type="datetime-local" step={1} max="9999-12-31T23:59:59" required value={draft.time} onChange={(event) => edit({ time: event.target.value })} /></Field>}
+        <span className="actions">
+          <button type="submit" className="primary">Search</button>
+          <button type="button" aria-expanded={showsHelp} onClick={() => setShowsHelp(!showsHelp)}>Syntax</button>
+        </span>
+      </div>
+      {showsHelp && <dl className="filter-help">{EXAMPLES.map(([example, meaning]) => <div key={example}><dt><code>{example}</code></dt><dd>{meaning}</dd></div>)}</dl>}
+    </form>
+  );
+}
+
+/// Says how far a search has come. Only a complete one has found everything.
+function progressText(search: Search, { records, last, searched, bytes: read, running }: Results): string {
+  if (last === undefined) return running ? "Reading…" : "Nothing was searched.";
+  const total = searched + last.remaining;
+  if (search.filter === "") return `${plural(records.length, "record")}, ${search.order} first${last.remaining > 0 ? `; ${count(last.remaining)} more` : ""}.`;
+  const extent = last.complete ? `Searched all ${plural(total, "record")}` : `${running ? "Searching:" : "Searched"} ${count(searched)} of ${plural(total, "record")}`;
+  return `${extent} (${bytes(read)}). ${plural(records.length, "match", "matches")}${last.complete ? "" : " so far"}.`;
+}
+
+function Warnings({ results: { last, undecoded, skipped, lacksStart, lacksEnd } }: { results: Results }) {
+  const unavailable = last?.unavailable ?? [];
+  const names = unavailable.slice(0, NAMED_PARTITIONS).map(({ partition }) => partition).join(", ") + (unavailable.length > NAMED_PARTITIONS ? ", …" : "");
+  const warnings = [
+    unavailable.length > 0 && `${plural(unavailable.length, "partition")} could not be read (${names}): ${unavailable[0]?.error}.`,
+    last?.schemaError !== undefined && `Shown as stored: ${last.schemaError}.`,
+    undecoded > 0 && `${plural(undecoded, "record")} with a schema could not be decoded, so the filter saw only the stored bytes.`,
+  ];
+  const notes = [
+    skipped > 0 && `Records arrived faster than they can be shown: ${count(skipped)} were left out.`,
+    (lacksStart || lacksEnd) && `The list keeps ${count(MAX_SHOWN)} records at most, and has dropped its ${lacksStart ? "first" : "oldest"} ones.`,
+  ].filter(Boolean);
+  return (
+    <>
+      {warnings.map((text, index) => text && <p key={index} className="undecoded" role="status">{text}</p>)}
+      {notes.length > 0 && <p className="muted note">{notes.join(" ")}</p>}
+    </>
+  );
+}
+
+function NoRecords({ search, results, follows }: { search: Search; results: Results; follows: boolean }) {
+  if (results.last?.complete !== true) return results.running || results.last === undefined ? null : <Empty title="Nothing found so far">The search is not complete.</Empty>;
+  const isWhole = search.offset === undefined && search.timestamp === undefined;
+  const title = search.filter !== "" ? "No record matches" : !isWhole ? `No records ${search.order === "newest" ? "before" : "from"} this position` : `This ${search.partition === undefined ? "topic" : "partition"} has no records to show`;
+  return <Empty title={title}>{follows ? "Waiting for new records." : search.isolation === "committed" ? "Records of open and aborted transactions are left out." : undefined}</Empty>;
+}
+
+/// Moves the focus between the lines of records.
+function moveFocus(event: KeyboardEvent<HTMLElement>) {
+  const lines = [...event.currentTarget.querySelectorAll<HTMLElement>(".record")];
+  const at = lines.indexOf(event.target as HTMLElement);
+  const next = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: lines.length - 1 }[event.key];
+  if (at < 0 || next === undefined) return;
+  event.preventDefault();
+  lines[next]?.focus();
+}
+
+function Found({ topic, search, follows }: { topic: string; search: Search; follows: boolean }) {
+  const results = useSearch(topic, search, follows);
+  const { records, last, running, problem, followProblem } = results;
+  const continues = last?.complete !== true && !results.lacksEnd && problem?.status !== 400;
+  const isFiltered = search.filter !== "";
+  return (
+    <>
+      <div className="record-status">
+        {isFiltered && (running || continues) && <button type="button" className="action" onClick={running ? results.stop : results.more}>{running ? "Stop" : "Continue"}</button>}
+        {isFiltered && last?.complete === false && <progress aria-label="Searched records" value={results.searched} max={results.searched + last.remaining} />}
+        <span className="muted" role="status" data-testid="progress">{progressText(search, results)}</span>
+        <Download topic={topic} search={search} shown={records} />
+      </div>
       {problem !== undefined && <ProblemMessage problem={problem} />}
-      {page?.undecoded !== undefined && <p className="undecoded" role="status"><strong>Shown as stored:</strong> {page.undecoded.message}</p>}
-      {found !== null && (
-        <p className="muted note">
-          {busy ? "Searching" : "Searched"} the newest {count(found.searched)} records of {count(found.partitions)} partitions{found.complete ? " (all of them)" : ""}. <Badge tone="plain">{found.records.length} found</Badge>
+      {followProblem !== undefined && <ProblemMessage problem={followProblem} retrying />}
+      <Warnings results={results} />
+      {records.length === 0 && <NoRecords search={search} results={results} follows={follows} />}
+      {records.length > 0 && <div className="record-head" aria-hidden="true"><span>Time</span><span className="place">Partition:offset</span><span>Key</span><span>Value</span></div>}
+      <ol className="records" aria-label="Records" onKeyDown={moveFocus}>
+        {records.map((record) => <RecordRow key={`${record.partition}-${record.offset}`} topic={topic} record={record} isWanted={record.offset === search.offset} />)}
+      </ol>
+      {continues && (records.length > 0 || !(isFiltered || running)) && (
+        <p className="record-foot">
+          <button type="button" aria-disabled={running || undefined} onClick={running ? undefined : results.more}>{search.order === "newest" ? "Older" : "Newer"} {isFiltered ? "matches" : "records"}</button>
         </p>
       )}
-      {page !== null && records.length === 0 && (
-        <Empty title={page.highWatermark === page.logStartOffset ? "This partition is empty" : atEnd ? "No records before this position" : "No records from this position on"} />
-      )}
-      {found !== null && !busy && found.records.length === 0 && <Empty title="No record with this key was found" />}
-      <ol className="records" aria-label="Records" ref={list}>
-        {page !== null && records.map((record) => <Row key={record.offset} topic={topic} record={record} />)}
-        {found?.records.map(({ partition, record }) => <Row key={`${partition}-${record.offset}`} topic={topic} record={record} partition={partition} />)}
-      </ol>
-    </Panel>
+    </>
+  );
+}
+
+/// The switches of the view, for the head of its panel.
+export function RecordSwitches() {
+  const parameter = useParameters();
+  const follow = (on: boolean) => setParameters(on ? { follow: "true", start: "", time: "", before: "", offset: "" } : { follow: "" }, true);
+  return (
+    <div className="record-switches">
+      <CheckField label="Follow live" value={parameter("follow") !== ""} set={follow} />
+      <CheckField label="Include uncommitted" value={parameter("uncommitted") !== ""} set={(on) => setParameters({ uncommitted: on ? "true" : "" }, true)} />
+    </div>
+  );
+}
+
+/// The search runs again when `version` changes.
+export function Records({ topic, partitions, version }: { topic: string; partitions: number; version: number }) {
+  const parameter = useParameters();
+  const { search, start } = searchOf(parameter);
+  const [runs, setRuns] = useState(0);
+  return (
+    <>
+      <SearchForm search={search} start={start} partitions={partitions} again={() => setRuns(runs + 1)} />
+      <Found key={JSON.stringify([search, runs, version])} topic={topic} search={search} follows={start === "newest" && parameter("follow") !== ""} />
+    </>
   );
 }

@@ -4,10 +4,11 @@ import { useMemo } from "react";
 import { query, useLoaded } from "../api";
 import { compare, jsonLines } from "../diff";
 import { NONE, count, dateTime, plural } from "../format";
-import { DEFAULT_CONTEXT, RELOAD_MS, get, getScope, getVersion, segment, split, subjectLink, typeName, unless, type Scope, type Settings, type Version } from "../registry";
+import { DEFAULT_CONTEXT, RELOAD_MS, get, getScope, getVersion, schemaLines, segment, split, subjectLink, typeName, unless, type Scope, type Settings, type Version } from "../registry";
 import { link } from "../route";
 import { Badge, Empty, Field, Panel, ProblemMessage, Stat } from "../ui";
 import { Diff } from "./schema_diff";
+import { RegisterSchema } from "./schema_register";
 import { References, TopicOfSubject } from "./schema_links";
 
 /// The value of the parameter `compare` that shows one version alone.
@@ -25,10 +26,6 @@ async function getHistory(subject: string, signal: AbortSignal): Promise<History
   const all = await list("true");
   const living = new Set(await list("false"));
   return { all, deleted: new Set(all.filter((version) => !living.has(version))) };
-}
-
-function schemaLines(version: Version): string[] {
-  return version.schemaType === "PROTOBUF" ? version.schema.trimEnd().split("\n") : jsonLines(version.schema);
 }
 
 /// Everything besides the text that makes two schemas different.
@@ -119,7 +116,7 @@ function useVersion(subject: string, version: number | undefined) {
 }
 
 export function Subject({ subject, parameters }: { subject: string; parameters: URLSearchParams }) {
-  const { data: history, problem } = useLoaded(subject, (signal) => getHistory(subject, signal), RELOAD_MS);
+  const { data: history, problem, reload } = useLoaded(subject, (signal) => getHistory(subject, signal), RELOAD_MS);
   const scopes = useLoaded(subject, (signal) => Promise.all([getScope(subject, signal), getScope(subject, signal, false)]), RELOAD_MS);
   const { version, other } = history === undefined ? { version: undefined, other: undefined } : choose(history, parameters);
   const chosen = useVersion(subject, version);
@@ -150,7 +147,7 @@ export function Subject({ subject, parameters }: { subject: string; parameters: 
             <Stat label="Versions" value={count(living)} note={history.deleted.size > 0 ? `and ${count(history.deleted.size)} deleted` : ""} />
             <ScopeStats scope={scopes.data?.[0]} own={scopes.data?.[1]} />
           </div>
-          <Panel title="Versions">
+          <Panel title="Versions" aside={chosen.data !== undefined && <RegisterSchema prefix={subject} from={chosen.data} changed={reload} />}>
             <div className="controls">
               <Field label="Version">
                 <select value={version ?? ""} onChange={(event) => show(event.target.value, parameters.get("compare") ?? undefined)}>

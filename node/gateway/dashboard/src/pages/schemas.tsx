@@ -1,13 +1,15 @@
 // The subjects of the schema registry.
 
 import { useEffect, useMemo, useState } from "react";
-import { query, useLoaded } from "../api";
+import { urlOf, useLoaded } from "../api";
 import { NONE, count } from "../format";
 import { ScrollingTable, useViewport } from "../paged";
 import { DEFAULT_CONTEXT, RELOAD_MS, get, getScope, getVersion, prefix, split, subjectLink, typeName } from "../registry";
-import { go, link } from "../route";
+import { go, setParameters } from "../route";
+import { useSorting } from "../sorting";
 import { Badge, Empty, Field, Panel, ProblemMessage, Stat } from "../ui";
 import { SchemaOfRecord, VersionsWithId } from "./schema_links";
+import { RegisterSchema } from "./schema_register";
 import { OtherSettings, ScopeStats, Subject } from "./schema_subject";
 
 /// Rows that are in view for less time are not looked up.
@@ -66,7 +68,9 @@ function useLatest(rows: Listed[]): Map<string, Latest | null> {
   return known;
 }
 
-function Table({ rows }: { rows: Listed[] }) {
+function Table({ listed }: { listed: Listed[] }) {
+  const sorting = useSorting(["name"]);
+  const rows = sorting.descending ? listed.toReversed() : listed;
   const viewport = useViewport(rows.length, 16);
   const latest = useLatest(rows.slice(viewport.first, viewport.last));
   const cell = (member: keyof Latest) => (row: Listed) => {
@@ -76,13 +80,14 @@ function Table({ rows }: { rows: Listed[] }) {
   return (
     <ScrollingTable<Listed>
       {...viewport}
+      sorting={sorting}
       label="Subjects"
       total={rows.length}
       at={(index) => rows[index]}
       rowKey={(row) => row.subject}
       open={(row) => go(subjectLink(row.subject))}
       columns={[
-        { title: "Subject", cell: (row) => <a href={subjectLink(row.subject)} title={row.name} tabIndex={-1}>{row.name}</a>, width: "minmax(8rem, 3fr)" },
+        { title: "Subject", sort: "name", cell: (row) => <a href={subjectLink(row.subject)} title={row.name} tabIndex={-1}>{row.name}</a>, width: "minmax(8rem, 3fr)" },
         { title: "Type", cell: (row) => (row.deleted ? <Badge tone="warn">deleted</Badge> : cell("type")(row)), width: "minmax(6.2rem, 1fr)" },
         { title: "Version", cell: cell("version"), width: "3.4rem", number: true },
         { title: "Id", cell: cell("id"), width: "6rem", number: true, extra: true },
@@ -94,21 +99,17 @@ function Table({ rows }: { rows: Listed[] }) {
 function List({ parameters }: { parameters: URLSearchParams }) {
   const context = parameters.get("context") ?? DEFAULT_CONTEXT;
   const withDeleted = parameters.has("deleted");
-  // The address keeps the search for the way back. It changes too late to control a text field.
-  const inAddress = parameters.get("search") ?? "";
-  const [search, setSearch] = useState(inAddress);
-  useEffect(() => setSearch(inAddress), [inAddress]);
+  const search = parameters.get("search") ?? "";
   const subjects = useLoaded(context, (signal) => getSubjects(context, signal), RELOAD_MS);
   const contexts = useLoaded("/contexts", (signal) => get<string[]>("/contexts", {}, signal), RELOAD_MS);
   const scope = useLoaded(context, (signal) => getScope(prefix(context), signal), RELOAD_MS);
-  const address = (change: Record<string, string | undefined>) =>
-    link("schemas") + query({ context: context === DEFAULT_CONTEXT ? undefined : context, search, deleted: withDeleted ? "true" : undefined, ...change });
   const text = search.trim().toLowerCase();
   const matching = useMemo(() => subjects.data?.filter((row) => row.name.toLowerCase().includes(text)), [subjects.data, text]);
   const rows = matching?.filter((row) => withDeleted || !row.deleted);
   const deleted = subjects.data?.filter((row) => row.deleted).length ?? 0;
   const names = [...new Set([DEFAULT_CONTEXT, ...(contexts.data ?? []), context])];
   const id = idOf(text);
+  const found = text !== "" && rows !== undefined && <span className="muted" role="status">{count(rows.length)} found</span>;
   const problem = subjects.problem ?? contexts.problem ?? scope.problem;
   return (
     <>
@@ -117,33 +118,33 @@ function List({ parameters }: { parameters: URLSearchParams }) {
         <Stat label="Context" value={<span className="word">{context === DEFAULT_CONTEXT ? "default" : context}</span>} note={names.length > 1 ? `one of ${count(names.length)}` : ""} />
         <ScopeStats scope={scope.data} />
       </div>
-      <Panel title="Subjects" aside={text !== "" && rows !== undefined && <span className="muted" role="status">{count(rows.length)} found</span>}>
+      <Panel title="Subjects" aside={<div className="actions">{found}<RegisterSchema prefix={prefix(context)} changed={subjects.reload} /></div>}>
         <div className="controls">
           <label className="field search">
             <span>Search by name or schema id</span>
-            <input type="search" value={search} onChange={(event) => (setSearch(event.target.value), history.replaceState(null, "", address({ search: event.target.value })))} />
+            <input type="search" value={search} onChange={(event) => setParameters({ search: event.target.value }, true)} />
           </label>
           {names.length > 1 && (
             <Field label="Context">
-              <select value={context} onChange={(event) => location.replace(address({ context: event.target.value }))}>
+              <select value={context} onChange={(event) => setParameters({ context: event.target.value === DEFAULT_CONTEXT ? "" : event.target.value }, true)}>
                 {names.map((name) => <option key={name} value={name}>{name === DEFAULT_CONTEXT ? "default" : name}</option>)}
               </select>
             </Field>
           )}
           <label className="check">
-            <input type="checkbox" checked={withDeleted} onChange={(event) => location.replace(address({ deleted: event.target.checked ? "true" : undefined }))} />
+            <input type="checkbox" checked={withDeleted} onChange={(event) => setParameters({ deleted: event.target.checked ? "true" : "" }, true)} />
             Show deleted
           </label>
         </div>
         {problem !== undefined && <ProblemMessage problem={problem} retrying />}
         {rows === undefined && problem === undefined && <Empty title="Loading" />}
-        {rows !== undefined && rows.length > 0 && <Table key={`${withDeleted} ${context} ${text}`} rows={rows} />}
+        {rows !== undefined && rows.length > 0 && <Table key={`${withDeleted} ${context} ${text}`} listed={rows} />}
         {rows?.length === 0 && subjects.data?.length !== 0 && (
           <Empty title={text === "" ? "All subjects are deleted" : "No matching subjects"}>{matching?.length === 0 ? undefined : "Deleted subjects are hidden."}</Empty>
         )}
         {subjects.data?.length === 0 && (
           <Empty title={context === DEFAULT_CONTEXT ? "No schemas yet" : "No schemas in this context"}>
-            <p>Serializers register theirs with <code>schema.registry.url={location.origin}</code></p>
+            <p>Serializers register theirs with <code>schema.registry.url={urlOf("")}</code></p>
             <p>To register a file: <code>strandline schema register {prefix(context)}orders-value order.avsc</code></p>
             <p>With access rules, the list has only the subjects that you may read.</p>
           </Empty>

@@ -1,4 +1,4 @@
-// The buttons and dialogues that create, extend and delete topics.
+// The buttons and dialogues that create, extend, purge and delete topics.
 
 import { useState } from "react";
 import { change } from "../change";
@@ -92,20 +92,42 @@ function Delete({ topic, close }: { topic: string; close: () => void }) {
   );
 }
 
-/// `changed` is called when a dialogue closes, and `produced` with the partition of a new record.
-export function TopicActions(props: { topic: string; partitions: number; compacted: boolean; rights: Rights; changed: () => void; produced: (partition: number) => void }) {
+function Purge({ topic, purged, close }: { topic: string; purged: () => void; close: () => void }) {
+  const { usage, counting } = useUsage(topic);
+  const submit = async () => {
+    // A purge that fails may have emptied some partitions.
+    const { deleted } = await change<{ deleted: number }>("DELETE", `${topicPath(topic)}/records`).finally(purged);
+    return `Deleted ${plural(deleted, "record")} of topic ${topic}.`;
+  };
+  const losses = [
+    <>Deletes <strong>{contents(usage)}</strong>, and those that are written until you confirm. This cannot be undone.</>,
+    readers(usage, "Unread records are deleted too."),
+    ingestWarning(topic),
+  ];
+  return (
+    <Dialog title={`Purge topic ${topic}`} action="Purge topic" submit={submit} close={close} losses={counting ? [] : losses} typed={topic} blocked={counting}>
+      <p className="muted">The topic keeps its partitions and settings, and its offsets continue.</p>
+      {counting && <Counting />}
+    </Dialog>
+  );
+}
+
+/// `changed` is called when a dialogue closes, `produced` with the partition of a new record, and `purged` after a purge.
+export function TopicActions(props: { topic: string; partitions: number; compacted: boolean; rights: Rights; changed: () => void; produced: (partition: number) => void; purged: () => void }) {
   const { topic, partitions, rights } = props;
-  const [open, setOpen] = useState<"produce" | "settings" | "partitions" | "delete">();
+  const [open, setOpen] = useState<"produce" | "settings" | "partitions" | "purge" | "delete">();
   const close = () => (setOpen(undefined), props.changed());
   return (
     <div className="actions" role="group" aria-label="Changes of this topic">
       <Action refusal={rights.refusal("write")} onClick={() => setOpen("produce")}>Produce a record</Action>
       <Action refusal={rights.refusal("alter-configs")} onClick={() => setOpen("settings")}>Change settings</Action>
       <Action refusal={rights.refusal("alter")} onClick={() => setOpen("partitions")}>Add partitions</Action>
+      <Action refusal={rights.refusal("delete")} onClick={() => setOpen("purge")} kind="danger">Purge topic</Action>
       <Action refusal={rights.refusal("delete")} onClick={() => setOpen("delete")} kind="danger">Delete topic</Action>
       {open === "produce" && <Produce topic={topic} partitions={partitions} compacted={props.compacted} produced={props.produced} close={close} />}
       {open === "settings" && <Settings topic={topic} close={close} />}
       {open === "partitions" && <AddPartitions topic={topic} now={partitions} close={close} />}
+      {open === "purge" && <Purge topic={topic} purged={props.purged} close={close} />}
       {open === "delete" && <Delete topic={topic} close={close} />}
     </div>
   );

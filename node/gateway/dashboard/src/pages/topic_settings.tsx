@@ -8,7 +8,7 @@ import { Dialog, SelectField, TextField } from "../forms";
 import { ProblemMessage } from "../ui";
 import { Counting, contents, ingestWarning, readers, topicPath, useUsage, type Usage } from "./topic_usage";
 
-interface Setting {
+export interface Setting {
   name: string;
   value: string;
   isDefault: boolean;
@@ -20,7 +20,7 @@ type Edits = Map<string, string | null>;
 
 const UNITS: [number, string][] = [[86_400_000, "day"], [3_600_000, "hour"], [60_000, "minute"], [1_000, "second"]];
 
-function duration(ms: number): string {
+export function duration(ms: number): string {
   const [size, unit] = UNITS.find(([size]) => ms >= size && ms % size === 0) ?? [1, "millisecond"];
   return plural(ms / size, unit);
 }

@@ -1,0 +1,48 @@
+// Saves the records of a search as JSON Lines.
+
+import { useEffect, useRef, useState } from "react";
+import { count, plural } from "../format";
+import { announce } from "../forms";
+import { eventLine, save, type StoredRecord } from "./record_bytes";
+import { answers, type Search } from "./record_search";
+
+/// The file is built in the browser's memory.
+const MAX_BYTES = 250_000_000;
+
+export function Download({ topic, search, shown }: { topic: string; search: Search; shown: StoredRecord[] }) {
+  const [progress, setProgress] = useState<number>();
+  const running = useRef<AbortController>(undefined);
+  useEffect(() => () => running.current?.abort(), []);
+  const saveAll = async () => {
+    const abort = (running.current = new AbortController());
+    const parts: Blob[] = [];
+    let [records, size] = [0, 0];
+    let lacks: string | undefined;
+    setProgress(0);
+    try {
+      for await (const answer of answers(topic, search, {}, Infinity, abort.signal)) {
+        const part = new Blob(answer.records.map(eventLine));
+        parts.push(part);
+        size += part.size;
+        setProgress((records += answer.records.length));
+        lacks = answer.complete ? undefined : size >= MAX_BYTES ? "strandline consume has no limit of size" : "some partitions cannot be read";
+        if (size >= MAX_BYTES) break;
+      }
+    } catch (error) {
+      if (abort.signal.aborted) return setProgress(undefined);
+      lacks = (error as Error).message;
+    }
+    setProgress(undefined);
+    if (records > 0) save(`${topic}${lacks === undefined ? "" : "-incomplete"}.jsonl`, parts);
+    if (lacks === undefined) announce(records === 0 ? "No record matches." : `Saved ${plural(records, "record")}.`);
+    else announce(`Saved only ${plural(records, "record")}: ${lacks}.`, "warn");
+  };
+  return (
+    <span className="actions" role="group" aria-label="Download">
+      <button type="button" className="action" disabled={shown.length === 0} onClick={() => save(`${topic}.jsonl`, shown.map(eventLine))}>Download shown</button>
+      <button type="button" className="action" onClick={progress === undefined ? saveAll : () => running.current?.abort()}>
+        {progress === undefined ? "Download all" : `Cancel download (${count(progress)})`}
+      </button>
+    </span>
+  );
+}
