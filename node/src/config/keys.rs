@@ -59,6 +59,11 @@ impl Key {
         (self.kind)(self.unit())
     }
 
+    /// The lowest and the highest allowed number in the key's unit, if the table limits it.
+    pub fn range(&self) -> Option<(u64, u64)> {
+        self.range
+    }
+
     /// Description of the allowed values.
     pub fn allowed(&self) -> String {
         let words = (self.allowed)(self.unit());
@@ -338,7 +343,7 @@ node_config! {
         default_replication_factor: u32 = 3, "default.replication.factor", "3" [1, 15] same_everywhere;
         /// In-sync replicas that a write with acks=all needs, for new topics. Becomes the topic key
         /// `min.insync.replicas`; a topic with fewer replicas gets that number instead. Existing topics keep
-        /// their value.
+        /// their value, unless `strandline cluster settings set` changes the default.
         min_insync_replicas: u32 = 2, "min.insync.replicas", "2" [1, 15] same_everywhere;
         /// Durability that an acknowledgement requires, for new topics. `ack`: the replicas have synced the
         /// record to disk. `interval`, `os`: they have it in memory, so a power failure can lose acknowledged

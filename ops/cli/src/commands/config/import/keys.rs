@@ -88,14 +88,8 @@ fn convert_key(line: &mut Line, written: &mut Written) {
 
 /// Returns the nearest allowed number for one that Kafka accepts, and that is out of the key's range.
 fn nearest(key: &Key, value: &str) -> Option<String> {
-    let is_allowed = |number: u64| key.set(&mut NodeConfig::default(), &number.to_string()).is_ok();
-    let (mut inside, mut outside): (u64, u64) =
-        (key.default()?.parse().ok()?, value.parse().ok().filter(|it| !is_allowed(*it))?);
-    while u64::abs_diff(inside, outside) > 1 {
-        let middle = u64::midpoint(inside, outside);
-        *(if is_allowed(middle) { &mut inside } else { &mut outside }) = middle;
-    }
-    Some(inside.to_string())
+    let ((low, high), number) = (key.range()?, value.parse::<u64>().ok()?);
+    (!(low..=high).contains(&number)).then(|| number.clamp(low, high).to_string())
 }
 
 /// Decides about a line whose key is not one of a node.
