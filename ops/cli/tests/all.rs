@@ -9,6 +9,7 @@ mod compaction;
 mod config_import;
 mod dedup;
 mod demo;
+mod dev;
 mod disks;
 mod doctor;
 mod errors;

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 /// Interval between requests to a node. A start takes some hundred milliseconds.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit of one request. On a crowded machine, a short one would never be met, and its retries would add load.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which the command reports that the cluster is not ready, and why.
 const NOT_READY_AFTER: Duration = Duration::from_secs(20);
 
@@ -96,12 +97,8 @@ async fn describe_problem(nodes: &[NodePlan], security: Option<&Security>) -> St
     reasons.join("; ")
 }
 
-/// A client with short time limits, so that a failed attempt is repeated soon.
 fn admin_of(node: &NodePlan, security: Option<&Security>) -> Admin {
-    let client = client(std::slice::from_ref(node), security)
-        .connect_timeout(ANSWER_TIMEOUT)
-        .request_timeout(ANSWER_TIMEOUT)
-        .operation_timeout(ANSWER_TIMEOUT);
+    let client = client(std::slice::from_ref(node), security);
     client.build().expect("the options are constant and the address is ours").admin()
 }
 
@@ -119,6 +116,9 @@ pub fn client(nodes: &[NodePlan], security: Option<&Security>) -> ClientBuilder 
             None => Box::pin(std::future::ready(Err(std::io::ErrorKind::ConnectionRefused.into()))),
         }))
         .client_id("strandline-dev")
+        .connect_timeout(ANSWER_TIMEOUT)
+        .request_timeout(ANSWER_TIMEOUT)
+        .operation_timeout(ANSWER_TIMEOUT)
         .retry_backoff(POLL_INTERVAL, POLL_INTERVAL)
 }
 

@@ -20,8 +20,6 @@ const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 const DEFAULT_DELAY_MS: u64 = 200;
 const DELAY_MS_MAX: u64 = 60_000;
-/// Time limit of one question to the cluster.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks for the effect of a signal.
 const SIGNAL_CHECK: Duration = Duration::from_millis(1);
 
@@ -275,8 +273,7 @@ impl Injector {
     }
 
     fn admin(&self, nodes: &[NodePlan]) -> Result<Admin, Failure> {
-        let client = ready::client(nodes, self.plan.security.as_ref());
-        Ok(client.request_timeout(ANSWER_TIMEOUT).operation_timeout(ANSWER_TIMEOUT).build()?.admin())
+        Ok(ready::client(nodes, self.plan.security.as_ref()).build()?.admin())
     }
 }
 
