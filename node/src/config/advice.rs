@@ -79,7 +79,8 @@ pub fn advice(name: &str, value: &str, notation: Notation) -> Option<String> {
     }
     let names = KEYS.iter().map(|key| key.name).chain(ALIASES.iter().map(|alias| alias.name));
     let near = suggest(&name, names.filter(|known| keeps_unit(&name, known)))?;
-    Some(format!("did you mean `{}`?", notation.name(near)))
+    let quote = if notation == Notation::Variable { "" } else { "`" };
+    Some(format!("did you mean {quote}{}{quote}?", notation.name(near)))
 }
 
 /// Whether a value for `typed` means the same for `known`, as far as the names tell.

@@ -441,7 +441,7 @@ mod tests {
                 "node.toml:5: unknown key `num.io.threads`; this key of Kafka is not needed: a node has no such thread \
                  pool; worker.threads serve all requests",
                 "node.toml:6: unknown key `zzz.qqq.xxx`; `strandline config list` shows every key",
-                "environment variable STRANDLINE_WORKER_THREAD: unknown key; did you mean `STRANDLINE_WORKER_THREADS`? \
+                "environment variable STRANDLINE_WORKER_THREAD: unknown key; did you mean STRANDLINE_WORKER_THREADS? \
                  Variables that begin with STRANDLINE_ configure the node: unset this one, or rename it if another program \
                  needs it",
                 "flag --data-dri: unknown key `data.dri`; did you mean `--data-dir`?",

@@ -103,8 +103,10 @@ pub fn with_safe_advice(error: clap::Error) -> clap::Error {
 impl clap::Args for NodeFlags {
     fn augment_args(command: Command) -> Command {
         let aliases = ALIASES.iter().zip(ALIAS_FLAGS.iter());
-        let aliases =
-            aliases.map(|(alias, flag)| repeatable(alias.name, flag).value_name("VALUE").hide(true));
+        let aliases = aliases.map(|(alias, flag)| {
+            let help = format!("Kafka's name for --{}", alias.key().flag());
+            repeatable(alias.name, flag).value_name("VALUE").help(help).hide(true)
+        });
         augment(command, |_| true, config::Key::default).args(aliases)
     }
 
