@@ -1,10 +1,12 @@
 //! `strandline dev --faults`, through `strandline fault` and through the route.
 
-use crate::common::{Dev, GUARD, assert_says, free_ports, http, ids, partitions, wait_for};
+use crate::common::{Dev, GUARD, assert_says, free_ports, http, partitions, wait_for};
 use bytes::Bytes;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{ProduceRequest, TopicName};
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::messages::{MetadataRequest, ProduceRequest, TopicName};
+use kafka_protocol::protocol::{Request, StrBytes};
 use serde_json::{Value, json};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -13,7 +15,8 @@ use strandline_kafka::frame;
 use strandline_record::{BatchBuilder, Compression};
 
 const ROUTE: &str = "/v1/faults";
-const PRODUCE_VERSION: i16 = 9;
+/// Version of Kafka's requests.
+const VERSION: i16 = 9;
 /// Time for which a node that must not answer is given the chance.
 const SILENCE: Duration = Duration::from_millis(300);
 
@@ -59,6 +62,15 @@ impl Faulty {
         partitions(&self.dev.cli(), "orders").remove(0)
     }
 
+    /// The partition of `orders` as this node knows it.
+    fn orders_at(&self, node: u16) -> MetadataResponsePartition {
+        let topic =
+            MetadataRequestTopic::default().with_name(Some(TopicName(StrBytes::from_static_str("orders"))));
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let response = call(&mut self.kafka(node).unwrap(), &request).unwrap();
+        response.topics[0].partitions[0].clone()
+    }
+
     fn kafka(&self, node: u16) -> std::io::Result<TcpStream> {
         let stream = TcpStream::connect(("127.0.0.1", self.dev.grpc_port + 2 * self.nodes + node - 1))?;
         stream.set_read_timeout(Some(GUARD))?;
@@ -94,15 +106,16 @@ fn produce(
         .with_partition_data(vec![PartitionProduceData::default().with_records(Some(batch.build()))]);
     let request =
         ProduceRequest::default().with_acks(-1).with_timeout_ms(timeout_ms).with_topic_data(vec![data]);
-    stream.write_all(
-        &frame::encode(1, PRODUCE_VERSION, &StrBytes::from_static_str("test"), &request).unwrap(),
-    )?;
+    Ok(call(stream, &request)?.responses[0].partition_responses[0].error_code)
+}
+
+fn call<Q: Request>(stream: &mut TcpStream, request: &Q) -> std::io::Result<Q::Response> {
+    stream.write_all(&frame::encode(1, VERSION, &StrBytes::from_static_str("test"), request).unwrap())?;
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
     let mut response = vec![0; u32::from_be_bytes(length) as usize];
     stream.read_exact(&mut response)?;
-    let (_, response) = frame::decode::<ProduceRequest>(PRODUCE_VERSION, Bytes::from(response)).unwrap();
-    Ok(response.responses[0].partition_responses[0].error_code)
+    Ok(frame::decode::<Q>(VERSION, Bytes::from(response)).unwrap().1)
 }
 
 #[test]
@@ -128,7 +141,7 @@ fn a_killed_node_stays_down_until_it_is_healed() {
 #[test]
 fn a_frozen_coordinator_answers_nothing_and_is_replaced() {
     let cluster = Faulty::with_orders(3);
-    cluster.dev.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "earliest"]);
+    cluster.dev.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "earliest", "--create"]);
     let coordinator = cluster.dev.cli().json(&["group", "describe", "billing"])["coordinator"].clone();
     let frozen = cluster.hit("freeze the coordinator of billing");
     assert_eq!(coordinator, frozen);
@@ -147,16 +160,16 @@ fn an_isolated_leader_acknowledges_nothing_and_learns_nothing() {
     let isolated = cluster.hit("isolate leader of orders-0");
     assert_ne!(produce(&mut cluster.kafka(isolated).unwrap(), "orders", "alone", 500).unwrap(), 0);
     cluster.fault(&format!("isolate {isolated} --wait"));
-    let other =
-        crate::common::Cli { bootstrap: format!("127.0.0.1:{}", cluster.dev.grpc_port + isolated % 3) };
-    let orders = partitions(&other, "orders").remove(0);
-    assert!(!ids(&orders["isr"]).contains(&u64::from(isolated)), "nothing of it arrives: {orders}");
-    let leader = orders["leader"].as_u64().unwrap() as u16;
+    let orders = cluster.orders_at(isolated % 3 + 1);
+    assert!(
+        orders.isr_nodes.iter().all(|id| id.0 != i32::from(isolated)),
+        "nothing of it arrives: {orders:?}"
+    );
+    let leader = orders.leader_id.0 as u16;
     wait_for("the new leader", || {
         produce(&mut cluster.kafka(leader).unwrap(), "orders", "after", 60_000).unwrap() == 0
     });
-    let own = crate::common::Cli { bootstrap: format!("127.0.0.1:{}", cluster.dev.grpc_port + isolated - 1) };
-    assert_eq!(partitions(&own, "orders")[0]["leader"], isolated, "nothing arrives at it");
+    assert_eq!(cluster.orders_at(isolated).leader_id.0, i32::from(isolated), "nothing arrives at it");
 
     cluster.fault(&format!("isolate {isolated} --clients"));
     assert!(!cluster.answers_http(isolated));
