@@ -112,7 +112,7 @@ fn the_way_in_which_a_file_was_saved_changes_nothing() {
     let variables = ZOOKEEPER.lines().filter_map(|line| line.split_once('='));
     let variables = variables
         .map(|(key, value)| format!("KAFKA_CFG_{}: '{value}'\n", key.to_uppercase().replace('.', "_")));
-    let variants: [Vec<u8>; 10] = [
+    let variants: [Vec<u8>; 11] = [
         ZOOKEEPER.chars().map(|letter| letter as u8).collect(),
         utf_16(u16::to_le_bytes),
         utf_16(u16::to_be_bytes),
@@ -120,6 +120,7 @@ fn the_way_in_which_a_file_was_saved_changes_nothing() {
         ZOOKEEPER.replace('\n', "\r").into(),
         ZOOKEEPER.replace('=', " : ").into(),
         ZOOKEEPER.replace('=', " ").into(),
+        ZOOKEEPER.replace("=/srv/kafka", "=\"/srv/kafka\"").into(),
         ZOOKEEPER.replace("=48", "=4\\\n    8").replace('ü', "\\u00fc").replace(':', "\\:").into(),
         format!("log.retention.hours=1\n{ZOOKEEPER}").into(),
         variables.collect::<String>().into(),

@@ -52,17 +52,14 @@ pub(super) struct Line {
 impl Line {
     fn new(number: Option<usize>, key: &str, value: &str) -> Self {
         // The images of Apache, Confluent and Bitnami take keys as variables.
-        let (key, value) = match key.strip_prefix("KAFKA_CFG_").or_else(|| key.strip_prefix("KAFKA_")) {
+        let key = match key.strip_prefix("KAFKA_CFG_").or_else(|| key.strip_prefix("KAFKA_")) {
             Some(name) => {
                 let words = name.to_lowercase().replace("___", "-");
-                (
-                    words.split("__").map(|part| part.replace('_', ".")).collect::<Vec<_>>().join("_"),
-                    unquoted(value),
-                )
+                words.split("__").map(|part| part.replace('_', ".")).collect::<Vec<_>>().join("_")
             }
-            None => (key.to_owned(), value.trim()),
+            None => key.to_owned(),
         };
-        Line { number, key, value: value.to_owned(), ..Line::default() }
+        Line { number, key, value: unquoted(value).to_owned(), ..Line::default() }
     }
 
     /// Whether Kafka or Strandline has the key.
