@@ -237,13 +237,13 @@ node_config! {
         /// Address that other nodes connect to. Defaults to this node's entry in `form.cluster`, otherwise to
         /// `listen.peer`.
         advertise_peer: Option<HostPort> = None, "advertise.peer", "node-1.example:7170";
-        /// Address on which this node serves Kafka clients. Without it, the node does not speak the Kafka
-        /// protocol.
+        /// Address on which this node serves Kafka clients. Without it, only `listeners` can serve
+        /// them.
         listen_kafka: Option<HostPort> = None, "listen.kafka", "127.0.0.1:9092";
         /// Address that Kafka clients connect to. Defaults to `listen.kafka`.
         advertise_kafka: Option<HostPort> = None, "advertise.kafka", "node-1.example:9092";
-        /// Address of the HTTP gateway, the dashboard, `/metrics` and health checks. Without it, the node
-        /// does not serve HTTP.
+        /// Address of the HTTP gateway, the dashboard, `/metrics` and health checks. Without it, only
+        /// `listeners` can serve HTTP.
         listen_http: Option<HostPort> = None, "listen.http", "127.0.0.1:8080";
         /// Address that HTTP clients connect to. Defaults to `listen.http`.
         advertise_http: Option<HostPort> = None, "advertise.http", "node-1.example:8080";
@@ -300,8 +300,8 @@ node_config! {
         /// cluster changes from plain connections to TLS or back. With `peer`, this node also connects without
         /// TLS to nodes where it fails.
         tls_optional_listeners: Vec<TlsListener> = Vec::new(), "tls.optional.listeners", "grpc,kafka,http,peer";
-        /// Whether clients must log in, on every listener. `none`: they may, and others are anonymous.
-        /// `required`: with a user name and password, a token, or a client certificate.
+        /// Whether clients must log in, unless their listener sets this key itself. `none`: they may, and others
+        /// are anonymous. `required`: with a user name and password, a token, or a client certificate.
         client_authentication: ClientAuthentication = ClientAuthentication::None, "client.authentication", "required" same_everywhere;
         /// SASL mechanisms that Kafka clients may use.
         sasl_enabled_mechanisms: Vec<SaslMechanism> = SaslMechanism::ALL.to_vec(), "sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512" same_everywhere;

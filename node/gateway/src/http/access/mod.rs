@@ -186,10 +186,6 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
         app: app.clone(),
     };
     let answer = match rule {
-        // A remembered answer may be from a listener that serves anonymous callers.
-        _ if demands.login && caller.authorization.is_empty() => {
-            Err(not_logged_in("clients of this cluster must log in".to_owned()))
-        }
         // Everybody who may log in gets the page; what it shows is checked with each of its requests.
         Rule::Page => caller.login().await,
         _ => match request.extract_parts::<RawPathParams>().await {
@@ -275,15 +271,15 @@ impl Caller {
             false => questions.into_iter().map(Some).collect(),
         };
         let now = Instant::now();
+        // The remembered answers about such a caller are from listeners that demand no login.
+        let lacks_login = self.demands.login && self.authorization.is_empty();
         let mut principal = None;
         let mut unknown = Vec::new();
         for question in all {
             let key = fingerprint([&*self.authorization, &self.host, &format!("{question:?}")]);
-            let remembered = match question.as_ref().is_some_and(is_change) {
-                // The cluster writes each change to its audit log.
-                true => None,
-                false => self.app.access.remembered(&key, now),
-            };
+            // The cluster writes each change to its audit log.
+            let must_ask = lacks_login || question.as_ref().is_some_and(is_change);
+            let remembered = if must_ask { None } else { self.app.access.remembered(&key, now) };
             match remembered {
                 Some(verdict) => principal = Some(verdict.check(question.as_ref())?),
                 None => unknown.push((key, question)),

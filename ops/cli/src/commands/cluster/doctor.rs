@@ -11,8 +11,8 @@ const INDENT: &str = "          ";
 
 /// Say what is wrong with the cluster and what to do, most urgent first
 ///
-/// Examines replicas, leaders, disks, clocks, open files, certificates, versions, configuration, the metadata quorum
-/// and consumer groups. It changes nothing.
+/// Examines replicas, leaders, disks, clocks, open files, certificates, versions, configuration, advertised addresses,
+/// the metadata quorum and consumer groups. It changes nothing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
