@@ -1,6 +1,11 @@
 # Three nodes and the demonstration on one machine. Build the image first (ops/package/image), then:
 #   docker compose -f ops/deploy/compose.yaml up
-# Dashboard: http://localhost:8080. Kafka clients: localhost:9092. Command line: docker compose exec node-1 strandline cluster status
+#
+#                       Kafka            gRPC             HTTP and dashboard
+#   this machine        localhost:9092   localhost:7070   localhost:8080
+#   other containers    node-1:9092      node-1:7070      node-1:8080
+#
+# Command line: docker compose exec node-1 strandline cluster status
 name: strandline
 
 x-node: &node
@@ -14,7 +19,7 @@ x-node: &node
   ulimits:
     nofile: 524288
   healthcheck:
-    test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8080/readyz"]
+    test: [CMD, wget, -q, -Y, "off", -O, /dev/null, "http://127.0.0.1:8080/readyz"]
     interval: 5s
     timeout: 5s
     start_period: 60s
@@ -24,8 +29,10 @@ x-settings: &settings
   STRANDLINE_LISTEN_PEER: 0.0.0.0:7170
   STRANDLINE_LISTEN_GRPC: 0.0.0.0:7070
   STRANDLINE_LISTEN_HTTP: 0.0.0.0:8080
-  # Kafka clients on this machine reach each node at its own port.
   STRANDLINE_LISTEN_KAFKA: 0.0.0.0:9092
+  # The published ports lead to these listeners, whose clients are told the nodes' ports on this machine.
+  STRANDLINE_LISTENERS: HOST_KAFKA://:19092,HOST_GRPC://:17070,HOST_HTTP://:18080
+  STRANDLINE_LISTENER_PROTOCOL_MAP: HOST_GRPC:grpc,HOST_HTTP:http
   STRANDLINE_INGEST_DEVELOPMENT: "true"
 
 services:
@@ -37,9 +44,10 @@ services:
       STRANDLINE_NODE_ID: 1
       STRANDLINE_ADVERTISE_PEER: node-1:7170
       STRANDLINE_ADVERTISE_GRPC: node-1:7070
-      STRANDLINE_ADVERTISE_HTTP: localhost:8080
-      STRANDLINE_ADVERTISE_KAFKA: localhost:9092
-    ports: ["127.0.0.1:8080:8080", "127.0.0.1:9092:9092"]
+      STRANDLINE_ADVERTISE_HTTP: node-1:8080
+      STRANDLINE_ADVERTISE_KAFKA: node-1:9092
+      STRANDLINE_ADVERTISED_LISTENERS: HOST_KAFKA://localhost:9092,HOST_GRPC://localhost:7070,HOST_HTTP://localhost:8080
+    ports: ["127.0.0.1:9092:19092", "127.0.0.1:7070:17070", "127.0.0.1:8080:18080"]
     volumes: ["node-1:/var/lib/strandline"]
   node-2:
     <<: *node
@@ -49,9 +57,10 @@ services:
       STRANDLINE_NODE_ID: 2
       STRANDLINE_ADVERTISE_PEER: node-2:7170
       STRANDLINE_ADVERTISE_GRPC: node-2:7070
-      STRANDLINE_ADVERTISE_HTTP: localhost:8081
-      STRANDLINE_ADVERTISE_KAFKA: localhost:9093
-    ports: ["127.0.0.1:8081:8080", "127.0.0.1:9093:9092"]
+      STRANDLINE_ADVERTISE_HTTP: node-2:8080
+      STRANDLINE_ADVERTISE_KAFKA: node-2:9092
+      STRANDLINE_ADVERTISED_LISTENERS: HOST_KAFKA://localhost:9093,HOST_GRPC://localhost:7071,HOST_HTTP://localhost:8081
+    ports: ["127.0.0.1:9093:19092", "127.0.0.1:7071:17070", "127.0.0.1:8081:18080"]
     volumes: ["node-2:/var/lib/strandline"]
   node-3:
     <<: *node
@@ -61,9 +70,10 @@ services:
       STRANDLINE_NODE_ID: 3
       STRANDLINE_ADVERTISE_PEER: node-3:7170
       STRANDLINE_ADVERTISE_GRPC: node-3:7070
-      STRANDLINE_ADVERTISE_HTTP: localhost:8082
-      STRANDLINE_ADVERTISE_KAFKA: localhost:9094
-    ports: ["127.0.0.1:8082:8080", "127.0.0.1:9094:9092"]
+      STRANDLINE_ADVERTISE_HTTP: node-3:8080
+      STRANDLINE_ADVERTISE_KAFKA: node-3:9092
+      STRANDLINE_ADVERTISED_LISTENERS: HOST_KAFKA://localhost:9094,HOST_GRPC://localhost:7072,HOST_HTTP://localhost:8082
+    ports: ["127.0.0.1:9094:19092", "127.0.0.1:7072:17070", "127.0.0.1:8082:18080"]
     volumes: ["node-3:/var/lib/strandline"]
   demonstration:
     image: strandline:latest
