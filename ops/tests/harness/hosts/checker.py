@@ -56,6 +56,9 @@ def forbidden_reads(log: Log) -> Anomalies:
 
 def missing_writes(log: Log) -> Anomalies:
     """The final reads must have all that was acknowledged or read before, and all of a transaction or nothing."""
+    if log.writes and not any(log.settings(session).get("final") for session in log.sessions):
+        yield "no-final-reads", "the run has ended early, so nothing is known about missing records"
+        return
     ends: dict[str, int] = defaultdict(int)
     for partition, offset, value in log.reads:
         if value in log.final:

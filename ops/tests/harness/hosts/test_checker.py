@@ -93,6 +93,10 @@ class Records(Case):
         self.send(b=1)
         self.finds("unseen-write")
 
+    def test_an_interrupted_run_neither_passes_nor_loses_records(self) -> None:
+        self.send(a=0)
+        self.finds("no-final-reads")
+
     def test_a_value_at_two_offsets_is_a_duplicate(self) -> None:
         self.send(a=0)
         self.poll("final", a=0, a_=1)
