@@ -159,16 +159,18 @@ impl Merge {
             let of = if name == key.name { String::new() } else { format!(" for {}", key.name) };
             return self.problem(origin, format!("{name}: {why}; allowed{of}: {}", key.allowed()));
         }
+        // Only flags have an order.
+        let differs = next != self.config && !matches!(origin, Origin::Flag(_));
         match self.given.get(key.name) {
-            Some((_, stronger)) if *stronger < rank => {}
-            // Only flags have an order.
-            Some((other, same))
-                if *same == rank && next != self.config && !matches!(origin, Origin::Flag(_)) =>
+            // `log.dir` yields only to `log.dirs`. A container image sets `data.dir`, which must not hide it.
+            Some((other, its_rank))
+                if differs && (*its_rank == rank || name == "data.dir" || other == "data.dir") =>
             {
                 let message =
                     format!("{name} and {other} are the same key, but have different values; remove one");
                 self.problem(origin, message);
             }
+            Some((_, stronger)) if *stronger < rank => {}
             _ => {
                 self.config = next;
                 self.origins.insert(key.name, origin);
@@ -400,6 +402,13 @@ mod tests {
         assert_eq!(loaded.origin("min.insync.replicas").to_string(), "node.toml:4");
         assert_eq!(loaded.origin("worker.threads").to_string(), "flag --worker-threads");
         assert_eq!(loaded.origin("fetch.max.bytes"), &Origin::Default);
+    }
+
+    #[test]
+    fn a_second_data_directory_is_not_ignored() {
+        let env = env(&[("STRANDLINE_DATA_DIR", "a"), ("STRANDLINE_LOG_DIR", "b")]);
+        let found = problems(Sources { file: file("node.id = 1"), env, ..Sources::default() });
+        assert!(found[0].contains("log.dir and data.dir are the same key"), "{found:?}");
     }
 
     #[test]
