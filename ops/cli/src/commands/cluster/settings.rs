@@ -97,6 +97,11 @@ pub async fn run(command: SettingsCommand, admin: &Admin, out: Output) -> Result
             for key in &keys {
                 if !before.iter().any(|setting| setting.node == node && setting.key == *key) {
                     out.remark(&format!("warning: {key} was not set for {}", whom(node)));
+                } else if key.starts_with("log.retention.") {
+                    out.remark(&format!(
+                        "warning: topics without their own value return to the {key} of the nodes; if that is lower, \
+                         the next retention check deletes their older records"
+                    ));
                 }
             }
             admin.alter_node_settings(node, [], keys).await?;
