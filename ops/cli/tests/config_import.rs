@@ -95,7 +95,7 @@ fn a_member_of_a_quorum_keeps_its_addresses_and_is_told_what_differs() {
         r#"form.cluster = "1000=kafka-0:9093,1=kafka-1:9093,2=kafka-2:9093""#,
         r#"listeners = "INSIDE://:9092,OUTSIDE://0.0.0.0:9094""#,
         r#"listen.peer = "0.0.0.0:9093""#,
-        "log.retention.ms = 86400000",
+        "log.retention.ms = -1",
         "message.max.bytes = 62914560",
     ]);
     import.assert_outcome("not supported", &["log.dirs", "log.cleanup.policy", "message.max.bytes"]);
@@ -128,6 +128,30 @@ fn the_way_in_which_a_file_was_saved_changes_nothing() {
     for (number, variant) in variants.into_iter().enumerate() {
         assert_eq!(Import::of(variant, &[]).settings(), expected, "variant {number}");
     }
+}
+
+#[test]
+fn a_node_deletes_no_records_that_the_policy_of_the_broker_keeps() {
+    for (lines, more, retention) in [
+        ("log.cleanup.policy=compact", &[][..], "-1"),
+        ("log.cleanup.policy=\nlog.retention.hours=1", &[][..], "-1"),
+        ("log.cleanup.policy=compact, delete\nlog.retention.hours=1\nlog.retention.ms=5000", &[][..], "5000"),
+        ("log.cleanup.policy=compact\nlog.retention.hours=1", &["--override", "log.retention.ms=9"][..], "9"),
+    ] {
+        let expected = format!("log.retention.ms = {retention}");
+        Import::of(format!("broker.id=1\n{lines}\n"), more).assert_sets(&[expected.as_str()]);
+    }
+}
+
+#[test]
+fn variables_are_read_from_scripts_and_lists() {
+    let file = "KAFKA_NODE_ID=1\nexport KAFKA_LISTENERS=\"SASL_PLAINTEXT://:9092\"\n  \
+                - 'KAFKA_LOG_RETENTION_HOURS=-1'\nENV KAFKA_NUM_PARTITIONS=3\n";
+    Import::of(file, &[]).assert_sets(&[
+        r#"listeners = "SASL_PLAINTEXT://:9092""#,
+        "log.retention.ms = -1",
+        "num.partitions = 3",
+    ]);
 }
 
 #[test]

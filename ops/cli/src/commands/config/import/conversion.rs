@@ -51,6 +51,11 @@ pub(super) struct Line {
 
 impl Line {
     fn new(number: Option<usize>, key: &str, value: &str) -> Self {
+        // In a shell script, a Dockerfile or a list of Compose, the first word of a line is not its key.
+        let is_prefix = ["export", "ENV", "-"].contains(&key);
+        let variable =
+            unquoted(value).split_once('=').filter(|(name, _)| is_prefix && name.starts_with("KAFKA_"));
+        let (key, value) = variable.unwrap_or((key, value));
         // The images of Apache, Confluent and Bitnami take keys as variables.
         let key = match key.strip_prefix("KAFKA_CFG_").or_else(|| key.strip_prefix("KAFKA_")) {
             Some(name) => {

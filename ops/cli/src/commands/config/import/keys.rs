@@ -19,7 +19,14 @@ const OF_LISTENERS: [&str; 6] = [
 /// The value that each key has got so far, with the rank and the name of its line.
 type Written = BTreeMap<&'static str, (String, u8, String)>;
 
+/// Kafka's keys that delete records only under the policy `delete`.
+const RETENTION: [&str; 4] =
+    ["log.retention.ms", "log.retention.minutes", "log.retention.hours", "log.retention.bytes"];
+const KEEPS_ALL: &str =
+    "no limit, because log.cleanup.policy lacks `delete`; set a retention on topics that need one";
+
 pub(super) fn convert(conversion: &mut Conversion) {
+    let keeps_all = lift_retention(conversion);
     let rank = |line: &&mut Line| {
         // An override counts before the file, whichever name it has.
         (
@@ -40,7 +47,25 @@ pub(super) fn convert(conversion: &mut Conversion) {
     if !written.contains_key("data.dir") {
         conversion.add("data.dir", "/var/lib/strandline", "the file has no log.dirs");
     }
+    if keeps_all && !written.contains_key("log.retention.ms") {
+        conversion.add("log.retention.ms", "-1", KEEPS_ALL);
+    }
     conversion.add("auto.create.topics.enable", "true", "Kafka's default; here it is false");
+}
+
+/// Removes the file's limits of retention if the broker's default policy ignores them, and returns whether it does.
+/// Here the default policy is always `delete`, so they would delete records that the broker keeps.
+fn lift_retention(conversion: &mut Conversion) -> bool {
+    let keeps_all = conversion.undecided().any(|line| {
+        line.key == "log.cleanup.policy" && !list(&line.value).any(|word| word.eq_ignore_ascii_case("delete"))
+    });
+    for line in conversion.undecided() {
+        if keeps_all && line.number.is_some() && RETENTION.contains(&line.key.as_str()) {
+            "-1".clone_into(&mut line.value);
+            KEEPS_ALL.clone_into(&mut line.note);
+        }
+    }
+    keeps_all
 }
 
 fn convert_key(line: &mut Line, written: &mut Written) {
