@@ -16,7 +16,7 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
   const saveAll = async () => {
     const abort = (running.current = new AbortController());
     const parts: Blob[] = [];
-    let [records, size] = [0, 0];
+    let [records, size, heldBack] = [0, 0, 0];
     let lacks: string | undefined;
     setProgress(0);
     try {
@@ -24,6 +24,7 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
         const part = new Blob(answer.records.map(eventLine));
         parts.push(part);
         size += part.size;
+        heldBack += answer.heldBack;
         setProgress((records += answer.records.length));
         lacks = answer.complete ? undefined : size >= MAX_BYTES ? "strandline consume has no limit of size" : "some partitions cannot be read";
         if (size >= MAX_BYTES) break;
@@ -32,6 +33,7 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
       if (abort.signal.aborted) return setProgress(undefined);
       lacks = (error as Error).message;
     }
+    if (heldBack > 0) lacks ??= "an open transaction holds back the rest";
     setProgress(undefined);
     if (records > 0) save(`${topic}${lacks === undefined ? "" : "-incomplete"}.jsonl`, parts);
     if (lacks === undefined) announce(records === 0 ? "No record matches." : `Saved ${plural(records, "record")}.`);

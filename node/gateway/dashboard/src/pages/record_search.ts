@@ -34,6 +34,7 @@ interface Answer {
   ends: string | null;
   searched: number;
   remaining: number;
+  heldBack: number;
   bytes: number;
   undecoded: number;
   schemaError?: string;
@@ -66,6 +67,8 @@ export interface Results {
   searched: number;
   bytes: number;
   undecoded: number;
+  /// Offsets that open transactions keep out of the search.
+  heldBack: number;
   running: boolean;
   /// Whether records were dropped at the start of the list, to make room.
   lacksStart: boolean;
@@ -76,7 +79,7 @@ export interface Results {
   problem: Problem | undefined;
 }
 
-const NOTHING: Results = { records: [], last: undefined, searched: 0, bytes: 0, undecoded: 0, running: true, lacksStart: false, lacksEnd: false, skipped: 0, problem: undefined };
+const NOTHING: Results = { records: [], last: undefined, searched: 0, bytes: 0, undecoded: 0, heldBack: 0, running: true, lacksStart: false, lacksEnd: false, skipped: 0, problem: undefined };
 
 function problemOf(error: unknown): Problem {
   return error instanceof Problem ? error : new Problem(0, String(error));
@@ -104,6 +107,7 @@ function appended(old: Results, answer: Answer, order: Search["order"]): Results
     searched: old.searched + answer.searched,
     bytes: old.bytes + answer.bytes,
     undecoded: old.undecoded + answer.undecoded,
+    heldBack: old.heldBack + answer.heldBack,
   };
 }
 
@@ -155,6 +159,8 @@ export function useSearch(topic: string, search: Search, follows: boolean): Resu
       const [fresh, last] = [merged(all.flatMap((answer) => answer.records), "newest"), all.at(-1)];
       const missing = last?.unavailable[0];
       setFollowProblem(missing && new Problem(0, `new records of partition ${missing.partition} cannot be read: ${missing.error}`));
+      const heldBack = all.reduce((total, answer) => total + answer.heldBack, 0);
+      setResults((old) => (old.heldBack === heldBack ? old : { ...old, heldBack }));
       if (all.every((answer) => answer.searched + answer.remaining === 0)) return;
       setResults((old) => {
         const records = fitting([...fresh, ...old.records]);

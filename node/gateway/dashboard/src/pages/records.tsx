@@ -116,11 +116,12 @@ function progressText(search: Search, { records, last, searched, bytes: read, ru
   return `${extent} (${bytes(read)}). ${plural(records.length, "match", "matches")}${last.complete ? "" : " so far"}.`;
 }
 
-function Warnings({ results: { last, undecoded, skipped, lacksStart, lacksEnd } }: { results: Results }) {
+function Warnings({ results: { last, undecoded, heldBack, skipped, lacksStart, lacksEnd } }: { results: Results }) {
   const unavailable = last?.unavailable ?? [];
   const names = unavailable.slice(0, NAMED_PARTITIONS).map(({ partition }) => partition).join(", ") + (unavailable.length > NAMED_PARTITIONS ? ", …" : "");
   const warnings = [
     unavailable.length > 0 && `${plural(unavailable.length, "partition")} could not be read (${names}): ${unavailable[0]?.error}.`,
+    heldBack > 0 && `An open transaction holds back ${plural(heldBack, "record")}, which may include those of other producers.`,
     last?.schemaError !== undefined && `Shown as stored: ${last.schemaError}.`,
     undecoded > 0 && `${plural(undecoded, "record")} with a schema could not be decoded, so the filter saw only the stored bytes.`,
   ];

@@ -110,6 +110,9 @@ struct SearchAnswer {
     searched: i64,
     /// Offsets that remain, as far as their partitions have answered.
     remaining: i64,
+    /// Offsets from the start of an open transaction on, which the search leaves out with `isolation=committed`. They
+    /// include records of other producers. Later answers of a search do not count them again.
+    held_back: i64,
     /// Bytes of records that were read. They count against the caller's quota.
     bytes: u64,
     /// Records that name a schema, could not be decoded, and did not match as they are stored.
@@ -234,6 +237,7 @@ async fn run(
         ends: request.cursor.is_none().then(|| ranges::token(&topic, &located.ends)),
         searched: before - remaining,
         remaining,
+        held_back: located.held_back,
         bytes: scans.iter().map(|scan| scan.bytes_read).sum(),
         undecoded: scans.iter().map(Scan::undecoded).sum(),
         schema_error: writer.schema_error,

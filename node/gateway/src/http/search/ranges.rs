@@ -1,13 +1,14 @@
 //! The offsets that a search covers in each partition, and their form in cursors.
 
 use super::{Order, SearchRequest};
+use crate::http::consume::IsolationLevel;
 use crate::http::problem::Problem;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
-use strandline_client::{Admin, Client, Error, OffsetSpec, TopicDescription, TopicPartition};
+use strandline_client::{Admin, Client, Error, Isolation, OffsetSpec, TopicDescription, TopicPartition};
 
 /// Time for a leader to look up its offsets. The search goes on without the partitions of a silent one.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
@@ -22,6 +23,8 @@ pub(super) struct Located {
     pub(super) ends: Ranges,
     /// Partitions whose offsets are unknown, with the reason.
     pub(super) unavailable: BTreeMap<i32, String>,
+    /// Offsets that follow the ranges and cannot be read, because a transaction is open.
+    pub(super) held_back: i64,
 }
 
 /// Takes the ranges from the request's cursor, and asks the leaders for those that it lacks.
@@ -55,7 +58,8 @@ pub(super) async fn locate(
         match answer {
             Err(why) => located.unavailable.extend(partitions.iter().map(|tp| (tp.partition, why.clone()))),
             Ok(found) => {
-                for (tp, (range, end)) in partitions.iter().zip(found) {
+                for (tp, (range, end, held_back)) in partitions.iter().zip(found) {
+                    located.held_back += held_back;
                     let seen = since.get(&tp.partition).and_then(Option::as_ref).map_or(0, |seen| seen.end);
                     located.ranges.insert(tp.partition, range.start.max(seen).min(range.end)..range.end);
                     // A new leader may report a lower end for a moment.
@@ -67,23 +71,32 @@ pub(super) async fn locate(
     Ok(located)
 }
 
-/// Returns the range to search and the end of each partition of one leader.
+/// Returns for each partition of one leader: the range to search, the end, and the offsets that are held back.
 async fn look_up(
     admin: &Admin,
     partitions: &[TopicPartition],
     request: &SearchRequest,
-) -> Result<Vec<(Range<i64>, i64)>, String> {
+) -> Result<Vec<(Range<i64>, i64, i64)>, String> {
     // Backwards, the range ends behind the offset or time with which the search begins.
     let step = i64::from(request.order == Order::Newest);
     let at_time = async {
         let Some(time) = request.timestamp else { return Ok(Vec::new()) };
         offsets(admin, partitions, OffsetSpec::Timestamp(time.saturating_add(step))).await
     };
-    let all = async {
-        let starts = offsets(admin, partitions, OffsetSpec::Earliest);
-        tokio::try_join!(starts, offsets(admin, partitions, OffsetSpec::Latest), at_time)
+    let high_watermarks = async {
+        if matches!(request.isolation, IsolationLevel::Uncommitted) {
+            return Ok(Vec::new());
+        }
+        offsets(&admin.with_isolation(Isolation::Uncommitted), partitions, OffsetSpec::Latest).await
     };
-    let (starts, ends, at_time) = tokio::time::timeout(LOOKUP_TIMEOUT, all)
+    let all = async {
+        // First, so that an end is below its high watermark only because of a transaction.
+        let high_watermarks = high_watermarks.await?;
+        let starts = offsets(admin, partitions, OffsetSpec::Earliest);
+        let found = tokio::try_join!(starts, offsets(admin, partitions, OffsetSpec::Latest), at_time)?;
+        Ok::<_, Error>((high_watermarks, found))
+    };
+    let (high_watermarks, (starts, ends, at_time)) = tokio::time::timeout(LOOKUP_TIMEOUT, all)
         .await
         .map_err(|_| format!("the leader did not answer within {LOOKUP_TIMEOUT:?}"))?
         .map_err(|error| error.message().to_owned())?;
@@ -97,7 +110,9 @@ async fn look_up(
             (Some(origin), Order::Newest) => start..origin,
             (Some(origin), Order::Oldest) => origin..end,
         };
-        (range, end)
+        let high_watermark = high_watermarks.get(index).copied().flatten().unwrap_or(end);
+        let held_back = if range.end == end { (high_watermark - end).max(0) } else { 0 };
+        (range, end, held_back)
     });
     Ok(ranges.collect())
 }

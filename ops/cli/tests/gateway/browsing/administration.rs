@@ -75,6 +75,9 @@ async fn an_open_transaction_is_listed_with_the_groups_that_wait_for_it() {
     });
     assert_eq!(site.times("t", json!({})), [1]);
     assert_eq!(site.times("t", json!({ "isolation": "uncommitted" })), [2, 1]);
+    let held_back = |request: Value| site.search("t", &request).expect(200)["heldBack"].clone();
+    assert_eq!(held_back(json!({ "filter": "open" })), 1);
+    assert_eq!(held_back(json!({ "isolation": "uncommitted" })), 0);
 
     transaction.abort().await.unwrap();
     wait_for("its end", || site.get("/v1/transactions").json()["total"] == 0);
