@@ -41,7 +41,7 @@ try {
   await go(`topics/${TOPIC}`);
   await page.getByLabel("Filter").fill("key=customer-7 value.total.amount>50");
   await page.keyboard.press("Enter");
-  await page.getByText("50 matches").waitFor();
+  await page.getByText(/^Searched .* matches/).waitFor();
   await page.locator(".record").nth(1).click();
   await shot("records-light");
 
