@@ -12,7 +12,7 @@ use crate::net::internal::{self, InternalListener};
 use crate::partition::broker::Broker;
 use std::io;
 use std::sync::Arc;
-use strandline_metadata::{Image, MetadataVersion};
+use strandline_metadata::Image;
 use strandline_raft::io::BoxedIo;
 use strandline_record::{BrokerEpoch, BrokerId, Offset, TopicPartition};
 
@@ -36,7 +36,7 @@ impl Inspect {
     }
 
     /// Opens a gRPC connection for the gateway in this process to the node with this peer or gRPC address. Returns `None`
-    /// for another node before metadata version 9: the gateway must use its gRPC listener.
+    /// if the gateway must use that node's gRPC listener: before metadata version 9, or if only that one has TLS.
     pub async fn connect_gateway(&self, address: &str) -> Option<io::Result<BoxedIo>> {
         let image = self.image();
         if address == self.context.advertised_peer() {
@@ -47,7 +47,7 @@ impl Inspect {
         let by_peer = endpoints().find(|(_, endpoints)| *endpoints.peer == *address);
         match by_peer.or_else(|| endpoints().find(|(_, endpoints)| *endpoints.grpc == *address)) {
             Some((id, _)) if id == self.node() => Some(self.gateways.connect().await),
-            _ if image.metadata_version < MetadataVersion::V9 => None,
+            _ if !self.addresses.gateway_uses_peers(image.metadata_version) => None,
             Some((_, endpoints)) => Some(internal::connect(&self.context.peers, &endpoints.peer).await),
             None => Some(internal::connect(&self.context.peers, address).await),
         }

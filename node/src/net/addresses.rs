@@ -1,6 +1,6 @@
 //! The addresses that a client gets: those of the listener through which it came (KIP-103).
 
-use crate::config::{Listener, ListenerProtocol, NodeConfig};
+use crate::config::{ByListener, Listener, ListenerProtocol, ListenerSettings, NodeConfig, TlsListener};
 use std::sync::Arc;
 use strandline_metadata::{Broker, Image, MetadataVersion};
 use strandline_record::BrokerId;
@@ -10,11 +10,24 @@ use strandline_record::BrokerId;
 pub struct Addresses {
     id: BrokerId,
     listeners: Vec<Listener>,
+    /// Whether the gateway keeps to the gRPC listeners, because they have TLS and the peer listeners do not. Named
+    /// listeners and their settings need the peer listeners.
+    keeps_to_grpc: bool,
 }
 
 impl Addresses {
     pub fn new(config: &NodeConfig) -> Arc<Self> {
-        Arc::new(Addresses { id: config.node_id, listeners: config.client_listeners() })
+        let keeps_to_grpc = config.uses_tls(TlsListener::Grpc)
+            && !config.uses_tls(TlsListener::Peer)
+            && config.listeners == ByListener::default()
+            && config.listener_settings == ListenerSettings::default();
+        Arc::new(Addresses { id: config.node_id, listeners: config.client_listeners(), keeps_to_grpc })
+    }
+
+    /// Whether the gateway inside this node reaches the others at their peer addresses, to which it then sends its
+    /// callers' passwords. A release before metadata version 9 serves no gateways there.
+    pub fn gateway_uses_peers(&self, version: MetadataVersion) -> bool {
+        version >= MetadataVersion::V9 && !self.keeps_to_grpc
     }
 
     pub fn listeners(&self) -> &[Listener] {
@@ -29,8 +42,8 @@ impl Addresses {
             return Some(listener.advertised.to_string().into());
         }
         if listener.is_internal() {
-            // An older release serves no gateways at its peer address.
-            let address = if is_upgraded { &broker.endpoints.peer } else { &broker.endpoints.grpc };
+            let uses_peers = self.gateway_uses_peers(image.metadata_version);
+            let address = if uses_peers { &broker.endpoints.peer } else { &broker.endpoints.grpc };
             return Some(address.clone());
         }
         let own = || self.listeners.iter().filter(|own| own.protocol == listener.protocol);
@@ -67,5 +80,22 @@ impl Addresses {
             Some(nearest) => self.of(nearest, image, broker),
             None => broker.endpoints.of(protocol).cloned(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateway_does_not_leave_tls_for_peer_listeners_without_it() {
+        let uses_peers = |tls_listeners: Vec<TlsListener>, version: MetadataVersion| {
+            let config = NodeConfig { tls_listeners, ..NodeConfig::default() };
+            Addresses::new(&config).gateway_uses_peers(version)
+        };
+        assert!(uses_peers(Vec::new(), MetadataVersion::V9));
+        assert!(!uses_peers(Vec::new(), MetadataVersion::V8));
+        assert!(uses_peers(vec![TlsListener::Grpc, TlsListener::Peer], MetadataVersion::V9));
+        assert!(!uses_peers(vec![TlsListener::Grpc], MetadataVersion::V9));
     }
 }
