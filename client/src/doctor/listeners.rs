@@ -60,7 +60,7 @@ struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    /// Returns `None` for a gateway inside a node, which uses no listener for clients.
+    /// Returns `None` if the status did not come through a listener for clients.
     fn of(facts: &Facts, groups: &Groups<'a>) -> Option<Self> {
         let node = facts.status.node_id;
         let address = &facts.status.brokers.iter().find(|broker| broker.id == node)?.grpc;
@@ -99,6 +99,12 @@ fn is_at(answer: &Answer, id: u64, listener: &str) -> bool {
 
 /// Asks the advertised addresses that have a meaning here. No login is sent to one that this client does not use.
 pub(super) async fn ask(admin: &Admin, facts: &Facts) -> Answers {
+    // The gateway inside a node begins at that node's peer address. Its connector leads only to gRPC servers.
+    let bootstrap = &admin.client.inner.options.bootstrap;
+    let is_peer = |address: &str| facts.status.brokers.iter().any(|broker| broker.peer == address);
+    if bootstrap.iter().all(|address| is_peer(address)) {
+        return Answers::new();
+    }
     let groups = groups(facts);
     let Some(place) = Place::of(facts, &groups) else { return Answers::new() };
     let mut questions = Vec::new();
@@ -156,7 +162,7 @@ async fn exchange(admin: &Admin, address: &str, cluster: &str) -> io::Result<Vec
 /// Returns the findings, and the listeners that could not be checked from here.
 pub(super) fn examine(facts: &Facts, answers: &Answers) -> (Vec<Finding>, Vec<String>) {
     let (groups, mut findings, mut unchecked) = (groups(facts), Vec::new(), Vec::new());
-    let place = Place::of(facts, &groups);
+    let place = Place::of(facts, &groups).filter(|_| !answers.is_empty());
     for (name, group) in &groups {
         missing(name, &groups, &mut findings);
         if shared(group, place.as_ref(), &mut findings) {
