@@ -21,7 +21,7 @@ pub struct TransactionsFront {
 
 impl Answers for TransactionsFront {
     fn error(&self, error: &ServeError) -> v1::Error {
-        convert::error(self.service.context(), error)
+        convert::redirect(&self.service, error)
     }
 }
 
