@@ -39,7 +39,7 @@ spec:
       {{- include "strandline.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
       # Includes the wait of the preStop hook, and its last question.
-      terminationGracePeriodSeconds: {{ add $wait .Values.restart.shutdownSeconds 15 }}
+      terminationGracePeriodSeconds: {{ add $wait .Values.restart.shutdownSeconds (ternary 45 5 (gt $wait 0)) }}
       affinity:
         {{- if .Values.affinity }}
         {{- toYaml .Values.affinity | nindent 8 }}
