@@ -47,7 +47,8 @@ try {
 
   await orderSchemas(cluster.http(1));
   await go("schemas/orders-value");
-  await page.getByRole("link", { name: "money" }).waitFor();
+  await page.getByText("2 lines added").waitFor();
+  await page.getByText("No other schema").waitFor();
   await shot("schemas-light");
 
   await go("cluster");
