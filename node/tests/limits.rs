@@ -8,9 +8,10 @@ use strandline_wire::v1::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Whether the server sends anything before it closes the connection. It begins with its HTTP/2 settings.
+/// Whether the server responds to the preface of HTTP/2 with its settings, instead of closing the connection.
 async fn is_served(connection: &mut DuplexStream) -> bool {
-    connection.read(&mut [0; 1]).await.is_ok_and(|read| read > 0)
+    connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.is_ok()
+        && connection.read(&mut [0; 1]).await.is_ok_and(|read| read > 0)
 }
 
 #[test]
@@ -35,7 +36,6 @@ fn clients_beyond_max_connections_are_refused_but_other_nodes_do_not_count() {
         }
         let peer = nodes[0].config.listen_peer.to_string();
         let mut peer = net::connect(&peer).unwrap();
-        peer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         assert!(is_served(&mut peer).await, "the other nodes have their own listener");
         let status = first.cluster_status(ClusterStatusRequest {}).await.unwrap().into_inner();
         assert!(status.error.is_none(), "who is connected is served");
