@@ -21,7 +21,18 @@ impl Addresses {
             && !config.uses_tls(TlsListener::Peer)
             && config.listeners == ByListener::default()
             && config.listener_settings == ListenerSettings::default();
-        Arc::new(Addresses { id: config.node_id, listeners: config.client_listeners(), keeps_to_grpc })
+        let listeners = config.client_listeners();
+        if !keeps_to_grpc && !config.uses_tls(TlsListener::Peer) {
+            let http = listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Http);
+            for listener in http.filter(|listener| listener.login_required && listener.tls.is_some()) {
+                tracing::warn!(
+                    "the listener {} has TLS, but its callers' passwords and tokens reach other nodes without it; \
+                     add peer to tls.listeners",
+                    listener.name
+                );
+            }
+        }
+        Arc::new(Addresses { id: config.node_id, listeners, keeps_to_grpc })
     }
 
     /// Whether the gateway inside this node reaches the others at their peer addresses, to which it then sends its
