@@ -270,7 +270,8 @@ node_config! {
         max_connections: usize = 10_000, "max.connections", "2000" [1, 1_000_000];
         /// Maximum Kafka connections from one IP address. Further connections are closed at once.
         connections_max_per_ip: usize = 10_000, "connections.max.per.ip", "500" [1, 1_000_000];
-        /// Time after which a connection is closed that sends no request, or reads nothing of a response.
+        /// Time after which an idle connection is closed. It is idle while it sends no request, or reads nothing of a
+        /// response.
         connections_max_idle: Duration = ms(600_000), "connections.max.idle.ms", "600000" [1000];
     }
     "Security" {
