@@ -117,7 +117,7 @@ const SEAMS: &[(&str, &[&str])] = &[
         "tokio::net",
         &["node/src/env/mod.rs", "client/src/connection.rs", "node/ingest/src/webhooks/sender/mod.rs"],
     ),
-    ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client.rs"]),
+    ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client/mod.rs"]),
     // Measures syncs. No decision depends on it.
     ("std::time::Instant::now", &["storage/src/disk/real.rs"]),
     (

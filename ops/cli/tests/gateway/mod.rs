@@ -135,7 +135,7 @@ fn the_examples_of_the_page_print_what_it_says() {
         return;
     }
     let dev = Dev::start(3);
-    let examples = examples(include_str!("../../docs/develop/http.md"));
+    let examples = examples(include_str!("../../../docs/develop/http.md"));
     assert!(examples.len() >= 10, "{}", examples.len());
     for (command, expected) in examples {
         let there = (1..=3).fold(command.clone(), |text, node| {
