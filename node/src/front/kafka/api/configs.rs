@@ -252,10 +252,10 @@ fn describe_broker(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&st
         result.documentation = detail.documentation.then(|| text(key.documentation));
         result
     });
-    let kafkas = derived.iter().filter(|(name, ..)| wanted(name)).cloned().map(|(name, value, source)| {
-        let value = (!value.is_empty()).then(|| text(&value));
+    let kafkas = derived.iter().filter(|(name, ..)| wanted(name)).map(|(name, value, source)| {
+        let value = (!value.is_empty()).then(|| text(value));
         let result = DescribeConfigsResourceResult::default().with_name(text(name)).with_value(value);
-        let result = result.with_read_only(true).with_config_source(source);
+        let result = result.with_read_only(true).with_config_source(*source);
         if detail.types { result.with_config_type(STRING) } else { result }
     });
     // `kafka-configs` deletes only what it finds here.
