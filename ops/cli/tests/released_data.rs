@@ -69,7 +69,9 @@ fn data_of_earlier_releases_opens_completely() {
         let unpacked =
             Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path().join("data")).status();
         assert!(unpacked.expect("tar runs").success());
-        let dev = Dev::start_on(dir, 3, &["--", "--upgrade-automatic", "false"]);
+        // The release had not compacted its topic yet.
+        let flags = ["--", "--upgrade-automatic", "false", "--log-cleaner-backoff-ms", "3600000"];
+        let dev = Dev::start_on(dir, 3, &flags);
         upgrade(&dev);
         dev.wait_in_sync();
         assert_eq!(answers(&dev), expected, "{release}");

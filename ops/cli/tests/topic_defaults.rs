@@ -36,11 +36,17 @@ fn write_old(cli: &Cli, topic: &str, days: i64) {
     });
 }
 
+/// A read that retention overtakes fails, and counts as not empty.
+fn is_empty(cli: &Cli, topic: &str) -> bool {
+    let read = cli.run(&["consume", topic, "--from", "earliest", "--exit-at-end"]);
+    read.status.success() && read.stdout.is_empty()
+}
+
 /// Waits until a retention check has run, which deletes a record that is older than any limit of these tests.
 fn wait_for_retention(cli: &Cli) {
     create(cli, "expiring", &["--config", "retention.ms=1000"]);
     write_old(cli, "expiring", 1000);
-    wait_for("a retention check", || cli.read("expiring").is_empty());
+    wait_for("a retention check", || is_empty(cli, "expiring"));
     cli.ok(&["topic", "delete", "expiring"]);
 }
 
@@ -61,7 +67,7 @@ fn existing_topics_follow_the_retention_of_the_cluster_and_return_to_that_of_the
     wait_for_retention(&cli);
     assert_eq!(cli.read("follows"), "old\n");
     set(&cli, &["log.retention.ms=1d"]);
-    wait_for("the record to be deleted", || cli.read("follows").is_empty());
+    wait_for("the record to be deleted", || is_empty(&cli, "follows"));
     assert_eq!(cli.read("own"), "old\n");
 
     // The shorter retention of the file must not apply at a start.
@@ -74,7 +80,7 @@ fn existing_topics_follow_the_retention_of_the_cluster_and_return_to_that_of_the
 
     unset(&cli, "log.retention.ms");
     assert_eq!(config(&cli, "follows", "retention.ms"), ((10 * DAY_MS).to_string(), true));
-    wait_for("the record to be deleted", || cli.read("follows").is_empty());
+    wait_for("the record to be deleted", || is_empty(&cli, "follows"));
 }
 
 #[test]
@@ -116,8 +122,10 @@ fn writes_need_the_minimum_of_the_cluster_until_it_is_unset() {
     dev.kill(3);
     dev.wait_fenced(3);
     for topic in ["follows", "later"] {
-        let (_, message) = cli.fails(&["produce", topic, "--timeout", "3s"], "refused\n");
-        assert!(message.contains("in sync") || message.contains("in-sync"), "{message}");
+        wait_for("a refusal that names the replicas in sync", || {
+            let (_, message) = cli.fails(&["produce", topic, "--delivery-timeout", "2s"], "refused\n");
+            message.contains("in sync") || message.contains("in-sync")
+        });
     }
     cli.produce_ok(&["own"], "kept\n");
     unset(&cli, "min.insync.replicas");
