@@ -20,6 +20,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before the members are asked again, since an operator must first upgrade or start one of them.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
+/// Time for the members of a new cluster to start their Raft. A majority can elect a leader before the others answer.
+const FORMING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why the cluster cannot use a newer version.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Obstacle {
+    #[error("node {0} does not answer")]
+    Silent(u64),
+    #[error("node {0} knows metadata version {1}; upgrade it")]
+    Outdated(u64, MetadataVersion),
+}
 
 /// Proposes newer metadata versions while this node leads. Returns when the cluster uses the newest one that
 /// this node supports.
@@ -51,7 +62,7 @@ pub async fn upgrade_automatically(inner: Arc<Inner>) {
                 Err(why) => {
                     pause = ASK_INTERVAL;
                     if reported.as_ref() != Some(&why) {
-                        tracing::info!(%used, %newest, why, "the cluster keeps its metadata version");
+                        tracing::info!(%used, %newest, why = why.to_string(), "the cluster keeps its metadata version");
                         reported = Some(why);
                     }
                 }
@@ -78,20 +89,29 @@ impl RaftHandle {
         if used >= self.inner().config.metadata_version_max {
             return Ok(MetadataVersions { used, possible: used });
         }
-        Ok(MetadataVersions { used, possible: common_version(self.inner()).await? })
+        let possible = common_version(self.inner()).await.map_err(|why| why.to_string())?;
+        Ok(MetadataVersions { used, possible })
     }
 
     /// The newest metadata version that every member supports, or the first version if a member does not
-    /// answer.
+    /// answer within 10 s.
     pub async fn common_metadata_version(&self) -> MetadataVersion {
-        common_version(self.inner()).await.unwrap_or_default()
+        let deadline = Instant::now() + FORMING_TIMEOUT;
+        loop {
+            match common_version(self.inner()).await {
+                Err(Obstacle::Silent(_)) if Instant::now() < deadline => {
+                    tokio::time::sleep(CHECK_INTERVAL).await
+                }
+                found => return found.unwrap_or_default(),
+            }
+        }
     }
 }
 
 /// Returns the newest version that every member supports. The error names the member that does not answer or
 /// must be upgraded.
 #[inline(never)]
-fn common_version(inner: &Inner) -> BoxFuture<'_, Result<MetadataVersion, String>> {
+fn common_version(inner: &Inner) -> BoxFuture<'_, Result<MetadataVersion, Obstacle>> {
     Box::pin(async move {
         let mut common = inner.config.metadata_version_max;
         for (member, address) in inner.members() {
@@ -103,11 +123,11 @@ fn common_version(inner: &Inner) -> BoxFuture<'_, Result<MetadataVersion, String
             let known = match tokio::time::timeout(ANSWER_DEADLINE, asking).await {
                 Ok(Ok(reply)) => MetadataVersion(reply.into_inner().latest),
                 Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => MetadataVersion::V1,
-                Ok(Err(_)) | Err(_) => return Err(format!("node {member} does not answer")),
+                Ok(Err(_)) | Err(_) => return Err(Obstacle::Silent(member)),
             };
             common = common.min(known);
             if common <= inner.feed.image().metadata_version {
-                return Err(format!("node {member} knows metadata version {known}; upgrade it"));
+                return Err(Obstacle::Outdated(member, known));
             }
         }
         Ok(common)
