@@ -3,7 +3,7 @@
 use WithoutEquivalent::{NotNeeded, NotSupported};
 use std::fmt;
 
-/// What the lack of a key means for a user.
+/// The effect of a missing key on a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WithoutEquivalent {

@@ -1,4 +1,4 @@
-//! What supervisors, terminals and log collectors do to a node or gateway.
+//! A node or gateway under supervisors, terminals and log collectors.
 
 use crate::common::{BIN, Cli, NodeFlags, Process, assert_says, free_ports, http, signal, wait_for};
 use std::fs::File;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use strandline_kafka::properties;
 use strandline_node::config::{Notation, translate, unquoted, without_equivalent};
 
-/// What became of a line.
+/// The outcome of importing a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// Written with the same key and value.
