@@ -133,7 +133,7 @@ fn attempt<'a>(
             Err(_) => Err(Error::new(
                 ErrorKind::Broker(ErrorCode::RequestTimedOut),
                 format!(
-                    "{address} did not answer within {:?}",
+                    "{address} did not respond within {:?}",
                     Duration::from_millis(millis(timeout).into())
                 ),
             )),

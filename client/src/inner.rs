@@ -140,7 +140,7 @@ impl Inner {
         self.note_retry(&error);
         let delay = self.delay(backoff);
         if Instant::now() + delay >= deadline {
-            return Err(error.give_up("gave up at the time-out"));
+            return Err(error.give_up("gave up at the timeout"));
         }
         tokio::time::sleep(delay).await;
         Ok(())
@@ -207,7 +207,7 @@ impl Inner {
                         Ok(Ok(answer)) => Ok(answer.into_inner()),
                         Ok(Err(status)) => Err(Error::from_status(&status, &address)),
                         Err(_) => {
-                            Err(Error::timed_out(format!("{address} did not answer within {timeout:?}")))
+                            Err(Error::timed_out(format!("{address} did not respond within {timeout:?}")))
                         }
                     }
                 };

@@ -164,7 +164,7 @@ impl Metadata {
             && self.cluster_id != answer.cluster_id
         {
             return Err(Error::protocol(format!(
-                "a broker of cluster {} answered, but this client belongs to cluster {}; check the bootstrap addresses",
+                "a broker of cluster {} responded, but this client belongs to cluster {}; check the bootstrap addresses",
                 answer.cluster_id, self.cluster_id
             )));
         }

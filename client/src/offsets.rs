@@ -187,7 +187,7 @@ impl crate::Client {
                 )
                 .await?;
             let found = answer.partitions.first().ok_or_else(|| {
-                Error::protocol(format!("the leader of {tp} left the partition out of its answer"))
+                Error::protocol(format!("the leader of {tp} left the partition out of its response"))
             })?;
             Ok(listed(found))
         })

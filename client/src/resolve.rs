@@ -82,7 +82,7 @@ impl Inner {
                     Ok(Err(error)) => error,
                     Err(_) => {
                         return Err(match last {
-                            Some(error) => error.give_up("gave up at the time-out"),
+                            Some(error) => error.give_up("gave up at the timeout"),
                             None => Error::timed_out(format!("no broker described topic {name} in time")),
                         });
                     }
@@ -136,7 +136,7 @@ impl Inner {
             match tokio::time::timeout_at(deadline, self.fetch_metadata(&request)).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => {
-                    last = error.clone().give_up("gave up at the time-out");
+                    last = error.clone().give_up("gave up at the timeout");
                     self.pause(&mut backoff, deadline, error).await?;
                 }
                 Err(_) => return Err(last),

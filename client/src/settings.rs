@@ -14,7 +14,7 @@ use std::path::Path;
 /// Names of all settings, and what they mean.
 pub const SETTINGS: &[(&str, &str)] = &[
     ("STRANDLINE_BOOTSTRAP", "gRPC addresses of nodes, separated by commas"),
-    ("STRANDLINE_CA_FILE", "PEM file of the authority that issued the nodes' certificates; turns TLS on"),
+    ("STRANDLINE_CA_FILE", "PEM file of the CA that issued the nodes' certificates; turns TLS on"),
     ("STRANDLINE_SERVER_NAME", "name to expect in the nodes' certificates instead of their host names"),
     ("STRANDLINE_CLIENT_CERTIFICATE_FILE", "PEM file with the certificate of this client"),
     ("STRANDLINE_CLIENT_KEY_FILE", "PEM file with the private key of that certificate"),
@@ -208,7 +208,7 @@ impl Settings {
         let Some(ca) = self.get("STRANDLINE_CA_FILE") else {
             return match certificate.or(key).or(self.get("STRANDLINE_SERVER_NAME")) {
                 Some(_) => Err(Error::invalid(
-                    "TLS needs the certificate of the authority that issued the nodes' certificates: set \
+                    "TLS needs the certificate of the CA that issued the nodes' certificates: set \
                      STRANDLINE_CA_FILE",
                 )),
                 None => Ok(None),

@@ -248,7 +248,7 @@ impl<K: Kind> BrokerStream<K> {
                 }
                 Poll::Pending => {
                     if self.outstanding.values().next().is_some_and(|flight| flight.deadline <= now) {
-                        let error = Error::indeterminate(format!("{} did not answer in time", self.address));
+                        let error = Error::indeterminate(format!("{} did not respond in time", self.address));
                         self.lost(error, now, events);
                     }
                     break;

@@ -155,7 +155,7 @@ pub enum ServeError {
     UnknownTransactionalId(String),
     #[error("the markers of the previous transaction are not written yet; try again")]
     ConcurrentTransactions,
-    #[error("the transaction time-out is {asked_ms} ms; use 1 to {max_ms} (transaction.max.timeout.ms)")]
+    #[error("the transaction timeout is {asked_ms} ms; use 1 to {max_ms} (transaction.max.timeout.ms)")]
     InvalidTransactionTimeout { asked_ms: i64, max_ms: u64 },
     /// The key of an aborted record would suppress the record's repetition.
     #[error(

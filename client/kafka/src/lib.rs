@@ -25,7 +25,7 @@ pub enum RequestError {
     #[error("login refused: {0}")]
     LoginRefused(String),
     /// The broker may have executed the request.
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     NoResponse(String),
     /// The response could not be decoded. The broker may have executed the request.
     #[error("an invalid response: {0}")]

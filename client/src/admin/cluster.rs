@@ -183,7 +183,7 @@ impl Admin {
                     last = Some(error);
                 }
                 Err(_) => {
-                    return Err(Error::indeterminate(format!("remove node {id}: {address} did not answer")));
+                    return Err(Error::indeterminate(format!("remove node {id}: {address} did not respond")));
                 }
             }
         }

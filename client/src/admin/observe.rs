@@ -53,7 +53,7 @@ impl Admin {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) => return Err(Error::from_status(&status, address).without_effect()),
             Err(_) => {
-                return Err(Error::timed_out(format!("{address} did not answer within {within:?}")));
+                return Err(Error::timed_out(format!("{address} did not respond within {within:?}")));
             }
         };
         let mut brokers: Vec<Broker> = answer.brokers.iter().map(Broker::from).collect();

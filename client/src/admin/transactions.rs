@@ -94,7 +94,7 @@ impl Admin {
             })
         });
         let found = described.await?.transactions.pop().map(parse);
-        found.ok_or_else(|| Error::protocol("the broker's answer has no transaction"))
+        found.ok_or_else(|| Error::protocol("the broker's response has no transaction"))
     }
 
     /// Aborts the open transaction of an id, so that consumers get past it. Returns whether one was open. The

@@ -88,7 +88,7 @@ pub(super) async fn join_and_sync(
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) => return Err(join_failure(shared, group, &Error::from_status(&status, &address))),
         Err(_) => {
-            let error = Error::indeterminate(format!("{address} did not answer a join within {patience:?}"));
+            let error = Error::indeterminate(format!("{address} did not respond a join within {patience:?}"));
             return Err(join_failure(shared, group, &error));
         }
     };

@@ -61,7 +61,7 @@ async fn part<T: Default>(
     let why = match tokio::time::timeout(PART_TIMEOUT, ask).await {
         Ok(Ok(answer)) => return answer,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} s", PART_TIMEOUT.as_secs()),
+        Err(_) => format!("no response within {} s", PART_TIMEOUT.as_secs()),
     };
     skipped.lock().push(format!("{what}: {why}"));
     T::default()
@@ -132,7 +132,7 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
             match with_marked_keys(admin, &status.brokers, &nodes).await {
                 Some(marked) => nodes = marked,
                 None => {
-                    skipped.lock().push("configuration: no node of release 0.2 or later answers".to_owned())
+                    skipped.lock().push("configuration: no node of release 0.2 or later responds".to_owned())
                 }
             }
         }

@@ -133,12 +133,12 @@ async fn ask_listener(
                 Answer::Proxy
             }
             None if bytes.is_empty() => {
-                Answer::Missing("the connection is closed without an answer".to_owned())
+                Answer::Missing("the connection is closed without a response".to_owned())
             }
-            None => Answer::Missing("another program answers".to_owned()),
+            None => Answer::Missing("another program responds".to_owned()),
         },
         Ok(Err(error)) => Answer::Missing(error.to_string()),
-        Err(_) => Answer::Missing(format!("no answer within {} s", TIMEOUT.as_secs())),
+        Err(_) => Answer::Missing(format!("no response within {} s", TIMEOUT.as_secs())),
     };
     // A proxy that routes by TLS passes only real calls on.
     if is_used && !matches!(answer, Answer::Node(_)) && admin.node_view(address, false, TIMEOUT).await.is_ok()

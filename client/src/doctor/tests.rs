@@ -264,7 +264,7 @@ fn reports_of_nodes_are_compared() {
             report.version = "1.0.1".into();
             // Only the newer node marks the key, and only an older one has changed it.
             report.same_everywhere = vec!["log.retention.ms".into(), "num.partitions".into()];
-            report.problems = vec!["node 1 does not answer".into()];
+            report.problems = vec!["node 1 does not respond".into()];
         });
         report(facts, 2, |report| {
             report.disk.health = DiskHealth::Full;

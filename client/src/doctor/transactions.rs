@@ -75,7 +75,7 @@ mod tests {
         assert!(cure.contains("`strandline txn abort 'a; b'`"), "{cure}");
         let what = examine(&all, 100_000).unwrap().what;
         assert!(
-            what.contains("of a has been open for 99 s, with a time-out of 60 s (1 more overdue)"),
+            what.contains("of a has been open for 99 s, with a timeout of 60 s (1 more overdue)"),
             "{what}"
         );
     }

@@ -163,7 +163,7 @@ impl Links {
 
 fn decode(tp: &TopicPartition, offset: Option<i64>, answer: v1::LinkRecordsResponse) -> Result<LinkPage> {
     if offset.zip(answer.next_offset).is_some_and(|(asked, next)| next <= asked) {
-        return Err(Error::protocol(format!("the node's answer about {tp} does not advance")));
+        return Err(Error::protocol(format!("the node's response about {tp} does not advance")));
     }
     let fetched = v1::FetchPartitionResult { batches: answer.batches, ..Default::default() };
     let options = ReadOptions { max_records: usize::MAX, ..ReadOptions::default() };

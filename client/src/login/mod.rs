@@ -214,7 +214,7 @@ impl Credentials {
             Source::TokenFile(path) => Token::new(files::read_text(path)?),
             Source::Provider(provider) => {
                 let answer = tokio::time::timeout(PROVIDER_TIMEOUT, provider()).await;
-                answer.map_err(|_| format!("its provider did not answer within {PROVIDER_TIMEOUT:?}"))??
+                answer.map_err(|_| format!("its provider did not respond within {PROVIDER_TIMEOUT:?}"))??
             }
             Source::Password { .. } | Source::Token(_) => unreachable!("these have a fixed header"),
         };
@@ -286,7 +286,7 @@ impl Login {
             return Ok(fixed.clone());
         }
         let waited = tokio::time::timeout(TOKEN_WAIT, self.token()).await;
-        waited.unwrap_or_else(|_| Err(no_token("its provider has not answered yet")))
+        waited.unwrap_or_else(|_| Err(no_token("its provider has not responded yet")))
     }
 
     fn was_refused(&self, token: &Current) -> bool {

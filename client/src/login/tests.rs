@@ -76,7 +76,7 @@ async fn a_slow_provider_is_asked_once_and_delays_calls_only_while_there_is_no_t
             Err(status) => {
                 let error = refusal(&status, "n:1").unwrap();
                 assert!(error.is_retriable() && !error.may_have_happened(), "{error}");
-                assert!(error.to_string().contains("its provider has not answered yet"), "{error}");
+                assert!(error.to_string().contains("its provider has not responded yet"), "{error}");
             }
         }
     };

@@ -157,14 +157,14 @@ impl Client {
                             tokio::spawn(async move {
                                 tokio::time::timeout(CLOSE_TIMEOUT, answers.message()).await.is_ok()
                             });
-                            let ended = || tonic::Status::unavailable("the stream ended without an answer");
+                            let ended = || tonic::Status::unavailable("the stream ended without a response");
                             answer.map(tonic::Response::new).ok_or_else(ended)
                         })
                     },
                 )
                 .await?;
             answer.partitions.into_iter().next().ok_or_else(|| {
-                Error::protocol(format!("the leader of {tp} left the partition out of its answer"))
+                Error::protocol(format!("the leader of {tp} left the partition out of its response"))
             })
         })
     }

@@ -218,7 +218,9 @@ impl Schemas {
     pub async fn max_ids(&self) -> Result<BTreeMap<String, u32>> {
         let rows = self.rows(SchemaFilter::all(), RegistryRows::MaxIds).await?;
         if rows.names.len() != rows.max_ids.len() {
-            return Err(Error::protocol("the answer of the registry does not have one id for each context"));
+            return Err(Error::protocol(
+                "the response of the registry does not have one id for each context",
+            ));
         }
         Ok(rows.names.into_iter().zip(rows.max_ids).collect())
     }

@@ -220,7 +220,9 @@ impl Schemas {
             request.caller = self.caller();
             let answer = self.call(what, effect, |mut wire| wire.scope(request.clone()));
             let scope = answer.await?.scope;
-            Scope::from_wire(scope.ok_or_else(|| Error::protocol("the answer of the registry has no scope"))?)
+            Scope::from_wire(
+                scope.ok_or_else(|| Error::protocol("the response of the registry has no scope"))?,
+            )
         })
     }
 }

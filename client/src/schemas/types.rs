@@ -236,7 +236,7 @@ pub struct RegisteredSchema {
 
 impl RegisteredSchema {
     pub(super) fn from_wire(wire: Option<v1::SchemaEntry>) -> Result<Self> {
-        let lacks = |what| Error::protocol(format!("the answer of the registry has no valid {what}"));
+        let lacks = |what| Error::protocol(format!("the response of the registry has no valid {what}"));
         let wire = wire.ok_or_else(|| lacks("schema"))?;
         Ok(RegisteredSchema {
             version: u32::try_from(wire.version).map_err(|_| lacks("version"))?,

@@ -29,7 +29,7 @@ impl TlsClient {
     pub(crate) fn new(options: Tls) -> Result<Self> {
         if options.authorities.is_empty() {
             return Err(Error::invalid(
-                "TLS needs the certificate of the authority that issued the nodes' certificates: call ca_file",
+                "TLS needs the certificate of the CA that issued the nodes' certificates: call ca_file",
             ));
         }
         let server_name = options.server_name.clone().map(|name| {
@@ -91,9 +91,7 @@ impl Tls {
             let name = source.name();
             let (added, _) = roots.add_parsable_certificates(pem::certificates(pem, &name)?);
             if added == 0 {
-                return Err(Error::invalid(format!(
-                    "{name} has no certificate of an authority that can be used"
-                )));
+                return Err(Error::invalid(format!("{name} has no certificate of a CA that can be used")));
             }
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -150,7 +148,7 @@ fn explain_certificate(why: &CertificateError) -> String {
     match why {
         // The signature is wrong if an authority of the same name, but with another key, is trusted.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the node's certificate was issued by an authority that this client \
+            "the node's certificate was issued by a CA that this client \
              does not trust; give the certificate of the right one (ca_file, STRANDLINE_CA_FILE, --ca-file)"
                 .to_owned()
         }
@@ -197,7 +195,7 @@ fn explain_alert(alert: AlertDescription) -> String {
         AlertDescription::CertificateRequired => "it requires a client certificate, and there is none",
         // The second one is about an authority of the same name, but with another key.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it does not trust the authority that issued the client's certificate"
+            "it does not trust the CA that issued the client's certificate"
         }
         AlertDescription::CertificateExpired => "the client's certificate has expired",
         AlertDescription::BadCertificate

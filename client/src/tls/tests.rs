@@ -103,7 +103,7 @@ async fn a_valid_certificate_is_accepted_and_every_other_one_named() {
     assert_eq!(greet(server(&valid), Some(trusting(&authority))).await.unwrap(), "hello");
 
     let error = greet(server(&valid), Some(trusting(&Authority::new()))).await.unwrap_err();
-    assert!(error.contains("an authority that this client does not trust"), "{error}");
+    assert!(error.contains("a CA that this client does not trust"), "{error}");
 
     let old = authority.issue("node-1", |params| {
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);

@@ -68,7 +68,7 @@ pub(super) enum NotSubmitted {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The only case in which events may have been written.
-    #[error("the cluster did not answer within http.request.timeout.ms")]
+    #[error("the cluster did not respond within http.request.timeout.ms")]
     TimedOut { may_be_written: bool },
 }
 

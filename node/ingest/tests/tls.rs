@@ -146,11 +146,11 @@ fn connections_are_encrypted_as_the_connection_string_demands() {
             ("postgres://strandline@127.0.0.1:PORT/postgres?sslmode=verify-ca&sslrootcert=DIR/ca.pem", Ok(true)),
             (
                 "postgres://strandline@127.0.0.1:PORT/postgres?sslmode=verify-ca&sslrootcert=DIR/other.pem",
-                Err("issued by an authority that is not in sslrootcert"),
+                Err("issued by a CA that is not in sslrootcert"),
             ),
             (
                 "postgres://strandline@127.0.0.1:PORT/postgres?sslmode=require&sslrootcert=DIR/other.pem",
-                Err("issued by an authority that is not in sslrootcert"),
+                Err("issued by a CA that is not in sslrootcert"),
             ),
             ("postgres://strandline@127.0.0.1:PORT/postgres?sslmode=require&sslrootcert=DIR/none", Err("DIR/none (sslrootcert)")),
             // Connection strings that worked without TLS still do.
@@ -165,7 +165,7 @@ fn connections_are_encrypted_as_the_connection_string_demands() {
             ("postgres://certified@127.0.0.1:PORT/postgres?sslmode=require", Err("valid client certificate")),
             (
                 "postgres://certified@127.0.0.1:PORT/postgres?sslmode=require&sslcert=DIR/stranger.pem&sslkey=DIR/stranger.key",
-                Err("does not trust the authority that issued the client certificate"),
+                Err("does not trust the CA that issued the client certificate"),
             ),
             (
                 "postgres://certified@127.0.0.1:PORT/postgres?sslmode=require&sslcert=DIR/client.pem&sslkey=DIR/server.key",

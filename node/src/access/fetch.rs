@@ -65,7 +65,7 @@ async fn send(
     let plain = connected.map_err(|error| format!("cannot connect to {address}: {error}"))?;
     let encrypted = TlsConnector::from(Arc::new(config)).connect(name, plain).await;
     let encrypted = encrypted.map_err(|error| format!("TLS with {address} failed: {error}"))?;
-    let failed = |error: hyper::Error| format!("{address} did not answer as expected: {error}");
+    let failed = |error: hyper::Error| format!("{address} did not respond as expected: {error}");
     let (mut sender, connection) = http1::handshake(TokioIo::new(encrypted)).await.map_err(failed)?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let request = request
@@ -81,7 +81,7 @@ async fn send(
         }
         let body = Limited::new(response.into_body(), max_bytes).collect().await;
         Ok(body
-            .map_err(|error| format!("the answer of {address} is not usable: {error}"))?
+            .map_err(|error| format!("the response of {address} is not usable: {error}"))?
             .to_bytes()
             .to_vec())
     };
@@ -115,8 +115,7 @@ async fn authorities(access: &Access) -> Result<RootCertStore, String> {
     let roots = access.reads.run(read).await.ok_or("this node is shutting down")?;
     if roots.is_empty() {
         return Err(
-            "this system has no certificates of public authorities; install the package ca-certificates"
-                .into(),
+            "this system has no certificates of public CAs; install the package ca-certificates".into()
         );
     }
     Ok(roots)

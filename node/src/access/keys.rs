@@ -102,7 +102,7 @@ impl Keys {
             return;
         }
         let read = tokio::time::timeout(DEADLINE, read(access, source)).await;
-        let read = read.unwrap_or_else(|_| Err(format!("no answer within {} s", DEADLINE.as_secs())));
+        let read = read.unwrap_or_else(|_| Err(format!("no response within {} s", DEADLINE.as_secs())));
         let mut known = self.known.lock();
         known.read_at = Some(Instant::now());
         match read.and_then(|text| parse(&text)) {

@@ -219,7 +219,7 @@ node_config! {
         /// whose data directory already belongs to a cluster stays in that one.
         form_cluster: Option<FormCluster> = None, "form.cluster", "1=10.0.0.1:7170,2=10.0.0.2:7170,3=10.0.0.3:7170";
         /// Peer addresses of nodes in an existing cluster that this node joins. One address is enough;
-        /// further ones are tried when it does not answer.
+        /// further ones are tried when it does not respond.
         join: Vec<HostPort> = Vec::new(), "join", "10.0.0.1:7170,10.0.0.2:7170";
         /// Enables the features of a new release as soon as every node runs it. When false, `strandline
         /// cluster upgrade` enables them, and until then each node can return to the previous release.
@@ -277,12 +277,12 @@ node_config! {
     "Security" {
         /// Listeners that use TLS. Clients of the others are not encrypted.
         tls_listeners: Vec<TlsListener> = Vec::new(), "tls.listeners", "grpc,kafka,http,peer" same_everywhere;
-        /// Certificate of this node, followed by those between it and the authority (PEM). A changed file is
+        /// Certificate of this node, followed by those between it and the CA (PEM). A changed file is
         /// used for new connections within seconds; so are changed files of the other `tls.` keys.
         tls_certificate_file: Option<String> = None, "tls.certificate.file", "/etc/strandline/node.pem";
         /// Private key of the certificate (PEM, without a password).
         tls_key_file: Option<String> = None, "tls.key.file", "/etc/strandline/node.key";
-        /// Authorities of the certificates of clients and nodes (PEM).
+        /// CAs of the certificates of clients and nodes (PEM).
         tls_ca_file: Option<String> = None, "tls.ca.file", "/etc/strandline/ca.pem";
         /// Whether clients identify themselves with a certificate. It applies to the client listeners that
         /// use TLS. `requested`: they may. HTTP callers log in otherwise, and need a certificate only if this is
@@ -295,7 +295,7 @@ node_config! {
         tls_peer_certificate_file: Option<String> = None, "tls.peer.certificate.file", "/etc/strandline/peer.pem";
         /// Private key of `tls.peer.certificate.file`.
         tls_peer_key_file: Option<String> = None, "tls.peer.key.file", "/etc/strandline/peer.key";
-        /// Authorities of the certificates of nodes. Defaults to `tls.ca.file`.
+        /// CAs of the certificates of nodes. Defaults to `tls.ca.file`.
         tls_peer_ca_file: Option<String> = None, "tls.peer.ca.file", "/etc/strandline/peer-ca.pem";
         /// Listeners of `tls.listeners` that also accept connections without TLS. Needed while a running
         /// cluster changes from plain connections to TLS or back. With `peer`, this node also connects without
@@ -306,7 +306,7 @@ node_config! {
         client_authentication: ClientAuthentication = ClientAuthentication::None, "client.authentication", "required" same_everywhere;
         /// SASL mechanisms that Kafka clients may use.
         sasl_enabled_mechanisms: Vec<SaslMechanism> = SaslMechanism::ALL.to_vec(), "sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512" same_everywhere;
-        /// Enforces the access rules of `strandline acl` and `kafka-acls`. When false, every client may do
+        /// Enforces the ACLs of `strandline acl` and `kafka-acls`. When false, every client may do
         /// everything.
         authorizer_enable: bool = false, "authorizer.enable", "true" same_everywhere;
         /// Principals that may do everything, whatever the rules say. Separated by semicolons.
@@ -437,7 +437,7 @@ node_config! {
         /// Memory for all schemas and subjects, with compressed texts. Every node holds them. Beyond this, the node
         /// that takes a request refuses new versions and settings.
         registry_max_bytes: u64 = 256 * MIB, "registry.max.bytes", "256MiB" [MIB, 1024 * MIB];
-        /// Rights on the subjects `TOPIC-key` and `TOPIC-value` that follow from a topic. `read`: the topic's readers
+        /// Permissions on the subjects `TOPIC-key` and `TOPIC-value` that follow from a topic. `read`: the topic's readers
         /// and writers may read its schemas. `write`: its writers may also register them. `none`: only rules for
         /// subjects count.
         registry_topic_rights: TopicRights = TopicRights::Write, "registry.topic.rights", "read";
@@ -503,7 +503,7 @@ node_config! {
         offsets_retention_check_interval: Duration = ms(600_000), "offsets.retention.check.interval.ms", "600000" [1000, 3_600_000] same_everywhere;
     }
     "Transactions" {
-        /// Longest time-out that a producer may ask for its transactions. Readers of committed records may wait
+        /// Longest timeout that a producer may ask for its transactions. Readers of committed records may wait
         /// this long behind a producer that has died.
         transaction_max_timeout: Duration = ms(900_000), "transaction.max.timeout.ms", "900000" [1, 2_147_483_647] same_everywhere;
         /// Time for which an unused transactional id is kept. One with an open transaction stays, and time in which

@@ -220,7 +220,7 @@ impl Context {
         let membership = self.raft.membership();
         if let Some(to) = to.filter(|to| membership.voters.contains(to) && !membership.reached.contains(to)) {
             return Err(ServeError::InvalidRequest(format!(
-                "node {to} does not answer, so it cannot lead the metadata; start it, or name another voter"
+                "node {to} does not respond, so it cannot lead the metadata; start it, or name another voter"
             )));
         }
         let planned = Some(self.metadata_successor.load(Ordering::Relaxed));

@@ -304,7 +304,7 @@ impl Controller {
     pub async fn allocate_producer_ids(&self, count: u32) -> Result<i64, ServeError> {
         match self.context.metadata.propose(Command::AllocateProducerIds { count }, DEADLINE).await? {
             Response::ProducerIds { first, .. } => Ok(first),
-            other => Err(ServeError::ProposalUnknown(format!("unexpected answer {other:?}"))),
+            other => Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
         }
     }
 
@@ -423,7 +423,7 @@ impl Controller {
                         self.wait_for_own_change().await;
                     }
                 }
-                other => return Err(ServeError::ProposalUnknown(format!("unexpected answer {other:?}"))),
+                other => return Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
             }
         }
     }
@@ -446,7 +446,7 @@ impl Controller {
             Ok(Err(error)) => {
                 tracing::debug!(%error, leader, "cannot ask the controller to remove a member")
             }
-            Err(_) => tracing::debug!(leader, "the controller did not answer a request to remove a member"),
+            Err(_) => tracing::debug!(leader, "the controller did not respond a request to remove a member"),
         }
     }
 

@@ -158,7 +158,7 @@ impl Controller {
                     Ok(())
                 }
             },
-            other => Err(ServeError::ProposalUnknown(format!("unexpected answer {other:?}"))),
+            other => Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
         }
     }
 }

@@ -96,7 +96,7 @@ async fn request(
     };
     match reply.broker_id == id.0 {
         true => Ok(reply),
-        false => Err(format!("node {} answers at {endpoint}, not node {id}", reply.broker_id)),
+        false => Err(format!("node {} responds at {endpoint}, not node {id}", reply.broker_id)),
     }
 }
 

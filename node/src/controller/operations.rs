@@ -288,7 +288,7 @@ impl Controller {
         for batch in commands.chunks(BATCH) {
             match self.context.metadata.propose(Command::Batch(batch.to_vec()), DEADLINE).await? {
                 Response::Batch(of_batch) => answers.extend(of_batch),
-                other => return Err(ServeError::ProposalUnknown(format!("unexpected answer {other:?}"))),
+                other => return Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
             }
         }
         self.wait_for_own_change().await;

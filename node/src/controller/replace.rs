@@ -130,7 +130,7 @@ impl Controller {
         };
         tokio::time::timeout(FENCE_DEADLINE, fenced).await.map_err(|_| {
             ServeError::ClusterNotReady(format!(
-                "node {id} at {address} does not answer, but still counts as up"
+                "node {id} at {address} does not respond, but still counts as up"
             ))
         })
     }

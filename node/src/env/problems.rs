@@ -162,7 +162,7 @@ mod tests {
     async fn a_condition_that_comes_and_goes_is_one_condition() {
         let problems = Problems::default();
         for _ in 0..5 {
-            problems.set("peer:3", "node 3 does not answer");
+            problems.set("peer:3", "node 3 does not respond");
             tokio::time::advance(CALM / 2).await;
             problems.clear("peer:3");
             assert_eq!(problems.texts(), [""; 0]);

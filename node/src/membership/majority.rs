@@ -54,7 +54,7 @@ async fn probe_voters(context: &Context) -> ProbeResults {
 async fn probe(context: &Context, id: u64, address: &str) -> Option<String> {
     match context.peers.probe(address, context.id.0, PROBE_DEADLINE).await {
         Ok(reply) if reply.broker_id == id => None,
-        Ok(reply) => Some(format!("node {} answers there", reply.broker_id)),
+        Ok(reply) => Some(format!("node {} responds there", reply.broker_id)),
         Err(error) => Some(error.to_string()),
     }
 }
@@ -143,10 +143,10 @@ mod tests {
 
     #[test]
     fn the_report_names_each_missing_node_with_address_and_error() {
-        let silent = [(1, "a:1 (no process listens there)"), (2, "b:1 (no answer within 500 ms)")];
+        let silent = [(1, "a:1 (no process listens there)"), (2, "b:1 (no response within 500 ms)")];
         let silent = silent.map(|(id, what)| (id, format!("node {id} at {what}"))).into();
         let text = describe(&ProbeResults { voters: 3, silent });
-        for part in ["3 voters", "node 1 at a:1 (no process", "node 2 at b:1 (no answer", "--join"] {
+        for part in ["3 voters", "node 1 at a:1 (no process", "node 2 at b:1 (no response", "--join"] {
             assert!(text.contains(part), "{part} in {text}");
         }
     }

@@ -172,7 +172,7 @@ impl StoppedNode {
 async fn ask(peers: &Peers, id: u64, address: &str, asker: u64) -> OtherNode {
     let (mut applied, mut is_unidentified) = (0, false);
     let (state, has_majority) = match peers.probe(address, asker, PROBE_DEADLINE).await {
-        Ok(reply) if reply.broker_id != id => (format!("node {} answers there", reply.broker_id), false),
+        Ok(reply) if reply.broker_id != id => (format!("node {} responds there", reply.broker_id), false),
         Ok(reply) => match peers.probe_confirmed(address, asker, CONFIRM_DEADLINE).await {
             Ok(_) => ("runs, and reaches a majority".to_owned(), true),
             Err(_) => {

@@ -88,6 +88,6 @@ pub fn channel(to: &Connect, addr: &str) -> Result<Channel, tonic::transport::Er
 /// Opens a connection to `host:port` within a deadline.
 pub async fn connect(connect: &Connect, addr: &str) -> io::Result<BoxedIo> {
     tokio::time::timeout(CONNECT_TIMEOUT, connect(addr.to_owned())).await.unwrap_or_else(|_| {
-        Err(io::Error::new(io::ErrorKind::TimedOut, "no answer to the connection attempt"))
+        Err(io::Error::new(io::ErrorKind::TimedOut, "no response to the connection attempt"))
     })
 }

@@ -100,7 +100,7 @@ impl Peers {
             reply.map(tonic::Response::into_inner).map_err(|status| ProbeError::Failed(explain(&status)))
         };
         tokio::time::timeout(deadline, call).await.unwrap_or_else(|_| {
-            let why = format!("no answer within {} ms", deadline.as_millis());
+            let why = format!("no response within {} ms", deadline.as_millis());
             Err(match connected.load(Ordering::Relaxed) {
                 true => ProbeError::Failed(why),
                 false => ProbeError::NoAnswer(why),

@@ -257,7 +257,7 @@ fn read_position(text: &str) -> Result<Option<Position>, ServeError> {
         text.split_once(' ').and_then(|(number, name)| Some((Subject::parse(name), number.parse().ok()?)));
     position
         .map(Some)
-        .ok_or_else(|| ServeError::InvalidRequest("`after` is not the `next` of an answer".to_owned()))
+        .ok_or_else(|| ServeError::InvalidRequest("`after` is not the `next` of a response".to_owned()))
 }
 
 impl Page {

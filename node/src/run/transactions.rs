@@ -60,7 +60,7 @@ async fn abort(context: Arc<Context>, aborts: Vec<Command>) {
     let answers = match context.metadata.propose(Command::Batch(aborts.clone()), deadline).await {
         Ok(Response::Batch(answers)) => answers,
         other => {
-            return tracing::debug!(?other, "cannot abort transactions after their time-outs; trying again");
+            return tracing::debug!(?other, "cannot abort transactions after their timeouts; trying again");
         }
     };
     // The others have ended meanwhile.
@@ -72,7 +72,7 @@ async fn abort(context: Arc<Context>, aborts: Vec<Command>) {
         }
     }
     if let Some(first) = ids.first() {
-        tracing::info!(count = ids.len(), ?first, "aborted transactions after their time-outs");
+        tracing::info!(count = ids.len(), ?first, "aborted transactions after their timeouts");
     }
 }
 

@@ -46,7 +46,7 @@ impl Caller {
     /// Returns the newest image, if it can have users and rules.
     pub async fn access_image(&self) -> Result<Arc<Image>, ServeError> {
         let image = self.service.newest_image().await?;
-        check_version(&image, "users and access rules", MetadataVersion::V3).map(|()| image)
+        check_version(&image, "users and ACLs", MetadataVersion::V3).map(|()| image)
     }
 
     /// Proposes a change of users or rules, and waits until this node shows it. The audit log records the change

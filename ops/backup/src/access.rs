@@ -46,7 +46,7 @@ impl AccessBackup {
 }
 
 fn invalid_rule(error: Error) -> Failure {
-    Failure::new(Cause::Other, format_args!("the backup has an access rule that is not valid: {error}"))
+    Failure::new(Cause::Other, format_args!("the backup has an ACL that is not valid: {error}"))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,9 +111,7 @@ pub async fn save_rules(admin: &Admin, report: &mut Report) -> Result<(), Failur
             report.manifest.access.rules = rules.into_iter().map(RuleBackup::from).collect();
             report.manifest.access.subject_rules = subject_rules.into_iter().map(RuleBackup::from).collect();
         }
-        Err(error) if is_refused(&error) => {
-            report.note_refusal(StateKind::AccessRules, "access rules", &error)
-        }
+        Err(error) if is_refused(&error) => report.note_refusal(StateKind::AccessRules, "ACLs", &error),
         Err(error) => return Err(error.into()),
     }
     Ok(())
@@ -214,7 +212,7 @@ pub async fn restore_rules(admin: &Admin, rules: &[AclRule]) -> Result<Vec<Strin
     let warning = refused.first().map(|(rule, error)| {
         format!(
             "{} could not be restored, the first for {} on {} {}: {error}",
-            count(refused.len(), "access rule"),
+            count(refused.len(), "ACL"),
             rule.principal,
             rule.resource,
             rule.pattern()
@@ -229,7 +227,7 @@ pub async fn restore_subject_rules(admin: &Admin, rules: &[SubjectRule]) -> Resu
         match admin.add_subject_acls(some).await {
             Ok(()) => {}
             Err(error) if is_refused(&error) => {
-                let left = count(rules.len() - done, "access rule");
+                let left = count(rules.len() - done, "ACL");
                 return Ok(vec![format!("{left} for subjects could not be restored: {error}")]);
             }
             Err(error) => return Err(error.into()),

@@ -129,7 +129,8 @@ impl CheckedState {
                 }
             }
             if manifest.lacking.iter().any(|name| name == kind.name()) {
-                lacks.push(format!("the backup was taken without the right to read all {}", kind.name()));
+                lacks
+                    .push(format!("the backup was taken without the permission to read all {}", kind.name()));
             }
             report.lacking.extend((!lacks.is_empty()).then(|| kind.name()));
             for warning in remarks.into_iter().chain(lacks) {

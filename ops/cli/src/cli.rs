@@ -40,7 +40,7 @@ pub struct Cli {
 /// Options that every command takes.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// gRPC addresses of nodes, separated by commas; one that answers is enough
+    /// gRPC addresses of nodes, separated by commas; one that responds is enough
     #[arg(
         long,
         global = true,

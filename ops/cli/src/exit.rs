@@ -45,7 +45,7 @@ Exit codes:
     2  the command line or a configuration value is wrong; nothing was done (a node: also if its data directory is a
        copy that another process has replaced)
     3  the topic, group, node, offset, schema or link does not exist
-    4  no node answered in time, or the cluster has no leader; nothing was done, try again
+    4  no node responded in time, or the cluster has no leader; nothing was done, try again
     5  outcome unknown: the operation may or may not have taken effect
     6  refused by the cluster (exists already, too few replicas, not empty, …); nothing was done
     7  the node was removed from its cluster; starting it again does not help

@@ -300,7 +300,7 @@ fn users_log_in_after_a_restore_with_their_rules_and_the_settings_are_back() {
     let said = new.admin(&["--json", "cluster", "restore", &path("without")]);
     assert!(said.contains("1 user could not be restored") && said.contains("add alice with"), "{said}");
     let partial = ["cluster", "restore", &path("of-alice")];
-    new.refuses("admin", ADMIN_PASSWORD, &partial, 8, &["without the right to read all users"]);
+    new.refuses("admin", ADMIN_PASSWORD, &partial, 8, &["without the permission to read all users"]);
     std::fs::remove_file(passwords("whole")).unwrap();
     let restore = ["cluster", "restore", &path("whole")];
     new.refuses("admin", ADMIN_PASSWORD, &restore, 1, &["passwords.json", "--no-passwords"]);

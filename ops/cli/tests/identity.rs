@@ -270,7 +270,7 @@ fn nodes_that_have_all_moved_say_whom_they_miss_and_find_each_other_through_one(
     }
     // Node 1 stops searching once it has a majority, which one of the others is enough for.
     let log = cluster.log(1);
-    assert!((2..=3).any(|id| log.contains(&format!("node {id} answers at"))), "{log}");
+    assert!((2..=3).any(|id| log.contains(&format!("node {id} responds at"))), "{log}");
     assert_eq!(cluster.cli().read("t"), "before\n");
 }
 

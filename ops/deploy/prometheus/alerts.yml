@@ -61,7 +61,7 @@ groups:
         labels: {severity: critical}
         annotations:
           finding: node-down
-          summary: "Node down: {{ $labels.instance }} does not answer"
+          summary: "Node down: {{ $labels.instance }} does not respond"
           description: "Other nodes take over its partitions. Start it. If it stops again, the last line of its log says why. If its disk or machine is lost, run `strandline cluster replace-node`."
 
       - alert: StrandlineNodeNotRegistered
@@ -204,7 +204,7 @@ groups:
         expr: max(strandline_transactions_overdue_seconds) > 30
         labels: {severity: critical}
         annotations:
-          summary: "a transaction is still open {{ $value | humanizeDuration }} after its time-out"
+          summary: "a transaction is still open {{ $value | humanizeDuration }} after its timeout"
           description: "Readers of committed records wait behind it. A transaction can only end while the metadata has a majority: `strandline cluster doctor`, then `strandline txn list`."
 
       - alert: StrandlineTransactionSwept

@@ -186,7 +186,7 @@ test("a user without rights sees why, and gets no errors", async () => {
   assert.deepEqual(await links(page), ["Topics", "Groups", "Schemas"]);
   const dialog = await open(page, "New topic");
   await field(dialog, "Name").fill("theirs");
-  await says(dialog, "You need the right create on topic theirs");
+  await says(dialog, "You need the permission create on topic theirs");
   await field(dialog, "Name").fill("mine");
   await confirm(dialog, "Created topic mine.");
   // The right to create a topic is not the right to see it.
@@ -198,7 +198,7 @@ test("a user without rights sees why, and gets no errors", async () => {
   await page.locator(".record").first().waitFor();
   for (const [name, right] of [["Produce a record", "write"], ["Change settings", "alter-configs"], ["Add partitions", "alter"], ["Delete topic", "delete"]]) {
     await button(page, name).press("Enter");
-    await says(page.locator(".announcements"), `You need the right ${right} on topic orders`);
+    await says(page.locator(".announcements"), `You need the permission ${right} on topic orders`);
     assert.ok(await button(page, name).isDisabled());
   }
   await shot(page, "reader");
@@ -206,7 +206,7 @@ test("a user without rights sees why, and gets no errors", async () => {
   await says(page, "You may not read this topic");
   await go(page, "groups");
   await page.getByRole("link", { name: GROUP }).click();
-  await page.getByTitle(`You need the right read on group ${GROUP}`).waitFor();
+  await page.getByTitle(`You need the permission read on group ${GROUP}`).waitFor();
   await go(page, "access");
   await says(page, "You may not describe the cluster");
   assert.deepEqual([page.refused, await page.getByRole("alert").count()], [[], 0]);
@@ -295,7 +295,7 @@ test("a deletion names records, bytes, readers and the ingest pipeline", async (
   assert.equal((await send("GET", "/v1/topics/orders")).status(), 404);
 });
 
-test("users and access rules are added, changed and removed", async () => {
+test("users and ACLs are added, changed and removed", async () => {
   const user = `eve/${MARKUP}`;
   const rights = async (password) => {
     const response = await send("GET", "/v1/me?topic=shop.orders", undefined, { user, password });
@@ -317,7 +317,7 @@ test("users and access rules are added, changed and removed", async () => {
   await field(dialog, "Name").fill("shop.*");
   for (const operation of ["read", "write"]) await field(dialog, operation).check();
   await shot(admin, "rule");
-  await confirm(dialog, "Added 2 access rules");
+  await confirm(dialog, "Added 2 ACLs");
   assert.deepEqual(await rights(PASSWORD), ["read", "write", "describe"]);
   const remove = `Remove the rule: allow ${user} write on topic shop.*`;
   await button(admin, remove).waitFor();
@@ -332,8 +332,8 @@ test("users and access rules are added, changed and removed", async () => {
   assert.ok(!(await admin.content()).includes(password));
 
   dialog = await open(admin, `Delete user ${user}`);
-  await loses(dialog, "Removes 1 access rule: read on topic shop.*");
-  await confirm(dialog, "and 1 access rule", user);
+  await loses(dialog, "Removes 1 ACL: read on topic shop.*");
+  await confirm(dialog, "and 1 ACL", user);
   assert.equal(await rights(password), 401);
 });
 
@@ -363,7 +363,7 @@ test("an administrator is warned before locking out or deleting the own user", a
   dialog = await open(page, "Remove the rule: allow olga alter on the cluster");
   await loses(dialog, "You lock yourself out");
   await confirm(dialog, "Removed the rule", "olga");
-  await page.getByTitle("You need the right alter on the cluster").first().waitFor();
+  await page.getByTitle("You need the permission alter on the cluster").first().waitFor();
   await page.close();
 });
 
@@ -386,7 +386,7 @@ test("a foreign page changes nothing, neither with a session nor in a cluster wi
   assert.deepEqual((await call("GET", `${unsecured.http(1)}/v1/users`)).users, []);
 
   await admin.goto(`${unsecured.http(1)}/#/access`);
-  await says(admin, "Access rules have no effect");
+  await says(admin, "ACLs have no effect");
   const dialog = await open(admin, "New user");
   await field(dialog, "Name").fill("first");
   await button(dialog, "Generate").click();

@@ -242,11 +242,11 @@ test("the page can be used with the keyboard alone", async () => {
   await until(() => location.hash.startsWith("#/topics/"));
 });
 
-test("the page reports a gateway that does not answer, and recovers", async () => {
+test("the page reports a gateway that does not respond, and recovers", async () => {
   await go("cluster");
   await page.route("**/v1/live", (route) => route.abort());
   process.kill(cluster.pid(1), "SIGKILL");
-  await page.getByText("This gateway does not answer. Reconnecting").waitFor();
+  await page.getByText("This gateway does not respond. Reconnecting").waitFor();
   await page.unroute("**/v1/live");
   await page.waitForSelector(".live.live");
   await until(() => document.querySelector(".banner") === null);

@@ -122,7 +122,7 @@ test("a user who may only read the rules can try a change, and cannot save it", 
   await replace("decimal_comma = true", "decimal_comma = false", viewer);
   await button(viewer, "Try and save…").click();
   await dialog(viewer).getByRole("region", { name: "Dry run" }).waitFor();
-  await dialog(viewer).getByText("You need the right write on topic ingest.rules").waitFor();
+  await dialog(viewer).getByText("You need the permission write on topic ingest.rules").waitFor();
   assert.ok(await button(dialog(viewer), "Save").isDisabled());
   assert.deepEqual(viewer.violations, []);
 });

@@ -49,7 +49,7 @@ try {
   await call("POST", `${http}/api/rules`, { merge: true, document: { webhooks } });
   await call("POST", `${http}/api/events`, [1, 2, 3, 4].map((number) => ({ client: MARKUP, amount: "many", number })));
   const card = (name) => page.getByRole("listitem", { name, exact: true });
-  const rows = page.locator('table[aria-label="Dead end"] tbody tr');
+  const rows = page.locator('table[aria-label="Dead letters"] tbody tr');
   const button = (name) => page.getByRole("button", { name, exact: true });
   await rows.nth(3).waitFor();
   await card("ops").getByText("the receiver answered 500").waitFor();
@@ -70,7 +70,7 @@ try {
   await button("Discard").click();
   await rows.nth(2).waitFor({ state: "detached" });
   await button("Retry all").click();
-  await page.getByText("The dead end is empty").waitFor();
+  await page.getByText("The dead-letter queue is empty").waitFor();
   await button("Send a test to ops").click();
   const delivered = (name, count) => card(name).locator("dl div", { hasText: new RegExp(`^Delivered${count}$`) }).waitFor();
   await delivered("ops", 4);

@@ -170,13 +170,13 @@ impl Admin {
     /// # Errors
     /// `REJECTED` for a subject if the cluster has no schema registry yet.
     pub async fn add_access_rules(&self, rules: &[AccessRule]) -> Result<()> {
-        let answer = self.access("add access rules".to_owned(), Effect::Idempotent, |mut wire| {
+        let answer = self.access("add ACLs".to_owned(), Effect::Idempotent, |mut wire| {
             wire.add_acls(v1::AddAclsRequest { rules: rules.iter().map(AccessRule::wire).collect() })
         });
         match answer.await {
             Err(error) if knows_no_subjects(&error) => Err(Error::new(
                 ErrorKind::Broker(ErrorCode::Rejected),
-                "add access rules: the node runs a release without a schema registry, and has no rules for subjects; \
+                "add ACLs: the node runs a release without a schema registry, and has no rules for subjects; \
                  upgrade all nodes, then run `strandline cluster upgrade`",
             )
             .with_reason(Reason::Unsupported)),
@@ -201,7 +201,7 @@ impl Admin {
     }
 
     pub(super) async fn list_rules(&self, filter: v1::AclRule) -> Result<Vec<AccessRule>> {
-        let answer = self.access("list access rules".to_owned(), Effect::ReadOnly, |mut wire| {
+        let answer = self.access("list ACLs".to_owned(), Effect::ReadOnly, |mut wire| {
             wire.list_acls(v1::ListAclsRequest { filter: Some(filter.clone()) })
         });
         selected(answer.await.map(|answer| answer.rules))
@@ -212,7 +212,7 @@ impl Admin {
         filters: Vec<v1::AclRule>,
         dry_run: bool,
     ) -> Result<Vec<AccessRule>> {
-        let answer = self.access("remove access rules".to_owned(), Effect::Idempotent, |mut wire| {
+        let answer = self.access("remove ACLs".to_owned(), Effect::Idempotent, |mut wire| {
             wire.remove_acls(v1::RemoveAclsRequest { filters: filters.clone(), dry_run })
         });
         Ok(answer.await?.removed.into_iter().filter_map(AccessRule::parse).collect())

@@ -27,7 +27,7 @@ impl Drop for Sender {
             for (batch, verdict) in self.queues[slot].window.drain() {
                 let error = match verdict {
                     Verdict::Indeterminate => {
-                        Error::indeterminate("the producer ended before the broker answered")
+                        Error::indeterminate("the producer ended before the broker responded")
                     }
                     _ => Error::closed("producer"),
                 };
@@ -60,7 +60,7 @@ impl Sender {
         }
         let Some(client) = self.client.for_new_runtime() else { return };
         let now = Instant::now();
-        let error = Error::indeterminate("the runtime ended before the broker answered");
+        let error = Error::indeterminate("the runtime ended before the broker responded");
         for stream in std::mem::take(&mut self.streams).into_values() {
             for sent in stream.into_outstanding().iter().flatten() {
                 self.settle(sent, Answer::Lost(&error), now);

@@ -273,7 +273,7 @@ impl TransactionalId {
             Some(Identity { id: identity.producer_id, epoch: i16::try_from(identity.producer_epoch).ok()? })
         });
         identity.ok_or_else(|| {
-            Error::protocol("the broker's answer has no valid producer id and epoch").with_possible_effect()
+            Error::protocol("the broker's response has no valid producer id and epoch").with_possible_effect()
         })
     }
 }

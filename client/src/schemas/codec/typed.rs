@@ -153,7 +153,7 @@ impl<T: Serialize + ?Sized> Serializer<T> {
             Err(_) => {
                 tracing::warn!(
                     topic,
-                    "the registry did not answer within {REFRESH_WAIT:?}; keeping the schema"
+                    "the registry did not respond within {REFRESH_WAIT:?}; keeping the schema"
                 );
                 Ok(previous)
             }

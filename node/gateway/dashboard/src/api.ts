@@ -54,7 +54,7 @@ export async function request<T>(path: string, init: RequestInit = {}): Promise<
     text = await response.text();
   } catch (error) {
     if (init.signal?.aborted) throw error;
-    const message = timeout.aborted ? `no answer within ${TIMEOUT_MS / 1000} s` : "the gateway does not answer";
+    const message = timeout.aborted ? `no response within ${TIMEOUT_MS / 1000} s` : "the gateway does not respond";
     throw new Problem(0, message, "Check that the node that serves this page is running. The other nodes serve the same dashboard.");
   }
   if (response.status === 401) logIn();

@@ -80,14 +80,14 @@ function Banner({ live }: { live: Live }) {
   if (live.status === "lost") {
     return (
       <div className="banner bad" role="alert">
-        This gateway does not answer. Reconnecting; the data shown may be out of date.
+        This gateway does not respond. Reconnecting; the data shown may be out of date.
       </div>
     );
   }
   if (live.cluster !== null && !live.cluster.reachable) {
     return (
       <div className="banner bad" role="alert">
-        No node answers this gateway. Retrying; the cluster data shown may be out of date.
+        No node responds to this gateway. Retrying; the cluster data shown may be out of date.
       </div>
     );
   }

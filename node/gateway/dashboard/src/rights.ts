@@ -73,7 +73,7 @@ export function useRights(resource: "cluster" | "topic" | "group" = "cluster", n
   const what = resource === "cluster" ? "the cluster" : `${resource} ${name}`;
   const refusal = (operation: Operation) => {
     if (may(operation)) return undefined;
-    return me === undefined ? "Checking your rights" : `You need the right ${operation} on ${what}`;
+    return me === undefined ? "Checking your permissions" : `You need the permission ${operation} on ${what}`;
   };
   return { known: me !== undefined, me: me ?? undefined, may, refusal };
 }

@@ -47,7 +47,7 @@ async fn commit(transaction: Transaction, records: Vec<Draft>) -> Result<Vec<Del
 
 fn problem(app: &App, topic: &str, error: Error) -> Problem {
     if error.may_have_happened() {
-        let detail = format!("the commit got no answer: {error}");
+        let detail = format!("the commit got no response: {error}");
         return Problem::new(StatusCode::GATEWAY_TIMEOUT, "outcome-unknown", detail)
             .hint("either all events were written or none; check before you repeat the request")
             .may_have_happened(true);

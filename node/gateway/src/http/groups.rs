@@ -347,7 +347,7 @@ pub(super) fn encoded(text: &str) -> String {
     get,
     path = "/v1/groups/{group}/consumers/{consumer}/records",
     tag = "groups",
-    params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the answer to the join request"), PollParams),
+    params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the response to the join request"), PollParams),
     responses(
         (status = 200, description = "Events of the partitions assigned to the consumer", body = PollResponse)
     )
@@ -453,7 +453,7 @@ async fn decode_record(
     post,
     path = "/v1/groups/{group}/consumers/{consumer}/offsets",
     tag = "groups",
-    params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the answer to the join request")),
+    params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the response to the join request")),
     request_body(content = Offsets),
     responses((status = 200, description = "The committed offsets", body = Offsets))
 )]
@@ -488,7 +488,7 @@ pub(crate) async fn commit(
     delete,
     path = "/v1/groups/{group}/consumers/{consumer}",
     tag = "groups",
-    params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the answer to the join request")),
+    params(("group" = String, Path, description = "Name of the group"), ("consumer" = String, Path, description = "Id from the response to the join request")),
     responses((status = 204, description = "Left"))
 )]
 pub(crate) async fn leave(

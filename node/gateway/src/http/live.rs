@@ -317,7 +317,7 @@ fn size(size: Option<usize>) -> Result<usize, Problem> {
 
 async fn query<T>(app: &AppState, read: impl Fn(&ClusterView) -> T) -> Result<T, Problem> {
     app.live.query(read).await.ok_or_else(|| {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-unreachable", "no node has answered yet")
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-unreachable", "no node has responded yet")
             .hint("try again in a moment")
             .retry_after(SOON)
     })

@@ -133,10 +133,10 @@ pub(crate) struct BatchProduceResult {
     post,
     path = "/produce",
     tag = "events",
-    params(ProduceParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)),
+    params(ProduceParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the response to the first attempt", min_length = 1, max_length = 255)),
     request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (Vec<u8> = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"), (Vec<u8> = "application/gzip"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
     responses(
-        (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult)
+        (status = 200, description = "Written, and on disk on every in-sync replica. The response to a batch has `results`, in the order of the events", body = ProduceResult)
     )
 )]
 pub(crate) async fn produce(
@@ -159,10 +159,10 @@ pub(crate) async fn produce(
     post,
     path = "/v1/topics/{topic}/records",
     tag = "events",
-    params(("topic" = String, Path, description = "Name of the topic"), RecordsParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)),
+    params(("topic" = String, Path, description = "Name of the topic"), RecordsParams, ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the response to the first attempt", min_length = 1, max_length = 255)),
     request_body(content((Event = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (Vec<u8> = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"), (Vec<u8> = "application/gzip"), (serde_json::Value = "application/cloudevents+json"), (Vec<serde_json::Value> = "application/cloudevents-batch+json"))),
     responses(
-        (status = 200, description = "Written, and on disk on every in-sync replica. The answer to a batch has `results`, in the order of the events", body = ProduceResult)
+        (status = 200, description = "Written, and on disk on every in-sync replica. The response to a batch has `results`, in the order of the events", body = ProduceResult)
     )
 )]
 pub(crate) async fn produce_to(

@@ -11,8 +11,7 @@ pub(crate) const FRESH: Duration = Duration::from_secs(1);
 /// Time to wait for the cluster; longer than an election.
 const PATIENCE: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_millis(200);
-const MAY_NOT_DESCRIBE: &str =
-    "the gateway's own user needs this right: strandline acl add --user GATEWAY --cluster --allow describe";
+const MAY_NOT_DESCRIBE: &str = "the gateway's own user needs this permission: strandline acl add --user GATEWAY --cluster --allow describe";
 const CHECK_ADDRESSES: &str = "give the gateway a listener whose advertised addresses it can reach; `strandline cluster doctor` checks them";
 
 /// Why the cluster cannot serve this gateway, and what to do.
@@ -50,19 +49,19 @@ impl Readiness {
 async fn agreement(client: &Client, patient: bool) -> Result<(), NotReady> {
     let no_majority =
         |why| NotReady { why, hint: "a majority of the nodes must be running; try again in a moment" };
-    let mut last = no_majority(format!("no node answered within {PATIENCE:?}"));
+    let mut last = no_majority(format!("no node responded within {PATIENCE:?}"));
     let agreed = async {
         loop {
             match client.admin().cluster_status().await {
                 Ok(status) if status.confirmed => {
                     let unreachable = |why| NotReady { why, hint: CHECK_ADDRESSES };
                     last = unreachable(format!(
-                        "no node answered at its advertised address within {PATIENCE:?}"
+                        "no node responded at its advertised address within {PATIENCE:?}"
                     ));
                     match reach_any(client, &status.brokers).await {
                         Ok(()) => return Ok(()),
                         Err(error) => {
-                            last = unreachable(format!("no node answers at its advertised address: {error}"))
+                            last = unreachable(format!("no node responds at its advertised address: {error}"))
                         }
                     }
                 }

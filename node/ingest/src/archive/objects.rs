@@ -58,7 +58,7 @@ impl Objects {
         let why = match tokio::time::timeout(TIMEOUT, call).await {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {TIMEOUT:?}"),
+            Err(_) => format!("no response within {TIMEOUT:?}"),
         };
         Err(ArchiveError::Unavailable(format!(
             "cannot {verb} {path} in the archive {}: {why}",

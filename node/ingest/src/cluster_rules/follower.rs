@@ -198,7 +198,7 @@ impl Follower {
         // A copy, so that a slow change does not hold up the lease.
         let mut topic =
             timeout(SYNC_TIMEOUT, self.reader.lock()).await.map_err(|_| no_answer())?.topic.clone();
-        let late = |_| Err(RulesError::Unconfirmed(format!("no answer within {CHANGE_TIMEOUT:?}")));
+        let late = |_| Err(RulesError::Unconfirmed(format!("no response within {CHANGE_TIMEOUT:?}")));
         let (revision, _) = timeout(CHANGE_TIMEOUT, topic.change(proposal)).await.unwrap_or_else(late)?;
         if self.sync().await.is_err() {
             self.outcome.lock().valid_until = None;
@@ -234,7 +234,7 @@ impl Follower {
     pub(crate) async fn remove(&self, removals: Vec<Removal>) -> Result<(), RulesError> {
         let mut topic =
             timeout(SYNC_TIMEOUT, self.reader.lock()).await.map_err(|_| no_answer())?.topic.clone();
-        let late = |_| Err(RulesError::Unconfirmed(format!("no answer within {CHANGE_TIMEOUT:?}")));
+        let late = |_| Err(RulesError::Unconfirmed(format!("no response within {CHANGE_TIMEOUT:?}")));
         timeout(CHANGE_TIMEOUT, topic.remove(removals)).await.unwrap_or_else(late)?;
         self.sync().await.map(drop).map_err(|error| RulesError::Unconfirmed(error.to_string()))
     }
@@ -432,7 +432,7 @@ impl Outcome {
 }
 
 fn no_answer() -> RulesError {
-    RulesError::Unavailable(format!("the topic {RULES} does not answer, so the current rules are unknown"))
+    RulesError::Unavailable(format!("the topic {RULES} does not respond, so the current rules are unknown"))
 }
 
 #[cfg(test)]

@@ -282,7 +282,7 @@ impl RulesTopic {
         };
         tokio::time::timeout(START_TIMEOUT, ends).await.map_err(|_| {
             RulesError::Unavailable(format!(
-                "a partition of {EVENTS} did not answer within {START_TIMEOUT:?}"
+                "a partition of {EVENTS} did not respond within {START_TIMEOUT:?}"
             ))
         })??;
         start.time_ms = self.client.now_ms();

@@ -55,7 +55,7 @@ const KNOWN: &[&str] = &[
         ("topBy" = Option<String>, Query, description = "What makes a group large: `count` (default) or `sum`"),
         ("distinctClients" = Option<bool>, Query, description = "Adds the number of distinct clients"),
         ("percentiles" = Option<String>, Query, description = "Adds percentiles of the amounts, such as `50,95,99.9`"),
-        ("compare" = Option<String>, Query, description = "`previous` adds the figures of the period before"),
+        ("compare" = Option<String>, Query, description = "`previous` adds the results of the period before"),
         ("format" = Option<String>, Query,
             description = "`json` (default), `csv`, or `csv-semicolon` for spreadsheets with a decimal comma"),
     ),

@@ -322,7 +322,7 @@ async fn range(ingest: &Ingest, parameters: &Parameters) -> Result<Range<i64>, P
 
 /// Runs a call to the archive with a deadline, and converts its error.
 async fn within<T>(scope: &Scope, call: impl Future<Output = Result<T, ArchiveError>>) -> Result<T, Problem> {
-    let late = |_| unavailable(format!("the archive did not answer within {TIMEOUT:?}"));
+    let late = |_| unavailable(format!("the archive did not respond within {TIMEOUT:?}"));
     tokio::time::timeout(TIMEOUT, call).await.map_err(late)?.map_err(|error| match error {
         ArchiveError::NotFound(why) => Problem::new(StatusCode::NOT_FOUND, "not-archived", why),
         ArchiveError::Refused(why) => Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "restore-refused", why),

@@ -206,7 +206,7 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
         ("dryRun" = Option<bool>, Query, description = "Show the outcome, and write nothing"),
         ("upload" = Option<bool>, Query, description = "Make JSON an upload that can be taken back; a table always is one"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for these events; only in development mode"),
-        ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)
+        ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the response to the first attempt", min_length = 1, max_length = 255)
     ),
     request_body(content((serde_json::Value = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (Vec<u8> = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"), (Vec<u8> = "application/gzip")), description = "One JSON object, an array of them, JSON Lines, CSV with a header, or a workbook"),
     responses(
@@ -408,7 +408,7 @@ struct Position {
     params(
         ("tenant" = Option<String>, Query, description = "The tenant; by default the caller's own, or for operators the one that each event names"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for this event; only in development mode"),
-        ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the answer to the first attempt", min_length = 1, max_length = 255)
+        ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the response to the first attempt", min_length = 1, max_length = 255)
     ),
     request_body(content = serde_json::Value, description = "One JSON object"),
     responses(

@@ -133,7 +133,7 @@ const fn policy(
 pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("too-many-events", "413: the request has too many events; split it"),
     ("details-expired", "422: the period cuts a minute whose events have expired; use whole minutes"),
-    ("too-many-groups", "422: the answer would be too large; restrict the period, client or metric"),
+    ("too-many-groups", "422: the response would be too large; restrict the period, client or metric"),
     ("too-many-points", "422: the series would be too long; `interval` names an interval that fits"),
     ("too-many-streams", "429: the gateway or the tenant has the maximum number of event streams"),
     ("no-tenant", "403: the caller may use its own tenant's events, and the rules give it no tenant"),

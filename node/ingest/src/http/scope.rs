@@ -110,7 +110,9 @@ fn tenant_of(
         Some(other) if other != own => Err(Problem::new(
             StatusCode::FORBIDDEN,
             "other-tenant",
-            format!("the caller belongs to the tenant '{own}' and has no right to the events of '{other}'"),
+            format!(
+                "the caller belongs to the tenant '{own}' and has no permission for the events of '{other}'"
+            ),
         )
         .hint("leave out the parameter tenant")),
         _ => Ok(own),

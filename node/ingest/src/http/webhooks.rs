@@ -157,7 +157,7 @@ fn no_message(id: &str, place: &str) -> Problem {
 
 fn counted(count: usize, id: Option<&str>) -> Result<Json<CountAnswer>, Problem> {
     match id {
-        Some(id) if count == 0 => Err(no_message(id, "in the dead end")),
+        Some(id) if count == 0 => Err(no_message(id, "in the dead-letter queue")),
         _ => Ok(Json(CountAnswer { count })),
     }
 }

@@ -172,7 +172,7 @@ impl SchemaChecks {
         });
         let answer = tokio::time::timeout(TIMEOUT, usable).await;
         let answer = answer.map_err(|_| {
-            unchecked(format!("no answer within {TIMEOUT:?}, from the registry or from a busy gateway"))
+            unchecked(format!("no response within {TIMEOUT:?}, from the registry or from a busy gateway"))
         })?;
         let resolved = answer.map_err(unchecked)?;
         let mut slot = cached.schema.lock();

@@ -240,13 +240,13 @@ pub enum StoreError {
     #[error("the store is unavailable: {0}")]
     OutOfOrder(String),
     /// The operation timed out. A smaller one may succeed.
-    #[error("the store did not answer within {0:?}")]
+    #[error("the store did not respond within {0:?}")]
     Late(Duration),
     /// The answer would have more than [`MAX_GROUPS`] groups.
-    #[error("the answer has more than {MAX_GROUPS} groups")]
+    #[error("the response has more than {MAX_GROUPS} groups")]
     TooManyGroups,
     /// The answer would have more than [`MAX_POINTS`] points.
-    #[error("the answer has more than {MAX_POINTS} points (groups times intervals)")]
+    #[error("the response has more than {MAX_POINTS} points (groups times intervals)")]
     TooManyPoints,
     /// An edge of a range cuts a minute whose events have expired, so only whole minutes can be aggregated.
     #[error(

@@ -105,7 +105,7 @@ impl Sample {
             }
             Ok(Err(error)) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => Ok(None),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("the cluster did not answer within {CLUSTER_TIMEOUT:?}")),
+            Err(_) => Err(format!("the cluster did not respond within {CLUSTER_TIMEOUT:?}")),
         }
     }
 

@@ -12,7 +12,7 @@ pub(crate) const ATTEMPTS: Metric = Metric::counter(
 pub(crate) const MESSAGES: Metric = Metric::gauge(
     "strandline_ingest_webhook_messages",
     &["webhook", "state"],
-    "Undelivered messages of a webhook: pending, or dead (in the dead end); the same on every gateway",
+    "Undelivered messages of a webhook: pending, or dead (in the dead-letter queue); the same on every gateway",
 );
 pub(crate) const UP: Metric = Metric::gauge(
     "strandline_ingest_webhook_up",

@@ -121,7 +121,7 @@ impl AccessFront {
             Ok(()) => Ok(removed),
             Err(error) if user.is_none() => Err(error),
             Err(error) => Err(ServeError::ProposalUnknown(format!(
-                "{name} can no longer log in, but the access rules may still be there: {error}; run the command again"
+                "{name} can no longer log in, but the ACLs may still be there: {error}; run the command again"
             ))),
         }
     }
@@ -411,7 +411,7 @@ fn wire(acl: &Acl) -> AclRule {
 
 /// Reads a rule to be added, which must be complete.
 fn parse(rule: &AclRule) -> Result<Acl, ServeError> {
-    let missing = |what: &str| ServeError::InvalidRequest(format!("an access rule needs {what}"));
+    let missing = |what: &str| ServeError::InvalidRequest(format!("an ACL needs {what}"));
     let resource = resource(rule.resource()).ok_or_else(|| missing("a kind of resource"))?;
     let pattern = match rule.pattern() {
         AclPattern::Literal => PatternType::Literal,

@@ -116,7 +116,7 @@ async fn report_of(context: &Context, address: &str, figures: bool) -> Result<No
             Err("it runs a release that does not report about itself".to_owned())
         }
         Ok(Err(status)) => Err(format!("no connection to {address}: {}", status.message())),
-        Err(_) => Err(format!("no answer from {address} within {} ms", REPORT_DEADLINE.as_millis())),
+        Err(_) => Err(format!("no response from {address} within {} ms", REPORT_DEADLINE.as_millis())),
     }
 }
 

@@ -41,7 +41,7 @@ pub enum Refusal {
     #[error("its transactional id was used through another connection, so its request may be a late copy")]
     Late,
     /// A bug in this program.
-    #[error("the answer to {key:?} {version} cannot be encoded: {error}")]
+    #[error("the response to {key:?} {version} cannot be encoded: {error}")]
     Encode { key: ApiKey, version: i16, error: String },
 }
 

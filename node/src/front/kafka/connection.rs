@@ -60,7 +60,7 @@ enum End {
     Late(CloseReason),
     #[error("a request with acks=0 failed")]
     Unanswerable,
-    #[error("the answers could not be written: {0}")]
+    #[error("the responses could not be written: {0}")]
     Write(std::io::Error),
 }
 

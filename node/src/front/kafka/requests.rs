@@ -326,7 +326,7 @@ pub fn find(key: i16) -> Option<&'static Served> {
 /// The tables of rights and of versions in `ops/docs/develop/kafka.md`, with an empty line between them. A test compares
 /// the page with them; `cargo xtask fix` rewrites them.
 pub fn kafka_tables() -> String {
-    let mut rights = String::from("| request | rights | |\n|---|---|---|\n");
+    let mut rights = String::from("| request | permissions | |\n|---|---|---|\n");
     let mut versions = String::from("| request | key | versions |\n|---|---|---|\n");
     for served in SERVED {
         let needed: Vec<String> = served.rights.iter().map(|(what, on)| format!("{what:?} {on:?}")).collect();

@@ -130,7 +130,7 @@ table! {
     TRANSACTIONS_OLDEST = gauge("strandline_transactions_oldest_seconds", &[],
         "Age of the oldest open transaction of the cluster");
     TRANSACTIONS_OVERDUE = gauge("strandline_transactions_overdue_seconds", &[],
-        "Longest time for which an open transaction of the cluster has been past its time-out");
+        "Longest time for which an open transaction of the cluster has been past its timeout");
     TRANSACTIONS_ENDED = counter("strandline_transactions_ended_total", &["outcome", "reason"],
         "Transactions ended through this node, by outcome (committed or aborted) and reason: client, timeout, fence or operator");
     TRANSACTIONS_END = histogram("strandline_transactions_end_seconds", &[],
@@ -150,7 +150,7 @@ table! {
     LINK_UNMEASURED = gauge("strandline_link_unmeasured_partitions", &["link"],
         "Partitions led by this node whose lag in seconds is not known yet");
     LINK_PROBLEMS = gauge("strandline_link_problems", &["link"],
-        "Problems of a link that this node sees, such as an unreachable broker or a missing right");
+        "Problems of a link that this node sees, such as an unreachable broker or a missing permission");
     LINK_BYTES = counter("strandline_link_bytes_total", &["link", "direction"],
         "Bytes of record batches copied from the other cluster (in) and back to it (out)");
     LINK_CUT = counter("strandline_link_cut_records_total", &["link"],

@@ -88,7 +88,7 @@ pub(super) async fn ask<A: DeserializeOwned>(
     let answer = postcard::from_bytes(&answer);
     answer
         .map(Some)
-        .map_err(|error| Failure::Lasting(format!("the other cluster's answer is not valid: {error}")))
+        .map_err(|error| Failure::Lasting(format!("the other cluster's response is not valid: {error}")))
 }
 
 async fn exchange(round: &Round<'_>, question: Question) -> Result<Option<Bytes>, RemoteError> {

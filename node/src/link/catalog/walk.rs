@@ -111,7 +111,7 @@ impl<'a> Walk<'a> {
             return Ok(());
         }
         Err(Failure::Lasting(
-            "both clusters have the same role, so users, access rules, quotas and schemas are not copied; run \
+            "both clusters have the same role, so users, ACLs, quotas and schemas are not copied; run \
              `strandline mirror rejoin` after a promotion, otherwise `strandline mirror switch`"
                 .to_owned(),
         ))

@@ -20,7 +20,7 @@ impl Survey<'_> {
         let mut groups = BTreeMap::new();
         let parts = [
             ("the groups", "Describe", true, self.groups(&mut groups).await),
-            ("the access rules", "Describe", true, self.rules(&groups).await),
+            ("the ACLs", "Describe", true, self.rules(&groups).await),
             ("the quotas", "DescribeConfigs", false, self.quotas().await),
             ("the brokers' settings", "DescribeConfigs", false, self.logins().await),
             match self.link.kind {
@@ -104,7 +104,7 @@ impl Survey<'_> {
         }
         if !unruled.is_empty() {
             let message = format!(
-                "no access rule allows the use of {}; the other cluster may need none ({ALLOW_EVERYONE}), but this one does",
+                "no ACL allows the use of {}; the other cluster may need none ({ALLOW_EVERYONE}), but this one does",
                 some_of(&unruled)
             );
             self.obstacle(
@@ -122,12 +122,12 @@ impl Survey<'_> {
         let copied = rules.usable.iter().filter(|rule| is_copied(&self.image, self.link, rule)).count();
         self.result.access_rules = copied as u32;
         if copied > 0 && !self.context.access.rules_apply() {
-            let message = "access rules would be copied, but this cluster does not enforce rules";
+            let message = "ACLs would be copied, but this cluster does not enforce rules";
             self.obstacle("no-authorizer", message, "set authorizer.enable on every node");
         }
         if !rules.unusable.is_empty() {
             let shown: Vec<_> = rules.unusable.iter().map(|(shown, _)| shown).collect();
-            let message = format!("these access rules are not copied: {}", some_of(&shown));
+            let message = format!("these ACLs are not copied: {}", some_of(&shown));
             let remedy = "rules here name User: principals and single IP addresses, and no delegation tokens; add \
                           replacements here";
             match rules.unusable.iter().any(|(_, denies)| *denies) {

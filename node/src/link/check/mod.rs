@@ -107,7 +107,7 @@ fn speed(link: &Link) -> u64 {
 }
 
 async fn reach(remote: &Remote, topics: Option<&[&str]>) -> Result<Metadata, String> {
-    let late = |_| format!("no broker has answered within {} s", REACH_TIMEOUT.as_secs());
+    let late = |_| format!("no broker has responded within {} s", REACH_TIMEOUT.as_secs());
     timeout(REACH_TIMEOUT, remote.metadata(topics)).await.map_err(late)?.map_err(|error| error.to_string())
 }
 
@@ -124,7 +124,7 @@ pub async fn cluster(links: &Links, link: &Link) -> LinkCheck {
     if timeout(SURVEY_TIMEOUT, Box::pin(survey.run())).await.is_err() {
         survey.incomplete(
             "some things",
-            format_args!("the answers took more than {} s", SURVEY_TIMEOUT.as_secs()),
+            format_args!("the responses took more than {} s", SURVEY_TIMEOUT.as_secs()),
         );
     }
     let mut result = survey.result;
@@ -144,7 +144,7 @@ pub async fn node(links: &Links, link: &Link) -> LinkCheckNode {
             let attempts = futures::stream::iter(there.brokers).map(|(id, address)| async move {
                 match tokio::time::timeout_at(deadline, remote.connect(id)).await {
                     Ok(connected) => connected.err().map(|error| format!("broker {id}: {error}")),
-                    Err(_) => Some(format!("broker {id}: {address} has not answered in time")),
+                    Err(_) => Some(format!("broker {id}: {address} has not responded in time")),
                 }
             });
             let failures: Vec<_> = attempts.buffered(BROKERS_AT_ONCE).collect().await;

@@ -66,7 +66,7 @@ impl Survey<'_> {
         compacted: &[&str],
     ) -> Result<(), RemoteError> {
         let Some(rights) = Rights::ask(self.remote, names).await? else {
-            let message = "the brokers do not tell the rights of the link's user, so those for the way back are not checked";
+            let message = "the brokers do not tell the permissions of the link's user, so those for the way back are not checked";
             self.remark("unknown-rights", message, "rehearse the way back on a topic of its own");
             return Ok(());
         };

@@ -48,7 +48,7 @@ impl Survey<'_> {
         self.measure(&names, &compacted).await;
         self.judge_settings(&described);
         if let Err(error) = self.judge_rights(&names, &compacted).await {
-            self.incomplete("the rights on topics", error);
+            self.incomplete("the permissions on topics", error);
         }
     }
 
@@ -130,7 +130,7 @@ impl Survey<'_> {
             self.result.topics.push(sum);
         }
         if !offline.is_empty() {
-            let message = format!("the leaders of these partitions do not answer: {}", some_of(&offline));
+            let message = format!("the leaders of these partitions do not respond: {}", some_of(&offline));
             self.obstacle("offline-partition", message, "start their brokers; the copy waits for them");
         }
         if sizes.is_empty() {

@@ -59,7 +59,7 @@ pub fn lacks<'a>(
             timeout(DEADLINE, groups::differences(links, image, link, named)),
         )
         .await;
-        let late = |what| unknown(what, format!("the other cluster has not answered within {DEADLINE:?}"));
+        let late = |what| unknown(what, format!("the other cluster has not responded within {DEADLINE:?}"));
         let mut found = match of_topics {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => return vec![unknown("the topics", error)],
@@ -72,7 +72,7 @@ pub fn lacks<'a>(
                     .into_iter()
                     .map(|(kind, text)| LinkLack { there: kind == "role", ..passing(Kind::State, "", text) }),
             ),
-            Err(_) => found.push(late("the settings and rights")),
+            Err(_) => found.push(late("the settings and permissions")),
         }
         match offsets {
             Ok(Ok(offsets)) => found.extend(

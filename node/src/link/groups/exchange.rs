@@ -47,7 +47,7 @@ pub enum Unequal {
     MembersOnBoth,
     #[error("it has moved here, but has members on the other cluster, so each side keeps its own offsets")]
     MembersThere,
-    #[error("the other cluster did not answer in time")]
+    #[error("the other cluster did not respond in time")]
     NoAnswer,
     #[error(transparent)]
     Remote(#[from] RemoteError),

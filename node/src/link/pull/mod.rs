@@ -188,7 +188,7 @@ impl Puller {
         let rest = if self.link().is_none_or(|link| link.paused) {
             Some("the link is paused")
         } else {
-            self.lacks_disk().then_some("the disk of the leader is nearly full or does not answer")
+            self.lacks_disk().then_some("the disk of the leader is nearly full or does not respond")
         };
         let mut all_lead = true;
         for copy in self.copies() {

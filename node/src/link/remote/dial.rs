@@ -56,7 +56,7 @@ impl Dialer {
         let plain =
             tokio::time::timeout(CONNECT_TIMEOUT, self.context.env.connect()(address.to_owned())).await;
         let plain = plain
-            .map_err(|_| RemoteError::unreachable(address, "no answer to the connection attempt"))?
+            .map_err(|_| RemoteError::unreachable(address, "no response to the connection attempt"))?
             .map_err(|error| RemoteError::unreachable(address, error))?;
         let Some(connector) = connector else { return Ok((Box::new(plain), credentials)) };
         match connector.connect(server_name(address), plain).await {

@@ -48,9 +48,9 @@ impl Tokens {
         let asked = Instant::now();
         let answer = context.access.post_form(url, &login, form, ANSWER_BYTES_MAX);
         let answer = tokio::time::timeout(TIMEOUT, answer).await;
-        let answer = answer.map_err(|_| format!("{address} did not answer within {TIMEOUT:?}"))??;
+        let answer = answer.map_err(|_| format!("{address} did not respond within {TIMEOUT:?}"))??;
         let (token, reuse) =
-            parse(&answer).ok_or_else(|| format!("the answer of {address} has no access_token"))?;
+            parse(&answer).ok_or_else(|| format!("the response of {address} has no access_token"))?;
         *last = Some((token.clone(), asked + reuse));
         Ok(token)
     }

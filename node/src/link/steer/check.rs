@@ -17,7 +17,7 @@ pub async fn gather(
         futures::future::join(Box::pin(check::cluster(links, &link)), of_nodes).await;
     let silent = silent.into_iter().map(|node_id| v1::LinkCheckNode {
         node_id,
-        unreachable: vec!["the node itself does not answer".to_owned()],
+        unreachable: vec!["the node itself does not respond".to_owned()],
         ..Default::default()
     });
     let mut all: Vec<_> = answers.into_iter().map(|(_, node)| node).chain(silent).collect();

@@ -52,7 +52,7 @@ pub async fn ask<A: Message + Default>(
     };
     let failed = |why: &str| match kind {
         Kind::AddStrays => ServeError::WriteFailed(format!("node {node} has not added the records: {why}")),
-        _ => ServeError::ClusterNotReady(format!("node {node} cannot answer: {why}")),
+        _ => ServeError::ClusterNotReady(format!("node {node} cannot respond: {why}")),
     };
     match tokio::time::timeout(deadline, asked).await {
         Ok(Ok(answer)) => A::decode(answer).map_err(|error| failed(&error.to_string())),
@@ -79,7 +79,7 @@ pub async fn ask_all<A: Message + Default>(
                 return (id, None);
             }
             let answer = ask(links, image, id, kind, request).await;
-            (id, answer.inspect_err(|error| tracing::debug!(%error, "no answer about links")).ok())
+            (id, answer.inspect_err(|error| tracing::debug!(%error, "no response about links")).ok())
         });
     }
     let (mut answers, mut silent) = (Vec::new(), Vec::new());
@@ -97,7 +97,7 @@ pub fn answer(links: &Arc<Links>, call: LinkCall) -> BoxFuture<'_, Result<Bytes,
     Box::pin(async move {
         let context = &links.context;
         if call.broker_id != context.id.0 || call.cluster_id != cluster_id(&context.image()) {
-            return Err(Status::unavailable("another node answers at its address"));
+            return Err(Status::unavailable("another node responds at its address"));
         }
         dispatch(links, call).await.map(Bytes::from).map_err(|error| match error {
             ServeError::LinkRefused(_)

@@ -184,7 +184,7 @@ fn learn_addresses(context: &Context, ours: &[&Answer]) {
         if known.is_some_and(|known| known != address) && context.raft.learn_address(reply.broker_id, address)
         {
             tracing::info!(
-                "node {} answers at {address}; the metadata still has its old address {}",
+                "node {} responds at {address}; the metadata still has its old address {}",
                 reply.broker_id,
                 known.map_or("", String::as_str)
             );

@@ -86,7 +86,7 @@ fn check_reply(
 ) -> Result<Listed, RunError> {
     if reply.broker_id != id {
         return Err(RunError::Config(format!(
-            "form.cluster says that node {id} is at {addr}, but node {} answers there",
+            "form.cluster says that node {id} is at {addr}, but node {} responds there",
             reply.broker_id
         )));
     }

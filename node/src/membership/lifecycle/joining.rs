@@ -104,7 +104,7 @@ pub async fn join(context: &Arc<Context>, gate: &RaftGate, members: &[String]) -
                 (asked, target) = next_member(members, asked);
             }
             Err(_) => {
-                last = "no answer".to_owned();
+                last = "no response".to_owned();
                 (asked, target) = next_member(members, asked);
             }
         }

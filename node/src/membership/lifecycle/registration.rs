@@ -90,7 +90,7 @@ async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option
     let epoch = match context.metadata.propose(command, REGISTER_DEADLINE).await {
         Ok(Response::Registered { epoch }) => epoch,
         Ok(other) => {
-            return Err(RunError::Raft(format!("unexpected answer to a registration: {other:?}")));
+            return Err(RunError::Raft(format!("unexpected response to a registration: {other:?}")));
         }
         Err(ServeError::Rejected(Rejection::WrongDirectory { .. })) => {
             return Err(RunError::WipedNode { id: context.id, cluster: cluster_id.to_string() });

@@ -101,7 +101,7 @@ fn certificate(why: &CertificateError, other: Other) -> Cause {
             };
             Cause::new(
                 "authority",
-                format!("the certificate of {the} is from an authority that is not in this node's {key}"),
+                format!("the certificate of {the} is from a CA that is not in this node's {key}"),
             )
         }
         CertificateError::NotValidForNameContext { presented, .. } => {
@@ -133,7 +133,7 @@ fn refused(alert: AlertDescription, other: Other) -> Cause {
     let the = other.the();
     let text = match alert {
         AlertDescription::UnknownCA => format!(
-            "{the} does not trust the authority of this node's certificate; give it the content of tls.ca.file"
+            "{the} does not trust the CA of this node's certificate; give it the content of tls.ca.file"
         ),
         AlertDescription::CertificateExpired => format!(
             "{the} finds this node's certificate expired or not valid yet; renew it, or set the clock there"

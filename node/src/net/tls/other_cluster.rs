@@ -20,9 +20,9 @@ pub fn client_config(
 ) -> Result<ClientConfig, String> {
     let mut authorities = system.unwrap_or_else(RootCertStore::empty);
     if let Some(ca) = &tls.ca {
-        let found = certificates(ca.as_bytes()).map_err(|why| format!("the link's authorities: {why}"))?;
+        let found = certificates(ca.as_bytes()).map_err(|why| format!("the link's CAs: {why}"))?;
         if authorities.add_parsable_certificates(found).0 == 0 {
-            return Err("the link's authorities have no certificate that can be used".to_owned());
+            return Err("the link's CAs have no certificate that can be used".to_owned());
         }
     }
     let provider = Arc::new(provider());
@@ -58,7 +58,7 @@ pub fn explain(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     let advice = match error {
         Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "; give the link the certificate of the brokers' authority"
+            "; give the link the certificate of the brokers' CA"
         }
         Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
             "; use a host name that the certificate has, or turn off the link's check of host names"
@@ -67,7 +67,7 @@ pub fn explain(error: &io::Error) -> Option<String> {
             AlertDescription::CertificateRequired
             | AlertDescription::BadCertificate
             | AlertDescription::UnknownCA,
-        ) => "; the broker needs a client certificate from an authority that it trusts",
+        ) => "; the broker needs a client certificate from a CA that it trusts",
         Error::InvalidMessage(_) => "; the listener does not use TLS",
         _ => "",
     };

@@ -151,7 +151,7 @@ async fn nodes_recognise_each_other_and_refuse_a_clients_certificate_of_the_same
     let stranger = Authority::new();
     stranger.issue("node", "node-1", &["strandline-node"], VALID);
     let error = exchange(&node, &stranger.tls("node", |_| {})).await.err().unwrap().to_string();
-    assert!(error.contains("from an authority that is not in this node's tls.ca.file"), "{error}");
+    assert!(error.contains("from a CA that is not in this node's tls.ca.file"), "{error}");
 }
 
 #[tokio::test]

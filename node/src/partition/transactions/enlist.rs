@@ -41,8 +41,9 @@ impl Enlistment {
             // Boxed, so that other requests do not carry this future.
             let agreeing = enlistment.agree(broker.context(), identity, partitions);
             let agreed = Box::pin(tokio::time::timeout(DEADLINE, agreeing)).await;
-            let late =
-                || ServeError::TransactionUnverified("the metadata leader did not answer in time".to_owned());
+            let late = || {
+                ServeError::TransactionUnverified("the metadata leader did not respond in time".to_owned())
+            };
             enlistment.failure = agreed.unwrap_or_else(|_| Err(late())).err();
         }
         enlistment
@@ -112,7 +113,7 @@ impl Enlistment {
                 context.metadata.images().wait_applied(reply.index).await;
                 Ok(())
             }
-            Ok(other) => Err(ServeError::TransactionUnverified(format!("unexpected answer {other:?}"))),
+            Ok(other) => Err(ServeError::TransactionUnverified(format!("unexpected response {other:?}"))),
             Err(ServeError::Rejected(Rejection::Transaction(rejection))) => {
                 Err(self.error(identity, rejection))
             }

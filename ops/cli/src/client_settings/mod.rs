@@ -33,7 +33,7 @@ pub struct LoginArgs {
     /// File with a token (JWT) to log in with [env: STRANDLINE_TOKEN_FILE, STRANDLINE_TOKEN]
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     pub token_file: Option<PathBuf>,
-    /// Certificate (PEM) of the authority that issued the nodes' certificates; encrypts connections [env:
+    /// Certificate (PEM) of the CA that issued the nodes' certificates; encrypts connections [env:
     /// STRANDLINE_CA_FILE]
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     pub ca_file: Option<PathBuf>,

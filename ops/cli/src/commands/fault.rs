@@ -43,7 +43,7 @@ Examples:
     strandline fault kill 2
     strandline fault kill the leader of orders-3 --wait")]
     Kill(TakeOut),
-    /// Suspend a node with SIGSTOP: its connections stay open, and it answers nothing
+    /// Suspend a node with SIGSTOP: its connections stay open, and it does not respond
     #[command(after_help = "\
 Examples:
     strandline fault freeze the coordinator of billing")]
@@ -170,7 +170,7 @@ async fn call<T: DeserializeOwned>(
         .body(Full::new(Bytes::from(body.unwrap_or_default())))
         .map_err(|_| Failure::usage("the file of --token-file does not hold a token"))?;
     let not_ours = |why: &dyn std::fmt::Display| {
-        Failure::new(Exit::Failure, format_args!("{url} does not answer as the route for faults: {why}"))
+        Failure::new(Exit::Failure, format_args!("{url} does not respond as the route for faults: {why}"))
             .hint("`strandline dev --faults` prints the address for --url; the ports of nodes have no such route")
     };
     let exchange = async {
@@ -188,7 +188,7 @@ async fn call<T: DeserializeOwned>(
     };
     let (status, body) = tokio::time::timeout(global.timeout.saturating_add(RESPONSE_GRACE), exchange)
         .await
-        .map_err(|_| Failure::new(Exit::OutcomeUnknown, format_args!("{url} has not answered in time")))??;
+        .map_err(|_| Failure::new(Exit::OutcomeUnknown, format_args!("{url} has not responded in time")))??;
     if !status.is_success() {
         let problem = serde_json::from_slice::<Problem>(&body).map_err(|_| not_ours(&status))?;
         return Err(problem.into_failure(status));

@@ -42,7 +42,7 @@ Examples:
 Example:
     strandline txn describe billing-1
 
-Consumers of committed records wait at a partition's stable end, which is the first offset of its oldest open \
+Consumers of committed records wait at a partition's last stable offset, which is the first offset of its oldest open \
 transaction. Exits with 3 if the id does not exist.")]
     Describe {
         /// The transactional id
@@ -188,7 +188,7 @@ fn page(found: &TransactionDescription, ends: &[Ends], now_ms: i64) -> String {
         });
         page += &format!(
             "\n{}\n",
-            table(["topic", "partition", "stable end", "high watermark", "held back"], rows)
+            table(["topic", "partition", "last stable offset", "high watermark", "held back"], rows)
         );
     }
     if !found.offsets.is_empty() {

@@ -33,7 +33,7 @@ Examples:
     strandline user add billing --generate
     pass show billing | strandline user add billing
 
-A new user may do nothing until `strandline acl add` allows it, if the cluster uses access rules.")]
+A new user may do nothing until `strandline acl add` allows it, if the cluster uses ACLs.")]
     Add {
         /// Name of the new user
         name: String,
@@ -51,7 +51,7 @@ Examples:
         #[command(flatten)]
         password: PasswordArgs,
     },
-    /// Remove a user and the access rules that allow it something; its connections end
+    /// Remove a user and the ACLs that allow it something; its connections end
     ///
     /// Rules that deny stay: a certificate or token of the same name may still be valid. With
     /// allow.everyone.if.no.acl.found, so do the last rules of a resource.
@@ -62,7 +62,7 @@ Examples:
     Remove {
         /// Name of the user
         name: String,
-        /// Keep all access rules for this user
+        /// Keep all ACLs for this user
         #[arg(long)]
         keep_rules: bool,
     },
@@ -159,8 +159,8 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             let rules = admin.remove_user(&name, keep_rules).await?;
             out.show(&json!({ "name": name, "removed": true, "rules_removed": rules }), || match rules {
                 0 => format!("removed user {name}"),
-                1 => format!("removed user {name} and 1 access rule"),
-                _ => format!("removed user {name} and {rules} access rules"),
+                1 => format!("removed user {name} and 1 ACL"),
+                _ => format!("removed user {name} and {rules} ACLs"),
             })?;
             let left = AclFilter { principal: Some(format!("User:{name}")), ..AclFilter::default() };
             let left = if keep_rules { Vec::new() } else { admin.list_acls(&left).await.unwrap_or_default() };
@@ -195,7 +195,7 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
                     ("address", if me.host.is_empty() { "-".to_owned() } else { me.host.clone() }),
                     ("login ends", me.expires_at_ms.map_or_else(|| "never".to_owned(), time_of_ms)),
                     ("clients must log in", yes(me.login_required)),
-                    ("access rules apply", yes(me.rules_apply)),
+                    ("ACLs apply", yes(me.rules_apply)),
                 ])
             })
         }

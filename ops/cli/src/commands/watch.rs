@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn a_lost_connection_does_not_mean_that_nothing_was_done() {
-        let (watch, lost) = (Watch::default(), || Failure::new(Exit::Unreachable, "no node answers"));
+        let (watch, lost) = (Watch::default(), || Failure::new(Exit::Unreachable, "no node responds"));
         assert_eq!(watch.disconnected(lost()).exit, Exit::Unreachable);
         watch.goes_on("the replicas keep moving");
         let failure = watch.disconnected(lost());

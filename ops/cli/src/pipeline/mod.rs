@@ -68,7 +68,7 @@ pub async fn pipeline_rules(
 ) -> Result<Rules, Failure> {
     let mut topic = RulesTopic::new(client.clone());
     let read = tokio::time::timeout(RULES_WITHIN, topic.catch_up()).await;
-    let late = |_| Err(RulesError::Unavailable(format!("no answer within {RULES_WITHIN:?}")));
+    let late = |_| Err(RulesError::Unavailable(format!("no response within {RULES_WITHIN:?}")));
     let revision = match read.unwrap_or_else(late) {
         Ok(()) => topic.history().newest(),
         Err(RulesError::Cluster(error)) if error.is_access_denied() => 0,

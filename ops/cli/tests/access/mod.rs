@@ -188,11 +188,11 @@ fn a_user_may_do_what_a_rule_allows_and_learns_what_it_may_not() {
     let rules: serde_json::Value =
         serde_json::from_str(&cluster.admin(&["--json", "acl", "list", "--topic", "orders"])).expect("JSON");
     assert_eq!(rules.as_array().map(Vec::len), Some(2), "{rules}");
-    cluster.refuses("admin", ADMIN_PASSWORD, &["acl", "remove"], 2, &["would remove all access rules"]);
+    cluster.refuses("admin", ADMIN_PASSWORD, &["acl", "remove"], 2, &["would remove all ACLs"]);
     let lock_out = ["--user", "alice", "--topic", "*", "--group", "*", "--cluster", "--deny", "all"];
     cluster.admin(&[&["acl", "add"], &lock_out[..]].concat());
     let removed = cluster.admin(&["user", "remove", "alice"]);
-    assert!(removed.contains("removed user alice and 2 access rules"), "{removed}");
+    assert!(removed.contains("removed user alice and 2 ACLs"), "{removed}");
     let left: serde_json::Value =
         serde_json::from_str(&cluster.admin(&["--json", "acl", "list", "--user", "alice"])).expect("JSON");
     let denies = |rule: &serde_json::Value| rule["permission"] == "deny";
@@ -303,7 +303,7 @@ fn removing_a_user_opens_no_topic_to_everybody() {
     }
     cluster.admin(&["acl", "add", "--user", "alice", "--topic", "secret", "--allow", "read"]);
     cluster.admin(&["topic", "create", "secret"]);
-    let says = ["removed user alice and 1 access rule", "rules that still allow alice something: 1"];
+    let says = ["removed user alice and 1 ACL", "rules that still allow alice something: 1"];
     let output = cluster.run_as("admin", ADMIN_PASSWORD, &["user", "remove", "alice"]);
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(says.iter().all(|part| said.contains(part)), "{said}");

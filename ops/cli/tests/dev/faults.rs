@@ -261,7 +261,7 @@ fn mistakes_and_web_pages_are_refused() {
     cluster.refuses("kill metadata leader", 4, "no node takes part");
     cluster.heal();
     let node = cluster.dev.http(1);
-    cluster.dev.cli().refuses(&["fault", "heal", "--url", &node], "", 1, &["does not answer as the route"]);
+    cluster.dev.cli().refuses(&["fault", "heal", "--url", &node], "", 1, &["does not respond as the route"]);
 }
 
 #[test]

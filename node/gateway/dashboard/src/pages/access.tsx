@@ -19,11 +19,11 @@ export function AccessPage() {
   const { me } = rights;
   return (
     <div className="access">
-      <h1 className="sr">Users and access rules</h1>
+      <h1 className="sr">Users and ACLs</h1>
       {me !== undefined && !(me.loginRequired && me.rulesApply) && (
         <p className="notice">
           {!me.loginRequired && <>Clients need not log in: the nodes run without <code>client.authentication=required</code>. </>}
-          {!me.rulesApply && <>Access rules have no effect: the nodes run without <code>authorizer.enable=true</code>.</>}
+          {!me.rulesApply && <>ACLs have no effect: the nodes run without <code>authorizer.enable=true</code>.</>}
         </p>
       )}
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}

@@ -93,11 +93,11 @@ function AddDialog({ users, me, close }: { users: string[]; me: Me | undefined; 
   const typed = locksOut ? userOf(me?.principal ?? "") : principal === EVERYBODY && (denies || rules.some(administers)) ? "everybody" : undefined;
   const submit = async () => {
     await change("POST", "/v1/acls", { rules });
-    return `Added ${plural(rules.length, "access rule")} for ${userOf(principal)}.`;
+    return `Added ${plural(rules.length, "ACL")} for ${userOf(principal)}.`;
   };
   const isUnknown = user !== "" && principal !== EVERYBODY && !users.includes(userOf(principal));
   return (
-    <Dialog title="Add access rules" action="Add rules" submit={submit} close={close} losses={isComplete ? losses : []} typed={isComplete ? typed : undefined} blocked={!isComplete}>
+    <Dialog title="Add ACLs" action="Add rules" submit={submit} close={close} losses={isComplete ? losses : []} typed={isComplete ? typed : undefined} blocked={!isComplete}>
       <FieldRow>
         <TextField label="User" list={list} value={user} set={setUser} hint={isUnknown ? "No user of this name has a password" : "* stands for everybody"} />
         <SelectField label="Permission" options={[["allow", "Allow"], ["deny", "Deny"]]} value={permission} set={setPermission} />
@@ -135,7 +135,7 @@ function RemoveDialog({ rule, rules, me, close }: { rule: Rule; rules: Rule[]; m
     const removed = await change<{ rules: Rule[] }>("POST", "/v1/acls/remove", { rules: [rule] });
     return removed.rules.length === 0 ? "The rule had been removed already." : `Removed the rule: ${text(rule)}.`;
   };
-  return <Dialog title="Remove an access rule" action="Remove rule" submit={submit} close={close} losses={losses} typed={locksOut ? userOf(me?.principal ?? "") : undefined} />;
+  return <Dialog title="Remove an ACL" action="Remove rule" submit={submit} close={close} losses={losses} typed={locksOut ? userOf(me?.principal ?? "") : undefined} />;
 }
 
 export function AccessRules(props: { rules: Rule[] | undefined; users: string[]; rights: Rights; changed: () => void }) {
@@ -147,18 +147,18 @@ export function AccessRules(props: { rules: Rule[] | undefined; users: string[];
   const verdict = (rule: Rule) => <Badge tone={rule.permission === "allow" ? "good" : "bad"}>{rule.permission}</Badge>;
   return (
     <Panel
-      title="Access rules"
+      title="ACLs"
       aside={
         <div className="actions">
-          <input type="search" placeholder="Search" aria-label="Search access rules" value={search} onChange={(event) => setSearch(event.target.value)} />
+          <input type="search" placeholder="Search" aria-label="Search ACLs" value={search} onChange={(event) => setSearch(event.target.value)} />
           <Action kind="primary" refusal={refusal} onClick={() => setOpen("add")}>New rule</Action>
         </div>
       }
     >
-      {found?.length === 0 && <Empty title={search === "" ? "No access rules yet" : "No matching rules"} />}
+      {found?.length === 0 && <Empty title={search === "" ? "No ACLs yet" : "No matching rules"} />}
       {found !== undefined && found.length > 0 && (
         <div className="scroll tall">
-          <table aria-label="Access rules">
+          <table aria-label="ACLs">
             <thead>
               <tr><th>User</th><th className="extra">Rule</th><th className="extra">Operation</th><th className="extra">On</th><th className="extra">From</th><th><span className="sr">Changes</span></th></tr>
             </thead>

@@ -39,7 +39,7 @@ function PasswordDialog({ user, principal, close }: { user?: string; principal: 
   const title = user === undefined ? "Add a user" : `New password for ${user}`;
   return (
     <Dialog title={title} action={user === undefined ? "Add user" : "Change password"} submit={submit} close={close} losses={losses} blocked={name === "" || password === "" || differs}>
-      {user === undefined && <TextField label="Name" value={name} set={setName} hint="Access rules decide what the user may do" />}
+      {user === undefined && <TextField label="Name" value={name} set={setName} hint="ACLs decide what the user may do" />}
       <div className="with-button">
         <TextField label="Password" type={shown ? "text" : "password"} autoComplete="new-password" value={password} set={setPassword} hint="It cannot be shown again later" />
         <button type="button" onClick={() => (setPassword(generated()), setShown(true))}>Generate</button>
@@ -57,18 +57,18 @@ function DeleteDialog({ user, rules, isMe, close }: { user: string; rules: Rule[
   const allowing = rules?.filter((rule) => rule.principal === `User:${user}` && rule.permission === "allow");
   const submit = async () => {
     const { rulesRemoved } = await change<{ rulesRemoved: number }>("DELETE", userPath(user) + query({ keep_rules: String(keep) }));
-    return `Deleted user ${user}${rulesRemoved === 0 ? "" : ` and ${plural(rulesRemoved, "access rule")}`}.`;
+    return `Deleted user ${user}${rulesRemoved === 0 ? "" : ` and ${plural(rulesRemoved, "ACL")}`}.`;
   };
   const named = allowing?.slice(0, NAMED_RULES).map(describe).join("; ");
   const losses = [
     isMe && <strong>This is your own user. You are logged out, and cannot log in with this password again.</strong>,
     <>Programs and browsers that use the password of <strong>{user}</strong> are logged out. Certificates and tokens of this name stay valid.</>,
-    !keep && allowing === undefined && "Removes the access rules that allow the user something.",
-    !keep && allowing !== undefined && allowing.length > 0 && <>Removes <strong>{plural(allowing.length, "access rule")}</strong>: {named}{allowing.length > NAMED_RULES && ` and ${count(allowing.length - NAMED_RULES)} more`}.</>,
+    !keep && allowing === undefined && "Removes the ACLs that allow the user something.",
+    !keep && allowing !== undefined && allowing.length > 0 && <>Removes <strong>{plural(allowing.length, "ACL")}</strong>: {named}{allowing.length > NAMED_RULES && ` and ${count(allowing.length - NAMED_RULES)} more`}.</>,
   ];
   return (
     <Dialog title={`Delete user ${user}`} action="Delete user" submit={submit} close={close} losses={losses} typed={user}>
-      {allowing?.length !== 0 && <CheckField label="Keep the user's access rules" value={keep} set={setKeep} />}
+      {allowing?.length !== 0 && <CheckField label="Keep the user's ACLs" value={keep} set={setKeep} />}
     </Dialog>
   );
 }

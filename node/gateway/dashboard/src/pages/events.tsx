@@ -5,7 +5,7 @@ import type { ClusterEvent } from "../types";
 import { Badge, Empty, type Tone } from "../ui";
 
 const NODE: Record<string, [Tone, string]> = {
-  silent: ["bad", "does not answer this gateway"],
+  silent: ["bad", "does not respond to this gateway"],
   answering: ["good", "is answering again"],
   fenced: ["bad", "was fenced by the controller"],
   serving: ["good", "is serving"],

@@ -42,7 +42,7 @@ export function DryRunReport({ report }: { report: DryRun }) {
   const fields = Object.entries(report.fields).map(([name, events]) => `${name} ${count(events)}`);
   return (
     <section className="dry-run" aria-label="Dry run">
-      <p className="muted">Tried on the newest {plural(report.events, "event")}.{report.partial && " Some partitions did not answer in time."}</p>
+      <p className="muted">Tried on the newest {plural(report.events, "event")}.{report.partial && " Some partitions did not respond in time."}</p>
       <div className="stats">
         <Stat label="Unchanged" value={count(report.unchanged)} />
         <Stat label="Changed" value={count(report.changed)} note={fields.join(", ")} tone={report.changed > 0 ? "warn" : undefined} />

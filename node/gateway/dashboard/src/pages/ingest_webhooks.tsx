@@ -83,7 +83,7 @@ function Card({ webhook, isChosen, changed }: { webhook: Webhook; isChosen: bool
   const post = (what: string, done: string) => () => void run(() => change("POST", `${pathOf(webhook)}/${what}`).then(() => (announce(done), changed())));
   const causes = webhook.on.map((cause) => (cause === "threshold" && threshold !== null ? `more than ${threshold.percent} % ${threshold.of} in ${threshold.minutes} min` : `${cause} events`));
   const more = exceeded.length - MAX_NAMED_TENANTS;
-  const figures = [["Delivered", webhook.delivered], ["Backlog", webhook.backlog], ["Pending", webhook.pending], ["Dead end", webhook.dead]] as const;
+  const figures = [["Delivered", webhook.delivered], ["Backlog", webhook.backlog], ["Pending", webhook.pending], ["Dead letters", webhook.dead]] as const;
   return (
     <li aria-label={name} aria-current={isChosen || undefined}>
       <header>
@@ -94,7 +94,7 @@ function Card({ webhook, isChosen, changed }: { webhook: Webhook; isChosen: bool
       <p className="muted">{webhook.tenant === null ? "All tenants" : `Tenant ${webhook.tenant}`}: {causes.join(", ")}</p>
       <dl>
         {figures.map(([label, value]) => value !== null && (
-          <div key={label} className={label === "Dead end" && value > 0 ? "wrong" : undefined}><dt>{label}</dt><dd>{count(value)}</dd></div>
+          <div key={label} className={label === "Dead letters" && value > 0 ? "wrong" : undefined}><dt>{label}</dt><dd>{count(value)}</dd></div>
         ))}
       </dl>
       {webhook.deliveredAt !== null && <p className="muted">Last delivery: {time(webhook.deliveredAt)}</p>}
@@ -133,7 +133,7 @@ function Messages({ webhook, tenant, changed }: { webhook: Webhook; tenant: stri
     <section className="webhook-messages" aria-label={`Undelivered messages of ${webhook.name}`}>
       <div className="controls">
         <h3>Messages of {webhook.name}</h3>
-        <Tabs label="Place of the messages" tabs={[["dead", "Dead end"], ["pending", "Pending"]]} now={state} go={(to) => setView({ state: to, skip: 0 })} />
+        <Tabs label="Place of the messages" tabs={[["dead", "Dead letters"], ["pending", "Pending"]]} now={state} go={(to) => setView({ state: to, skip: 0 })} />
         {isDead && total > 0 && (
           <span className="actions">
             <Action refusal={refusal("write")} onClick={retry("all")}>Retry all</Action>
@@ -150,11 +150,11 @@ function Messages({ webhook, tenant, changed }: { webhook: Webhook; tenant: stri
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
       <ChangeProblem problem={retrying.problem} />
       {data !== undefined && total === 0 && (
-        <Empty title={isDead ? "The dead end is empty" : "No pending messages"}>{isDead ? "Messages appear here after their last attempt." : "Messages wait here between attempts."}</Empty>
+        <Empty title={isDead ? "The dead-letter queue is empty" : "No pending messages"}>{isDead ? "Messages appear here after their last attempt." : "Messages wait here between attempts."}</Empty>
       )}
       {messages.length > 0 && (
         <div className="scroll tall">
-          <table aria-label={isDead ? "Dead end" : "Pending messages"}>
+          <table aria-label={isDead ? "Dead letters" : "Pending messages"}>
             <thead>
               <tr>
                 <th className="extra">Created</th><th>Type</th><th className="extra">Tenant</th><th className="num extra">Attempts</th>
@@ -186,7 +186,7 @@ function Messages({ webhook, tenant, changed }: { webhook: Webhook; tenant: stri
       {shown !== undefined && messages.some(({ id }) => id === shown.id) && <Body key={shown.id} path={`${path}/messages/${encodeURIComponent(shown.id)}${query({ tenant })}`} />}
       {discarding !== undefined && (
         <Dialog
-          title={`Discard from the dead end of ${webhook.name}`}
+          title={`Discard from the dead-letter queue of ${webhook.name}`}
           action="Discard"
           losses={[`${discarding === "all" ? plural(total, "message") : `The message ${discarding.id}`} will never reach the receiver.`]}
           submit={() => post("discard", discarding)}

@@ -93,7 +93,7 @@ function remarks(link: Link): [string, string][] {
     for (const partition of topic.partitions) add("stopped", `\`${topic.topic}:${partition.partition}\`: `, partition.stopped);
   }
   for (const problem of link.problems) add("problem", "", problem);
-  for (const node of link.silentNodes) add("problem", "", `node ${node} does not answer`);
+  for (const node of link.silentNodes) add("problem", "", `node ${node} does not respond`);
   if (link.cutRecords > 0) add("warning", "", `${plural(link.cutRecords, "offset")} cut here because the other cluster lacks them: \`${command} lost\``);
   if (link.missedRecords > 0) add("warning", "", `${plural(link.missedRecords, "offset")} deleted there before the copy had them`);
   if (link.strayWrites > 0) add("warning", "", `${plural(link.strayWrites, "record")} written there after the cutover: \`${command} strays\``);

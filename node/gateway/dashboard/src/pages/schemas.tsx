@@ -146,7 +146,7 @@ function List({ parameters }: { parameters: URLSearchParams }) {
           <Empty title={context === DEFAULT_CONTEXT ? "No schemas yet" : "No schemas in this context"}>
             <p>Serializers register theirs with <code>schema.registry.url={urlOf("")}</code></p>
             <p>To register a file: <code>strandline schema register {prefix(context)}orders-value order.avsc</code></p>
-            <p>With access rules, the list has only the subjects that you may read.</p>
+            <p>With ACLs, the list has only the subjects that you may read.</p>
           </Empty>
         )}
       </Panel>

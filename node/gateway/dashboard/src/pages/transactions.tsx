@@ -63,7 +63,7 @@ export function TransactionsPage() {
       <p className="crumbs"><a href={link("cluster")}>Cluster</a> / <strong>Open transactions</strong></p>
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
       {data === undefined && problem === undefined && <Panel><Empty title="Loading" /></Panel>}
-      {data?.total === 0 && <Panel><Empty title="No open transactions">With access rules, the list has only the transactional ids that you may describe.</Empty></Panel>}
+      {data?.total === 0 && <Panel><Empty title="No open transactions">With ACLs, the list has only the transactional ids that you may describe.</Empty></Panel>}
       {data !== undefined && data.total > 0 && (
         <p className="notice">
           Consumers of committed records wait at the oldest open transaction of a partition. To end one before its timeout: <code>strandline txn abort ID</code>

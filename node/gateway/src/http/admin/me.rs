@@ -59,7 +59,7 @@ struct Me {
     operation_id = "show_me",
     tag = "access",
     params(MeParams),
-    responses((status = 200, description = "The caller and its rights", body = Me))
+    responses((status = 200, description = "The caller and its permissions", body = Me))
 )]
 pub(super) async fn show(
     QueryParams(params): QueryParams<MeParams>,

@@ -53,7 +53,7 @@ pub(super) async fn show(
         Problem::new(StatusCode::NOT_FOUND, "unknown-node", format!("the cluster has no node {node}"))
     })?;
     let report = found.report.ok_or_else(|| {
-        let detail = format!("node {node} does not answer, and only it knows its configuration");
+        let detail = format!("node {node} does not respond, and only it knows its configuration");
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-not-ready", detail)
     })?;
     // The commit may follow the number.

@@ -165,7 +165,7 @@ async fn admit_and_run(app: &AppState, operation: Operation, mut request: Reques
     // The SDK has the same limit for each of its calls, and its error names the cause.
     let limit = app.config.request_timeout + Duration::from_secs(1);
     tokio::time::timeout(limit, run(app, operation, call)).await.unwrap_or_else(|_| {
-        let message = format!("the cluster did not answer within {limit:?}; a change may still take effect");
+        let message = format!("the cluster did not respond within {limit:?}; a change may still take effect");
         Err(RegistryError::new(code::TIMED_OUT, message))
     })
 }

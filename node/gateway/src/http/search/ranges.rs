@@ -98,7 +98,7 @@ async fn look_up(
     };
     let (high_watermarks, (starts, ends, at_time)) = tokio::time::timeout(LOOKUP_TIMEOUT, all)
         .await
-        .map_err(|_| format!("the leader did not answer within {LOOKUP_TIMEOUT:?}"))?
+        .map_err(|_| format!("the leader did not respond within {LOOKUP_TIMEOUT:?}"))?
         .map_err(|error| error.message().to_owned())?;
     let ranges = starts.into_iter().zip(ends).enumerate().map(|(index, (start, end))| {
         let end = end.unwrap_or(0);
@@ -137,7 +137,7 @@ pub(super) fn token(topic: &TopicDescription, ranges: &Ranges) -> String {
 }
 
 fn parse(topic: &TopicDescription, token: &str) -> Result<Ranges, Problem> {
-    let invalid = || Problem::invalid("cursor and since must be those of an earlier answer");
+    let invalid = || Problem::invalid("cursor and since must be those of an earlier response");
     let mut parts = token.split(',');
     let id = parts.next().and_then(|id| uuid::Uuid::try_parse(id).ok()).ok_or_else(invalid)?;
     if id != topic.id.0 {

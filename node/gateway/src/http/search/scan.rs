@@ -143,7 +143,7 @@ impl Scan {
     pub(super) async fn advance(&mut self, query: &Query, step: Step) -> Result<(), Problem> {
         let read = tokio::time::timeout(READ_TIMEOUT, self.read_window(&query.client, step)).await;
         let (window, mut records) = match read
-            .unwrap_or_else(|_| Err(format!("the leader did not answer within {READ_TIMEOUT:?}")))
+            .unwrap_or_else(|_| Err(format!("the leader did not respond within {READ_TIMEOUT:?}")))
         {
             Ok(read) => read,
             Err(why) => {

@@ -58,7 +58,7 @@ pub(super) async fn asking<T>(
     call: impl Future<Output = Result<T, CodecError>>,
 ) -> Result<Result<T, CodecError>, Problem> {
     let why = match tokio::time::timeout(LOOKUP_WITHIN, schema_work::run(call)).await {
-        Err(_) => format!("no answer within {LOOKUP_WITHIN:?}, from the cluster or from a busy gateway"),
+        Err(_) => format!("no response within {LOOKUP_WITHIN:?}, from the cluster or from a busy gateway"),
         Ok(Err(CodecError::Registry(error))) => match error.registry_code() {
             Some(code::NOT_LOGGED_IN) => {
                 return Err(Problem::new(StatusCode::UNAUTHORIZED, "not-logged-in", error.message()));

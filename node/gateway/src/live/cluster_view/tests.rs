@@ -60,7 +60,7 @@ fn refused() -> Result<NodeView, NodeError> {
 }
 
 fn slow() -> Result<NodeView, NodeError> {
-    Err(NodeError { error: "did not answer".into(), timed_out: true })
+    Err(NodeError { error: "did not respond".into(), timed_out: true })
 }
 
 fn started(partitions: i32) -> ClusterView {

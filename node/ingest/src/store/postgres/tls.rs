@@ -386,7 +386,7 @@ fn explain_certificate(why: &CertificateError) -> String {
     match why {
         // The signature is wrong if an authority of the same name, but with another key, is trusted.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the server's certificate was issued by an authority that is not in sslrootcert".to_owned()
+            "the server's certificate was issued by a CA that is not in sslrootcert".to_owned()
         }
         CertificateError::ExpiredContext { time, not_after } => format!(
             "the server's certificate expired {} ago; renew it, or correct the clock of this machine",

@@ -107,7 +107,7 @@ impl Sender {
             .header("webhook-signature", self.signer.sign(id, timestamp_s, &body));
         let answer = request.body(body).send().await.map_err(|error| {
             let error = match error.is_timeout() {
-                true => format!("no answer within {:?}", self.timeout),
+                true => format!("no response within {:?}", self.timeout),
                 false => root_cause(error),
             };
             Failure { cause: Cause::Unavailable, error, retry_after: None }

@@ -203,7 +203,7 @@ async fn a_receiver_cannot_hold_an_attempt_for_ever() {
     let config = WebhooksConfig { timeout_ms: 100, ..config(&["127.0.0.1"]) };
     let sender = Sender::new(&rule(&format!("http://{}/t0k3n", silent.address)), &config, never()).unwrap();
     let failure = send(&sender).await.unwrap_err();
-    assert_eq!((failure.cause, failure.error.as_str()), (Cause::Unavailable, "no answer within 100ms"));
+    assert_eq!((failure.cause, failure.error.as_str()), (Cause::Unavailable, "no response within 100ms"));
 }
 
 #[tokio::test]

@@ -82,7 +82,7 @@ fn may(call: &Call, operation: AclOperation) -> Result<(), Failure> {
 pub async fn writable(call: &Call) -> Result<Arc<Image>, Failure> {
     call.access_image().await.map_err(|error| match error {
         ServeError::Rejected(_) => {
-            let why = "users and access rules need a newer metadata version; when all nodes run this release, run \
+            let why = "users and ACLs need a newer metadata version; when all nodes run this release, run \
                        `strandline cluster upgrade`";
             (UnsupportedVersion.code(), Some(text(why)))
         }

@@ -58,7 +58,7 @@ pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQ
     let Some(end) = members.iter().find(|member| metrics.leader == Some(member.node_id)).map(|m| m.log_end)
     else {
         // Retriable: a new leader is elected, or it runs an earlier release.
-        let why = text("the leader of the metadata does not answer; try again");
+        let why = text("the leader of the metadata does not respond; try again");
         let response = DescribeQuorumResponse::default().with_error_code(NotLeaderOrFollower.code());
         return if call.version >= 2 { response.with_error_message(Some(why)) } else { response };
     };

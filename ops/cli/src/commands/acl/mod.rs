@@ -307,7 +307,7 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
             let filters = match rights.are_given() {
                 true => rules(&who, &what, &rights)?.filters(),
                 false if who.user.is_none() && who.host.is_none() && what.is_empty() => {
-                    return Err(Failure::usage("this would remove all access rules; nothing was done").hint(
+                    return Err(Failure::usage("this would remove all ACLs; nothing was done").hint(
                         "name a user, topic, group, subject or --cluster; --dry-run shows what would be removed",
                     ));
                 }
@@ -315,7 +315,7 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
             };
             let removed = filters.remove(&connect(&global).await?.admin(), dry_run).await?;
             if removed.is_empty() {
-                return Err(nothing_found("no access rule matches; nothing was removed".to_owned())
+                return Err(nothing_found("no ACL matches; nothing was removed".to_owned())
                     .hint("`strandline acl list` shows the rules as they were written"));
             }
             if dry_run {

@@ -22,7 +22,7 @@ pub struct BackupArgs {
     /// Directory of the backup
     pub directory: PathBuf,
     /// Only this topic, with the offsets that groups have committed for it; may be repeated. Schemas, quotas,
-    /// users, access rules and settings are left out then
+    /// users, ACLs and settings are left out then
     #[arg(long = "topic", value_name = "NAME")]
     pub topics: Vec<String>,
     /// Leave out the hashes of the users' passwords
@@ -144,7 +144,7 @@ fn summary(Report { manifest, warnings, .. }: &Report, args: &BackupArgs) -> (Va
         "warnings": warnings,
     });
     let text = format!(
-        "{} records ({}); topics: {topics}, groups: {groups}, quotas: {quotas}, users: {users}, access rules: {rules}, \
+        "{} records ({}); topics: {topics}, groups: {groups}, quotas: {quotas}, users: {users}, ACLs: {rules}, \
          settings: {settings}, schema versions: {schemas}",
         grouped(records),
         human_bytes(bytes as f64)

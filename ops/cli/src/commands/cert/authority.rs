@@ -107,9 +107,7 @@ impl Authority {
                 Exit::Refused,
                 format_args!("{} exists; nothing was changed", existing.display()),
             )
-            .hint(
-                "a new authority would make all certificates of the old one useless; choose another --dir",
-            ));
+            .hint("a new CA would make all certificates of the old one useless; choose another --dir"));
         }
         std::fs::create_dir_all(dir).map_err(|error| Failure::file("use", dir, &error))?;
         let key = new_key()?;
@@ -119,7 +117,7 @@ impl Authority {
             .map(|b| format!("{b:02x}"))
             .collect();
         let params = authority_params(&format!("{name} {number}"), days)?;
-        let certificate = params.self_signed(&key).map_err(cannot("create the authority"))?;
+        let certificate = params.self_signed(&key).map_err(cannot("create the CA"))?;
         write(&dir.join(KEY), &key.serialize_pem(), true)?;
         write(&dir.join(CERTIFICATE), &certificate.pem(), false)?;
         Ok(Authority { dir: dir.to_owned(), issuer: Issuer::new(params, key) })
@@ -132,8 +130,9 @@ impl Authority {
             std::fs::read_to_string(&path).map_err(|error| {
                 let failure = Failure::file("use", &path, &error);
                 match error.kind() {
-                    std::io::ErrorKind::NotFound => failure
-                        .hint("`strandline cert authority` creates an authority; --dir names its directory"),
+                    std::io::ErrorKind::NotFound => {
+                        failure.hint("`strandline cert authority` creates a CA; --dir names its directory")
+                    }
                     _ => failure,
                 }
             })
@@ -201,7 +200,7 @@ impl Authority {
             ));
         }
         let message = format!(
-            "the authority in {} has not issued {} (issuer: {}); nothing was changed",
+            "the CA in {} has not issued {} (issuer: {}); nothing was changed",
             self.dir.display(),
             path.display(),
             certificate.issuer
@@ -240,7 +239,7 @@ impl Authority {
     fn renew_itself(&self, path: &Path, old: &Inspected, days: u32) -> Result<PathBuf, Failure> {
         let renewed = authority_params(&old.common_name, days)?
             .self_signed(self.issuer.key())
-            .map_err(cannot("renew the authority"))?;
+            .map_err(cannot("renew the CA"))?;
         write(path, &renewed.pem(), false)?;
         Ok(path.to_owned())
     }

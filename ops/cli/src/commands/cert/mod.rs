@@ -21,13 +21,13 @@ const DEFAULT_DAYS: u32 = 365;
 /// authority can issue the certificates as well; ops/docs/operate/security.md says what they must contain.
 #[derive(Debug, clap::Subcommand)]
 pub enum CertCommand {
-    /// Create an authority that issues certificates
+    /// Create a CA that issues certificates
     #[command(after_help = "\
 Examples:
     strandline cert authority
     strandline cert authority --dir /root/strandline-ca --name 'Strandline production'")]
     Authority {
-        /// Name of the authority, which its certificates mention
+        /// Name of the CA, which its certificates mention
         #[arg(long, default_value = "Strandline", value_name = "NAME")]
         name: String,
         /// Days for which it is valid
@@ -79,9 +79,9 @@ For the cluster, its owner is `User:CN=admin`, or `User:admin` if the nodes have
 Examples:
     strandline cert renew                            all in --dir that expire within 30 days
     strandline cert renew certs/node-1.example.pem
-    strandline cert renew certs/ca.pem               the authority; what it has issued stays valid
+    strandline cert renew certs/ca.pem               the CA; what it has issued stays valid
 
-Certificates of other authorities are refused. A node uses the new files some seconds after they are in place. It does
+Certificates of other CAs are refused. A node uses the new files some seconds after they are in place. It does
 not stop, and neither do connections.")]
     Renew {
         /// Certificates to renew
@@ -108,14 +108,14 @@ Examples:
 /// The directory of the authority.
 #[derive(Debug, clap::Args)]
 pub struct Dir {
-    /// Directory of the authority and its certificates
+    /// Directory of the CA and its certificates
     #[arg(long, default_value = "./certs", value_name = "DIR")]
     pub dir: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Life {
-    /// Days for which the certificate is valid; 365 by default, and for a renewed authority as many as before
+    /// Days for which the certificate is valid; 365 by default, and for a renewed CA as many as before
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=36500))]
     pub days: Option<u32>,
     #[command(flatten)]

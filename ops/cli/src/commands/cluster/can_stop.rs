@@ -10,7 +10,7 @@ use strandline_client::{Admin, StopCheck, TopicPartition};
 /// Say whether a node can be stopped now without interrupting anything
 ///
 /// Names the partitions that would refuse writes or lose their leader. For a rolling restart, ask before each node.
-/// The answer reserves nothing, so only one script may stop nodes at a time.
+/// The response reserves nothing, so only one script may stop nodes at a time.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -20,7 +20,7 @@ Examples:
 Exit codes:
     0  nothing would be interrupted
     3  there is no such node
-    4  no node answered, or no majority confirms the state
+    4  no node responded, or no majority confirms the state
     6  the user may not describe the cluster and all topics
     8  something would be interrupted: wait, or accept it")]
 pub struct CanStopArgs {

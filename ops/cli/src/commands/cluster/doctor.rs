@@ -22,7 +22,7 @@ Examples:
 
 Exit codes, for monitoring:
     0  nothing is wrong, or there are only notices
-    4  no node answered
+    4  no node responded
     8  warnings: everything works, but the next failure may stop something
     9  critical: clients fail, or records are at risk
 

@@ -61,7 +61,7 @@ Examples:
     /// began, and no committed offset is beyond the records. Records that are written meanwhile may be in
     /// it or not.
     ///
-    /// The hashes of the users' passwords go to a file that only its owner can read. They need the right to alter
+    /// The hashes of the users' passwords go to a file that only its owner can read. They need the permission to alter
     /// the cluster.
     #[command(after_help = "\
 Examples:

@@ -26,7 +26,7 @@ Examples:
 
 A partition is under-replicated if it has fewer replicas in sync than it should have.
 
-Exits with 0 whenever a node answers, even if the cluster is not healthy: check the output. With --wait, exits
+Exits with 0 whenever a node responds, even if the cluster is not healthy: check the output. With --wait, exits
 with 1 if the cluster is not healthy in time.")]
 pub struct StatusArgs {
     /// Wait until every node is up and every partition has a leader and all its replicas in sync [default: 5m]
@@ -111,7 +111,7 @@ async fn wait(limit: Duration, admin: &Admin, out: Output) -> Result<Option<Fail
             Ok(Ok(status)) => what_is_wrong(&status),
             Ok(Err(error)) if error.is_retriable() => Some(error.to_string()),
             Ok(Err(error)) => return Err(error.into()),
-            Err(_) => Some("no node answers".to_owned()),
+            Err(_) => Some("no node responds".to_owned()),
         };
         let Some(wrong) = wrong else {
             steps.end();

@@ -49,7 +49,7 @@ const REMARK_AFTER: Duration = Duration::from_secs(3);
 /// --group it reads every partition, beginning at --from.
 ///
 /// With --group it joins the group, gets a share of the partitions, continues at the committed offsets, and
-/// commits what it has written. It fails if the group's coordinator does not answer within --timeout. If it
+/// commits what it has written. It fails if the group's coordinator does not respond within --timeout. If it
 /// loses the coordinator later, it waits and says so.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -58,7 +58,7 @@ Examples:
     strandline dev
     strandline dev --nodes 1 --data-dir /tmp/one
     strandline dev --nodes 1 --host 0.0.0.0                 in a container with published ports
-    strandline dev --secure --data-dir ./secured            encrypted, with users and access rules
+    strandline dev --secure --data-dir ./secured            encrypted, with users and ACLs
     strandline dev --grpc-port 7080 --peer-port 7180 --no-restart
     strandline dev --faults                                 breaks on command: see `strandline fault`
     strandline dev --json --free-ports --temporary --stop-with stdin       in a test suite

@@ -90,7 +90,7 @@ async fn describe_problem(nodes: &[NodePlan], security: Option<&Security>) -> St
             Ok(status) => {
                 problem(&status, nodes).map(|problem| format!("node {} reports: {problem}", node.id))
             }
-            Err(error) => Some(format!("node {} does not answer: {error}", node.id)),
+            Err(error) => Some(format!("node {} does not respond: {error}", node.id)),
         }
     }));
     let reasons: Vec<String> = reasons.await.into_iter().flatten().collect();

@@ -241,7 +241,7 @@ fn describe_report(report: &Report) -> String {
     } else {
         format!(" ({})", fields.collect::<Vec<_>>().join(", "))
     };
-    let partial = if report.partial { " (some partitions did not answer in time)" } else { "" };
+    let partial = if report.partial { " (some partitions did not respond in time)" } else { "" };
     let mut text = describe_changes(&report.changes);
     text += &facts([
         ("events tried", format!("{}{partial}", grouped(report.events))),

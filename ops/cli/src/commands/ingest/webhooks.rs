@@ -23,7 +23,7 @@ pub enum WebhooksCommand {
         #[arg(long)]
         tenant: Option<Tenant>,
     },
-    /// List the messages in the dead end of a webhook, newest first
+    /// List the messages in the dead-letter queue of a webhook, newest first
     #[command(after_help = "\
 Examples:
     strandline ingest webhooks messages ops
@@ -51,13 +51,13 @@ Examples:
         /// Id of the message
         id: String,
     },
-    /// Send messages of the dead end again
+    /// Send messages of the dead-letter queue again
     #[command(after_help = "Example:\n    strandline ingest webhooks retry ops --all")]
     Retry(Choice),
-    /// Remove messages from the dead end without sending them
+    /// Remove messages from the dead-letter queue without sending them
     #[command(after_help = "Example:\n    strandline ingest webhooks discard ops --all --tenant acme")]
     Discard(Choice),
-    /// Let a webhook send again after its receiver has answered 410
+    /// Let a webhook send again after its receiver has responded with 410
     #[command(after_help = "Example:\n    strandline ingest webhooks resume ops")]
     Resume {
         /// Name of the webhook
@@ -79,7 +79,7 @@ pub struct Choice {
     /// Id of one message
     #[arg(required_unless_present = "all")]
     id: Option<String>,
-    /// Every message in the dead end
+    /// Every message in the dead-letter queue
     #[arg(long, conflicts_with = "id")]
     all: bool,
     /// Only this tenant's messages
@@ -231,5 +231,5 @@ fn find<'a>(rules: &'a [WebhookRule], name: &str) -> Result<&'a WebhookRule, Fai
 
 fn no_message(name: &str, id: &str) -> Failure {
     Failure::new(Exit::NotFound, format_args!("webhook {name} has no such message: {id}"))
-        .hint(format_args!("`strandline ingest webhooks messages {name}` lists its dead end"))
+        .hint(format_args!("`strandline ingest webhooks messages {name}` lists its dead-letter queue"))
 }

@@ -54,7 +54,7 @@ fn document(check: &LinkCheck) -> Value {
 fn page(check: &LinkCheck) -> String {
     let bytes = |count: u64| human_bytes(count as f64);
     let partitions: u64 = check.topics.iter().map(|topic| u64::from(topic.partitions)).sum();
-    let others = [(check.groups, "group"), (check.access_rules, "access rule"), (check.quotas, "quota")];
+    let others = [(check.groups, "group"), (check.access_rules, "ACL"), (check.quotas, "quota")];
     let time = match check.duration {
         None => "unknown".to_owned(),
         Some(time) if time.as_secs() < 60 => "less than a minute".to_owned(),

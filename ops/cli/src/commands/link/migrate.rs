@@ -29,7 +29,7 @@ Examples:
 
 Exits with 8 if something is lacking, and with 4 if the old cluster cannot be asked.")]
     Check(SourceArgs),
-    /// Start to copy topics, group offsets, access rules and quotas
+    /// Start to copy topics, group offsets, ACLs and quotas
     ///
     /// The nodes do the copying. The command shows it until the copy has caught up, and Ctrl-C ends only the display.
     /// Clients can read the copied topics here, and write to them after the cutover. For a link that exists, the
@@ -51,7 +51,7 @@ Examples:
 
 Exits with 8 if a partition has stopped, and with 3 if there is no link.")]
     Status(StatusArgs),
-    /// List both clusters again, and compare their topics, records, group offsets, settings and rights
+    /// List both clusters again, and compare their topics, records, group offsets, settings and permissions
     #[command(after_help = "\
 Examples:
     strandline migrate verify

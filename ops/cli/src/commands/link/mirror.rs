@@ -27,7 +27,7 @@ pub enum MirrorCommand {
     /// Make this cluster a mirror of another one, the primary
     ///
     /// Creates a link in both clusters. The nodes copy records at equal offsets, group offsets, topic settings, users,
-    /// access rules and quotas. The command shows that until the copy has caught up, and Ctrl-C ends only the display.
+    /// ACLs and quotas. The command shows that until the copy has caught up, and Ctrl-C ends only the display.
     /// For a mirror that exists, it replaces all settings.
     #[command(after_help = "\
 Examples:
@@ -46,7 +46,7 @@ Examples:
 
 Exits with 8 if a partition has stopped, and with 3 if there is no link.")]
     Status(StatusArgs),
-    /// List both clusters again, and compare their topics, records, group offsets, settings and rights
+    /// List both clusters again, and compare their topics, records, group offsets, settings and permissions
     #[command(after_help = "\
 Examples:
     strandline mirror verify

@@ -65,7 +65,7 @@ impl LostArgs {
         match lost.silent_nodes.as_slice() {
             [] => Ok(()),
             nodes => {
-                let message = format!("nodes that did not answer may keep more records: {}", list(nodes));
+                let message = format!("nodes that did not respond may keep more records: {}", list(nodes));
                 Err(Failure::new(Exit::Warning, message))
             }
         }

@@ -263,7 +263,7 @@ fn by_reason(topic: &LinkTopic, reason: impl Fn(&LinkPartition) -> Option<String
 }
 
 pub(super) fn problems(status: &LinkStatus) -> impl Iterator<Item = String> {
-    let silent = status.silent_nodes.iter().map(|node| format!("node {node} does not answer"));
+    let silent = status.silent_nodes.iter().map(|node| format!("node {node} does not respond"));
     status.problems.iter().cloned().chain(silent)
 }
 

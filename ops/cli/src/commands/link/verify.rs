@@ -59,7 +59,7 @@ impl VerifyArgs {
             });
             verified.await.map(|verified| (partition, verified)).map_err(|error| match Failure::from(error) {
                 failure if failure.exit == Exit::Unreachable => failure.hint(format_args!(
-                    "both clusters must answer; `{} status` shows which does not",
+                    "both clusters must respond; `{} status` shows which does not",
                     session.command()
                 )),
                 failure => failure,

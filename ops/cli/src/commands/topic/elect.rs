@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(summary_of(vec![refused(7)], false).message, "no replica is in sync");
         // Exit code 6 promises that nothing was done.
         assert_eq!(summary_of(vec![refused(7)], true).exit, Exit::Failure);
-        let lost = (TopicPartition::new("t", 1), Failure::new(Exit::OutcomeUnknown, "no answer"));
+        let lost = (TopicPartition::new("t", 1), Failure::new(Exit::OutcomeUnknown, "no response"));
         assert_eq!(summary_of(vec![refused(0), lost], false).exit, Exit::OutcomeUnknown);
     }
 }

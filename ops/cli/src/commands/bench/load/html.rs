@@ -66,7 +66,7 @@ fn headline(report: &Report, out: &mut String) -> std::fmt::Result {
     }
     out.push_str("</dl>");
     if report.interrupted {
-        out.push_str("<p><strong>The run was interrupted. These are the figures up to then.</strong></p>");
+        out.push_str("<p><strong>The run was interrupted. These are the results up to then.</strong></p>");
     }
     Ok(())
 }

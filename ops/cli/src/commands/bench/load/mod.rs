@@ -103,7 +103,7 @@ pub struct LoadArgs {
     /// Endpoint of the gateways for --via http
     #[arg(long, value_enum, default_value_t = http::Path::Produce, value_name = "WHAT")]
     pub path: http::Path,
-    /// Kafka listeners for --via kafka, of which one that answers is enough; by default those of the cluster
+    /// Kafka listeners for --via kafka, of which one that responds is enough; by default those of the cluster
     /// that --bootstrap names
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub brokers: Vec<String>,

@@ -294,7 +294,7 @@ async fn retry<T, F: Future<Output = Result<T, String>>>(
     deadline: Instant,
     attempt: impl Fn() -> F,
 ) -> Result<T, String> {
-    let mut last = "no node has answered".to_owned();
+    let mut last = "no node has responded".to_owned();
     while Instant::now() < deadline {
         match timeout_at(deadline, attempt()).await {
             Ok(Ok(done)) => return Ok(done),

@@ -42,7 +42,7 @@ pub struct LoginArgs {
     /// File with a bearer token for the source; it is read again for each request
     #[arg(long, value_name = "FILE", conflicts_with = "from_user")]
     from_token_file: Option<PathBuf>,
-    /// Certificate (PEM) of the authority that issued the source's certificate [default: those of the system]
+    /// Certificate (PEM) of the CA that issued the source's certificate [default: those of the system]
     #[arg(long, value_name = "FILE")]
     from_ca_file: Option<PathBuf>,
 }
@@ -145,7 +145,7 @@ impl HttpClient {
             |exit, cause: String| Failure::new(exit, format_args!("GET {}{path}: {cause}", self.url));
         match status {
             StatusCode::OK => serde_json::from_slice(body)
-                .map_err(|error| failure(Exit::Failure, format!("the answer is not that of a schema registry: {}", quoted(error.to_string().as_bytes())))),
+                .map_err(|error| failure(Exit::Failure, format!("the response is not that of a schema registry: {}", quoted(error.to_string().as_bytes())))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(failure(Exit::Refused, answered(status, body))
                 .hint("log in to the source with --from-user and --from-password-file, or with --from-token-file")),
             _ => Err(failure(Exit::Failure, answered(status, body))
@@ -156,7 +156,7 @@ impl HttpClient {
     /// Repeats a GET until it has a lasting answer, or the time is over.
     async fn get(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
         let deadline = Instant::now() + self.timeout;
-        let (mut pause, mut cause) = (RETRY.0, "no answer".to_owned());
+        let (mut pause, mut cause) = (RETRY.0, "no response".to_owned());
         while let Ok(attempt) = tokio::time::timeout_at(deadline, self.attempt(path)).await {
             cause = match attempt {
                 Ok((status, body)) if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504) => {
@@ -202,12 +202,12 @@ impl HttpClient {
             let frame = frame.map_err(|error| Fault::Temporary(root_cause(&error).to_string()))?;
             let chunk = frame.into_data().unwrap_or_default();
             if body.len() + chunk.len() > ANSWER_MAX_BYTES {
-                return Err(too_large(format!("the answer exceeds {ANSWER_MAX_BYTES} bytes")));
+                return Err(too_large(format!("the response exceeds {ANSWER_MAX_BYTES} bytes")));
             }
             body.extend_from_slice(&chunk);
         }
         if self.round_bytes.fetch_add(body.len(), Ordering::Relaxed) > ROUND_MAX_BYTES {
-            return Err(too_large(format!("the answers exceed {ROUND_MAX_BYTES} bytes in all")));
+            return Err(too_large(format!("the responses exceed {ROUND_MAX_BYTES} bytes in all")));
         }
         Ok((response.status(), body))
     }
@@ -218,7 +218,7 @@ impl From<legacy::Error> for Fault {
         match root_cause(&error) {
             cause if error.is_connect() && cause.is::<rustls::Error>() => Fault::Lasting(
                 Failure::new(Exit::Failure, format_args!("TLS failed: {cause}"))
-                    .hint("name the authority of the source's certificate with --from-ca-file, or use http:// if it has none"),
+                    .hint("name the CA of the source's certificate with --from-ca-file, or use http:// if it has none"),
             ),
             cause => Fault::Temporary(cause.to_string()),
         }
@@ -252,7 +252,7 @@ fn authorities(file: Option<&Path>) -> Result<RootCertStore, Failure> {
         }
         None => (
             rustls_native_certs::load_native_certs().certs,
-            Failure::usage("this system has no certificates of public authorities")
+            Failure::usage("this system has no certificates of public CAs")
                 .hint("name one with --from-ca-file"),
         ),
     };

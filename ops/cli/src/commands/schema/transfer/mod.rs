@@ -37,8 +37,8 @@ const MODE_EVERY: Duration = Duration::from_secs(1);
 /// Copy another registry, with its ids, versions, guids, deletions, settings and modes
 ///
 /// The command adds what is missing and reports what differs; it overwrites nothing, so it can be repeated. While it
-/// adds schemas to a context, that context is in the mode IMPORT and refuses other registrations. It needs the right to
-/// alter the cluster, and all rights on the subjects.
+/// adds schemas to a context, that context is in the mode IMPORT and refuses other registrations. It needs the permission to
+/// alter the cluster, and all permissions on the subjects.
 #[derive(Debug, clap::Args)]
 #[command(
     group = clap::ArgGroup::new("source").required(true),

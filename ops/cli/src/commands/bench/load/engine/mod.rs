@@ -259,7 +259,7 @@ async fn run_slot<S: Slot>(mut slot: S, shared: Arc<Shared>, mut stopped: watch:
         shared.in_flight.fetch_add(1, Relaxed);
         shared.started.fetch_add(u64::from(measured), Relaxed);
         let answer = timeout_at(shared.begun + started + timeout, slot.send(n)).await;
-        let answer = answer.unwrap_or_else(|_| Answer::Failed("no answer in time".to_owned()));
+        let answer = answer.unwrap_or_else(|_| Answer::Failed("no response in time".to_owned()));
         shared.in_flight.fetch_sub(1, Relaxed);
         let answered = shared.begun.elapsed();
         let wait = match answer {

@@ -138,7 +138,7 @@ async fn refused_and_unanswered_requests_are_counted_separately() {
     let heeding = Plan { heed_retry_after: true, ..plan(Rate::Max, 0, 3) };
     assert_eq!(go(heeding, 2, refused).await.0.total.refused, 6);
     let (measured, _) = go(plan(Rate::PerSecond(1.0), 0, 3), 8, Fake::new(60_000)).await;
-    assert_eq!((measured.total.failed, measured.total.errors["no answer in time"]), (3, 3));
+    assert_eq!((measured.total.failed, measured.total.errors["no response in time"]), (3, 3));
     close(measured.elapsed.as_millis() as f64, 17_000.0);
 }
 

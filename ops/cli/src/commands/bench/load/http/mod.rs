@@ -122,7 +122,7 @@ pub async fn prepare(args: &LoadArgs, events: Events, timeout: Duration) -> Resu
 async fn ready(address: &str, timeout: Duration) -> Result<(), Failure> {
     let request = format!("GET /readyz HTTP/1.1\r\nhost: {address}\r\n\r\n");
     let answer = ask(address, request.as_bytes(), timeout).await.map_err(|error| {
-        Failure::new(Exit::Unreachable, format_args!("no answer from http://{address}: {error}")).hint(
+        Failure::new(Exit::Unreachable, format_args!("no response from http://{address}: {error}")).hint(
             "start a cluster with `strandline dev`, or name a running gateway with --url http://HOST:PORT",
         )
     })?;

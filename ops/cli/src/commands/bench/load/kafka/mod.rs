@@ -117,7 +117,7 @@ pub async fn prepare(
             RequestError::LoginRefused(_) => refused(error.to_string()),
             _ => Failure::new(
                 Exit::Unreachable,
-                format_args!("no Kafka listener answers at {}: {error}", args.brokers.join(",")),
+                format_args!("no Kafka listener responds at {}: {error}", args.brokers.join(",")),
             )
             .hint("start a cluster with `strandline dev`, or name its Kafka listeners with --brokers HOST:9092,…"),
         })?;
@@ -274,10 +274,10 @@ impl KafkaSlot {
         match code {
             Ok(Some(0)) => Attempt::Done(Answer::Acknowledged),
             Ok(Some(code)) => of_code(code),
-            Ok(None) => failed("the answer has no partition"),
+            Ok(None) => failed("the response has no partition"),
             Err(RequestError::NotSent(_)) => Attempt::Retry,
-            Err(RequestError::Malformed(_)) => failed("the answer cannot be decoded"),
-            Err(_) => failed("connection lost before the answer"),
+            Err(RequestError::Malformed(_)) => failed("the response cannot be decoded"),
+            Err(_) => failed("connection lost before the response"),
         }
     }
 }

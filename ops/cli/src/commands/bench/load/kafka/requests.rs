@@ -63,7 +63,7 @@ pub async fn metadata(connection: &Connection, topic: &str, within: Duration) ->
     let request = requests::metadata_of(topic);
     let answer = connection.call(METADATA, &request, within).await.map_err(|error| error.to_string())?;
     let nodes = answer.brokers.iter().map(|node| (node.node_id.0, format!("{}:{}", &*node.host, node.port)));
-    let found = answer.topics.first().ok_or_else(|| format!("the answer has no topic {topic}"))?;
+    let found = answer.topics.first().ok_or_else(|| format!("the response has no topic {topic}"))?;
     if found.error_code != 0 {
         return Err(format!("topic {topic}: {:?}", ResponseError::try_from_code(found.error_code)));
     }
@@ -71,7 +71,7 @@ pub async fn metadata(connection: &Connection, topic: &str, within: Duration) ->
     for partition in &found.partitions {
         let index = usize::try_from(partition.partition_index).ok();
         let place = index.and_then(|index| leaders.get_mut(index));
-        *place.ok_or("the partitions of the answer are not numbered from 0")? = partition.leader_id.0;
+        *place.ok_or("the partitions of the response are not numbered from 0")? = partition.leader_id.0;
     }
     Ok(Layout { nodes: nodes.collect(), leaders })
 }

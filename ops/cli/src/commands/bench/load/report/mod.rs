@@ -295,7 +295,7 @@ impl Report {
             write!(out, " (no 429, no error, 99 % reached, p99 ≤ {})", human_ms(limit.limit_p99_ms))?;
         }
         if self.interrupted {
-            write!(out, "\ninterrupted; these are the figures up to then")?;
+            write!(out, "\ninterrupted; these are the results up to then")?;
         }
         Ok(())
     }

@@ -32,9 +32,9 @@ impl std::fmt::Display for ExchangeError {
             // Only the kind of the error: errors are counted by their text, and addresses or numbers in it
             // would make each one different.
             ExchangeError::Io(error) => write!(f, "{}", error.kind()),
-            ExchangeError::Closed => f.write_str("connection closed before the answer"),
-            ExchangeError::NotHttp => f.write_str("the answer is not HTTP/1.1"),
-            ExchangeError::TimedOut => f.write_str("no answer in time"),
+            ExchangeError::Closed => f.write_str("connection closed before the response"),
+            ExchangeError::NotHttp => f.write_str("the response is not HTTP/1.1"),
+            ExchangeError::TimedOut => f.write_str("no response in time"),
         }
     }
 }
