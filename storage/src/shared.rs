@@ -116,6 +116,8 @@ pub(crate) struct Shared {
     /// See [`crate::Store::evicted_producers`].
     pub evicted_producers: AtomicU64,
     pub high_watermarks: SavedHighWatermarks,
+    /// See [`crate::Store::suspect_logs`]. Changed under the lock of the log.
+    pub suspects: Mutex<BTreeSet<TopicPartition>>,
     garbage: Mutex<Vec<Garbage>>,
     /// Bytes appended without the journal since the last checkpoint.
     unjournaled: AtomicU64,
@@ -174,6 +176,7 @@ impl Shared {
             uptime_ms: AtomicI64::new(0),
             evicted_producers: AtomicU64::new(0),
             high_watermarks: SavedHighWatermarks::default(),
+            suspects: Mutex::default(),
             garbage: Mutex::default(),
             unjournaled: AtomicU64::new(0),
             requested: RequestFlags::default(),

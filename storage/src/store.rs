@@ -66,6 +66,9 @@ impl Store {
             recovery::open(disk, dir, config, now_ms)?;
         *shared.lock.lock() = Some(lock);
         shared.measure_space();
+        for log in shared.all_logs() {
+            log.update_suspects(&log.lock());
+        }
         let store = Store { shared: shared.clone(), meta: Mutex::new(meta), clean_epoch };
         let sync = SegmentSync::start(&shared, host);
         let write_back = WriteBack::start(&shared, host);
@@ -212,6 +215,7 @@ impl Store {
         self.shared.high_watermarks.forget(tp);
         let mut inner = log.lock();
         inner.health = Health::Deleted;
+        self.shared.suspects.lock().remove(&tp);
         inner.cache.clear(&self.shared.cache);
         for segment in &inner.segments {
             self.shared.files.forget(&(tp, segment.number));

@@ -83,6 +83,25 @@ fn an_unreadable_end_of_one_log_ends_no_node_and_is_damage_after_some_time() {
 }
 
 #[test]
+fn only_logs_with_a_doubt_or_a_mark_are_suspects() {
+    let disk = checkpointed();
+    let node = Node::open(&disk);
+    let tp = node.log(0).topic_partition();
+    assert_eq!(node.store.suspect_logs(), []);
+    disk.inject(SimFault::eio(SimOp::Read).on(".log").always());
+    assert!(read_all(&node, 0).is_err());
+    assert_eq!(node.store.suspect_logs(), [tp]);
+    disk.clear_faults();
+    pass(&node, 0..1);
+    assert_eq!(node.store.suspect_logs(), []);
+
+    node.log(0).mark_damaged(Offset(4));
+    assert_eq!(node.store.suspect_logs(), [tp]);
+    assert!(node.store.delete_log(tp));
+    assert_eq!(node.store.suspect_logs(), []);
+}
+
+#[test]
 fn what_comes_back_within_seconds_is_no_damage() {
     let disk = checkpointed();
     let node = Node::open(&disk);

@@ -158,7 +158,20 @@ impl PartitionLog {
         if inner.doubt.is_none() {
             tracing::warn!(log = %self.topic_partition(), %from, %error, "a part of the log cannot be read now");
             inner.doubt = Some(Doubt { from, since_ms: self.shared.uptime_ms() });
+            self.update_suspects(inner);
         }
+    }
+
+    /// Lists this log in [`Store::suspect_logs`] if it has a doubt or a mark, and removes it otherwise.
+    pub(crate) fn update_suspects(&self, inner: &Inner) {
+        if inner.health != Health::Good {
+            return; // A later log may have its name.
+        }
+        let mut suspects = self.shared.suspects.lock();
+        match inner.doubt.is_some() || inner.damaged.is_some() {
+            true => suspects.insert(self.topic_partition()),
+            false => suspects.remove(&self.topic_partition()),
+        };
     }
 
     /// Reads a marked place again at once. Returns what remains of the mark. Call it before records are given up because
@@ -254,6 +267,12 @@ impl PartitionLog {
 }
 
 impl Store {
+    /// The logs that are marked as damaged or have a place that could not be read. One that has recovered is listed until
+    /// the next [`Store::examine_doubts`]. Visits no log.
+    pub fn suspect_logs(&self) -> Vec<TopicPartition> {
+        self.shared().suspects.lock().iter().copied().collect()
+    }
+
     /// Reads again what could not be read or counts as damaged, and returns the logs whose mark has changed. Call it about
     /// every second, where it may wait for the disk.
     pub fn examine_doubts(&self) -> Vec<TopicPartition> {
@@ -261,7 +280,11 @@ impl Store {
         if shared.is_stopped() || shared.is_failed() {
             return Vec::new();
         }
-        let changed = shared.all_logs().into_iter().filter(|log| log.examine(false));
-        changed.map(|log| log.topic_partition()).collect()
+        let has_changed = |log: Arc<PartitionLog>| {
+            let has_changed = log.examine(false);
+            log.update_suspects(&log.lock());
+            has_changed
+        };
+        self.suspect_logs().into_iter().filter(|tp| shared.get(*tp).is_some_and(has_changed)).collect()
     }
 }

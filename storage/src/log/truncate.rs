@@ -98,6 +98,7 @@ impl PartitionLog {
         tracing::error!(log = %self.tp, %from, "the log is damaged: it cannot be read or written until it is repaired");
         let from = from.max(inner.start).min(inner.end);
         inner.damaged = Some(from);
+        self.update_suspects(inner);
         inner.cache.clear(&self.shared.cache);
         self.journal(inner, Op::Damage { from });
         self.shared.journal.wake();
