@@ -128,6 +128,11 @@ impl Inspect {
         self.broker.partitions().iter().map(|partition| partition.offsets()).collect()
     }
 
+    /// Number of replicas that are checked for time-outs. The others cost no processor time.
+    pub fn active_partitions(&self) -> usize {
+        self.broker.schedule().due()
+    }
+
     /// Reads this node's replica from offset `from` on, including records that are not visible: at most
     /// `max_bytes` of whole stored batches, but at least one batch, or nothing at the log end. The header of
     /// the last batch shows where to continue.

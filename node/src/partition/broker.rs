@@ -7,16 +7,16 @@
 use crate::context::Context;
 use crate::context::meters::{Requests, records_in};
 use crate::error::ServeError;
-use crate::partition::Partition;
 use crate::partition::orphans::Orphans;
 use crate::partition::replica::Fetchers;
 use crate::partition::transactions::Confirmations;
+use crate::partition::{Partition, Schedule};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::{Delta, Image};
 use strandline_record::{PartitionId, TopicPartition};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// Shortest and longest pause between attempts to open a log.
 const OPEN_RETRY_MS: u64 = 500;
@@ -31,6 +31,10 @@ pub struct Broker {
     partitions: RwLock<BTreeMap<TopicPartition, Arc<Partition>>>,
     /// Partitions of this node whose log cannot be opened. None of them is in `partitions`.
     unopened: Mutex<BTreeMap<TopicPartition, Unopened>>,
+    /// Partitions of topics with a `dedup.key`.
+    keyed: Mutex<BTreeSet<TopicPartition>>,
+    has_keyed: Notify,
+    schedule: Arc<Schedule>,
     fetchers: Arc<Fetchers>,
     confirmations: Arc<Confirmations>,
     produce_budget: Arc<Semaphore>,
@@ -62,6 +66,9 @@ impl Broker {
             context,
             partitions: RwLock::default(),
             unopened: Mutex::default(),
+            keyed: Mutex::default(),
+            has_keyed: Notify::new(),
+            schedule: Arc::default(),
             produce_budget: Arc::new(Semaphore::new(units)),
             produce_budget_units: units as u32,
         })
@@ -74,6 +81,11 @@ impl Broker {
     /// The markers that this node's leaders have to confirm.
     pub fn confirmations(&self) -> Arc<Confirmations> {
         self.confirmations.clone()
+    }
+
+    /// The partitions for which background tasks have work.
+    pub fn schedule(&self) -> &Schedule {
+        &self.schedule
     }
 
     pub fn partition(&self, tp: TopicPartition) -> Option<Arc<Partition>> {
@@ -107,12 +119,29 @@ impl Broker {
         self.partitions.read().values().cloned().collect()
     }
 
+    /// Number of replicas on this node.
+    pub fn partition_count(&self) -> usize {
+        self.partitions.read().len()
+    }
+
+    /// The partitions of topics with a `dedup.key`.
+    pub fn keyed_partitions(&self) -> Vec<Arc<Partition>> {
+        let keyed = self.keyed.lock().clone();
+        keyed.into_iter().filter_map(|tp| self.partition(tp)).collect()
+    }
+
+    /// Completes when [`Broker::keyed_partitions`] may have grown since the last call. Only one task may wait.
+    pub async fn keyed_partition_added(&self) {
+        self.has_keyed.notified().await;
+    }
+
     /// Saves the high watermarks of all partitions for the next start of the node. Waits for the disk.
     pub fn save_high_watermarks(&self) {
         let partitions = self.partitions();
         let known = partitions.iter().map(|partition| (partition.tp(), partition.known_high_watermark()));
         if let Err(error) = self.context.store.save_high_watermarks(known) {
             tracing::warn!(%error, "cannot save the high watermarks; after a restart, records may be shown later");
+            self.schedule.mark_unsaved();
         }
     }
 
@@ -158,6 +187,11 @@ impl Broker {
                     tracing::info!(partition = %tp, "opened the partition after earlier failures");
                 }
                 partition.apply(image, agreed);
+                if !partition.has_dedup_key() {
+                    self.keyed.lock().remove(&tp);
+                } else if self.keyed.lock().insert(tp) {
+                    self.has_keyed.notify_one();
+                }
             }
             Err(error) => {
                 let mut unopened = self.unopened.lock();
@@ -243,6 +277,7 @@ impl Broker {
             self.context.clone(),
             self.fetchers.clone(),
             self.confirmations.clone(),
+            self.schedule.clone(),
             tp,
             topic,
             image,
@@ -255,6 +290,7 @@ impl Broker {
     /// which is the only valid reason to delete data.
     fn stop_and_delete(&self, tp: TopicPartition, image: &Image) {
         let Some(partition) = self.partitions.write().remove(&tp) else { return };
+        self.keyed.lock().remove(&tp);
         partition.stop();
         let reason =
             if image.partition(tp).is_some() { "the replica moved away" } else { "the topic was deleted" };

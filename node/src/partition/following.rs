@@ -52,6 +52,11 @@ impl Following {
         self.fetcher.mark_dirty(tp);
     }
 
+    /// Whether the leader was told that the disk does not answer.
+    pub fn is_paused(&self) -> bool {
+        self.paused
+    }
+
     /// Notes that the log is durable up to `end`, and returns the fetcher if it has to acknowledge that.
     pub fn flushed(&mut self, end: Offset) -> Option<Arc<Fetcher>> {
         self.unsent_ack = Some(self.core.flushed(self.core.flush_token(), end)?);
@@ -114,6 +119,10 @@ impl Partition {
             return None;
         }
         following.pause(self.tp, self.context.disk.is_stalled());
+        if following.paused {
+            // The stall may begin and end between two ticks.
+            self.schedule_tick();
+        }
         let blank = ReplicaFetchPartition {
             topic_id: Bytes::copy_from_slice(self.tp.topic.0.as_bytes()),
             partition: self.tp.partition.0,

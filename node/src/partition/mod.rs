@@ -33,6 +33,7 @@ mod replicate;
 mod restore;
 mod rewind;
 mod schema_ids;
+mod ticks;
 pub mod transactions;
 mod wait;
 
@@ -42,6 +43,7 @@ pub use metrics::{LeaderMetrics, PartitionMetrics};
 pub use offsets::{PartitionOffsets, ReplicaRole};
 pub use produce::{Acks, Completion, ProduceCall, ProduceResult, ProduceScope, Produced};
 pub use read::{Fetched, ReadRequest};
+pub use ticks::Schedule;
 pub use transactions::{Enlistment, TransactionFlow};
 pub use wait::FetchWaiter;
 
@@ -78,6 +80,9 @@ pub struct Partition {
     context: Arc<Context>,
     fetchers: Arc<Fetchers>,
     confirmations: Arc<Confirmations>,
+    schedule: Arc<Schedule>,
+    /// Whether `schedule` has this partition for the next tick.
+    is_due: AtomicBool,
     log: Arc<PartitionLog>,
     state: Mutex<State>,
     /// Whether the topic has a `dedup.key`.
@@ -133,6 +138,7 @@ impl Partition {
         context: Arc<Context>,
         fetchers: Arc<Fetchers>,
         confirmations: Arc<Confirmations>,
+        schedule: Arc<Schedule>,
         tp: TopicPartition,
         topic: &Topic,
         image: &Image,
@@ -151,6 +157,8 @@ impl Partition {
             topic: topic.name.clone(),
             fetchers,
             confirmations,
+            schedule,
+            is_due: AtomicBool::new(false),
             state: Mutex::new(State {
                 replica,
                 role: RoleState::Idle,
@@ -336,7 +344,13 @@ impl Partition {
         }
     }
 
+    /// Ends an event, after the lock is released. The next tick checks whether the event has started a time-out.
     fn carry_out(&self, deferred: DeferredActions) {
+        self.schedule_tick();
+        self.perform(deferred);
+    }
+
+    fn perform(&self, deferred: DeferredActions) {
         for (completion, result) in deferred.done {
             completion.complete(result);
         }
@@ -380,79 +394,12 @@ impl Partition {
         });
     }
 
-    // ---- timers and shutdown ----
-
     /// Stops following after a failure of the local log. The role begins again after a pause.
     fn give_up_following(&self, state: &mut State) {
         let mut deferred = DeferredActions::default();
         self.end_role(state, &mut deferred);
         assert!(deferred.done.is_empty(), "a follower answers no producer");
         state.retry_role_at_ms = Some(self.context.now_ms() + ROLE_RETRY_MS);
-    }
-
-    fn retry_role_if_due(&self, now_ms: u64) {
-        let due = {
-            let mut state = self.state.lock();
-            let due = state.retry_role_at_ms.is_some_and(|at| at <= now_ms);
-            if due {
-                state.retry_role_at_ms = None;
-            }
-            due
-        };
-        let image = self.context.image();
-        if due && let Some(agreed) = image.partition(self.tp) {
-            self.apply(&image, agreed);
-        }
-    }
-
-    /// Handles time-outs. Called about every 100 ms.
-    pub fn tick(&self, now_ms: u64) {
-        // Logs whose appends are durable at once send no flush notification, and an append may have found
-        // damage.
-        self.flushed();
-        if self.log.damaged().is_some() {
-            self.check_for_damage();
-        }
-        self.retry_role_if_due(now_ms);
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
-            self.end_due_transactions(&mut state, now_ms, &mut deferred);
-            let compacted = state.settings.log.compaction.is_some();
-            let effects = match &mut state.role {
-                RoleState::Leader(leading) => {
-                    leading.take_expired(now_ms, &mut deferred.done);
-                    let high_watermark = leading.core.high_watermark();
-                    self.log.set_retention_bound(high_watermark);
-                    if compacted {
-                        self.log.set_tombstone_bound(leading.core.min_flushed_end().unwrap_or(Offset::ZERO));
-                    }
-                    let log_start = leading.core.log_start();
-                    for feed in leading
-                        .feeds
-                        .values()
-                        .filter(|feed| feed.has_unsent_offsets(high_watermark, log_start))
-                    {
-                        feed.session.mark_ready(self.tp);
-                    }
-                    leading.core.tick(now_ms)
-                }
-                RoleState::Follower(following) => {
-                    following.pause(self.tp, self.context.disk.is_stalled());
-                    self.log.set_retention_bound(following.core.high_watermark());
-                    Effects::default()
-                }
-                RoleState::Idle => Effects::default(),
-            };
-            self.follow_up(&mut state, effects, &mut deferred);
-            self.end_rewind_if_due(&mut state, now_ms, &mut deferred);
-            if state.replica.is_damaged()
-                && let Some(agreed) = self.context.image().partition(self.tp)
-            {
-                self.report_damage(&mut state, agreed, now_ms, &mut deferred);
-            }
-        }
-        self.carry_out(deferred);
     }
 
     /// The high watermark that this replica knows, to be saved for the next start of the node.
@@ -477,6 +424,11 @@ impl Partition {
             tracing::debug!(partition = %self.tp, %error, "the end of the log cannot be read");
             self.check_for_damage();
         }
+    }
+
+    /// Whether the topic has a `dedup.key`.
+    pub fn has_dedup_key(&self) -> bool {
+        self.deduplicates.load(Ordering::Relaxed)
     }
 
     /// Whether idempotency keys still have to be read from the log.

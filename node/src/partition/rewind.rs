@@ -89,6 +89,7 @@ impl Partition {
                 state.retry_role_at_ms = Some(if has_changed { now_ms } else { now_ms + ROLE_RETRY_MS });
             }
             partition.retry_role_if_due(now_ms);
+            partition.schedule_tick();
         });
     }
 
@@ -167,6 +168,7 @@ impl Partition {
             }
         }
         self.retry_role_if_due(now_ms);
+        self.schedule_tick();
     }
 
     /// Takes back the report of a failed attempt.

@@ -14,7 +14,7 @@ use strandline_metadata::MetadataVersion;
 /// Interval between checks of time-outs: lagging replicas, produce requests past their deadline, group
 /// sessions.
 const TICK: Duration = Duration::from_millis(100);
-/// Interval between saves of the high watermarks.
+/// Shortest interval between saves of the high watermarks.
 const SAVE_HIGH_WATERMARKS_MS: u64 = 5_000;
 /// Interval between checks whether maintenance is due.
 const MAINTENANCE: Duration = Duration::from_secs(1);
@@ -68,10 +68,7 @@ pub async fn follow_metadata(
 pub async fn tick(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups>) {
     let mut interval = every(TICK);
     while context.unless_stopping(interval.tick()).await.is_some() {
-        let now_ms = context.now_ms();
-        for partition in broker.partitions() {
-            partition.tick(now_ms);
-        }
+        broker.tick(context.now_ms());
         groups.tick();
     }
 }
@@ -84,9 +81,8 @@ pub async fn watch_consumers(context: Arc<Context>) {
 /// Loads the end of each log after a start or a truncation. Otherwise the first append would wait for the
 /// disk. One log is loaded at a time, so that reader threads stay free for clients.
 pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
-    let mut interval = every(TICK);
-    while context.unless_stopping(interval.tick()).await.is_some() {
-        for partition in broker.partitions() {
+    while let Some(unloaded) = context.unless_stopping(broker.schedule().unloaded()).await {
+        for partition in unloaded.into_iter().filter_map(|tp| broker.partition(tp)) {
             if context.unless_stopping(partition.prepare_append()).await.is_none() {
                 return;
             }
@@ -120,10 +116,13 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
                 partition.log_start_may_have_moved();
             }
         }
-        if now_ms.saturating_sub(saved_at) >= SAVE_HIGH_WATERMARKS_MS {
+        if now_ms.saturating_sub(saved_at) >= SAVE_HIGH_WATERMARKS_MS && broker.schedule().take_unsaved() {
             saved_at = now_ms;
             let broker = broker.clone();
             read_until_stopped(&context, move || broker.save_high_watermarks()).await;
+        }
+        if context.store.suspect_logs().is_empty() {
+            continue;
         }
         let store = context.store.clone();
         let changed = read_until_stopped(&context, move || store.examine_doubts()).await;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
-/// Interval between searches for partitions with keys to read.
+/// Interval between searches for partitions with keys to read, while any topic has a `dedup.key`.
 const LOOK: Duration = Duration::from_millis(200);
 /// Interval between saves.
 const SAVE_MS: u64 = 1_000;
@@ -24,12 +24,16 @@ pub async fn keep_keys(context: Arc<Context>, broker: Arc<Broker>, session: Arc<
     let mut interval = every(LOOK);
     let mut saved_at = 0;
     while context.unless_stopping(interval.tick()).await.is_some() {
-        let partitions = broker.partitions();
+        let partitions = broker.keyed_partitions();
         let report = || {
             let lacking = partitions.iter().filter(|partition| partition.lacks_keys()).count();
             session.lacks_keys(lacking as u64);
         };
         report();
+        if partitions.is_empty() {
+            context.unless_stopping(broker.keyed_partition_added()).await;
+            continue;
+        }
         for partition in partitions.iter().filter(|partition| partition.has_keys_to_read()) {
             while !context.stopping.is_cancelled() && partition.read_keys(PIECE_BYTES).await {
                 tokio::task::yield_now().await;

@@ -19,6 +19,8 @@ const STEPS_PER_SECOND_MAX: u64 = 128;
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// Pause while there is nothing to do.
 const IDLE: Duration = Duration::from_secs(1);
+/// Further pause after a round of the scrub, for each log: a round visits them all, even if none has a closed segment.
+const IDLE_PER_LOG: Duration = Duration::from_millis(10);
 
 /// Spaces steps of work evenly. Time that was not used is not saved up.
 #[derive(Debug)]
@@ -71,6 +73,7 @@ pub async fn scrub(context: Arc<Context>, broker: Arc<Broker>) {
         pace.spent(cursor.last_bytes());
         if cursor.is_at_start() {
             pace.rest();
+            pace.due += IDLE_PER_LOG * broker.partition_count() as u32;
         }
         for partition in damaged.into_iter().filter_map(|damage| broker.partition(damage.tp)) {
             partition.check_for_damage();

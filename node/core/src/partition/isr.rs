@@ -40,6 +40,11 @@ impl Isr {
         self.epoch
     }
 
+    /// Whether the outcome of a proposal is open.
+    pub fn has_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
     /// Members of the maximal ISR (the committed one and all pending additions), each once.
     pub fn maximal(&self) -> impl Iterator<Item = BrokerId> + '_ {
         let additions = self.pending.iter().flat_map(|p| &p.additions);

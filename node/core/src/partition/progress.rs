@@ -105,12 +105,17 @@ impl Progress {
         self.stuck_at = Some(self.ack.map_or(Offset::ZERO, |ack| ack.next));
     }
 
+    /// Whether the follower has acknowledged the whole log. It then stays caught up without a message.
+    pub fn is_caught_up(&self, durability: Durability, log_end: Offset) -> bool {
+        self.stuck_at.is_none() && self.ack.is_some_and(|ack| ack.end(durability) >= log_end)
+    }
+
     /// Milliseconds since the follower was last caught up; `None` if it never was, or cannot append.
     pub fn lag_ms(&self, durability: Durability, log_end: Offset, now_ms: u64) -> Option<u64> {
         if self.stuck_at.is_some() {
             return None;
         }
-        if self.ack.is_some_and(|ack| ack.end(durability) >= log_end) {
+        if self.is_caught_up(durability, log_end) {
             return Some(0);
         }
         self.caught_up_ms.map(|at| now_ms.saturating_sub(at))

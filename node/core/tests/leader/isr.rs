@@ -21,6 +21,25 @@ fn a_follower_that_lags_too_long_leaves_the_isr_once_that_is_committed() {
 }
 
 #[test]
+fn a_leader_needs_ticks_only_while_a_member_is_behind_or_a_proposal_is_pending() {
+    let mut led = led();
+    let _ = led.caught_up(2, 0);
+    assert!(led.leader.needs_ticks(), "3 has not fetched in this epoch");
+    let _ = led.caught_up(3, 0);
+    assert!(!led.leader.needs_ticks());
+    let _ = (led.write(5), led.caught_up(2, 5));
+    assert!(led.leader.needs_ticks(), "3 is behind");
+    led.now_ms += CONFIG.lag_max_ms + 1;
+    let removal = led.leader.tick(led.now_ms);
+    let _ = led.agreed(removal);
+    assert!(!led.leader.needs_ticks(), "3 is no member");
+    let addition = led.caught_up(3, 5);
+    assert!(led.leader.needs_ticks(), "the proposal may be lost");
+    let _ = led.agreed(addition);
+    assert!(!led.leader.needs_ticks());
+}
+
+#[test]
 fn a_caught_up_follower_joins_the_isr_and_limits_the_high_watermark_from_the_proposal_on() {
     let mut led = led();
     led.cluster.fence(3);

@@ -39,6 +39,13 @@ pub(super) struct LeaderTransactions {
     kept: Option<Offset>,
 }
 
+impl LeaderTransactions {
+    /// The time in ms from which a tick has markers to write or a sweep to make; `None` if it has neither.
+    pub fn due_ms(&self, log_has_transactions: bool) -> Option<u64> {
+        if self.lacks_markers { Some(0) } else { log_has_transactions.then_some(self.next_sweep_ms) }
+    }
+}
+
 impl Partition {
     /// Whether the partition may be added to a transaction. One that refuses batches for lack of replicas could not
     /// confirm the marker either.

@@ -392,7 +392,7 @@ impl Leader {
     }
 
     /// Removes lagging followers from the ISR and repeats proposals without an answer. Must be called several
-    /// times within `lag_max_ms` and `resend_ms`.
+    /// times within `lag_max_ms` and `resend_ms`, while [`Leader::needs_ticks`].
     pub fn tick(&mut self, now_ms: u64) -> Effects {
         let mut effects = Effects::default();
         if self.deposed.is_none() {

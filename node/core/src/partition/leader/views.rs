@@ -41,6 +41,15 @@ impl Leader {
         self.deposed
     }
 
+    /// Whether the passing of time alone can change the ISR: a member is behind, or a proposal has no outcome yet.
+    /// Otherwise [`Leader::tick`] does nothing from its next call until the next event.
+    pub fn needs_ticks(&self) -> bool {
+        let is_behind = |(id, progress): (&BrokerId, &Progress)| {
+            self.isr.committed().contains(id) && !progress.is_caught_up(self.rules.durability, self.log_end)
+        };
+        self.isr.has_pending() || self.followers.iter().any(is_behind)
+    }
+
     pub fn committed_isr(&self) -> &BTreeSet<BrokerId> {
         self.isr.committed()
     }
