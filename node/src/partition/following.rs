@@ -6,9 +6,14 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::{Action, FetchOutcome, FetchResponse, Follower, OffsetChanges};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use strandline_storage::AppendError;
+use strandline_storage::{AppendError, FlushMode};
 use strandline_wire::peer::replica_data_partition::Outcome as Wire;
 use strandline_wire::peer::{ReplicaDataPartition, ReplicaFetchPartition};
+
+/// A request that waited this long for its response belongs to a quiet partition.
+const QUIET_MS: u64 = 5;
+/// Largest response after which the next request may wait for the flush, in bytes.
+const QUIET_BYTES_MAX: usize = 64 << 10;
 
 pub struct Following {
     pub core: Follower,
@@ -16,6 +21,10 @@ pub struct Following {
     fetcher: Arc<Fetcher>,
     /// The flushed end, if it has moved beyond the one in the outstanding request. The fetcher sends it.
     unsent_ack: Option<Offset>,
+    /// When the last request was sent ([`crate::context::Context::now_ms`]).
+    requested_ms: u64,
+    /// Whether the next request waits for the flush, see [`NextFetch::AfterFlush`].
+    holds_request: bool,
     /// Whether the leader must be told that this replica cannot append its batches.
     must_report_failure: bool,
     /// The disk does not answer, so the leader has been told not to wait for this replica.
@@ -29,6 +38,9 @@ pub struct Following {
 pub enum NextFetch {
     /// Immediately.
     Now,
+    /// When the batches are durable, so that one message carries the request and their acknowledgement; at the latest
+    /// with the next tick, because a full disk shows only at the next append. The partition tells the fetcher.
+    AfterFlush,
     /// After a short pause, because the metadata image of this node or of the leader is slightly behind.
     AfterShortPause,
     /// After a long pause, because the disk is full or failing.
@@ -59,8 +71,25 @@ impl Following {
 
     /// Notes that the log is durable up to `end`, and returns the fetcher if it has to acknowledge that.
     pub fn flushed(&mut self, end: Offset) -> Option<Arc<Fetcher>> {
-        self.unsent_ack = Some(self.core.flushed(self.core.flush_token(), end)?);
-        Some(self.fetcher.clone())
+        let ends_hold = self.holds_request && end > self.core.flushed_end();
+        let ack = self.core.flushed(self.core.flush_token(), end);
+        self.unsent_ack = ack.or(self.unsent_ack);
+        (ends_hold || ack.is_some()).then(|| self.fetcher.clone())
+    }
+
+    /// Sends a request that waits for the flush.
+    pub fn release_request(&mut self, tp: TopicPartition) {
+        if std::mem::take(&mut self.holds_request) {
+            self.fetcher.mark_dirty(tp);
+        }
+    }
+
+    /// Whether further records are unlikely to arrive during the flush of these: they are few, the leader had none for
+    /// a while, and all earlier ones are acknowledged.
+    fn is_quiet(&self, data: &ReplicaDataPartition, now_ms: u64) -> bool {
+        data.batch_bytes as usize <= QUIET_BYTES_MAX
+            && data.high_watermark == data.base_offset
+            && now_ms >= self.requested_ms + QUIET_MS
     }
 }
 
@@ -91,6 +120,8 @@ impl Partition {
             leader,
             fetcher,
             unsent_ack: None,
+            requested_ms: 0,
+            holds_request: false,
             must_report_failure: false,
             paused: false,
             problem: None,
@@ -139,6 +170,7 @@ impl Partition {
         }
         if let Some(request) = following.core.request() {
             following.unsent_ack = None;
+            (following.requested_ms, following.holds_request) = (self.context.now_ms(), false);
             return Some(ReplicaFetchPartition {
                 number: request.number,
                 next_offset: request.next_offset.0,
@@ -221,7 +253,12 @@ impl Partition {
                 {
                     self.context.problems.clear(&over);
                 }
+                let awaits_flush = state.settings.log.flush == FlushMode::Ack;
                 match appended {
+                    Ok(_) if awaits_flush && following.is_quiet(data, self.context.now_ms()) => {
+                        following.holds_request = true;
+                        NextFetch::AfterFlush
+                    }
                     Ok(_) => NextFetch::Now,
                     Err(error) => {
                         if matches!(error, AppendError::StorageFull) {

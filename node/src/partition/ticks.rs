@@ -158,6 +158,7 @@ impl Partition {
             }
             RoleState::Follower(following) => {
                 following.pause(self.tp, self.context.disk.is_stalled());
+                following.release_request(self.tp);
                 self.log.set_retention_bound(following.core.high_watermark());
                 Effects::default()
             }

@@ -22,7 +22,7 @@
 //! that, the leader may send any number of responses that carry only offsets (high watermark, log start); the
 //! request stays outstanding, so a request for which there is no data simply waits at the leader. One request
 //! at a time costs a round trip per response and keeps every response exactly as the model has it. Appending
-//! and the next request do not wait for the local flush, whose end follows in a separate acknowledgement
+//! and the next request need not wait for the local flush, whose end then follows in a separate acknowledgement
 //! ([`Follower::flushed`]).
 
 use super::FlushToken;

@@ -271,7 +271,7 @@ impl Fetcher {
             let partition = self.state.lock().partitions.get(&tp).cloned();
             let Some(partition) = partition else { continue };
             match partition.replica_data(self.leader, answer, &batches) {
-                NextFetch::Now => {
+                next @ (NextFetch::Now | NextFetch::AfterFlush) => {
                     let mut delay = false;
                     if super::copies(&image, tp, context.id) {
                         let end = partition.offsets().log_end.0;
@@ -280,12 +280,11 @@ impl Fetcher {
                         let lacks_visible = end < answer.high_watermark;
                         delay = lacks_visible && context.copying.receiving.pause().is_some();
                     }
-                    let mut state = self.state.lock();
                     if delay {
-                        state.delayed.insert(tp)
-                    } else {
-                        state.dirty.insert(tp)
-                    };
+                        self.state.lock().delayed.insert(tp);
+                    } else if next == NextFetch::Now {
+                        self.state.lock().dirty.insert(tp);
+                    }
                 }
                 NextFetch::AfterShortPause => {
                     self.state.lock().later.insert(tp);
