@@ -6,7 +6,7 @@ use crate::lock::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use strandline_record::TopicPartition;
 
@@ -81,11 +81,12 @@ impl FileCache {
         FileCache { max: max.max(8), open: Mutex::default() }
     }
 
+    /// Returns a file, and opens it if necessary. Only then is its `path` computed.
     pub fn get(
         &self,
         disk: &dyn Disk,
         key: FileKey,
-        path: &Path,
+        path: impl FnOnce() -> PathBuf,
         mode: OpenMode,
     ) -> io::Result<Arc<dyn DiskFile>> {
         self.find(disk, key, path, mode, None)
@@ -96,7 +97,7 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         key: FileKey,
-        path: &Path,
+        path: impl FnOnce() -> PathBuf,
         mode: OpenMode,
         position: u64,
     ) -> io::Result<Arc<dyn DiskFile>> {
@@ -122,13 +123,14 @@ impl FileCache {
         &self,
         disk: &dyn Disk,
         key: FileKey,
-        path: &Path,
+        path: impl FnOnce() -> PathBuf,
         mode: OpenMode,
         writes: Option<u64>,
     ) -> io::Result<Arc<dyn DiskFile>> {
         if let Some(file) = self.open.lock().touch(&key, writes) {
             return Ok(file);
         }
+        let path = &path();
         let file = match disk.open_without_spares(path, mode) {
             Err(error) if is_out_of_descriptors(&error) => {
                 // Clients hold the rest of the process's descriptors.

@@ -155,7 +155,7 @@ impl Partition {
             self.schedule_tick();
         }
         let blank = ReplicaFetchPartition {
-            topic_id: Bytes::copy_from_slice(self.tp.topic.0.as_bytes()),
+            topic_id: self.wire_topic_id.clone(),
             partition: self.tp.partition.0,
             leader_epoch: following.core.epoch().0,
             ..Default::default()

@@ -51,6 +51,7 @@ use crate::context::Context;
 use crate::context::meters::TopicMeters;
 use crate::error::ServeError;
 use crate::partition::replica::{Fetcher, Fetchers};
+use bytes::Bytes;
 use copy::AppliedLink;
 use following::Following;
 use leading::Leading;
@@ -77,6 +78,8 @@ const ROLE_RETRY_MS: u64 = 1_000;
 pub struct Partition {
     tp: TopicPartition,
     topic: Arc<str>,
+    /// The topic's id, as replication messages carry it.
+    wire_topic_id: Bytes,
     context: Arc<Context>,
     fetchers: Arc<Fetchers>,
     confirmations: Arc<Confirmations>,
@@ -155,6 +158,7 @@ impl Partition {
         let partition = Arc::new_cyclic(|this: &Weak<Partition>| Partition {
             tp,
             topic: topic.name.clone(),
+            wire_topic_id: Bytes::copy_from_slice(tp.topic.0.as_bytes()),
             fetchers,
             confirmations,
             schedule,

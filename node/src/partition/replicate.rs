@@ -166,7 +166,7 @@ impl Partition {
             return None;
         }
         let answer = ReplicaDataPartition {
-            topic_id: Bytes::copy_from_slice(self.tp.topic.0.as_bytes()),
+            topic_id: self.wire_topic_id.clone(),
             partition: self.tp.partition.0,
             leader_epoch: epoch.0,
             number: outstanding.number,

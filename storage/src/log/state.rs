@@ -59,8 +59,8 @@ pub(crate) fn open_segment(
     tp: TopicPartition,
     segment: &Segment,
 ) -> io::Result<Arc<dyn DiskFile>> {
-    let path = segment_path(shared, tp, segment);
-    shared.files.get(&*shared.disk, (tp, segment.number), &path, OpenMode::ReadWrite)
+    let path = || segment_path(shared, tp, segment);
+    shared.files.get(&*shared.disk, (tp, segment.number), path, OpenMode::ReadWrite)
 }
 
 /// Returns what the error of reading a file that must exist says about its bytes from `offset` on.
@@ -343,10 +343,10 @@ impl Inner {
     ) -> Result<Arc<dyn DiskFile>, StorageFault> {
         self.close_active(shared, tp);
         let segment = Segment::new(base, self.next_number, now_ms);
-        let path = segment_path(shared, tp, &segment);
+        let path = || segment_path(shared, tp, &segment);
         let create = || {
             let key = (tp, segment.number);
-            shared.files.get_to_write(&*shared.disk, key, &path, OpenMode::ReadWriteCreate, 0)
+            shared.files.get_to_write(&*shared.disk, key, path, OpenMode::ReadWriteCreate, 0)
         };
         let file = match create() {
             // This is the log's first segment, or the directory was lost, and the segments that it held are
@@ -394,10 +394,9 @@ impl Inner {
         } else {
             let active = *self.active().expect("it need not be rolled");
             // A missing file is reported as damage, because it would also be missing after a restart.
-            let (start, path) = (self.start, segment_path(shared, tp, &active));
+            let (start, path) = (self.start, || segment_path(shared, tp, &active));
             let key = (tp, active.number);
-            let file =
-                shared.files.get_to_write(&*shared.disk, key, &path, OpenMode::ReadWrite, active.bytes);
+            let file = shared.files.get_to_write(&*shared.disk, key, path, OpenMode::ReadWrite, active.bytes);
             file.map_err(|error| read_fault(shared, error, active.base.max(start)))
         };
         let written = file.and_then(|file| {

@@ -245,8 +245,13 @@ impl Replay<'_> {
         let active = *inner.active().expect("what is buffered belongs to it");
         let (key, path) = ((tp, active.number), segment_path(self.shared, tp, &active));
         let position = active.bytes - log.buffer.len() as u64;
-        let file =
-            self.shared.files.get_to_write(&*self.shared.disk, key, &path, OpenMode::ReadWrite, position)?;
+        let file = self.shared.files.get_to_write(
+            &*self.shared.disk,
+            key,
+            || path,
+            OpenMode::ReadWrite,
+            position,
+        )?;
         let write = || file.write_all_at(&[IoSlice::new(&log.buffer)], position);
         if self.change(&*file, position, write)?.is_none() {
             // The next checkpoint must not expect these bytes in the file.

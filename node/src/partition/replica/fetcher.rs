@@ -174,12 +174,9 @@ impl Fetcher {
             .broker(self.leader)
             .map(|broker| broker.endpoints.peer.to_string())
             .ok_or_else(|| io::Error::other(format!("broker {} is not registered", self.leader)))?;
-        let blank = ReplicaFetch {
-            broker_id: context.id.0,
-            broker_epoch: epoch.0,
-            cluster_id: context.cluster_id.get().map(|id| id.to_string()).unwrap_or_default(),
-            partitions: Vec::new(),
-        };
+        let blank = ReplicaFetch { broker_id: context.id.0, broker_epoch: epoch.0, ..Default::default() };
+        // The leader reads it from the first message only.
+        let cluster_id = context.cluster_id.get().map(|id| id.to_string()).unwrap_or_default();
         let mut io = context.peers.connect(&addr).await?;
         // All partitions ask again on a new stream.
         self.state.lock().delayed.clear();
@@ -187,7 +184,8 @@ impl Fetcher {
             io.write_all(&PREFACE).await?;
             let (read, write) = tokio::io::split(io);
             let (mut reader, mut writer) = (FrameReader::new(read, LIMITS), FrameWriter::new(write));
-            writer.send(&ReplicaFetch { partitions: self.gather(), ..blank.clone() }, Vec::new()).await?;
+            let first = ReplicaFetch { cluster_id, partitions: self.gather(), ..blank.clone() };
+            writer.send(&first, Vec::new()).await?;
             let opened = receive(&mut reader).await?;
             Ok::<_, io::Error>((reader, writer, opened))
         };
