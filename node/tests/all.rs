@@ -30,6 +30,7 @@ mod listener_config;
 mod listeners;
 mod peer_listener;
 mod power_loss;
+mod quiet_partitions;
 mod quotas;
 mod registry;
 mod removal;

@@ -11,10 +11,11 @@ pub mod wire;
 use env::TestEnv;
 use hyper_util::rt::TokioIo;
 use std::cell::Cell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_metadata::MetadataVersion;
 use strandline_node::config::{FormCluster, HostPort, NodeConfig};
+use strandline_node::inspect::Inspect;
 use strandline_record::BrokerId;
 use strandline_storage::disk::SimDisk;
 use strandline_testbed::{Process, block_on, net};
@@ -35,6 +36,18 @@ pub struct Node {
 
 impl Node {
     pub fn start(&mut self) {
+        self.start_with(drop);
+    }
+
+    /// Like [`Node::start`]. The result has a view of the node as soon as that has run.
+    pub fn start_observed(&mut self) -> Arc<OnceLock<Inspect>> {
+        let view = Arc::new(OnceLock::new());
+        let filled = view.clone();
+        self.start_with(move |node| drop(filled.set(node)));
+        view
+    }
+
+    fn start_with(&mut self, on_start: impl FnOnce(Inspect) + Send + 'static) {
         let process = Process::new();
         self.seed = self.seed.wrapping_add(1 << 32);
         let env = Arc::new(TestEnv {
@@ -49,7 +62,7 @@ impl Node {
             let shutdown = async {
                 let _ = stopped.await;
             };
-            if let Err(error) = strandline_node::run(config, env, shutdown).await {
+            if let Err(error) = strandline_node::run_observed(config, env, on_start, shutdown).await {
                 eprintln!("a node ended: {error}");
             }
         });
