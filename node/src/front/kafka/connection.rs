@@ -17,35 +17,31 @@
 //! before a login, and when connections or the memory for responses run out.
 
 use super::KafkaFront;
-use super::call::{Call, DeferredAnswer, Pending, Refusal};
+use super::api::produce;
+use super::call::{Call, Pending, Refusal};
 use super::dispatch;
-use super::frame::{self, FrameError, Frames};
+use super::frame::{FrameError, Frames};
 use super::late::Connection;
 use super::listener::Stranger;
+use super::responses::{Responses, WriteError};
 use super::sasl::Login;
 use crate::front::receiving;
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
-use parking_lot::Mutex;
-use std::pin::pin;
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use strandline_limits::{CloseReason, Recipient};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 /// Largest frame of a client that must log in and has not (CVE-2022-34917).
 const MAX_LOGIN_FRAME: usize = 64 << 10;
 /// Time for such a client to begin a request, and again for all of it to arrive.
 const LOGIN_REQUEST: Duration = Duration::from_secs(10);
-/// Maximum unanswered produce requests of one connection.
-const QUEUE: usize = 64;
-/// While the client has more unread bytes than this, no further request is processed.
-const MAX_UNSENT: usize = 1 << 20;
 /// Time for outstanding responses when the connection ends.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
@@ -58,18 +54,15 @@ enum End {
     Refused(#[from] Refusal),
     #[error("{0}")]
     Late(CloseReason),
-    #[error("a request with acks=0 failed")]
-    Unanswerable,
-    #[error("the responses could not be written: {0}")]
-    Write(std::io::Error),
+    #[error("{0}")]
+    Write(WriteError),
 }
 
-impl From<std::io::Error> for End {
-    fn from(error: std::io::Error) -> Self {
-        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            // The listener records the closes that it makes itself, which have another kind.
-            Some(reason) if error.kind() == std::io::ErrorKind::TimedOut => End::Late(*reason),
-            _ => End::Write(error),
+impl From<WriteError> for End {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Stalled => End::Late(CloseReason::Unread),
+            error => End::Write(error),
         }
     }
 }
@@ -94,41 +87,9 @@ impl End {
                 Refusal::Late => ("late", "; this is harmless unless it recurs with each transaction"),
                 Refusal::Encode { .. } => ("answer", ""),
             },
-            End::Frame(FrameError::Closed | FrameError::Io(_))
-            | End::Late(_)
-            | End::Unanswerable
-            | End::Write(_) => return None,
+            End::Frame(FrameError::Closed | FrameError::Io(_)) | End::Late(_) | End::Write(_) => return None,
         };
         Some(Cause::new(kind, format!("{self}{advice}")))
-    }
-}
-
-/// Bytes of responses that wait for the client.
-#[derive(Default)]
-struct Unsent {
-    bytes: AtomicUsize,
-    taken: Notify,
-    /// Time at which the last response was written.
-    written: Mutex<Option<Instant>>,
-}
-
-impl Unsent {
-    /// Returns what is left of `idle`, counted from the end of the last response.
-    fn idle_left(&self, idle: Duration) -> Duration {
-        if self.bytes.load(Ordering::Acquire) > 0 {
-            return idle;
-        }
-        self.written.lock().map_or(Duration::ZERO, |written| idle.saturating_sub(written.elapsed()))
-    }
-
-    async fn has_room(&self) {
-        loop {
-            let taken = self.taken.notified();
-            if self.bytes.load(Ordering::Acquire) <= MAX_UNSENT {
-                return;
-            }
-            taken.await;
-        }
     }
 }
 
@@ -141,27 +102,19 @@ pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<St
     io.expect_first_bytes(1, idle);
     let (closed, recipient) = (io.closed(), Recipient::new(io.disconnect()));
     let (reading, writing) = tokio::io::split(io);
-    let (queue, pending) = mpsc::channel(QUEUE);
-    let unsent = Arc::new(Unsent::default());
+    let mut responses = Responses::new(writing, idle);
     // Kafka writes a client's address with a slash in front.
     let host: Arc<str> = format!("/{}", host_of(&remote)).into();
-    let mut writer = pin!(write(writing, pending, unsent.clone(), idle));
-    let reader = pin!(read(front.clone(), reading, queue, unsent, host, login, recipient));
-    let ended = tokio::select! {
-        biased;
-        ended = &mut writer => ended,
-        ended = reader => {
-            let _ = tokio::time::timeout(LAST_ANSWERS, writer).await;
-            ended
-        }
-    };
-    if let Err(End::Late(reason)) = ended {
-        closed.record(&remote, reason);
-    } else if let Err(end) = ended {
-        match end.cause() {
-            Some(cause) => front.notices.log(&remote, &cause),
-            None => tracing::debug!(%remote, error = %end, "a Kafka connection was closed"),
-        }
+    let Err(end) = converse(&front, reading, &mut responses, host, login, recipient).await;
+    if !matches!(end, End::Write(_) | End::Late(CloseReason::Unread)) {
+        let _ = tokio::time::timeout(LAST_ANSWERS, responses.finish()).await;
+    }
+    if let End::Late(reason) = end {
+        return closed.record(&remote, reason);
+    }
+    match end.cause() {
+        Some(cause) => front.notices.log(&remote, &cause),
+        None => tracing::debug!(%remote, error = %end, "a Kafka connection was closed"),
     }
 }
 
@@ -170,43 +123,15 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-async fn write(
-    mut io: impl AsyncWrite + Unpin,
-    mut pending: mpsc::Receiver<Pending>,
-    unsent: Arc<Unsent>,
-    idle: Duration,
-) -> Result<(), End> {
-    while let Some(next) = pending.recv().await {
-        let (answer, counted) = match next {
-            Pending::Ready(answer) => {
-                let counted = answer.len();
-                (answer, counted)
-            }
-            // Responses to produce requests are small, and the queue limits their number.
-            Pending::Later(settled) => match settled.await {
-                Ok(DeferredAnswer::Answer(answer)) => (answer, 0),
-                Ok(DeferredAnswer::Nothing) => continue,
-                Ok(DeferredAnswer::Close) | Err(_) => return Err(End::Unanswerable),
-            },
-        };
-        let written = frame::write(&mut io, answer, idle).await;
-        *unsent.written.lock() = Some(Instant::now());
-        unsent.bytes.fetch_sub(counted, Ordering::AcqRel);
-        unsent.taken.notify_one();
-        written?;
-    }
-    Ok(())
-}
-
-async fn read(
-    front: Arc<KafkaFront>,
-    io: impl AsyncRead + Unpin,
-    queue: mpsc::Sender<Pending>,
-    unsent: Arc<Unsent>,
+/// Reads and handles requests until the connection ends.
+async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    front: &Arc<KafkaFront>,
+    io: R,
+    responses: &mut Responses<W>,
     host: Arc<str>,
     mut login: Login,
     recipient: Recipient,
-) -> Result<(), End> {
+) -> Result<Infallible, End> {
     let config = &front.context().config;
     let (max_request, idle) = (config.kafka_max_request_bytes as usize, config.connections_max_idle);
     // Many clients send ApiVersions on one connection only, so the first request of another may be large.
@@ -219,102 +144,116 @@ async fn read(
         front.context().image().index,
         recipient,
     ));
+    let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
+        responses.until_few_are_outstanding().await?;
         if let Some(left) = login.time_left() {
             let left = left.min(LOGIN_REQUEST);
-            arrive(&mut frames, left, left, CloseReason::Login).await?;
-        } else {
-            // A client that reads a long response is not idle. The writer has its own limit.
-            let mut left = idle;
-            while let Err(end) = arrive(&mut frames, left, receiving::PATIENCE, CloseReason::Idle).await {
-                left = unsent.idle_left(idle);
-                if left.is_zero() || !matches!(end, End::Late(CloseReason::Idle)) {
-                    return Err(end);
-                }
+            let mut silence = pin!(tokio::time::sleep(left));
+            if !responses.during(pin!(arrive(&mut frames, silence.as_mut(), left))).await?? {
+                return Err(End::Late(CloseReason::Login));
             }
+        } else {
+            arrive_unless_idle(&mut frames, responses, idle_check.as_mut(), idle).await?;
         }
         // The frame's part of the budget is returned once the request has been started or answered.
         let Some((frame, held)) = frames.take() else { continue };
-        unsent.has_room().await;
+        responses.until_little_is_unsent().await?;
         if login.is_raw() {
-            let answer = Box::pin(login.handle_raw(frame)).await?;
-            unsent.bytes.fetch_add(answer.len(), Ordering::AcqRel);
-            if queue.send(Pending::Ready(answer)).await.is_err() {
-                return Ok(());
-            }
+            let answer = responses.during(Box::pin(login.handle_raw(frame)).as_mut()).await??;
+            responses.push(Pending::Ready(answer));
             frames.set_limit(limit(&login));
             continue;
         }
-        let call = Call::parse(&front, &connection, login.rights(), frame)?;
+        let call = Call::parse(front, &connection, login.rights(), frame)?;
         login.admit(call.key())?;
         connection.used(call.key(), &front.takeovers);
+        // Boxed, so that an idle connection needs no memory for its largest request.
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
-            Box::pin(dispatch::produce(call)).await?
+            responses.during(Box::pin(produce::start(call)).as_mut()).await??
         } else {
-            // Boxed, so that an idle connection needs no memory for its largest request.
-            let mut handling: BoxFuture<'_, _> = match login.handles(call.key()) {
-                true => Box::pin(login.handle(call)),
-                false => Box::pin(dispatch::handle(call)),
+            let handling: BoxFuture<'_, _> = match call.key() {
+                Some(ApiKey::Fetch) => Box::pin(dispatch::fetch(call)),
+                key if login.handles(key) => Box::pin(login.handle(call)),
+                _ => Box::pin(dispatch::handle(call)),
             };
-            let (answer, throttled) = loop {
-                tokio::select! {
-                    biased;
-                    handled = &mut handling => break handled?,
-                    // Meanwhile, reads at most one further request, or notices the end of the connection.
-                    arrived = arrive(&mut frames, Duration::MAX, receiving::PATIENCE, CloseReason::Idle),
-                        if !frames.is_ready() => arrived?,
-                }
-            };
-            unsent.bytes.fetch_add(answer.len(), Ordering::AcqRel);
+            let (answer, throttled) =
+                responses.during(pin!(while_connected(&mut frames, handling))).await??;
             (Pending::Ready(answer), throttled)
         };
         drop(held);
         frames.set_limit(limit(&login));
-        if queue.send(pending).await.is_err() {
-            return Ok(()); // The writer has ended and reports the reason.
-        }
+        responses.push(pending);
         if login.has_failed() {
             return Err(Refusal::LoginFailed.into());
         }
         if !throttled.is_zero() {
-            tokio::time::sleep(throttled).await;
+            responses.during(pin!(tokio::time::sleep(throttled))).await?;
         }
     }
 }
 
-/// Waits for a whole frame: `idle` for its first byte, then `whole`, plus time for every byte received at the
-/// minimum rate. Time in which this node has no room for the frame does not count.
-async fn arrive<R: AsyncRead + Unpin>(
+/// Waits for a whole frame, until nothing has been read or written for `idle`. The timer `check` serves all requests of
+/// the connection: it is due within `idle`, and is set again only when it fires.
+async fn arrive_unless_idle<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     frames: &mut Frames<R>,
+    responses: &mut Responses<W>,
+    mut check: Pin<&mut Sleep>,
     idle: Duration,
-    whole: Duration,
-    silent: CloseReason,
 ) -> Result<(), End> {
-    let mut waited = Duration::ZERO;
-    loop {
-        frames.make_room().await;
-        let began = Instant::now();
-        let is_inside = frames.is_inside();
-        let overdue = frames.overdue(waited, whole);
-        let late = async {
-            match is_inside {
-                true => overdue.await,
-                false => tokio::time::sleep(idle).await,
-            }
-        };
-        tokio::select! {
-            biased;
-            read = frames.read_some() => {
-                if read? {
-                    return Ok(());
-                }
-            }
-            () = late => return Err(End::Late(if is_inside { CloseReason::SlowRequest } else { silent })),
+    let since = Instant::now();
+    while !responses.during(pin!(arrive(frames, check.as_mut(), receiving::PATIENCE))).await?? {
+        let left = idle.saturating_sub(responses.idle_time(since));
+        if left.is_zero() {
+            return Err(End::Late(CloseReason::Idle));
         }
-        if is_inside {
+        check.set(tokio::time::sleep(left));
+    }
+    Ok(())
+}
+
+/// Runs the handler of a request. Meanwhile, reads at most one further request, or notices the end of the connection.
+async fn while_connected<R: AsyncRead + Unpin, T>(
+    frames: &mut Frames<R>,
+    mut handling: BoxFuture<'_, Result<T, Refusal>>,
+) -> Result<T, End> {
+    let mut never = std::future::pending::<()>();
+    tokio::select! {
+        biased;
+        handled = &mut handling => return Ok(handled?),
+        arrived = arrive(frames, Pin::new(&mut never), receiving::PATIENCE) => arrived?,
+    };
+    Ok(handling.await?)
+}
+
+/// Waits for a whole frame, and returns `false` if `silence` completes before its first byte. From then on it may take
+/// `whole`, plus time for every byte received at the minimum rate. Time in which this node has no room for the frame
+/// does not count.
+async fn arrive<R: AsyncRead + Unpin, S: Future<Output = ()>>(
+    frames: &mut Frames<R>,
+    mut silence: Pin<&mut S>,
+    whole: Duration,
+) -> Result<bool, End> {
+    let mut waited = Duration::ZERO;
+    while !frames.is_ready() {
+        frames.make_room().await;
+        if frames.is_inside() {
+            let (began, overdue) = (Instant::now(), frames.overdue(waited, whole));
+            tokio::select! {
+                biased;
+                read = frames.read_some() => read?,
+                () = overdue => return Err(End::Late(CloseReason::SlowRequest)),
+            };
             waited += began.elapsed();
+        } else {
+            tokio::select! {
+                biased;
+                read = frames.read_some() => read?,
+                () = silence.as_mut() => return Ok(false),
+            };
         }
     }
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -325,22 +264,45 @@ mod tests {
 
     /// Returns how the connection ends for a client that sends these bytes, then nothing more, and stays
     /// connected.
-    fn ended(sent: &[u8]) -> Result<(), End> {
+    fn ended(sent: &[u8]) -> Result<bool, End> {
         const SOON: Duration = Duration::from_millis(20);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(async {
             let (mut client, server) = tokio::io::duplex(64);
             client.write_all(sent).await.unwrap();
             let mut frames = Frames::new(server, 100, Budget::new(1 << 20));
-            arrive(&mut frames, SOON, SOON, CloseReason::Idle).await
+            let mut silence = pin!(tokio::time::sleep(SOON));
+            arrive(&mut frames, silence.as_mut(), SOON).await
         })
     }
 
     #[test]
     fn a_client_that_sends_nothing_or_half_a_request_is_disconnected() {
-        assert!(matches!(ended(&[]), Err(End::Late(CloseReason::Idle))));
+        assert!(matches!(ended(&[]), Ok(false)));
         assert!(matches!(ended(&[0, 0]), Err(End::Late(CloseReason::SlowRequest))));
         assert!(matches!(ended(&[0, 0, 0, 2, 1]), Err(End::Late(CloseReason::SlowRequest))));
-        assert!(matches!(ended(&[0, 0, 0, 2, 1, 2]), Ok(())));
+        assert!(matches!(ended(&[0, 0, 0, 2, 1, 2]), Ok(true)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_idle_time_counts_from_the_last_request() {
+        const IDLE: Duration = Duration::from_secs(60);
+        let (mut client, server) = tokio::io::duplex(64);
+        let mut frames = Frames::new(server, 100, Budget::new(1 << 20));
+        let mut responses = Responses::new(tokio::io::sink(), IDLE);
+        let (began, mut check) = (Instant::now(), pin!(tokio::time::sleep(IDLE)));
+        let send = async {
+            for _ in 0..3 {
+                tokio::time::sleep(IDLE * 2 / 3).await;
+                client.write_all(&[0, 0, 0, 1, 1]).await.unwrap();
+            }
+        };
+        let receive = async {
+            while arrive_unless_idle(&mut frames, &mut responses, check.as_mut(), IDLE).await.is_ok() {
+                assert!(frames.take().is_some());
+            }
+        };
+        tokio::join!(send, receive);
+        assert_eq!(began.elapsed(), 3 * IDLE);
     }
 }

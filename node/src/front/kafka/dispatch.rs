@@ -1,24 +1,26 @@
 //! Starts the handler of a request, with its meters and span.
 
-use super::api::{fetch, produce};
-use super::call::{Call, Pending, Refusal};
+use super::api;
+use super::call::{Call, Refusal};
 use super::frame::Answer;
 use super::{requests, versions};
 use crate::front::spans;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::ApiKey;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-/// Handles Produce: appends the batches and answers when they are durable. The second value is the time for
-/// which the client is throttled.
-pub async fn produce(call: Call) -> Result<(Pending, Duration), Refusal> {
-    produce::start(call).await
+/// Handles Fetch. The second value is the time for which the client is throttled after the response.
+pub async fn fetch(call: Call) -> Result<(Answer, Duration), Refusal> {
+    let began = Instant::now();
+    let (answer, throttled) = api::fetch::fetch(&call).await?;
+    let meters = &call.context().meters.kafka.fetch;
+    meters.took.record(began.elapsed());
+    meters.throttle(throttled);
+    Ok((answer, throttled))
 }
 
-/// Handles every request except Produce. The second value is the time for which the client is throttled after
-/// the response.
+/// Handles every request except Produce and Fetch. Those alone throttle a client, so the second value is zero.
 pub async fn handle(call: Call) -> Result<(Answer, Duration), Refusal> {
     let Some(key) = call.key() else {
         // Every client understands version 0 (KIP-511).
@@ -26,14 +28,6 @@ pub async fn handle(call: Call) -> Result<(Answer, Duration), Refusal> {
         let answer = versions::api_versions(&call).with_error_code(unsupported);
         return Ok((call.encode_as(&answer, 0)?, Duration::ZERO));
     };
-    if key == ApiKey::Fetch {
-        let began = Instant::now();
-        let (answer, throttled) = fetch::fetch(&call).await?;
-        let meters = &call.context().meters.kafka.fetch;
-        meters.took.record(began.elapsed());
-        meters.throttle(throttled);
-        return Ok((answer, throttled));
-    }
     call.context().meters.kafka.called(key);
     let span = spans::call("kafka", || format!("{key:?}"));
     Ok((requests::answer(&call, key).instrument(span).await?, Duration::ZERO))

@@ -6,12 +6,12 @@
 //! without losing a byte.
 
 use crate::front::receiving::{Budget, Held};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::time::Duration;
-use strandline_limits::{CloseReason, InFlight};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use strandline_limits::InFlight;
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 const LENGTH_BYTES: usize = 4;
 /// Size of the first read, enough for most requests.
@@ -20,8 +20,8 @@ const PIECE_MIN: usize = 2 << 10;
 const PIECE_SECOND: usize = 16 << 10;
 /// Maximum size of a read.
 const PIECE_MAX: usize = 1 << 20;
-/// Maximum slices passed to one write.
-const SLICES: usize = 64;
+/// Initial size of the buffer for a response, enough for one about a single partition.
+const RESPONSE_BYTES: usize = 128;
 
 /// Reason why reading ended.
 #[derive(Debug, thiserror::Error)]
@@ -151,7 +151,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 /// they are not copied.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
-    pieces: Vec<Bytes>,
+    /// The unwritten pieces. None is empty.
+    pieces: VecDeque<Bytes>,
     /// The part of `fetch.inflight.max.bytes` for its records.
     memory: Option<InFlight>,
 }
@@ -162,8 +163,9 @@ impl Answer {
         let total = first.len() - LENGTH_BYTES + others.iter().map(Bytes::len).sum::<usize>();
         let total = u32::try_from(total).expect("answers are bounded");
         first[..LENGTH_BYTES].copy_from_slice(&total.to_be_bytes());
-        let mut pieces = vec![first.freeze()];
-        pieces.extend(others);
+        let mut pieces = VecDeque::from(others);
+        pieces.retain(|piece| !piece.is_empty());
+        pieces.push_front(first.freeze());
         Answer { pieces, memory: None }
     }
 
@@ -174,47 +176,48 @@ impl Answer {
 
     /// Returns a buffer with room for the length.
     pub fn begin() -> BytesMut {
-        BytesMut::from(&[0; LENGTH_BYTES][..])
+        let mut bytes = BytesMut::with_capacity(RESPONSE_BYTES);
+        bytes.put_bytes(0, LENGTH_BYTES);
+        bytes
     }
 
+    /// Number of unwritten bytes.
     pub fn len(&self) -> usize {
         self.pieces.iter().map(Bytes::len).sum()
     }
-}
 
-/// Writes a whole response. Gives up if the client reads nothing for `stall`.
-pub async fn write<W: AsyncWrite + Unpin>(io: &mut W, answer: Answer, stall: Duration) -> io::Result<()> {
-    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, CloseReason::Unread);
-    let Answer { pieces, memory } = answer;
-    let mut pieces: VecDeque<Bytes> = pieces.into_iter().filter(|piece| !piece.is_empty()).collect();
-    while !pieces.is_empty() {
-        let slices: Vec<IoSlice<'_>> = pieces.iter().take(SLICES).map(|piece| IoSlice::new(piece)).collect();
-        let written = tokio::time::timeout(stall, io.write_vectored(&slices)).await;
-        let mut written = written.map_err(stalled)??;
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        if let Some(memory) = &memory {
+    /// Whether all of it is written.
+    pub fn is_empty(&self) -> bool {
+        self.pieces.is_empty()
+    }
+
+    /// The unwritten bytes.
+    pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        self.pieces.iter().map(|piece| &piece[..])
+    }
+
+    /// Drops up to `written` bytes from the front, and returns their number.
+    pub fn advance(&mut self, written: usize) -> usize {
+        if let Some(memory) = &self.memory {
             memory.progressed();
         }
-        while let Some(first) = pieces.front_mut() {
-            if written < first.len() {
-                bytes::Buf::advance(first, written);
-                break;
+        let mut left = written;
+        while let Some(first) = self.pieces.front_mut() {
+            if left < first.len() {
+                first.advance(left);
+                return written;
             }
-            written -= first.len();
-            pieces.pop_front();
+            left -= first.len();
+            self.pieces.pop_front();
         }
+        written - left
     }
-    // TLS may still hold encrypted bytes that the socket has not taken.
-    tokio::time::timeout(stall, io.flush()).await.map_err(stalled)?
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const STALL: Duration = Duration::from_secs(60);
+    use tokio::io::AsyncWriteExt;
 
     fn runtime() -> tokio::runtime::Runtime {
         tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap()
@@ -325,37 +328,6 @@ mod tests {
             assert_eq!(frames.buffer.capacity(), 0);
             frames.fill().await.unwrap();
             assert_eq!(frames.take().unwrap().0.len(), 5);
-        });
-    }
-
-    #[test]
-    fn a_response_is_written_in_pieces_after_its_length() {
-        runtime().block_on(async {
-            let (client, mut server) = tokio::io::duplex(3);
-            let (mut client, _) = tokio::io::split(client);
-            let mut first = Answer::begin();
-            first.extend_from_slice(b"head");
-            let answer = Answer::new(first, vec![Bytes::from_static(b"records"), Bytes::new()]);
-            let written = tokio::spawn(async move { write(&mut server, answer, STALL).await });
-            let mut got = vec![0; 15];
-            client.read_exact(&mut got).await.unwrap();
-            written.await.unwrap().unwrap();
-            assert_eq!(got, [&11u32.to_be_bytes()[..], b"head", b"records"].concat());
-        });
-    }
-
-    #[test]
-    fn a_client_that_does_not_read_its_response_times_out() {
-        runtime().block_on(async {
-            let answer = Answer::new(Answer::begin(), vec![Bytes::from_static(b"records")]);
-            let (_client, mut server) = tokio::io::duplex(3);
-            let error = write(&mut server, answer.clone(), Duration::from_millis(20)).await.unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-            // As with TLS, the bytes are accepted at once and sent by the flush.
-            let (_client, server) = tokio::io::duplex(3);
-            let mut buffered = tokio::io::BufWriter::new(server);
-            let error = write(&mut buffered, answer, Duration::from_millis(20)).await.unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         });
     }
 }

@@ -22,6 +22,7 @@ mod late;
 mod listener;
 mod redirects;
 pub mod requests;
+mod responses;
 mod sasl;
 mod session;
 pub mod shape;

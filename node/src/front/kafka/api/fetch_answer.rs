@@ -278,18 +278,13 @@ impl Pieces {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::front::kafka::frame;
     use kafka_protocol::messages::{BrokerId, FetchResponse, ResponseHeader};
     use kafka_protocol::protocol::{Decodable, HeaderVersion, StrBytes};
-    use std::time::Duration;
     use strandline_record::{Offset, ProducerId};
     use uuid::Uuid;
 
     fn bytes_of(answer: Answer) -> Bytes {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let mut written = std::io::Cursor::new(Vec::new());
-        runtime.block_on(frame::write(&mut written, answer, Duration::from_secs(1))).unwrap();
-        let mut bytes = Bytes::from(written.into_inner());
+        let mut bytes = Bytes::from(answer.pieces().collect::<Vec<_>>().concat());
         let length = bytes.split_to(4);
         assert_eq!(u32::from_be_bytes(length[..].try_into().unwrap()) as usize, bytes.len());
         bytes
