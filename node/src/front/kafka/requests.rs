@@ -22,6 +22,7 @@ use super::frame::Answer;
 use super::shape::{self, Field, Kind, Shape, ShapeError, Tag, fields};
 use super::versions;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use kafka_protocol::messages::{self, ApiKey};
 use kafka_protocol::protocol::{Decodable, VersionRange};
 use strandline_metadata::{AclOperation, ResourceType};
@@ -83,11 +84,12 @@ macro_rules! requests {
             decodes: |body, version| messages::$request::decode(body, version).is_ok(),
         }),*];
 
-        /// Calls the handler in the row of `key` and encodes its response.
-        pub async fn answer($call: &Call, key: ApiKey) -> Result<Answer, Refusal> {
+        /// Calls the handler in the row of `key` and encodes its response. Each handler has its own future, so that a
+        /// heartbeat does not allocate and move the state of the largest request.
+        pub fn answer($call: &Call, key: ApiKey) -> BoxFuture<'_, Result<Answer, Refusal>> {
             match key {
-                $($(ApiKey::$key => $call.encode(&$handler),)?)*
-                key => Err(Refusal::NotServed { key: key as i16, version: $call.version }),
+                $($(ApiKey::$key => Box::pin(async move { $call.encode(&$handler) }),)?)*
+                key => Box::pin(std::future::ready(Err(Refusal::NotServed { key: key as i16, version: $call.version }))),
             }
         }
     };
@@ -97,7 +99,7 @@ macro_rules! requests {
 const NEVER: i16 = i16::MAX;
 
 requests! { |call|
-    // Produce and Fetch have their own paths in `dispatch`.
+    // Produce and Fetch have their own paths in `connection`.
     Produce(ProduceRequest), versions 3..=13, flexible 9, needs [Write Topic, Write TransactionalId],
         note "the transactional id if the request names one",
         shape { string, int16, int32, [{ string(0-12), uuid(13+), [{ int32, bytes }] }] };
