@@ -8,6 +8,9 @@ use strandline_core::clock::{ClockNotice, NodeClock};
 use strandline_storage::Store;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
+/// Longest interval between the times at which long polls end, in milliseconds.
+const SLOT_MAX_MS: u64 = 32;
+
 pub struct Clock {
     env: Arc<dyn Env>,
     state: Mutex<NodeClock>,
@@ -22,6 +25,12 @@ impl Clock {
     /// Monotonic time in milliseconds. Every decision about time-outs uses it.
     pub fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
+    }
+
+    /// Returns a time at least `wait` from now, and later by at most a tenth of it and [`SLOT_MAX_MS`]. Such times fall on
+    /// common slots, so that one wake-up of a thread ends many waits.
+    pub fn shared_deadline(&self, wait: Duration) -> Instant {
+        self.started + end_of_slot(self.started.elapsed(), wait)
     }
 
     /// Time in milliseconds since 1970, to stamp records and commits with: this node's wall clock, or the
@@ -73,9 +82,37 @@ impl Clock {
     }
 }
 
+/// Rounds `now + wait` up to a slot. Slots are powers of two, so that waits of different lengths share them.
+fn end_of_slot(now: Duration, wait: Duration) -> Duration {
+    let Some(exponent) = (wait.as_millis() / 10).min(SLOT_MAX_MS.into()).checked_ilog2() else {
+        return now + wait;
+    };
+    let end_ms = (now + wait).as_nanos().div_ceil(1_000_000) as u64;
+    Duration::from_millis(end_ms.next_multiple_of(1 << exponent))
+}
+
 /// Returns an interval whose first tick is immediate. After a late tick, the next one follows a whole period later.
 pub fn every(period: Duration) -> Interval {
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn waits_share_their_ends_and_are_never_short_and_little_longer() {
+        let starts = || (0..1_000).map(|n| Duration::from_micros(n * 997));
+        for wait in [0, 1, 9, 10, 25, 100, 500, 60_000].map(Duration::from_millis) {
+            let longest = wait + (wait / 10).min(Duration::from_millis(SLOT_MAX_MS));
+            for now in starts() {
+                assert!((wait..=longest).contains(&(end_of_slot(now, wait) - now)), "{wait:?} from {now:?}");
+            }
+        }
+        let ends: BTreeSet<_> = starts().map(|now| end_of_slot(now, Duration::from_millis(500))).collect();
+        assert_eq!(ends.len(), 32);
+    }
 }

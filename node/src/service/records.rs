@@ -104,7 +104,7 @@ pub struct FetchWait<'a> {
 
 impl<'a> FetchWait<'a> {
     pub fn new(service: &'a Service, max_wait: Duration) -> Self {
-        let deadline = Instant::now() + max_wait.min(MAX_FETCH_WAIT);
+        let deadline = service.context().clock.shared_deadline(max_wait.min(MAX_FETCH_WAIT));
         FetchWait { service, waiter: FetchWaiter::new(), deadline, timed_out: false }
     }
 
