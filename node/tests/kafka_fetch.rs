@@ -1,13 +1,22 @@
 //! Conversations with the Kafka listener about Fetch.
 
-use crate::common::on_one_node;
 use crate::common::wire::{Wire, batch, built};
+use crate::common::{self, Node, cluster, on_one_node};
+use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::*;
-use kafka_protocol::messages::fetch_request::ForgottenTopic;
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::fetch_request::{FetchTopic, ForgottenTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::*;
+use std::time::Duration;
+use strandline_kafka::acl::{ALLOW, DENY, LITERAL, READ, TOPIC, rule};
 use strandline_kafka::requests::{fetch, metadata_of, produce, topic_name};
 use strandline_record::{BatchBuilder, BatchHeader, Compression, DecodeLimits, decode_batch};
+use strandline_testbed::block_on;
 use tokio::time::Instant;
 
 #[test]
@@ -166,4 +175,184 @@ fn a_waiting_fetch_returns_when_records_arrive_and_later_requests_follow_it() {
         let (correlation, answer) = wire.receive::<ProduceRequest>(9).await;
         assert_eq!((correlation, answer.responses[0].partition_responses[0].base_offset), (sent[2], 4));
     });
+}
+
+// A session does not read quiet partitions again. Each test below makes a change that it must notice nevertheless.
+
+const LONG_POLL_MS: i32 = 25_000;
+
+/// A consumer of the topic `t`.
+struct Consumer {
+    wire: Wire,
+    session: i32,
+    epoch: i32,
+}
+
+impl Consumer {
+    /// Begins a session at offset 1, the end of each partition, and fetches until nothing is new.
+    async fn at_end(mut wire: Wire, partitions: i32) -> Self {
+        let topics = (0..partitions).flat_map(|partition| fetch("t", partition, 1).topics).collect();
+        let full = wire.ask(12, &fetch("t", 0, 1).with_topics(topics).with_session_epoch(0)).await;
+        let mut consumer = Consumer { wire, session: full.session_id, epoch: 0 };
+        for _ in 0..2 {
+            assert!(consumer.poll(vec![], 10).await.is_empty());
+        }
+        consumer
+    }
+
+    async fn send(&mut self, changed: Vec<FetchTopic>, max_wait_ms: i32) {
+        self.epoch += 1;
+        let request = fetch("t", 0, 0).with_topics(changed).with_max_wait_ms(max_wait_ms);
+        self.wire.send(12, &request.with_session_id(self.session).with_session_epoch(self.epoch)).await;
+    }
+
+    async fn receive(&mut self) -> Vec<PartitionData> {
+        let (_, response) = self.wire.receive::<FetchRequest>(12).await;
+        assert_eq!((response.error_code, response.session_id), (0, self.session));
+        response.responses.into_iter().flat_map(|topic| topic.partitions).collect()
+    }
+
+    async fn poll(&mut self, changed: Vec<FetchTopic>, max_wait_ms: i32) -> Vec<PartitionData> {
+        self.send(changed, max_wait_ms).await;
+        self.receive().await
+    }
+
+    /// Makes a change during a long poll, which must end early with one partition.
+    async fn woken_by(&mut self, change: impl Future<Output = ()>) -> PartitionData {
+        let began = Instant::now();
+        self.send(vec![], LONG_POLL_MS).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        change.await;
+        let partition = only(self.receive().await);
+        assert!(began.elapsed() < Duration::from_millis(LONG_POLL_MS as u64));
+        partition
+    }
+}
+
+fn only(mut partitions: Vec<PartitionData>) -> PartitionData {
+    assert_eq!(partitions.len(), 1, "{partitions:?}");
+    partitions.remove(0)
+}
+
+fn has_records(partition: &PartitionData) -> bool {
+    partition.records.as_ref().is_some_and(|records| !records.is_empty())
+}
+
+async fn write(wire: &mut Wire, partition: i32) {
+    assert_eq!(wire.produce_until_taken(9, &produce("t", partition, -1, batch(&["a"]))).await.error_code, 0);
+}
+
+/// Creates `t` with one record in each partition.
+async fn fill(wire: &mut Wire, partitions: i32) {
+    assert_eq!(wire.create_topic("t", partitions, &[]).await, 0);
+    for partition in 0..partitions {
+        write(wire, partition).await;
+    }
+}
+
+/// Returns a connection for changes, and a consumer of two partitions.
+async fn quiet_topic(node: &Node) -> (Wire, Consumer) {
+    let mut wire = Wire::introduced(node).await;
+    fill(&mut wire, 2).await;
+    (wire, Consumer::at_end(Wire::introduced(node).await, 2).await)
+}
+
+#[test]
+fn records_are_returned_until_the_consumer_moves_on() {
+    on_one_node(async |node| {
+        let (mut wire, mut consumer) = quiet_topic(node).await;
+        let woken = consumer.woken_by(write(&mut wire, 1)).await;
+        assert_eq!((woken.partition_index, has_records(&woken)), (1, true));
+        assert_eq!(only(consumer.poll(vec![], 10).await), woken);
+        assert!(consumer.poll(fetch("t", 1, 2).topics, 10).await.is_empty());
+        // Between two requests, and for the second time in this partition.
+        write(&mut wire, 1).await;
+        assert_eq!(only(consumer.poll(vec![], 10).await).high_watermark, 3);
+    });
+}
+
+#[test]
+fn a_new_position_in_a_quiet_partition_is_read() {
+    on_one_node(async |node| {
+        let (_, mut consumer) = quiet_topic(node).await;
+        assert!(has_records(&only(consumer.poll(fetch("t", 0, 0).topics, 10).await)));
+        assert_eq!(
+            only(consumer.poll(fetch("t", 0, 9).topics, 10).await).error_code,
+            OffsetOutOfRange.code()
+        );
+    });
+}
+
+#[test]
+fn a_log_start_that_a_client_has_moved_is_reported_once() {
+    on_one_node(async |node| {
+        let (mut wire, mut consumer) = quiet_topic(node).await;
+        let partition = DeleteRecordsPartition::default().with_offset(1);
+        let topic = DeleteRecordsTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
+        let deleted = wire.ask(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).await;
+        assert_eq!(deleted.topics[0].partitions[0].error_code, 0);
+        assert_eq!(only(consumer.poll(vec![], 10).await).log_start_offset, 1);
+        assert!(consumer.poll(vec![], 10).await.is_empty());
+    });
+}
+
+#[test]
+fn a_deleted_topic_ends_the_wait() {
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        fill(&mut wire, 1).await;
+        let mut consumer = Consumer::at_end(Wire::introduced(node).await, 1).await;
+        let request =
+            DeleteTopicsRequest::default().with_topic_names(vec![topic_name("t")]).with_timeout_ms(5_000);
+        let delete = async { assert_eq!(wire.ask(5, &request).await.responses[0].error_code, 0) };
+        assert_eq!(consumer.woken_by(delete).await.error_code, UnknownTopicOrPartition.code());
+    });
+}
+
+#[test]
+fn a_lost_leadership_ends_the_wait() {
+    let mut nodes = cluster(3, 8);
+    nodes.iter_mut().for_each(|node| node.start());
+    block_on(async {
+        common::client(&nodes[0], 3).await;
+        let mut wire = Wire::introduced(&nodes[0]).await;
+        assert_eq!(wire.create_topic("t", 1, &[]).await, 0);
+        let before = wire.ask(12, &metadata_of("t")).await.topics[0].partitions[0].clone();
+        let mut at_leader = Wire::introduced(&nodes[before.leader_id.0 as usize - 1]).await;
+        write(&mut at_leader, 0).await;
+        let mut consumer = Consumer::at_end(at_leader, 1).await;
+
+        let others = before.replica_nodes.iter().copied().filter(|id| *id != before.leader_id).collect();
+        let partition = ReassignablePartition::default().with_replicas(Some(others));
+        let topic = ReassignableTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);
+        let request =
+            AlterPartitionReassignmentsRequest::default().with_timeout_ms(10_000).with_topics(vec![topic]);
+        let reassign =
+            async { assert_eq!(wire.ask(0, &request).await.responses[0].partitions[0].error_code, 0) };
+        assert_eq!(consumer.woken_by(reassign).await.error_code, NotLeaderOrFollower.code());
+    });
+}
+
+#[test]
+fn another_user_and_a_changed_rule_are_checked_at_the_next_request() {
+    on_a_secured_node(
+        |_| {},
+        async |node| {
+            let mut admin = admin(node).await;
+            fill(&mut admin, 1).await;
+            for user in ["alice", "bob"] {
+                set_password(&mut admin, user, "secret").await;
+            }
+            add_rules(&mut admin, vec![rule("alice", TOPIC, LITERAL, "t", READ, ALLOW)]).await;
+            let mut consumer = Consumer::at_end(log_in(node, "alice", "secret").await, 1).await;
+            let denied = TopicAuthorizationFailed.code();
+            for (user, code) in [("bob", denied), ("alice", 0)] {
+                consumer.wire = log_in(node, user, "secret").await;
+                assert_eq!(only(consumer.poll(vec![], 10).await).error_code, code);
+            }
+            assert!(consumer.poll(vec![], 10).await.is_empty());
+            add_rules(&mut admin, vec![rule("alice", TOPIC, LITERAL, "t", READ, DENY)]).await;
+            assert_eq!(only(consumer.poll(vec![], 10).await).error_code, denied);
+        },
+    );
 }

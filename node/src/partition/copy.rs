@@ -157,7 +157,7 @@ impl Partition {
         self.check_pulls(&mut state, epoch)?;
         let leading = self.leading(&mut state, None)?;
         match there.min(leading.core.high_watermark()) {
-            to if to > leading.core.log_start() => Ok(self.move_log_start(leading, to)?),
+            to if to > leading.core.log_start() => Ok(self.move_log_start(&mut state, to)?),
             _ => Ok(leading.core.log_start()),
         }
     }

@@ -1,8 +1,7 @@
 //! Moving the log start offset, for a client (DeleteRecords) or after retention. Each deletion leaves a line in the
 //! node's log.
 
-use super::leading::Leading;
-use super::{Partition, RoleState, ServeError};
+use super::{Partition, RoleState, ServeError, State};
 use strandline_record::Offset;
 use strandline_storage::{Deletion, RecordSpan, RetentionRule};
 
@@ -37,16 +36,14 @@ impl Partition {
                 end: high_watermark,
             });
         }
-        self.move_log_start(leading, to)
+        self.move_log_start(&mut state, to)
     }
 
-    /// Raises the log start to `to`, which is at most the high watermark, and tells the followers.
-    pub(super) fn move_log_start(&self, leading: &mut Leading, to: Offset) -> Result<Offset, ServeError> {
+    /// Raises the log start to `to`, which is at most the high watermark, and tells the followers and consumers.
+    pub(super) fn move_log_start(&self, state: &mut State, to: Offset) -> Result<Offset, ServeError> {
+        self.leading(state, None)?;
         self.log.advance_log_start(to).map_err(|error| ServeError::Storage(error.to_string()))?;
-        leading.core.log_start_moved(self.log.log_start());
-        for feed in leading.feeds.values() {
-            feed.session.mark_ready(self.tp);
-        }
+        self.announce_log_start(state);
         Ok(self.log.log_start())
     }
 
@@ -77,12 +74,16 @@ impl Partition {
 
     /// Tells the leader state about a log start offset that retention has moved.
     pub fn log_start_may_have_moved(&self) {
-        if let RoleState::Leader(leading) = &mut self.state.lock().role {
-            let log_start = self.log.log_start();
-            if log_start > leading.core.log_start() {
-                leading.core.log_start_moved(log_start);
-                leading.feeds.values().for_each(|feed| feed.session.mark_ready(self.tp));
-            }
+        self.announce_log_start(&mut self.state.lock());
+    }
+
+    fn announce_log_start(&self, state: &mut State) {
+        let RoleState::Leader(leading) = &mut state.role else { return };
+        let log_start = self.log.log_start();
+        if log_start > leading.core.log_start() {
+            leading.core.log_start_moved(log_start);
+            leading.feeds.values().for_each(|feed| feed.session.mark_ready(self.tp));
+            state.waiters.wake_all();
         }
     }
 }

@@ -1,25 +1,51 @@
-//! Long polling: a consumer's fetch registers one waiter with every partition that it names, and the first
-//! one to change wakes it.
+//! Long polling: a consumer's fetch registers a waiter with every partition that it names, and the first
+//! one to change wakes it. A Kafka fetch session does not read a partition again until then, so every change of a
+//! leader's high watermark, log start or role must wake the waiters.
 
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 /// A waiting fetch.
 #[derive(Debug)]
-pub struct FetchWaiter(Notify);
+pub struct FetchWaiter {
+    changes: Arc<Changes>,
+    tag: Option<u64>,
+}
+
+/// The state that a waiter shares with its tagged ones.
+#[derive(Debug, Default)]
+struct Changes {
+    woken: Notify,
+    tags: Mutex<BTreeSet<u64>>,
+}
 
 impl FetchWaiter {
     pub fn new() -> Arc<Self> {
-        Arc::new(FetchWaiter(Notify::new()))
+        Arc::new(FetchWaiter { changes: Arc::default(), tag: None })
+    }
+
+    /// Returns a waiter for one partition. It wakes this one, and leaves `tag` for [`FetchWaiter::take_tags`].
+    pub fn tagged(&self, tag: u64) -> Arc<Self> {
+        Arc::new(FetchWaiter { changes: self.changes.clone(), tag: Some(tag) })
+    }
+
+    /// Returns the tags of the waiters that were woken since the last call.
+    pub fn take_tags(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut *self.changes.tags.lock())
     }
 
     /// Completes once a partition has changed since the last call, or since registration.
     pub async fn woken(&self) {
-        self.0.notified().await;
+        self.changes.woken.notified().await;
     }
 
     pub fn wake(&self) {
-        self.0.notify_one();
+        if let Some(tag) = self.tag {
+            self.changes.tags.lock().insert(tag);
+        }
+        self.changes.woken.notify_one();
     }
 }
 
@@ -47,5 +73,10 @@ impl Waiters {
     /// Removes and returns all waiters. Each registers again if it waits again.
     pub fn take(&mut self) -> Vec<Weak<FetchWaiter>> {
         std::mem::take(&mut self.list)
+    }
+
+    /// Wakes and removes all waiters under the partition's lock, for rare events.
+    pub fn wake_all(&mut self) {
+        self.take().iter().filter_map(Weak::upgrade).for_each(|waiter| waiter.wake());
     }
 }

@@ -104,8 +104,13 @@ pub struct FetchWait<'a> {
 
 impl<'a> FetchWait<'a> {
     pub fn new(service: &'a Service, max_wait: Duration) -> Self {
+        Self::with_waiter(service, max_wait, FetchWaiter::new())
+    }
+
+    /// Begins the wait of a caller that registers `waiter` itself, in place of [`FetchWait::watch`].
+    pub fn with_waiter(service: &'a Service, max_wait: Duration, waiter: Arc<FetchWaiter>) -> Self {
         let deadline = service.context().clock.shared_deadline(max_wait.min(MAX_FETCH_WAIT));
-        FetchWait { service, waiter: FetchWaiter::new(), deadline, timed_out: false }
+        FetchWait { service, waiter, deadline, timed_out: false }
     }
 
     /// Watches the partitions. Call this before each read, so that records that arrive in between are not missed.

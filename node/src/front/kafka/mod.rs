@@ -17,6 +17,7 @@ mod call;
 mod codes;
 mod connection;
 mod dispatch;
+mod fetch_set;
 pub(crate) mod frame;
 mod late;
 mod listener;

@@ -7,10 +7,9 @@ use crate::access::quota::Traffic;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, Refusal};
 use crate::front::kafka::codes::code;
+use crate::front::kafka::fetch_set::{Entry, FetchPosition, FetchSet, Key, TopicKey};
 use crate::front::kafka::frame::Answer;
-use crate::front::kafka::session::{
-    Ask, FetchPosition, Key, NO_SESSION, Outcome, SentOffsets, SessionFetch, TopicKey,
-};
+use crate::front::kafka::session::{Ask, NO_SESSION, SessionFetch};
 use crate::front::spans;
 use crate::link::catalog::tags;
 use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
@@ -45,11 +44,31 @@ const COMMIT_MARKER: (&[u8], &[u8]) = (&[0, 0, 0, 1], &[0; 6]);
 /// Number of partitions that one request reads at the same time.
 const READS_AT_ONCE: usize = 4;
 
-/// Result of one partition, and whether an incremental response must contain it.
+/// Result of one partition.
 struct Read {
+    /// Number of the partition's [`Entry`].
+    number: u64,
     key: Key,
     answer: PartitionAnswer,
-    news: bool,
+    /// Whether the response must not wait for records.
+    is_urgent: bool,
+    /// Whether an incremental response must contain it.
+    is_news: bool,
+    /// Whether another read would have the same result until the partition wakes its waiters.
+    is_lasting: bool,
+}
+
+impl Read {
+    fn new(entry: &Entry, answer: PartitionAnswer, request: &FetchRequest) -> Self {
+        let is_urgent = answer.code != NONE || answer.diverging.is_some() || answer.preferred_replica >= 0;
+        let has_batches = !answer.records.is_empty() || !answer.skipped.is_empty();
+        let is_news = is_urgent || has_batches || entry.sent != Some(answer.offsets());
+        // Here the result depends on no other field of the request, such as its isolation level. With a rack it also
+        // depends on the other brokers, and may be that of a follower.
+        let is_at_end = [answer.high_watermark, answer.stable_end] == [entry.wanted.offset; 2];
+        let is_lasting = is_at_end && !is_urgent && request.rack_id.is_empty();
+        Read { number: entry.number, key: entry.key.clone(), answer, is_urgent, is_news, is_lasting }
+    }
 }
 
 pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
@@ -77,21 +96,22 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
         now_ms: context.now_ms(),
     };
     let begun = call.front.sessions.lock().begin(ask, wanted, &forgotten(call, &request));
-    let begun = match begun {
+    let mut begun = match begun {
         Ok(begun) => begun,
         Err(code) => {
             return Ok((encode(call, &request, (code, NO_SESSION), &[], Duration::ZERO), Duration::ZERO));
         }
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
-    span.record_topic(&call.service.broker, || find(&context.image(), &begun.partitions.first()?.0).ok());
-    let (read, memory) = wait(call, &request, &begun).await;
-    if begun.session != NO_SESSION {
-        let outcomes: Vec<Outcome> = read.iter().map(outcome).collect();
-        call.front.sessions.lock().finish(begun.session, &outcomes);
+    span.record_topic(&call.service.broker, || find(&context.image(), begun.partitions.first()?).ok());
+    let (read, memory) = wait(call, &request, &mut begun).await;
+    let SessionFetch { session, incremental, .. } = begun;
+    if session != NO_SESSION {
+        record(&mut begun.partitions, &read);
+        call.front.sessions.lock().finish(begun);
     }
-    let bytes = read.iter().map(|read| read.answer.records.len()).sum();
-    let throttled = call.count(Traffic::Consumed, bytes);
+    let bytes: usize = read.iter().map(|read| read.answer.records.len()).sum();
+    let throttled = if bytes > 0 { call.count(Traffic::Consumed, bytes) } else { Duration::ZERO };
     count(call, &read);
     if span.is_traced() {
         let failed = read.iter().map(|read| read.answer.code).find(|code| *code != NONE);
@@ -99,13 +119,10 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
     }
     let partitions: Vec<(TopicKey, PartitionAnswer)> = read
         .into_iter()
-        .filter(|read| read.news || !begun.incremental)
+        .filter(|read| read.is_news || !incremental)
         .map(|read| (read.key.topic, read.answer))
         .collect();
-    Ok((
-        encode(call, &request, (NONE, begun.session), &partitions, throttled).holding(memory.send()),
-        throttled,
-    ))
+    Ok((encode(call, &request, (NONE, session), &partitions, throttled).holding(memory.send()), throttled))
 }
 
 /// Converts the isolation level of a Fetch or ListOffsets request.
@@ -115,11 +132,12 @@ pub fn isolation_of(level: i8) -> Isolation {
 
 /// Counts the response for metrics.
 fn count(call: &Call, read: &[Read]) {
-    let (meters, image) = (&call.context().meters.kafka, call.context().image());
+    let meters = &call.context().meters.kafka;
     for Read { key, answer, .. } in read {
         meters.answered(answer.code);
         if !answer.records.is_empty() {
-            call.service.broker.fetched(&meters.fetch, find(&image, key).ok(), &answer.records);
+            let tp = find(&call.context().image(), key).ok();
+            call.service.broker.fetched(&meters.fetch, tp, &answer.records);
         }
     }
 }
@@ -157,28 +175,49 @@ fn forgotten(call: &Call, request: &FetchRequest) -> Vec<Key> {
     forgotten
 }
 
-fn outcome(read: &Read) -> Outcome {
-    Outcome {
-        key: read.key.clone(),
-        sent: (read.answer.code == NONE).then_some(read.answer.offsets()),
-        had_records: !read.answer.records.is_empty(),
+/// Stores in the session what the client is sent.
+fn record(partitions: &mut FetchSet, read: &[Read]) {
+    for Read { number, answer, is_lasting, .. } in read {
+        partitions.record(
+            *number,
+            (answer.code == NONE).then_some(answer.offsets()),
+            !answer.records.is_empty(),
+        );
+        if *is_lasting {
+            partitions.settle(*number);
+        }
     }
 }
 
 /// Reads whenever something changes, until there is enough data for a response.
-async fn wait(call: &Call, request: &FetchRequest, begun: &SessionFetch) -> (Vec<Read>, Reservation) {
+async fn wait(call: &Call, request: &FetchRequest, begun: &mut SessionFetch) -> (Vec<Read>, Reservation) {
+    let (context, partitions) = (call.context(), &mut *begun.partitions);
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let mut wait = FetchWait::new(&call.service, max_wait);
+    let min_bytes = usize::try_from(request.min_bytes).unwrap_or(0);
+    let mut wait = FetchWait::with_waiter(&call.service, max_wait, partitions.waiter().clone());
+    if !request.rack_id.is_empty() {
+        partitions.unsettle();
+    }
     loop {
-        let image = call.context().image();
-        wait.watch(begun.partitions.iter().flat_map(|(key, ..)| find(&image, key)));
-        let memory = call.context().responses.reservation(&call.connection.recipient);
-        let (read, enough) = read_all(call, request, begun, &image, &memory).await;
-        if enough || memory.is_short() || wait.is_over() {
+        let image = context.image();
+        partitions.collect_changes(&call.rights, image.access_changed_at);
+        let memory = context.responses.reservation(&call.connection.recipient);
+        let due = partitions.due();
+        let read = match due.is_empty() {
+            true => Vec::new(),
+            // Boxed, so that a waiting fetch needs no memory for its reads.
+            false => Box::pin(read_all(call, request, &due, &image, &memory)).await,
+        };
+        drop((due, image));
+        let bytes: usize = read.iter().map(|read| read.answer.records.len()).sum();
+        let is_enough = partitions.is_empty() || bytes >= min_bytes || read.iter().any(|read| read.is_urgent);
+        if is_enough || memory.is_short() || wait.is_over() {
             return (read, memory);
         }
-        drop(image);
-        if read.iter().any(|read| !read.answer.records.is_empty()) {
+        for unchanged in read.iter().filter(|read| begun.incremental && read.is_lasting && !read.is_news) {
+            partitions.settle(unchanged.number);
+        }
+        if bytes > 0 {
             drop((read, memory));
             wait.changed().await;
             continue;
@@ -191,48 +230,35 @@ async fn wait(call: &Call, request: &FetchRequest, begun: &SessionFetch) -> (Vec
     }
 }
 
-/// Reads all partitions. The second value says whether to send the response now.
+/// Reads the partitions in order, within the size limits of the request.
 async fn read_all(
     call: &Call,
     request: &FetchRequest,
-    begun: &SessionFetch,
+    due: &[&Entry],
     image: &Image,
     memory: &Reservation,
-) -> (Vec<Read>, bool) {
+) -> Vec<Read> {
     let limit =
         usize::try_from(request.max_bytes).unwrap_or(0).min(call.context().config.fetch_max_bytes as usize);
-    let read = |(key, wanted, _): &(Key, FetchPosition, Option<SentOffsets>), room| {
-        let (key, wanted) = (key.clone(), *wanted);
-        async move {
-            read_one(call, image, request, &key, &wanted, room, memory).await.unwrap_or_else(|failed| failed)
-        }
+    let read = |at: usize, room| async move {
+        let answer = read_one(call, image, request, due[at], room, memory).await;
+        Read::new(due[at], answer.unwrap_or_else(|failed| failed), request)
     };
-    let mut rest = &begun.partitions[..];
-    let (mut total, mut answers) = (0, Vec::with_capacity(rest.len()));
-    while let Some(next) = rest.first() {
-        let room = limit.saturating_sub(total);
-        let together = &rest[..rest.len().min(READS_AT_ONCE)];
-        let most = |(_, wanted, _): &(_, FetchPosition, _)| usize::try_from(wanted.max_bytes).unwrap_or(0);
-        let before = answers.len();
-        if total > 0 && together.iter().map(most).fold(0, usize::saturating_add) <= room {
-            answers.extend(join_all(together.iter().map(|next| read(next, (room, false)))).await);
+    let most = |at: usize| usize::try_from(due[at].wanted.max_bytes).unwrap_or(0);
+    let (mut total, mut all) = (0, Vec::with_capacity(due.len()));
+    while all.len() < due.len() {
+        let (next, room) = (all.len(), limit.saturating_sub(total));
+        let together = next..due.len().min(next + READS_AT_ONCE);
+        if total > 0 && together.clone().map(most).fold(0, usize::saturating_add) <= room {
+            all.extend(join_all(together.map(|at| read(at, (room, false)))).await);
         } else {
             // The first batch of the response is returned whole, or a large record would block its consumer
             // forever.
-            answers.push(read(next, (room, total == 0)).await);
+            all.push(read(next, (room, total == 0)).await);
         }
-        total += answers[before..].iter().map(|answer| answer.records.len()).sum::<usize>();
-        rest = &begun.partitions[answers.len()..];
+        total += all[next..].iter().map(|read: &Read| read.answer.records.len()).sum::<usize>();
     }
-    let mut enough = begun.partitions.is_empty() || total >= usize::try_from(request.min_bytes).unwrap_or(0);
-    let all = begun.partitions.iter().zip(answers).map(|((key, _, sent), answer)| {
-        let urgent = answer.code != NONE || answer.diverging.is_some() || answer.preferred_replica >= 0;
-        enough |= urgent;
-        let has_batches = !answer.records.is_empty() || !answer.skipped.is_empty();
-        let news = urgent || has_batches || *sent != Some(answer.offsets());
-        Read { key: key.clone(), answer, news }
-    });
-    (all.collect(), enough)
+    all
 }
 
 fn find(image: &Image, key: &Key) -> Result<TopicPartition, i16> {
@@ -246,6 +272,9 @@ fn find(image: &Image, key: &Key) -> Result<TopicPartition, i16> {
 
 /// Returns an in-sync replica in the client's rack, if this node leads and is in another rack (KIP-392).
 fn near_replica(call: &Call, image: &Image, tp: TopicPartition, rack: &str) -> Option<i32> {
+    if rack.is_empty() {
+        return None;
+    }
     let own = call.context().id;
     let agreed = image.partition(tp)?;
     let stands_there = |id: &BrokerId| {
@@ -253,7 +282,7 @@ fn near_replica(call: &Call, image: &Image, tp: TopicPartition, rack: &str) -> O
             !broker.fenced && broker.rack.as_deref() == Some(rack) && node_of(call, image, broker).is_some()
         })
     };
-    if rack.is_empty() || agreed.leader != Some(own) || stands_there(&own) {
+    if agreed.leader != Some(own) || stands_there(&own) {
         return None;
     }
     let near: Vec<&BrokerId> = agreed.isr.iter().filter(|id| stands_there(id)).collect();
@@ -266,11 +295,11 @@ async fn read_one(
     call: &Call,
     image: &Image,
     request: &FetchRequest,
-    key: &Key,
-    wanted: &FetchPosition,
+    entry: &Entry,
     (room, first): (usize, bool),
     memory: &Reservation,
 ) -> Result<PartitionAnswer, PartitionAnswer> {
+    let Entry { key, wanted, waiter, .. } = entry;
     let failed = |code| PartitionAnswer::error(key.partition, code);
     let found = find(image, key);
     let name = match (&key.topic, &found) {
@@ -299,7 +328,9 @@ async fn read_one(
         Some(_) => ReadRequest { max_bytes: 0, min_one_batch: false, ..whole },
         None => whole,
     };
-    let read = match call.service.broker.partition_or_error(tp) {
+    let partition = call.service.broker.partition_or_error(tp);
+    // Before the read, so that a change in between is not missed.
+    let read = match partition.inspect(|partition| partition.wake_on_change(waiter)) {
         Ok(partition) => match partition.read(&asked, memory).await {
             Err(ServeError::NotLeader { .. }) if !rack.is_empty() => {
                 partition.read_following(&whole, memory).await
@@ -399,10 +430,10 @@ fn encode(
     partitions: &[(TopicKey, PartitionAnswer)],
     throttled: Duration,
 ) -> Answer {
-    let image = call.context().image();
     let leaders = partitions.iter().filter_map(|(_, partition)| partition.leader);
     let endpoints: BTreeMap<i32, Node> = leaders
         .filter_map(|(id, _)| {
+            let image = call.context().image();
             let broker = image.broker(BrokerId(u64::try_from(id).ok()?))?;
             Some((id, node_of(call, &image, broker)?))
         })
@@ -420,7 +451,7 @@ fn encode(
         registry_mark: request
             .unknown_tagged_fields
             .get(&tags::STATE_TAG)
-            .and_then(|_| tags::registry_mark(&image)),
+            .and_then(|_| tags::registry_mark(&call.context().image())),
     }
     .encode()
 }

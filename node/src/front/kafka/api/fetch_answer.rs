@@ -14,8 +14,8 @@
 //! Records are never null, but empty: librdkafka rejects null.
 
 use super::{Code, Node};
+use crate::front::kafka::fetch_set::{SentOffsets, TopicKey};
 use crate::front::kafka::frame::Answer;
-use crate::front::kafka::session::{SentOffsets, TopicKey};
 use crate::link::catalog::tags::STATE_TAG;
 use bytes::{BufMut, Bytes, BytesMut};
 use strandline_record::AbortedTransaction;
