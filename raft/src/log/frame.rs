@@ -1,7 +1,7 @@
 //! Format of the Raft log.
 //!
 //! ```text
-//!   segment  = header checkpoint-frame zeros to 512 │ frame frame …    file `<number, 20 digits>.raftlog`
+//!   segment  = header checkpoint-frame zeros to 512 │ frame frame … [zeros]    file `<number, 20 digits>.raftlog`
 //!   header   magic "STRNDRFT" 8 │ version u32 │ number u64 │ salt u64 │ crc32c u32 of what is before it
 //!   frame    magic u32 │ payload bytes u32 │ lsn u64 │ crc32c u32 of (salt, bytes, lsn, payload) │ payload
 //!   payload  record record …

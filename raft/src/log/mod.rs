@@ -49,6 +49,9 @@ const VOTE_PATIENCE: Duration = Duration::from_millis(500);
 pub struct LogConfig {
     /// Approximate size at which a segment is closed.
     pub segment_bytes: u64,
+    /// Bytes of zeros that are written ahead of the frames. A sync that changes neither the file's length nor its
+    /// extents need not write the file system's own metadata.
+    pub prewrite_bytes: u64,
     /// Most bytes of flushed entries that are kept in memory.
     pub cache_bytes: usize,
     /// Most bytes of entries that wait for the disk, which may be full for days. Further ones are refused.
@@ -57,7 +60,12 @@ pub struct LogConfig {
 
 impl Default for LogConfig {
     fn default() -> Self {
-        LogConfig { segment_bytes: 4 << 20, cache_bytes: 1 << 20, queue_bytes: 128 << 20 }
+        LogConfig {
+            segment_bytes: 4 << 20,
+            prewrite_bytes: 64 << 10,
+            cache_bytes: 1 << 20,
+            queue_bytes: 128 << 20,
+        }
     }
 }
 
@@ -98,6 +106,7 @@ impl LogStore {
             salt,
             limits: Limits {
                 segment_bytes: config.segment_bytes,
+                prewrite_bytes: config.prewrite_bytes,
                 cache_bytes: config.cache_bytes,
                 frame_bytes: 8 << 20,
             },

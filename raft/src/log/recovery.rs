@@ -2,6 +2,8 @@
 //!
 //! * A torn tail (the last frame of the last segment, or a last segment without a complete first frame) was
 //!   never acknowledged, so it is cut.
+//! * Zeros up to the end of a segment were written ahead, and stay: cutting them would release the reserved space. If
+//!   they have replaced a frame, the next segment begins with another LSN than expected.
 //! * Earlier releases could leave a part of a frame at the end of a segment: a full disk interrupted the write,
 //!   which was then repeated in the next segment. That segment begins with the LSN of the interrupted frame, so
 //!   no durable frame is missing, and the part is skipped.
@@ -39,6 +41,8 @@ pub struct Segment {
     pub file: Arc<dyn DiskFile>,
     /// Length of the header and all correct frames, in bytes.
     pub len: u64,
+    /// End of the zeros that were written behind the frames. There are none unless it is above `len`.
+    pub prewritten: u64,
     /// Highest index of any entry in the segment, valid or superseded.
     pub max_index: Option<u64>,
 }
@@ -139,7 +143,7 @@ impl Recovered {
         let mut max_index = None;
         let mut at = SEGMENT_HEADER_BYTES;
         let mut newest_frame = 0..FIRST_BLOCK_BYTES;
-        while at < bytes.len() {
+        while bytes[at..].iter().any(|byte| *byte != 0) {
             let Some((lsn, payload)) = frame::decode_frame(header.salt, &bytes[at..]) else {
                 let behind = frame::find_frame(header.salt, &bytes[at + 1..], self.next_lsn);
                 if let Some(behind) = behind {
@@ -190,7 +194,8 @@ impl Recovered {
             file.sync_data()?;
             disk.sync_dir(dir)?;
         }
-        self.segments.push(Segment { header, path, file, len: at as u64, max_index });
+        let prewritten = file.len()?;
+        self.segments.push(Segment { header, path, file, len: at as u64, prewritten, max_index });
         Ok(())
     }
 }

@@ -92,6 +92,7 @@ const FULL_RETRY: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub segment_bytes: u64,
+    pub prewrite_bytes: u64,
     pub cache_bytes: usize,
     pub frame_bytes: usize,
 }
@@ -99,6 +100,22 @@ pub struct Limits {
 /// Hides that there was no space: after a failed sync nothing may be written again, whatever its reason.
 fn never_repeated(error: io::Error) -> io::Error {
     io::Error::other(error)
+}
+
+/// Writes zeros behind a frame that ends at `end`, once the earlier ones are used up. The last part of a segment gets
+/// none, so that a closed segment usually ends with its last frame.
+fn prewrite(segment: &mut Segment, end: u64, limits: Limits) -> io::Result<()> {
+    let until = end + limits.prewrite_bytes;
+    if end < segment.prewritten || until + limits.prewrite_bytes > limits.segment_bytes {
+        return Ok(());
+    }
+    segment.prewritten = until;
+    let zeros = vec![0; limits.prewrite_bytes as usize];
+    match segment.file.write_all_at(&[io::IoSlice::new(&zeros)], end) {
+        // The frame does not need them.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+        written => written,
+    }
 }
 
 impl Worker for LogWorker {
@@ -248,6 +265,7 @@ impl LogWorker {
             let mut bufs = vec![io::IoSlice::new(&header)];
             bufs.extend(payload.iter().filter(|p| !p.is_empty()).map(|p| io::IoSlice::new(p)));
             segment.file.write_all_at(&bufs, segment.len)?;
+            prewrite(segment, position, self.limits)?;
             segment.file.sync_data().map_err(never_repeated)?;
             segment.len = position;
             self.next_lsn += 1;
@@ -300,7 +318,7 @@ impl LogWorker {
         file.write_all_at(&[io::IoSlice::new(&block)], 0)?;
         file.sync_data()?;
         self.disk.sync_dir(&self.dir)?;
-        Ok(Segment { header, path, file, len: block.len() as u64, max_index: None })
+        Ok(Segment { header, path, file, len: block.len() as u64, prewritten: 0, max_index: None })
     }
 
     /// Removes the segments whose entries are all purged, except for the active one. They are removed oldest

@@ -69,6 +69,12 @@ fn open(disk: &SimDisk) -> Result<LogStore, LogError> {
     LogStore::open(Arc::new(disk.clone()), &InlineHost, Path::new(DIR), &config(), 77)
 }
 
+/// Opens the log so that even its small segments get zeros ahead of the frames.
+fn open_prewriting(disk: &SimDisk) -> Result<LogStore, LogError> {
+    let config = LogConfig { prewrite_bytes: 300, ..config() };
+    LogStore::open(Arc::new(disk.clone()), &InlineHost, Path::new(DIR), &config, 77)
+}
+
 fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(scope(1, work))
 }
@@ -202,6 +208,15 @@ fn a_reopened_log_has_the_same_content() {
 
 #[test]
 fn power_loss_at_any_operation_leaves_the_log_before_or_after_the_running_operation() {
+    lose_power_at_every_operation(open);
+}
+
+#[test]
+fn power_loss_at_any_operation_is_survived_with_zeros_written_ahead() {
+    lose_power_at_every_operation(open_prewriting);
+}
+
+fn lose_power_at_every_operation(open: fn(&SimDisk) -> Result<LogStore, LogError>) {
     let (first, total) = {
         let disk = disk(1);
         let first = disk.op_count();
@@ -258,6 +273,38 @@ fn power_loss_at_any_operation_leaves_the_log_before_or_after_the_running_operat
             });
         }
     }
+}
+
+#[test]
+fn frames_replace_zeros_without_changing_the_length_of_the_file_also_after_a_start() {
+    let disk = disk(1);
+    block_on(async {
+        Op::Append(1, 0..1, 10).run(&mut open_prewriting(&disk).unwrap()).await.unwrap();
+        let files = disk.files();
+        for index in 1..4 {
+            Op::Append(1, index..index + 1, 10).run(&mut open_prewriting(&disk).unwrap()).await.unwrap();
+            assert_eq!(disk.files(), files);
+        }
+        assert_eq!(content(&mut open(&disk).unwrap()).await.entries.len(), 4);
+    });
+}
+
+#[test]
+fn zeros_in_place_of_the_last_frame_of_a_closed_segment_are_refused() {
+    let disk = disk(1);
+    block_on(async {
+        let mut log = open_prewriting(&disk).unwrap();
+        Op::Append(1, 0..1, 10).run(&mut log).await.unwrap();
+        Op::Append(1, 1..2, 1200).run(&mut log).await.unwrap();
+    });
+    let (first, _) = disk.files()[0].clone();
+    let mut bytes = disk.read_file(&first, 1 << 20).unwrap();
+    assert!(disk.files().len() == 2 && bytes.ends_with(&[0; 100]));
+    assert_eq!(block_on(content(&mut open(&disk).unwrap())).entries.len(), 2);
+    let frame = last_frame(&bytes);
+    bytes[frame..].fill(0);
+    disk.write_file_atomically(&first, &bytes).unwrap();
+    assert!(matches!(open(&disk), Err(LogError::Damaged { .. })));
 }
 
 #[test]
