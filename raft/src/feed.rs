@@ -5,7 +5,11 @@
 //! deltas are kept one by one, and older ones merged into spans. A receiver that has fallen behind into a span gets all
 //! of its keys, so a delta may name things that did not change. One that missed more than the spans is told that
 //! everything may have changed.
+//!
+//! Changes of offsets and transactions wake only the tasks that wait for an index. Their deltas are not kept, except
+//! those with markers for the receivers that ask for them.
 
+use crate::change_kind::ChangeKind;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,10 +30,12 @@ struct Span {
     delta: Delta,
 }
 
+/// The changes that one kind of receiver is told of.
 #[derive(Default)]
-struct Feed {
-    image: Arc<Image>,
-    /// Number of publications so far.
+struct History {
+    /// Wakes the receivers.
+    changed: watch::Sender<()>,
+    /// Number of these changes so far.
     version: u64,
     /// Deltas that led to the last versions, the present one included.
     deltas: VecDeque<Delta>,
@@ -39,9 +45,10 @@ struct Feed {
     keys: usize,
 }
 
-impl Feed {
+impl History {
     fn push(&mut self, delta: Delta) {
         self.version += 1;
+        self.changed.send_replace(());
         self.deltas.push_back(delta);
         if self.deltas.len() <= KEPT_DELTAS {
             return;
@@ -78,26 +85,43 @@ impl Feed {
     }
 }
 
-/// Publishes images. Clones share the feed.
-#[derive(Clone)]
-pub struct ImageFeed {
-    feed: Arc<Mutex<Feed>>,
-    version: watch::Sender<u64>,
+#[derive(Default)]
+struct Feed {
+    image: Arc<Image>,
+    cluster: History,
+    /// The changes in `cluster`, and those of markers.
+    with_markers: History,
 }
 
-impl Default for ImageFeed {
-    fn default() -> Self {
-        ImageFeed { feed: Arc::default(), version: watch::Sender::new(0) }
+impl Feed {
+    fn history(&self, with_markers: bool) -> &History {
+        if with_markers { &self.with_markers } else { &self.cluster }
     }
 }
 
+/// Publishes images. Clones share the feed.
+#[derive(Clone, Default)]
+pub struct ImageFeed {
+    feed: Arc<Mutex<Feed>>,
+    applied: watch::Sender<()>,
+}
+
 impl ImageFeed {
-    /// Publishes the next image, which differs from the last one by `delta`.
-    pub fn publish(&self, image: Arc<Image>, delta: Delta) {
+    /// Publishes the next image, which differs from the last one by `delta`. `kind` is that of its commands.
+    pub fn publish(&self, image: Arc<Image>, delta: &Delta, kind: ChangeKind) {
+        let kind = kind.max(ChangeKind::of_delta(delta));
         let mut feed = self.feed.lock();
-        feed.image = image;
-        feed.push(delta);
-        self.version.send_replace(feed.version);
+        let replaced = std::mem::replace(&mut feed.image, image);
+        if kind >= ChangeKind::Markers {
+            feed.with_markers.push(delta.clone());
+        }
+        if kind == ChangeKind::Cluster {
+            feed.cluster.push(delta.clone());
+        }
+        // Every request takes this lock to read the image.
+        drop(feed);
+        self.applied.send_replace(());
+        drop(replaced);
     }
 
     /// The newest image.
@@ -107,19 +131,33 @@ impl ImageFeed {
 
     /// Returns a receiver that has seen nothing: its first `changed` returns at once, with a full delta.
     pub fn subscribe(&self) -> ImageReceiver {
-        ImageReceiver { feed: self.feed.clone(), version: self.version.subscribe(), seen: None }
+        let changed = self.feed.lock().cluster.changed.subscribe();
+        let applied = self.applied.subscribe();
+        ImageReceiver { feed: self.feed.clone(), with_markers: false, changed, applied, seen: None }
     }
 }
 
 /// Follows the image. Skipped changes are merged, never lost.
+///
+/// Commits of offsets and the steps of transactions do not count as changes, and deltas need not name them. Each image
+/// has them all the same. A clone has seen the same changes as the original.
+#[derive(Clone)]
 pub struct ImageReceiver {
     feed: Arc<Mutex<Feed>>,
-    version: watch::Receiver<u64>,
+    with_markers: bool,
+    changed: watch::Receiver<()>,
+    applied: watch::Receiver<()>,
     seen: Option<u64>,
 }
 
 impl ImageReceiver {
-    /// Waits for an image that this receiver has not seen. Never returns once the node has stopped.
+    /// Returns a receiver that has seen nothing, and for which changes of closing transactions count too.
+    pub fn with_markers(self) -> Self {
+        let changed = self.feed.lock().with_markers.changed.subscribe();
+        ImageReceiver { with_markers: true, changed, seen: None, ..self }
+    }
+
+    /// Waits for a change that this receiver has not seen. Never returns once the node has stopped.
     ///
     /// Cancel safe: nothing is lost when the future is dropped.
     pub async fn changed(&mut self) -> (Arc<Image>, Delta) {
@@ -127,23 +165,22 @@ impl ImageReceiver {
             if let Some(changed) = self.take() {
                 return changed;
             }
-            if self.version.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
+            self.changed.changed().await.expect("the sender is part of the feed");
         }
     }
 
-    /// Returns the newest image and what changed since the last one seen, if there is a newer one.
+    /// Returns the newest image and the changes that this receiver has not seen, if there are any.
     pub fn take(&mut self) -> Option<(Arc<Image>, Delta)> {
         let feed = self.feed.lock();
-        self.version.borrow_and_update();
+        let history = feed.history(self.with_markers);
+        self.changed.borrow_and_update();
         let full = Delta { full: true, ..Delta::default() };
         let delta = match self.seen {
             None => full,
-            Some(seen) if seen == feed.version => return None,
-            Some(seen) => feed.changes((feed.version - seen) as usize).unwrap_or(full),
+            Some(seen) if seen == history.version => return None,
+            Some(seen) => history.changes((history.version - seen) as usize).unwrap_or(full),
         };
-        self.seen = Some(feed.version);
+        self.seen = Some(history.version);
         Some((feed.image.clone(), delta))
     }
 
@@ -152,34 +189,35 @@ impl ImageReceiver {
         self.feed.lock().image.clone()
     }
 
-    /// Waits until the image has applied Raft entry `index`, and returns that image. Does not affect what
-    /// `changed` returns next.
+    /// The newest image, unless it has a change that this receiver has not seen.
+    pub fn image_if_unchanged(&self) -> Option<Arc<Image>> {
+        let feed = self.feed.lock();
+        (self.seen == Some(feed.history(self.with_markers).version)).then(|| feed.image.clone())
+    }
+
+    /// Waits until the image has applied Raft entry `index`, whatever it changes, and returns that image. Does not
+    /// affect what `changed` returns next.
     pub async fn wait_applied(&self, index: u64) -> Arc<Image> {
-        let mut version = self.version.clone();
+        let mut applied = self.applied.clone();
         loop {
-            version.borrow_and_update();
+            applied.borrow_and_update();
             let image = self.image();
             if image.index >= index {
                 return image;
             }
-            if version.changed().await.is_err() {
+            drop(image);
+            if applied.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }
     }
 }
 
-impl Clone for ImageReceiver {
-    /// Returns a receiver that has seen the same images as this one.
-    fn clone(&self) -> Self {
-        ImageReceiver { feed: self.feed.clone(), version: self.version.clone(), seen: self.seen }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strandline_record::BrokerId;
+    use strandline_metadata::command::tp;
+    use strandline_record::{BrokerId, TopicId};
 
     fn at(index: u64) -> Arc<Image> {
         Arc::new(Image { index, ..Image::default() })
@@ -195,13 +233,13 @@ mod tests {
         let mut receiver = feed.subscribe();
         assert!(receiver.take().unwrap().1.full, "it has seen nothing");
         assert_eq!(receiver.take(), None);
-        feed.publish(at(1), brokers(1..2));
-        feed.publish(at(2), brokers(2..4));
+        feed.publish(at(1), &brokers(1..2), ChangeKind::Cluster);
+        feed.publish(at(2), &brokers(2..4), ChangeKind::Cluster);
         let mut late = receiver.clone();
         assert_eq!(receiver.take(), Some((at(2), brokers(1..4))));
         assert_eq!(receiver.take(), None);
         for index in 3..3 + KEPT_DELTAS as u64 {
-            feed.publish(at(index), brokers(index..index + 1));
+            feed.publish(at(index), &brokers(index..index + 1), ChangeKind::Cluster);
         }
         let (image, delta) = receiver.take().unwrap();
         assert_eq!(
@@ -213,6 +251,30 @@ mod tests {
     }
 
     #[test]
+    fn a_receiver_is_told_only_of_its_kinds_of_changes() {
+        let feed = ImageFeed::default();
+        let (mut plain, mut with_markers) = (feed.subscribe(), feed.subscribe().with_markers());
+        assert!(plain.take().is_some() && with_markers.take().is_some());
+        let offsets = Delta { offsets: ["g".into()].into(), ..Delta::default() };
+        feed.publish(at(1), &offsets, ChangeKind::Offsets);
+        assert_eq!((plain.take(), with_markers.take()), (None, None));
+        assert_eq!(plain.image_if_unchanged(), Some(at(1)));
+
+        let mut closing = Delta::default();
+        closing.transactions.closing.insert(tp(TopicId(uuid::Uuid::nil()), 0));
+        feed.publish(at(2), &closing, ChangeKind::Transactions);
+        assert_eq!(with_markers.image_if_unchanged(), None);
+        assert_eq!((plain.take(), with_markers.take()), (None, Some((at(2), closing))));
+
+        // Either the commands or the delta may show that more has changed.
+        for (delta, kind) in [(offsets, ChangeKind::Cluster), (brokers(1..2), ChangeKind::Offsets)] {
+            feed.publish(at(3), &delta, kind);
+            let expected = Some((at(3), delta));
+            assert_eq!((plain.take(), with_markers.take()), (expected.clone(), expected));
+        }
+    }
+
+    #[test]
     fn a_slow_receiver_gets_all_that_it_missed_and_at_most_a_span_more() {
         let feed = ImageFeed::default();
         let mut receivers = Vec::new();
@@ -221,7 +283,7 @@ mod tests {
             let mut receiver = feed.subscribe();
             receiver.take();
             receivers.push(receiver);
-            feed.publish(at(index), brokers(index..index + 1));
+            feed.publish(at(index), &brokers(index..index + 1), ChangeKind::Cluster);
         }
         for (first, mut receiver) in (0..).zip(receivers) {
             let delta = receiver.take().unwrap().1;
@@ -239,10 +301,14 @@ mod tests {
             receiver.take();
             let image = at(1);
             for version in 0..versions as u64 {
-                feed.publish(image.clone(), brokers(version * keys..(version + 1) * keys));
+                feed.publish(
+                    image.clone(),
+                    &brokers(version * keys..(version + 1) * keys),
+                    ChangeKind::Cluster,
+                );
             }
             assert!(receiver.take().unwrap().1.full, "{versions} versions of {keys} keys");
-            assert!(feed.feed.lock().keys <= KEPT_KEYS);
+            assert!(feed.feed.lock().cluster.keys <= KEPT_KEYS);
         }
     }
 }

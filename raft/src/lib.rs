@@ -9,6 +9,7 @@
 //! * `progress`: how far the members have copied the log;
 //! * `log`: durable entries and votes;
 //! * `state_machine`: applies entries to images;
+//! * `feed`, `change_kind`: hand images to the tasks that a change concerns;
 //! * `state_store`, `snapshots`: shorten starts and bound the log;
 //! * `network`, `service`: the two ends of a call between nodes;
 //! * `messages`: the bodies of these calls that openraft has changed since the first release;
@@ -19,6 +20,7 @@
 //! The body of an `async fn` is compiled in each crate that awaits it. Public ones therefore await a boxed
 //! future, which keeps openraft's code in this crate.
 
+mod change_kind;
 mod feed;
 mod handle;
 pub mod io;
@@ -48,7 +50,7 @@ mod proto {
     tonic::include_proto!("strandline.raft.v1");
 }
 
-pub use feed::{ImageFeed, ImageReceiver};
+pub use feed::ImageReceiver;
 pub use handle::{Leadership, Metrics, ProposeError, RaftConfig, RaftHandle};
 pub use io::{BoxedIo, Connect, Io};
 pub use log::{LogConfig, LogError, LogStore};

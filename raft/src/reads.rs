@@ -101,13 +101,18 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::change_kind::ChangeKind;
     use std::sync::atomic::{AtomicU64, Ordering};
     use strandline_metadata::Delta;
 
     #[tokio::test(start_paused = true)]
     async fn a_read_outlives_the_leader_that_answered_it() {
         let feed = ImageFeed::default();
-        feed.publish(Arc::new(Image { index: 7, ..Image::default() }), Delta::default());
+        feed.publish(
+            Arc::new(Image { index: 7, ..Image::default() }),
+            &Delta::default(),
+            ChangeKind::Cluster,
+        );
         let (leadership, watched) = watch::channel(Leadership::default());
         // The first leader's own entry, 8, is never committed; the second one has 7 entries.
         let asked = AtomicU64::new(0);

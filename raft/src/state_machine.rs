@@ -9,6 +9,7 @@
 //! proposer is answered after the image with the effect of its command is published; a snapshot is durable
 //! before openraft learns of it and may purge the log.
 
+use crate::change_kind::ChangeKind;
 use crate::feed::ImageFeed;
 use crate::log::LogStore;
 use crate::snapshots::{SnapshotStore, check_size};
@@ -77,7 +78,11 @@ impl StateMachine {
         if let Some(stored) = stored {
             machine.image = (*stored.image).clone();
             machine.applied = stored.applied;
-            machine.feed.publish(stored.image, Delta { full: true, ..Delta::default() });
+            machine.feed.publish(
+                stored.image,
+                &Delta { full: true, ..Delta::default() },
+                ChangeKind::Cluster,
+            );
         }
         Ok(machine)
     }
@@ -86,9 +91,9 @@ impl StateMachine {
         StoredState { applied: self.applied.clone(), image: Arc::new(self.image.clone()) }
     }
 
-    fn publish(&mut self, delta: Delta) {
+    fn publish(&mut self, delta: Delta, kind: ChangeKind) {
         let state = self.stored_state();
-        self.feed.publish(state.image.clone(), delta.clone());
+        self.feed.publish(state.image.clone(), &delta, kind);
         self.worker.write(state, delta);
     }
 
@@ -143,11 +148,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         loop {
             let mut delta = Delta::default();
+            let mut kind = ChangeKind::Offsets;
             let mut answers = Vec::new();
             let mut applied = 0;
             while applied < APPLY_CHUNK {
                 let Some((entry, responder)) = entries.try_next().await? else { break };
                 let log_id = entry.log_id;
+                let mut entry_kind = ChangeKind::Cluster;
                 let response = match entry.payload {
                     EntryPayload::Normal(proposal) => {
                         // An entry that cannot be decoded here must not be skipped or guessed: other nodes
@@ -156,6 +163,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                             let what = format!("Raft log entry {log_id}: {e}");
                             io::Error::new(io::ErrorKind::InvalidData, what)
                         })?;
+                        entry_kind = ChangeKind::of_command(&command);
                         machine::apply(&mut self.image, log_id.index, &command, &mut delta)
                     }
                     EntryPayload::Blank => Response::Done,
@@ -167,10 +175,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 self.image.index = log_id.index;
                 self.applied.log_id = Some(log_id);
                 answers.extend(responder.map(|responder| (responder, response)));
+                kind = kind.max(entry_kind);
                 applied += 1;
             }
             if applied > 0 {
-                self.publish(delta);
+                self.publish(delta, kind);
             }
             answers.into_iter().for_each(|(responder, response)| responder.send(response));
             if applied < APPLY_CHUNK {
@@ -209,7 +218,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         wait_for_worker(done).await??;
         self.image = image;
         self.applied = Applied { log_id: meta.last_log_id, membership: meta.last_membership.clone() };
-        self.publish(Delta { full: true, ..Delta::default() });
+        self.publish(Delta { full: true, ..Delta::default() }, ChangeKind::Cluster);
         Ok(())
     }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 use strandline_core::clock::ClusterClock;
 use strandline_core::controller::{
     Controller as Core, ControllerConfig, Effect, Heartbeat, HeartbeatVerdict, LogEndReport, ProbeOutcome,
-    Unfit, concerns_replicas,
+    Unfit,
 };
 use strandline_raft::Leadership;
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
@@ -206,13 +206,13 @@ impl Controller {
                     if delta.full || delta.node_configs || !delta.brokers.is_empty() {
                         core.set_replace_after(settings::replace_after_ms(&self.context.config, &image));
                     }
-                    // Transactions change the image thousands of times a second, and decide nothing here.
-                    match delta.transactions.is_empty() || concerns_replicas(&delta) {
-                        true => core.image(&image, &delta, self.context.now_ms()),
-                        false => Vec::new(),
-                    }
+                    core.image(&image, &delta, self.context.now_ms())
                 }
                 _ = tick.tick() => {
+                    // Offsets and transactions move the index, by which a broker that lags is recognised.
+                    if let Some(newer) = images.image_if_unchanged() {
+                        image = newer;
+                    }
                     let membership = self.membership();
                     let effects = core.tick(&image, &membership, self.context.now_ms());
                     self.context.set_metadata_successor(core.successor(&image, &membership));

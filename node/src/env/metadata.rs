@@ -20,7 +20,7 @@ impl Metadata {
         self.0.image()
     }
 
-    /// Subscribes to new images.
+    /// Subscribes to changes other than those of offsets and transactions.
     pub fn images(&self) -> ImageReceiver {
         self.0.images()
     }
@@ -50,17 +50,8 @@ impl Metadata {
     /// Waits until this node's image contains everything up to Raft index `index`, so that a client sees its
     /// own change when it asks this node next.
     pub async fn image_at(&self, index: u64, deadline: Duration) -> Result<Arc<Image>, ServeError> {
-        let mut images = self.images();
-        let wait = async {
-            loop {
-                let image = self.image();
-                if image.index >= index {
-                    return image;
-                }
-                images.changed().await;
-            }
-        };
-        tokio::time::timeout(deadline, wait).await.map_err(|_| {
+        let images = self.images();
+        tokio::time::timeout(deadline, images.wait_applied(index)).await.map_err(|_| {
             ServeError::ClusterNotReady("this node has not received the latest metadata yet".to_owned())
         })
     }

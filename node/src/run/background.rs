@@ -19,14 +19,14 @@ const SAVE_HIGH_WATERMARKS_MS: u64 = 5_000;
 /// Interval between checks whether maintenance is due.
 const MAINTENANCE: Duration = Duration::from_secs(1);
 
-/// Applies every new metadata image to partitions, groups and links, until the node stops.
+/// Applies every change of the metadata to partitions, groups and links, until the node stops.
 pub async fn follow_metadata(
     context: Arc<Context>,
     broker: Arc<Broker>,
     groups: Arc<Groups>,
     links: Arc<Links>,
 ) {
-    let mut images = context.raft.images();
+    let mut images = context.raft.images().with_markers();
     let mut orphans = Orphans::default();
     let mut first = true;
     let mut skipped = false;

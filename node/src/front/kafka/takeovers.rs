@@ -34,10 +34,9 @@ pub struct Takeovers {
 impl Takeovers {
     /// Follows the metadata until the node stops.
     pub async fn follow(&self, context: &Context) {
-        let (images, mut next) = (context.metadata.images(), 0);
-        while let Some(image) = context.unless_stopping(images.wait_applied(next)).await {
+        let mut images = context.metadata.images();
+        while let Some((image, _)) = context.unless_stopping(images.changed()).await {
             self.observe(&image);
-            next = image.index + 1;
         }
     }
 

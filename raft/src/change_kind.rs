@@ -1,0 +1,49 @@
+//! Kinds of log entries. Offsets and transactions change thousands of times a second, and few tasks or nodes wait for
+//! such a change.
+
+use strandline_metadata::{Command, Delta};
+
+/// What an entry changes. Each kind includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChangeKind {
+    /// Committed offsets.
+    Offsets,
+    /// The state of transactional ids.
+    Transactions,
+    /// The markers that partitions must write.
+    Markers,
+    /// Anything else.
+    Cluster,
+}
+
+impl ChangeKind {
+    /// The least that a command changes. [`ChangeKind::of_delta`] may show more. A delta alone does not tell, because
+    /// some fields of the image have no key in it.
+    pub fn of_command(command: &Command) -> Self {
+        match command {
+            Command::Batch(commands) => commands.iter().map(Self::of_command).max().unwrap_or(Self::Cluster),
+            Command::Ordered { command, .. } => Self::of_command(command),
+            Command::CommitOffsets { .. } => Self::Offsets,
+            Command::AddToTransaction { .. }
+            | Command::AddTransactionOffsets { .. }
+            | Command::EndTransaction { .. }
+            | Command::MarkersWritten { .. } => Self::Transactions,
+            _ => Self::Cluster,
+        }
+    }
+
+    /// The least that has changed if this is the delta.
+    pub fn of_delta(delta: &Delta) -> Self {
+        let (ids, closing) = (delta.transactions.ids.len(), delta.transactions.closing.len());
+        let frequent = delta.offsets.len() + delta.offset_keys.len() + ids + closing;
+        if delta.full || delta.quotas || delta.acls || delta.node_configs || delta.key_count() > frequent {
+            Self::Cluster
+        } else if closing > 0 {
+            Self::Markers
+        } else if ids > 0 {
+            Self::Transactions
+        } else {
+            Self::Offsets
+        }
+    }
+}
