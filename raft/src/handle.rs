@@ -5,6 +5,7 @@ use crate::join_barrier::JoinBarrier;
 use crate::log::{LogConfig, LogStore};
 use crate::network::Peers;
 use crate::proposal_queue::{self, Outcome, ProposalState, QueuedProposal};
+use crate::reads::ReadRounds;
 use crate::recover::Position;
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::StateMachine;
@@ -139,6 +140,7 @@ pub struct Inner {
     pub log: LogStore,
     pub snapshots: SnapshotStore,
     pub queue: mpsc::Sender<QueuedProposal>,
+    pub read_rounds: ReadRounds,
     pub seeds: AtomicU64,
     /// Number of proposals that got a sequence number.
     pub ordered: AtomicU64,

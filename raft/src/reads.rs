@@ -1,4 +1,7 @@
 //! Linearizable reads: waits until this node's image contains everything that was committed before the read.
+//!
+//! A node has one round at a time in which a quorum confirms the leader's index. The reads that arrive during a round
+//! share the next one. They must not use the running one, whose index may lack what was committed since it began.
 
 use crate::feed::ImageFeed;
 use crate::handle::{Inner, Leadership, ProposeError, RaftHandle};
@@ -7,6 +10,7 @@ use crate::proto::ReadIndexRequest;
 use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_metadata::Image;
 use tokio::sync::watch;
@@ -31,7 +35,8 @@ impl RaftHandle {
     ) -> BoxFuture<'_, Result<Arc<Image>, ProposeError>> {
         Box::pin(async move {
             let inner = self.inner();
-            let reading = wait_until_current(&inner.feed, inner.leadership.clone(), || inner.read_index());
+            let ask = || inner.read_rounds.next_index();
+            let reading = wait_until_current(&inner.feed, inner.leadership.clone(), ask);
             let late = |_| ProposeError::NotSent("no leader confirmed within the deadline".to_owned());
             tokio::time::timeout(deadline, reading).await.map_err(late)
         })
@@ -56,24 +61,78 @@ async fn wait_until_current<F: Future<Output = Option<u64>>>(
         leadership.borrow_and_update();
         let answer = tokio::select! {
             biased;
-            image = images.wait_applied(enough) => return image,
+            image = images.wait_applied(enough), if enough < u64::MAX => return image,
             answer = ask() => answer,
         };
         enough = enough.min(answer.unwrap_or(u64::MAX));
         let pause = if answer.is_some() { APPLY_PATIENCE } else { RETRY_PAUSE };
-        // Continue at once after a change, but do not loop without a pause once Raft has stopped.
-        let news = async {
-            if leadership.changed().await.is_err() {
-                std::future::pending().await
-            }
-        };
         tokio::select! {
             biased;
-            image = images.wait_applied(enough) => return image,
-            () = news => {}
+            image = images.wait_applied(enough), if enough < u64::MAX => return image,
+            () = change_of(&mut leadership) => {}
             () = tokio::time::sleep(pause) => {}
         }
     }
+}
+
+/// Waits for a change of leadership. Never returns once Raft has stopped, so that no caller loops without a pause.
+async fn change_of(leadership: &mut watch::Receiver<Leadership>) {
+    if leadership.changed().await.is_err() {
+        std::future::pending().await
+    }
+}
+
+/// The rounds that this node's reads share. They are numbered from 1.
+#[derive(Default)]
+pub struct ReadRounds {
+    /// The last round that has begun.
+    begun: AtomicU64,
+    /// The last round that a read waits for.
+    wanted: watch::Sender<u64>,
+    /// The last round that has ended, and the index that it confirmed.
+    ended: watch::Sender<(u64, Option<u64>)>,
+}
+
+impl ReadRounds {
+    /// Returns the result of a round that begins after this call.
+    async fn next_index(&self) -> Option<u64> {
+        let round = self.begun.load(Ordering::SeqCst) + 1;
+        self.wanted.send_if_modified(|wanted| {
+            let is_new = *wanted < round;
+            *wanted = round.max(*wanted);
+            is_new
+        });
+        let mut ended = self.ended.subscribe();
+        ended.wait_for(|(ended, _)| *ended >= round).await.ok().and_then(|ended| ended.1)
+    }
+
+    /// Calls `ask` for each round that is wanted. A change of leadership restarts the call, because the old leader may
+    /// never answer.
+    async fn run<F: Future<Output = Option<u64>>>(
+        &self,
+        mut leadership: watch::Receiver<Leadership>,
+        ask: impl Fn() -> F,
+    ) {
+        let mut wanted = self.wanted.subscribe();
+        let mut ended = 0;
+        while wanted.wait_for(|wanted| *wanted > ended).await.is_ok() {
+            let round = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            leadership.borrow_and_update();
+            tokio::select! {
+                biased;
+                index = ask() => {
+                    self.ended.send_replace((round, index));
+                    ended = round;
+                }
+                () = change_of(&mut leadership) => {}
+            }
+        }
+    }
+}
+
+/// Runs the rounds of this node's reads until Raft stops.
+pub async fn run(inner: Arc<Inner>) {
+    inner.read_rounds.run(inner.leadership.clone(), || inner.read_index()).await;
 }
 
 impl Inner {
@@ -102,8 +161,49 @@ impl Inner {
 mod tests {
     use super::*;
     use crate::change_kind::ChangeKind;
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use futures::future::join_all;
     use strandline_metadata::Delta;
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_that_arrive_during_a_round_share_the_next_one() {
+        let (rounds, asked) = (ReadRounds::default(), AtomicU64::new(0));
+        let (_leadership, watched) = watch::channel(Leadership::default());
+        let ask = || {
+            let round = asked.fetch_add(1, Ordering::Relaxed) + 1;
+            async move {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                Some(round)
+            }
+        };
+        let read_after = async |ms: u64| {
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+            rounds.next_index().await.unwrap()
+        };
+        tokio::select! {
+            biased;
+            indices = join_all([0, 2, 5, 8, 15, 100].map(read_after)) => assert_eq!(indices, [1, 2, 2, 2, 3, 4]),
+            () = rounds.run(watched, ask) => unreachable!("it never ends"),
+        }
+        assert_eq!(asked.load(Ordering::Relaxed), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_does_not_wait_for_a_leader_that_was_replaced() {
+        let (rounds, asked) = (ReadRounds::default(), AtomicU64::new(0));
+        let (leadership, watched) = watch::channel(Leadership::default());
+        let ask = || {
+            let first = asked.fetch_add(1, Ordering::Relaxed) == 0;
+            if first {
+                leadership.send_modify(|now| now.term += 1);
+            }
+            async move { if first { std::future::pending().await } else { Some(7) } }
+        };
+        tokio::select! {
+            biased;
+            index = tokio::time::timeout(RETRY_PAUSE, rounds.next_index()) => assert_eq!(index, Ok(Some(7))),
+            () = rounds.run(watched, ask) => unreachable!("it never ends"),
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_read_outlives_the_leader_that_answered_it() {

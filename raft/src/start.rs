@@ -7,6 +7,7 @@ use crate::join_barrier::JoinBarrier;
 use crate::leadership::{leadership_of, watch_leadership};
 use crate::log::{LogError, LogStore};
 use crate::network::{Network, Peers};
+use crate::reads::{self, ReadRounds};
 use crate::service::{self, RaftService};
 use crate::snapshots::SnapshotStore;
 use crate::state_machine::StateMachine;
@@ -95,6 +96,7 @@ impl RaftHandle {
                 snapshots,
                 config,
                 queue,
+                read_rounds: ReadRounds::default(),
                 seeds,
                 ordered: AtomicU64::new(0),
                 join_barrier,
@@ -102,6 +104,7 @@ impl RaftHandle {
             };
             let inner = Arc::new(inner);
             inner.tasks.spawn("proposals", proposals::run(inner.clone(), incoming));
+            inner.tasks.spawn("reads", reads::run(inner.clone()));
             inner.tasks.spawn("leadership", watch_leadership(inner.clone(), publish));
             inner.tasks.spawn("log size", limit_log_bytes(inner.clone()));
             if inner.config.upgrade_automatic {
