@@ -12,6 +12,7 @@
 //! * `feed`, `change_kind`: hand images to the tasks that a change concerns;
 //! * `state_store`, `snapshots`: shorten starts and bound the log;
 //! * `network`, `service`: the two ends of a call between nodes;
+//! * `commit_notices`: saves messages that only carry the commit index;
 //! * `messages`: the bodies of these calls that openraft has changed since the first release;
 //! * `join_barrier`: protects a joining node from votes and leaders of the past;
 //! * `recover`: a new membership after a majority was lost for good;
@@ -21,6 +22,7 @@
 //! future, which keeps openraft's code in this crate.
 
 mod change_kind;
+mod commit_notices;
 mod feed;
 mod handle;
 pub mod io;

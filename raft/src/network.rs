@@ -5,6 +5,7 @@
 //! Entries travel on a bidirectional stream with many requests in flight; a stream with an overdue answer is
 //! abandoned.
 
+use crate::commit_notices::{CommitNotices, Delivery, Proposers};
 use crate::io::{BoxedIo, Connect, first_connected};
 use crate::messages::{AppendReply, VoteCall};
 use crate::proto::raft_client::RaftClient;
@@ -29,7 +30,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tonic::transport::{Channel, Endpoint};
@@ -64,6 +65,7 @@ pub enum TrafficClass {
 /// Connections to peers, opened when first used and again after they broke.
 pub struct Peers {
     pub id: u64,
+    pub proposers: Proposers,
     connect: Connect,
     channels: Mutex<BTreeMap<(u64, TrafficClass), (String, Channel)>>,
     /// Alternative addresses, by which members find each other if all of them have moved: from the
@@ -74,7 +76,7 @@ pub struct Peers {
 impl Peers {
     pub fn new(id: u64, connect: Connect, fallback_addresses: BTreeMap<u64, String>) -> Self {
         let fallback_addresses = Arc::new(Mutex::new(fallback_addresses));
-        Peers { id, connect, channels: Mutex::default(), fallback_addresses }
+        Peers { id, proposers: Proposers::default(), connect, channels: Mutex::default(), fallback_addresses }
     }
 
     /// Returns a client for `target` at `address`.
@@ -192,7 +194,7 @@ impl Peer {
     }
 
     fn message(&self, body: Bytes) -> Message {
-        Message { from: self.peers.id, to: self.target, body }
+        Message { from: self.peers.id, to: self.target, body, ..Message::default() }
     }
 
     fn timed_out(&self, action: RPCTypes, timeout: Duration) -> Rpc {
@@ -264,11 +266,26 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             };
             let input = futures::stream::once(std::future::ready(first)).chain(input);
             let sent_requests = Arc::new(SentRequests::default());
-            let (from, to, sent) = (self.peers.id, self.target, sent_requests.clone());
-            let requests = input.map(move |request| {
-                sent.sent.fetch_add(1, Ordering::AcqRel);
-                sent.more.notify_one();
-                Message { from, to, body: encode(&request) }
+            let (peers, to, sent) = (self.peers.clone(), self.target, sent_requests.clone());
+            let mut notices = CommitNotices::default();
+            let requests = input.filter_map(move |request| {
+                let delivery = notices.next(&request, peers.proposers.contains(to));
+                if delivery == Delivery::Skipped {
+                    return std::future::ready(None);
+                }
+                let is_notice = delivery == Delivery::Notice && sent.takes_notices.load(Ordering::Relaxed);
+                if !is_notice {
+                    sent.sent.fetch_add(1, Ordering::AcqRel);
+                    sent.more.notify_one();
+                }
+                let body = encode(&request);
+                std::future::ready(Some(Message {
+                    from: peers.id,
+                    to,
+                    body,
+                    is_notice,
+                    takes_notices: false,
+                }))
             });
             let mut client = self.client(TrafficClass::Bulk);
             let answers = match tokio::time::timeout(STREAM_STALL, client.stream_append(requests)).await {
@@ -291,8 +308,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                                 Err(RPCError::Network(NetworkError::new(&unanswered)))
                             }
                             Ok(None) => return None,
-                            Ok(Some(message)) => decode::<StreamAppendResult>(&message.body)
-                                .map(|result| result.map_err(Into::into)),
+                            Ok(Some(message)) => {
+                                sent_requests.takes_notices.store(message.takes_notices, Ordering::Relaxed);
+                                decode::<StreamAppendResult>(&message.body).map(|result| result.map_err(Into::into))
+                            }
                             Err(status) => Err(this.failure(&status)),
                         },
                         () = sent_requests.overdue(received) => {
@@ -374,6 +393,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 struct SentRequests {
     sent: AtomicU64,
     more: Notify,
+    /// Whether the peer leaves notices unanswered. They are not counted then.
+    takes_notices: AtomicBool,
 }
 
 impl SentRequests {

@@ -14,25 +14,24 @@ use crate::snapshots::check_size;
 use crate::types::{Snapshot, SnapshotMeta, StreamAppendResult, TypeConfig, Vote, scope};
 use bytes::BytesMut;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::RaftLogStorage;
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
+use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use strandline_metadata::snapshot;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
-
-/// Most answers to a stream of entries that wait to be sent; further requests wait for them.
-const STREAM_ANSWERS: usize = 16;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
@@ -123,7 +122,7 @@ impl Service {
         answer: Result<T, E>,
     ) -> Result<Response<Message>, Status> {
         let answer = answer.map_err(|e| Status::unavailable(e.to_string()))?;
-        Ok(Response::new(Message { from: self.inner.id, to, body: encode(&answer) }))
+        Ok(Response::new(Message { from: self.inner.id, to, body: encode(&answer), ..Message::default() }))
     }
 }
 
@@ -134,6 +133,13 @@ async fn wait_for_disk(log: &LogStore) -> Result<(), Status> {
         log.flushed().await.map_err(|e| Status::unavailable(e.to_string()))?;
     }
     Ok(())
+}
+
+/// A part of a response stream that is empty, unless `check` returns an error.
+fn failure_of(
+    check: impl Future<Output = Option<Status>> + Send + 'static,
+) -> BoxStream<'static, Result<Message, Status>> {
+    futures::stream::once(check).filter_map(|status| ready(status.map(Err))).boxed()
 }
 
 #[tonic::async_trait]
@@ -153,44 +159,44 @@ impl Raft for Service {
         &self,
         request: Request<Streaming<Message>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
-        let inner = self.inner.clone();
-        let id = inner.id;
+        let (id, log) = (self.inner.id, self.inner.log.clone());
         // The stream ends at the first message that is refused. The peer then opens another one.
-        let receiver = Service { inner: inner.clone() };
+        let receiver = Service { inner: self.inner.clone() };
         let refused = Arc::new(OnceLock::<Status>::new());
-        let refusal = refused.clone();
+        // For each request that Raft has not answered yet, whether it is a notice. openraft bounds their number.
+        let unanswered = Arc::new(Mutex::new(VecDeque::<bool>::new()));
+        let (refusal, received) = (refused.clone(), unanswered.clone());
         let requests = request.into_inner().scan((), move |(), message| {
-            let request = message.and_then(|message| receiver.open_append(&message));
-            std::future::ready(request.map_err(|status| refusal.set(status)).ok())
+            let request = message.and_then(|message| {
+                received.lock().push_back(message.is_notice);
+                receiver.open_append(&message)
+            });
+            ready(request.map_err(|status| refusal.set(status)).ok())
         });
-        let (send, answers) = mpsc::channel(STREAM_ANSWERS);
-        // The answers borrow the handle, so they need a task. It ends with the requests, or when the answers
-        // are no longer read.
-        tokio::spawn(scope(inner.next_seed(), async move {
-            let mut answers = std::pin::pin!(inner.raft.stream_append(requests));
-            // Entries of an abandoned stream may still be waiting.
-            if let Err(status) = wait_for_disk(&inner.log).await {
-                let _ = send.send(Err(status)).await;
-                return;
-            }
-            while let Some(answer) = answers.next().await {
-                let message = match answer {
-                    Ok(result) => {
-                        let result: StreamAppendResult = result.map_err(Into::into);
-                        Ok(Message { from: id, to: 0, body: encode(&result) })
-                    }
-                    Err(fatal) => Err(Status::unavailable(fatal.to_string())),
-                };
-                if send.send(message).await.is_err() {
-                    return;
+        let raft = &self.inner.raft;
+        let answers =
+            scope(self.inner.next_seed(), async move { raft.stream_append(requests).boxed() }).await;
+        let answers = answers.filter_map(move |answer| {
+            let is_notice = unanswered.lock().pop_front() == Some(true);
+            ready(match answer {
+                Ok(Ok(_)) if is_notice => None,
+                Ok(result) => {
+                    let result: StreamAppendResult = result.map_err(Into::into);
+                    Some(Ok(Message {
+                        from: id,
+                        body: encode(&result),
+                        takes_notices: true,
+                        ..Message::default()
+                    }))
                 }
-            }
-            // Without an error, the leader would take its log for still in use, and never purge it.
-            if let Some(status) = refused.get() {
-                let _ = send.send(Err(status.clone())).await;
-            }
-        }));
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+                Err(fatal) => Some(Err(Status::unavailable(fatal.to_string()))),
+            })
+        });
+        // Entries of an abandoned stream may still be waiting.
+        let before = failure_of(async move { wait_for_disk(&log).await.err() });
+        // Without an error, the leader would take its log for still in use, and never purge it.
+        let after = failure_of(async move { refused.get().cloned() });
+        Ok(Response::new(Box::pin(before.chain(answers).chain(after))))
     }
 
     async fn vote(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
@@ -268,6 +274,7 @@ impl Raft for Service {
         if self.inner.address(from).is_none() {
             return Err(Status::failed_precondition(format!("node {from} is not a member of this cluster")));
         }
+        let _proposing = self.inner.peers.proposers.enter(from);
         let (outcome, responses, message) = match self.inner.propose_forwarded(count, commands).await {
             Outcome::Applied(responses) => {
                 (proposal_reply::Outcome::Applied, encode(&responses), String::new())

@@ -4,5 +4,6 @@
 mod cluster;
 mod common;
 mod disks;
+mod messages;
 mod recover;
 mod restarts;

@@ -1,0 +1,74 @@
+//! Which nodes and tasks learn of an entry at once, and which do without a message or a wake-up.
+
+use crate::common::{Cluster, PATIENCE, brokers};
+use futures::future::join_all;
+use std::time::Duration;
+use strandline_metadata::{Command, Response};
+use strandline_raft::RaftConfig;
+use strandline_testbed::{block_on, run_for};
+
+const HEARTBEAT: Duration = Duration::from_secs(5);
+/// Time in which messages arrive, but no heartbeat is due.
+const MOMENT: Duration = Duration::from_millis(50);
+
+fn rare_heartbeats(config: &mut RaftConfig) {
+    config.heartbeat_ms = HEARTBEAT.as_millis() as u64;
+    (config.election_min_ms, config.election_max_ms) = (60_000, 120_000);
+}
+
+fn commit() -> Command {
+    Command::CommitOffsets { group: "g".into(), member: None, offsets: Vec::new() }
+}
+
+/// The nodes that have applied all that the leader has.
+fn current(cluster: &Cluster) -> Vec<u64> {
+    let index = cluster.handle(cluster.leader()).image().index;
+    cluster.running().into_iter().filter(|id| cluster.handle(*id).image().index == index).collect()
+}
+
+#[test]
+fn a_commit_of_offsets_reaches_its_proposer_at_once_and_other_followers_with_a_heartbeat_or_a_read() {
+    let cluster = Cluster::simulated(3, rare_heartbeats);
+    let (leader, proposer) = (cluster.leader(), cluster.follower());
+    let other = 6 - leader - proposer;
+    assert!(cluster.register(proposer, 1));
+    run_for(MOMENT);
+    assert_eq!(current(&cluster), [1, 2, 3], "other changes reach all nodes at once");
+
+    let commit_without_other = || {
+        assert_eq!(cluster.propose(proposer, commit()), Response::Done);
+        run_for(MOMENT);
+        assert_eq!(current(&cluster), [leader.min(proposer), leader.max(proposer)]);
+    };
+    commit_without_other();
+    block_on(cluster.handle(other).ensure_linearizable(MOMENT)).unwrap();
+    assert_eq!(current(&cluster), [1, 2, 3]);
+    commit_without_other();
+    run_for(HEARTBEAT * 3);
+    assert_eq!(current(&cluster), [1, 2, 3]);
+}
+
+#[test]
+fn a_commit_of_offsets_is_a_change_only_for_those_who_wait_for_its_index() {
+    let cluster = Cluster::simulated(1, |_| {});
+    let mut images = cluster.handle(1).images();
+    let (before, _) = block_on(images.changed());
+    assert_eq!(cluster.propose(1, commit()), Response::Done);
+    assert_eq!(block_on(images.wait_applied(before.index + 1)).index, before.index + 1);
+    assert!(images.take().is_none());
+    assert!(cluster.register(1, 1));
+    assert!(images.take().is_some());
+}
+
+#[test]
+fn each_of_many_concurrent_reads_sees_the_proposal_that_was_answered_before_it() {
+    let cluster = Cluster::simulated(3, |_| {});
+    let (leader, follower) = (cluster.handle(cluster.leader()), cluster.handle(cluster.follower()));
+    let (leader, follower) = (&leader, &follower);
+    let clients = (1..=200).map(|number| async move {
+        tokio::time::sleep(Duration::from_millis(number / 10)).await;
+        leader.propose(crate::common::registration(number), PATIENCE).await.unwrap();
+        assert!(brokers(&follower.ensure_linearizable(PATIENCE).await.unwrap()).contains(&number));
+    });
+    block_on(join_all(clients));
+}
