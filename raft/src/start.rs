@@ -142,10 +142,12 @@ async fn limit_log_bytes(inner: Arc<Inner>) {
 }
 
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
+    // A member that has just responded skips the next round of heartbeats, if the election timeout has room for that.
+    let room_ms = config.election_min_ms.saturating_sub(config.heartbeat_ms) / 2;
     let config = Config {
         cluster_name: "strandline".to_owned(),
         heartbeat_interval: config.heartbeat_ms,
-        heartbeat_min_interval: Some(config.heartbeat_ms / 2),
+        heartbeat_min_interval: Some(room_ms.min(config.heartbeat_ms * 3 / 2)),
         election_timeout_min: config.election_min_ms,
         election_timeout_max: config.election_max_ms,
         enable_elect: !config.elections_held,

@@ -460,7 +460,8 @@ node_config! {
         auto_leader_rebalance_enable: bool = true, "auto.leader.rebalance.enable", "true" same_everywhere;
         /// Interval between checks that preferred replicas lead their partitions.
         leader_imbalance_check_interval: Duration = Duration::from_secs(10), "leader.imbalance.check.interval.seconds", "10" [1] same_everywhere;
-        /// Interval between heartbeats of the metadata (Raft) leader.
+        /// Interval between rounds of heartbeats of the metadata (Raft) leader. A member that responds skips every
+        /// second round, if `raft.election.min.ms` is more than three times as long.
         raft_heartbeat: Duration = ms(50), "raft.heartbeat.ms", "50" [5] same_everywhere;
         /// Shortest silence of the leader after which a voter starts an election. The timeout is chosen at
         /// random between this and `raft.election.max.ms`.
