@@ -429,6 +429,20 @@ fn a_new_metadata_version_is_used_once_every_member_knows_it() {
 }
 
 #[test]
+fn a_new_cluster_waits_for_a_late_member_before_it_chooses_its_version() {
+    for (delay_s, expected) in [(3, MetadataVersion::LATEST), (15, MetadataVersion::V1)] {
+        let mut cluster = Cluster::unformed(3);
+        cluster.node(3).kill();
+        cluster.initialize();
+        let leader = cluster.handle(cluster.leader());
+        let choosing = spawn(async move { leader.common_metadata_version().await });
+        run_for(Duration::from_secs(delay_s));
+        cluster.node(3).start();
+        assert_eq!(block_on(choosing).unwrap(), expected, "{delay_s} s late");
+    }
+}
+
+#[test]
 fn forming_twice_is_refused() {
     let cluster = Cluster::simulated(3, plain);
     for id in cluster.running() {

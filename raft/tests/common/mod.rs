@@ -144,13 +144,27 @@ impl Cluster {
         Cluster::form(places.collect(), tune)
     }
 
-    fn form(places: BTreeMap<u64, Place>, tune: fn(&mut RaftConfig)) -> Cluster {
+    /// Running nodes on simulated disks that are no cluster yet.
+    pub fn unformed(nodes: u64) -> Cluster {
+        Cluster::start((1..=nodes).map(|id| (id, Place::Sim(sim_disk(id)))).collect(), |_| {})
+    }
+
+    fn start(places: BTreeMap<u64, Place>, tune: fn(&mut RaftConfig)) -> Cluster {
         let mut nodes: BTreeMap<u64, TestNode> =
             places.into_iter().map(|(id, place)| (id, TestNode::new(id, place, tune))).collect();
         nodes.values_mut().for_each(TestNode::start);
-        let members = nodes.iter().map(|(id, node)| (*id, node.address.clone())).collect();
-        let cluster = Cluster { nodes, _dir: None };
-        block_on(cluster.nodes[&1].handle().initialize(members)).unwrap();
+        Cluster { nodes, _dir: None }
+    }
+
+    /// Makes all nodes voters, whether they run or not.
+    pub fn initialize(&self) {
+        let members = self.nodes.iter().map(|(id, node)| (*id, node.address.clone())).collect();
+        block_on(self.nodes[&1].handle().initialize(members)).unwrap();
+    }
+
+    fn form(places: BTreeMap<u64, Place>, tune: fn(&mut RaftConfig)) -> Cluster {
+        let cluster = Cluster::start(places, tune);
+        cluster.initialize();
         cluster.leader();
         // As the node does it when it forms a cluster.
         let metadata_version = block_on(cluster.handle(1).common_metadata_version());
