@@ -260,7 +260,14 @@ pub const RAFT_BIT_ROT: Scenario = Scenario {
     name: "raft-bit-rot",
     hazard: 24,
     about: "bits flip in the middle of a voter's Raft log, which it must not repair as a torn end",
-    setup: |plan| small_cluster(plan, 4, 1),
+    setup: |plan| {
+        small_cluster(plan, 4, 1);
+        plan.overrides.node = |config| {
+            super::common::no_auto_rebalance(config);
+            // Larger segments get zeros ahead of their frames, where most of the flips would land.
+            config.raft_log_segment_bytes = config.raft_log_segment_bytes.min(64 << 10);
+        };
+    },
     script: raft_bit_rot,
 };
 
