@@ -6,7 +6,8 @@ import signal
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from comparison.load import Figures
@@ -34,31 +35,40 @@ def kind(stack: Sequence[tuple[int, str]]) -> str:
     return next((name for name, pattern in KERNEL_WORK.items() if pattern.search(functions)), OTHER_KERNEL)
 
 
-def sample(file: Path, nodes: Collection[int], work: Callable[[], Figures]) -> tuple[Figures, Figures]:
-    """Returns the figures of `work`, and the processor seconds meanwhile for each of `KINDS`.
-    `nodes` are process ids; `file` receives the samples."""
+@contextmanager
+def perf(*words: str) -> Iterator[None]:
+    """Runs `perf record` or `perf stat`, whose events are enabled only within the context. Its output is complete afterwards."""
     (their_orders, orders), (answers, their_answers) = os.pipe(), os.pipe()
-    command = ["setpriv", "--pdeathsig", "KILL", "perf", "record", "--quiet", "--all-cpus", "-g", "--event", "cpu-clock", "--freq", str(FREQUENCY),
-               "--no-buildid", "--delay", "-1", "--control", f"fd:{their_orders},{their_answers}", "--output", str(file)]
-    with (subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=(their_orders, their_answers)) as perf,
+    command = ["setpriv", "--pdeathsig", "KILL", "perf", *words, "--delay", "-1", "--control", f"fd:{their_orders},{their_answers}"]
+    with (subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, pass_fds=(their_orders, their_answers)) as process,
           open(orders, "wb", buffering=0) as ordering, open(answers, "rb", buffering=0) as answering):
         os.close(their_orders)
         os.close(their_answers)
 
         def order(word: bytes) -> None:
-            ordering.write(word + b"\n")
+            with suppress(BrokenPipeError):
+                ordering.write(word + b"\n")
             if not (select.select([answering], [], [], 30)[0] and answering.read(16)):
-                raise RuntimeError("perf does not record; it needs root, or kernel.perf_event_paranoid=-1 and kernel.kptr_restrict=0")
+                process.kill()
+                raise RuntimeError("perf does not record; it needs root, or kernel.perf_event_paranoid=-1 and kernel.kptr_restrict=0: "
+                                   + process.communicate()[1].strip())
 
         try:
             order(b"enable")
-            began = time.monotonic()
-            found = work()
-            available = (time.monotonic() - began) * (os.cpu_count() or 1)
+            yield
             order(b"disable")
         finally:
-            perf.send_signal(signal.SIGINT)
-            perf.wait(60)
+            process.send_signal(signal.SIGINT)
+            process.wait(60)
+
+
+def sample(file: Path, nodes: Collection[int], work: Callable[[], Figures]) -> tuple[Figures, Figures]:
+    """Returns the figures of `work`, and the processor seconds meanwhile for each of `KINDS`.
+    `nodes` are process ids; `file` receives the samples."""
+    with perf("record", "--quiet", "--all-cpus", "-g", "--event", "cpu-clock", "--freq", str(FREQUENCY), "--no-buildid", "--output", str(file)):
+        began = time.monotonic()
+        found = work()
+        available = (time.monotonic() - began) * (os.cpu_count() or 1)
     seconds = {name: count / FREQUENCY for name, count in count_samples(file, nodes).items()}
     # An idle processor is not sampled reliably, and neither is one that the host withholds.
     return found, {**seconds, IDLE: max(0, available - seconds.get(NODES, 0) - seconds.get(OTHERS, 0))}
