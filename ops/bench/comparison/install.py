@@ -12,6 +12,7 @@ from harness.clients import Ecosystem, cache
 
 SOURCES = Path(__file__).resolve().parent / "clients"
 STEPS = {
+    "crowd": ["go", "build", "-o", "bin/", "."],
     "librdkafka": ["./build"],
     "loopback": ["cc", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "loopback.so", "loopback.c"],
     "nats": ["go", "build", "-o", "bin/", ".", "github.com/nats-io/nats-server/v2"],

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from comparison import load, steady
+from comparison import load, readers, steady
 from comparison.install import home
 from comparison.load import PARTITIONS, REPLICAS, Figures
 from comparison.process import await_quiet_disk, await_steady_syncs, write_back
@@ -29,10 +29,13 @@ MEASURES = {
     "sync": "the same with the other durability: Strandline without, Kafka and NATS with a sync of each write",
     "partitions": "Strandline with up to 10 000 partitions",
     "in-flight": "Strandline and NATS, each with its own client and as many records in flight",
+    "readers": "Strandline's memory while 80 and 800 slow consumers catch up",
     "roofline": "the same bytes without a broker",
     "steady": "latency at 5 and 20 MB/s for minutes, while segments are deleted; once, after the rounds",
+    "crowd": "latency, processor time and memory with up to 1 000 small services; after the rounds",
 }
 THROUGH_LIBRDKAFKA = {"produce", "consume", "latency", "after-bulk", "old-reader", "sync"}
+AFTER_ROUNDS = {"steady", "crowd"}
 
 
 @dataclass
@@ -44,18 +47,21 @@ class Plan:
     latency: float = 5
     records_read: int = 1_000_000
     partitions: tuple[int, ...] = (1000, 10_000)
+    reader_counts: tuple[int, ...] = readers.COUNTS
 
 
-QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, records_read=100_000, partitions=(100, 1000))
+QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, records_read=100_000, partitions=(100, 1000), reader_counts=readers.COUNTS[:1])
 
 
 class Turns:
     """Gives each system its turns. A measurement that fails is reported and left out."""
 
     def __init__(self, plan: Plan, measures: set[str], directory: Path, binary: Path, port: int, say: Callable[[str], None],
-                 krabka_programs: Path | None) -> None:
+                 krabka_programs: Path | None, before: Path | None) -> None:
         self.plan, self.measures, self.directory, self.binary, self.port, self.say = plan, measures, directory, binary, port, say
         self.krabka_programs = krabka_programs
+        # The builds of Strandline, by their names as systems.
+        self.builds = {"strandline": binary} | ({"before": before} if before else {})
         self.found: Round = {}
         self.failures: list[str] = []
         self.compiled: Kafka | None = None
@@ -65,7 +71,7 @@ class Turns:
         for system in systems:
             self.say(f"turn of {system}")
             with self.surviving(system):
-                {"strandline": self.strandline, "kafka": self.kafka, "krabka": self.krabka, "nats": self.nats}[system]()
+                {"strandline": self.strandline, "before": self.before, "kafka": self.kafka, "krabka": self.krabka, "nats": self.nats}[system]()
         return self.found
 
     def close(self) -> None:
@@ -89,6 +95,15 @@ class Turns:
             self.say(f"{system}: {measure}: " + ", ".join(f"{name} {value:.4g}" for name, value in figures.items()))
 
     def strandline(self) -> None:
+        if self.measures - {"readers", *AFTER_ROUNDS}:
+            self.one_cluster()
+        self.catch_up("strandline")
+        if "roofline" in self.measures:
+            self.take("roofline", "roofline", self.roofline)
+            self.take("roofline", "roofline-kept", partial(self.roofline, "--keep"))
+
+    def one_cluster(self) -> None:
+        """The measures of Strandline that share their nodes."""
         with Strandline(self.directory / "strandline", self.port, self.binary) as system:
             self.through_librdkafka(system, "strandline", ("strandline-os", "flush=os"))
             if "in-flight" in self.measures:
@@ -99,9 +114,18 @@ class Turns:
             if "partitions" in self.measures:
                 for count in self.plan.partitions:
                     self.take(f"partitions-{count}", "strandline", partial(self.sdk, system, count))
-        if "roofline" in self.measures:
-            self.take("roofline", "roofline", self.roofline)
-            self.take("roofline", "roofline-kept", partial(self.roofline, "--keep"))
+
+    def before(self) -> None:
+        if THROUGH_LIBRDKAFKA & self.measures:
+            with self.new_system("before", "rounds") as system:
+                self.through_librdkafka(system, "before")
+        self.catch_up("before")
+
+    def catch_up(self, name: str) -> None:
+        """With new nodes each time, since readers would reuse the memory that an earlier load has freed."""
+        for count in self.plan.reader_counts if "readers" in self.measures else ():
+            with self.new_system(name, "readers") as system:
+                self.take(f"readers-{count}", name, partial(readers.measure, system, count))
 
     def kafka(self) -> None:
         """Its nodes stay between their turns: a JVM takes a minute of load to compile its code. Idle they need little."""
@@ -178,17 +202,18 @@ class Turns:
 
     def steady(self, name: str, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
         """With new nodes for each rate, so that a run of one rate alone gives the same figures."""
-        directory = self.directory / f"{name}-steady"
-        system: System
-        if name == "strandline":
-            system = Strandline(directory, self.port, self.binary, steady.RETENTION_CHECK_MS)
-        elif name == "kafka":
-            system = Kafka(directory, self.port + 400, steady.RETENTION_CHECK_MS)
-        else:
-            assert self.krabka_programs
-            system = Krabka(directory, self.port + 450, self.krabka_programs)
-        with system:
+        with self.new_system(name, "steady", steady.RETENTION_CHECK_MS) as system:
             return steady.measure(system, self.binary, mb_per_s, plan)
+
+    def new_system(self, name: str, purpose: str, retention_check_ms: int | None = None) -> System:
+        """One of the systems that speak Kafka's protocol."""
+        directory = self.directory / f"{name}-{purpose}"
+        if name in self.builds:
+            return Strandline(directory, self.port, self.builds[name], retention_check_ms)
+        if name == "kafka":
+            return Kafka(directory, self.port + 400, retention_check_ms)
+        assert self.krabka_programs
+        return Krabka(directory, self.port + 450, self.krabka_programs)
 
     def sdk(self, system: Strandline, partitions: int, flags: tuple[object, ...] = ()) -> Figures:
         with load.topic(system, f"sdk-{partitions}", partitions) as topic:

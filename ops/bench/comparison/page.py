@@ -1,8 +1,11 @@
 """The figures of a run as Markdown, and their places in the manual and the README."""
+import statistics
 import textwrap
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from comparison import crowd, readers
+from comparison.crowd import CrowdRun
 from comparison.drawing import picture
 from comparison.plot import plot
 from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread
@@ -47,7 +50,19 @@ def tables(found: Results) -> str:
                        ("| Strandline, 1 KiB records | | Compared with | Share |", list(rows(found, SHARES, percent)))]:
         if body:
             text += "\n".join([head, "|---|---|---|---|", *body]) + "\n\n"
-    return text
+    return text + readers_table(found)
+
+
+def readers_table(found: Results) -> str:
+    """Empty without that measure."""
+    lines = []
+    for count in readers.COUNTS:
+        for system, name in NAMES.items():
+            growth, seconds = (found.spread(f"readers-{count}", system, figure) for figure in ("growth_mib", "seconds"))
+            if growth and seconds:
+                lines.append(f"| {count} | {name} | {number(growth.median)} MiB | {number(seconds.median)} s |\n")
+    head = "| Consumers that catch up | System | Growth of a node's memory | Time until all have caught up |\n|---|---|---|---|\n"
+    return f"{head}{''.join(lines)}\n" if lines else ""
 
 
 def rows(found: Results, comparisons: list[Comparison], shown: Callable[[Spread], str]) -> Iterator[str]:
@@ -98,6 +113,31 @@ def steady_section(runs: list[SteadyRun]) -> str:
     return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](../images/{PLOT.name})\n\n"
 
 
+def crowd_table(runs: list[CrowdRun]) -> str:
+    """Medians of the rounds. Empty without runs."""
+    lines = ["| Services | Records a second | System | p50 | p99 | Cores | Memory | Remarks |", "|---|---|---|---|---|---|---|---|"]
+    for name, row in crowd.ROWS.items():
+        for system, title in NAMES.items():
+            if rounds := [run for run in runs if (run.row, run.system) == (name, system)]:
+                p50, p99, cores, memory = (statistics.median(getattr(run, figure) for run in rounds)
+                                           for figure in ("p50_ms", "p99_ms", "cores", "resident_mib"))
+                cells = [str(row.services or "none"), str(row.rate or "none"), f"{title} {rounds[0].version}",
+                         *(latency(ms) if ms else "" for ms in (p50, p99)), f"{cores:.3f}", f"{memory:.0f} MiB",
+                         "; ".join(remark for run in rounds for remark in run.remarks())]
+                lines.append(f"| {' | '.join(cells)} |")
+    return "\n".join(lines) + "\n\n" if runs else ""
+
+
+def crowd_section(runs: list[CrowdRun]) -> str:
+    """Empty without runs."""
+    if not runs:
+        return ""
+    setting = (f"{runs[0].machine}. Each service has a topic of 6 partitions × 3, a franz-go client that writes and reads records of 300 bytes, "
+               "and a group that commits at most once a second. Latency counts from sending to receipt. Cores and resident memory are "
+               f"those of the three nodes together, measured for {runs[0].seconds:.0f} s. The clients share the machine with them.")
+    return f"### With many small services\n\n{textwrap.fill(setting, 110)}\n\n{crowd_table(runs)}"
+
+
 def headline(found: Results) -> str:
     """The README's table. It has the systems of HEADLINE_SYSTEMS that this run measured."""
     systems = [system for system in HEADLINE_SYSTEMS if found.spread("produce-1k", system, "mb_per_s")]
@@ -137,5 +177,6 @@ def write(found: Results) -> None:
                "are in parentheses. A ratio above 1 means that Strandline is better. "
                f"Measures whose ratios differ more than {RATIO_SPREAD_MAX} times are left out. "
                f"`{FILE.relative_to(DOCS.parent.parent)}` has the results of all rounds.")
-    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](../images/{PICTURE.name})\n\n{tables(found)}{steady_section(found.steady)}")
+    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](../images/{PICTURE.name})\n\n{tables(found)}"
+                  f"{crowd_section(found.crowd)}{steady_section(found.steady)}")
     replace(README, headline(found))

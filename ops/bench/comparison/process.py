@@ -1,4 +1,4 @@
-"""The use of processor and disk by the processes of a measurement, and waits for a quiet disk."""
+"""The use of processor, memory and disk by the processes of a measurement, and waits for a quiet disk."""
 import mmap
 import os
 import stat
@@ -36,6 +36,27 @@ class Usage:
 
     def since(self, before: "Usage") -> "Usage":
         return Usage(self.cpu_seconds - before.cpu_seconds, self.read - before.read, self.written - before.written)
+
+
+def resident_mib(pid: int, peak: bool = False) -> float:
+    """The resident memory of a process, or with `peak` its highest value since `reset_peak`."""
+    status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+    return int(status["VmHWM" if peak else "VmRSS"].split()[0]) / 1024
+
+
+def reset_peak(pid: int) -> None:
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
+def compiler_seconds(pids: Sequence[int]) -> float:
+    """The processor time of the threads in which JVMs compile their code; 0 for other programs."""
+    ticks = 0
+    for file in (file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/stat")):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            name, fields = file.read_text().rsplit(")", 1)
+            if "CompilerThre" in name:
+                ticks += sum(map(int, fields.split()[11:13]))
+    return ticks / TICKS
 
 
 def withheld_seconds() -> float:

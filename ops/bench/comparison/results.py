@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from comparison.crowd import CrowdRun
 from comparison.install import version
 from comparison.load import PARTITIONS
 from comparison.measures import Round
@@ -48,24 +49,24 @@ UNITS = {"mb_per_s": " MB/s", "p50_ms": " ms", "p99_ms": " ms", "cpu_s_per_gb": 
 KAFKA_SYNC, NATS_SYNC = "Kafka, `flush.messages=1`", "NATS, `sync_interval: always`"
 
 
-def with_both(title: str, measure: str, figure: str, less_is_better: bool = False) -> list[Comparison]:
-    """With Kafka and with Krabka."""
-    return [Comparison(title, measure, figure, NAMES[system], system, less_is_better=less_is_better) for system in ("kafka", "krabka")]
+def with_rivals(title: str, measure: str, figure: str, less_is_better: bool = False) -> list[Comparison]:
+    """With each of the other systems that speak Kafka's protocol."""
+    return [Comparison(title, measure, figure, NAMES[system], system, less_is_better=less_is_better) for system in NAMES if system != "strandline"]
 
 
 OTHERS = [
-    *with_both("Produce, 1 KiB records", "produce-1k", "mb_per_s"),
+    *with_rivals("Produce, 1 KiB records", "produce-1k", "mb_per_s"),
     Comparison("Produce, 1 KiB records", "produce-1k", "mb_per_s", KAFKA_SYNC, "kafka-sync"),
-    *with_both("Produce, 100 B records", "produce-100", "mb_per_s"),
-    *with_both("Consume, just written", "consume-memory", "mb_per_s"),
-    *with_both("Consume, from disk", "consume-disk", "mb_per_s"),
-    *with_both("Latency at 500 records/s, p50", "latency", "p50_ms", less_is_better=True),
-    *with_both("Latency at 500 records/s, p99", "latency", "p99_ms", less_is_better=True),
-    *with_both("Single records right after bulk, p99", "after-bulk", "p99_ms", less_is_better=True),
-    *with_both("Produce while old data is read", "old-reader-produce", "mb_per_s"),
-    *with_both("Latency while old data is read, p99", "old-reader-latency", "p99_ms", less_is_better=True),
-    *with_both("CPU time, client and nodes", "produce-1k", "cpu_s_per_gb", less_is_better=True),
-    *with_both("Bytes written per replicated byte", "produce-1k", "written_per_byte", less_is_better=True),
+    *with_rivals("Produce, 100 B records", "produce-100", "mb_per_s"),
+    *with_rivals("Consume, just written", "consume-memory", "mb_per_s"),
+    *with_rivals("Consume, from disk", "consume-disk", "mb_per_s"),
+    *with_rivals("Latency at 500 records/s, p50", "latency", "p50_ms", less_is_better=True),
+    *with_rivals("Latency at 500 records/s, p99", "latency", "p99_ms", less_is_better=True),
+    *with_rivals("Single records right after bulk, p99", "after-bulk", "p99_ms", less_is_better=True),
+    *with_rivals("Produce while old data is read", "old-reader-produce", "mb_per_s"),
+    *with_rivals("Latency while old data is read, p99", "old-reader-latency", "p99_ms", less_is_better=True),
+    *with_rivals("CPU time, client and nodes", "produce-1k", "cpu_s_per_gb", less_is_better=True),
+    *with_rivals("Bytes written per replicated byte", "produce-1k", "written_per_byte", less_is_better=True),
     Comparison("Produce, 4 000 records in flight", "in-flight", "mb_per_s", "NATS", "nats"),
     Comparison("Produce, 4 000 records in flight", "in-flight", "mb_per_s", NATS_SYNC, "nats-sync"),
 ]
@@ -88,10 +89,13 @@ class Results:
     rounds: list[Round] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     steady: list[SteadyRun] = field(default_factory=list)
+    crowd: list[CrowdRun] = field(default_factory=list)
 
     @classmethod
-    def new(cls, binary: Path, krabka_programs: Path | None) -> Self:
+    def new(cls, binary: Path, krabka_programs: Path | None, before: Path | None) -> Self:
         versions = {"strandline": program_version(binary), **{part: version(part) for part in ("kafka", "nats", "librdkafka")}}
+        if before:
+            versions["before"] = program_version(before)
         if krabka_programs:
             versions["krabka"] = program_version(krabka_programs / Krabka.PROGRAMS[0])
         return cls(time.strftime("%Y-%m-%d", time.gmtime()), machine(), versions)
@@ -100,6 +104,7 @@ class Results:
     def load(cls, file: Path) -> Self:
         stored: dict[str, Any] = json.loads(file.read_text())
         stored["steady"] = [SteadyRun(**run) for run in stored.get("steady", [])]
+        stored["crowd"] = [CrowdRun(**run) for run in stored.get("crowd", [])]
         return cls(**{name: stored[name] for name in cls.__dataclass_fields__})
 
     def merge(self, run: SteadyRun) -> None:

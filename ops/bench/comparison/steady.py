@@ -15,8 +15,8 @@ from comparison import load
 from comparison.process import await_quiet_disk, await_steady_syncs, disk_use, withheld_seconds
 from comparison.systems import Kafka, System
 
-# The systems that speak Kafka's protocol, with their names on the pages.
-NAMES = {"strandline": "Strandline", "kafka": "Kafka", "krabka": "Krabka"}
+# The systems that speak Kafka's protocol, with their names on the pages. `before` is another build of Strandline.
+NAMES = {"strandline": "Strandline", "before": "Strandline before", "kafka": "Kafka", "krabka": "Krabka"}
 # In MB/s.
 RATES = [5, 20]
 RECORD_BYTES, RECORDS_PER_REQUEST, REQUESTS_IN_FLIGHT = 1000, 10, 256

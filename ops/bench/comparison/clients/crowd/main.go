@@ -1,0 +1,143 @@
+// Command crowd runs many small services against a Kafka cluster. Each service has its own topic, client and consumer group.
+//
+// Each line of the standard input sets the load: the number of services, which can only grow, and the number of records that
+// they send together in a second. When that load runs, the program responds with a line of JSON about the time since its
+// previous response. It ends with its input.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const (
+	partitions = 6
+	replicas   = 3
+	// Set-up is done in portions, so that a cluster on a small machine does not miss its own heartbeats.
+	topicsPerRequest = 50
+	servicesAtOnce   = 100
+)
+
+func main() {
+	if len(os.Args) != 2 {
+		log.Fatal("usage: crowd HOST:PORT[,HOST:PORT…]")
+	}
+	if err := run(kgo.SeedBrokers(strings.Split(os.Args[1], ",")...)); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(brokers kgo.Opt) error {
+	var seen tally
+	var services []*service
+	stopSending := func() {}
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		var count, rate int
+		if _, err := fmt.Sscanln(input.Text(), &count, &rate); err != nil || count < len(services) || rate < 0 {
+			return fmt.Errorf("invalid load %q: expected at least %d services, and a rate", input.Text(), len(services))
+		}
+		stopSending()
+		if count > len(services) {
+			added, err := startServices(brokers, &seen, len(services), count)
+			if err != nil {
+				return err
+			}
+			services = append(services, added...)
+		}
+		if count > 0 && rate > 0 {
+			stopSending = startSending(services, float64(rate))
+		}
+		if err := json.NewEncoder(os.Stdout).Encode(seen.take()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// startServices returns the services with the numbers from first to before end, when each has received its first records.
+func startServices(brokers kgo.Opt, seen *tally, first, end int) ([]*service, error) {
+	var names []string
+	for number := first; number < end; number++ {
+		names = append(names, fmt.Sprintf("service-%d", number))
+	}
+	if err := createTopics(brokers, names); err != nil {
+		return nil, err
+	}
+	var services []*service
+	for _, name := range names {
+		started := &service{name: name, tally: seen}
+		if err := started.start(brokers); err != nil {
+			return nil, err
+		}
+		services = append(services, started)
+	}
+	for _, each := range services {
+		<-each.assigned
+	}
+	primeAll(services)
+	return services, nil
+}
+
+func createTopics(brokers kgo.Opt, names []string) error {
+	admin, err := kadm.NewOptClient(brokers)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	admin.SetTimeoutMillis(60_000)
+	for portion := range slices.Chunk(names, topicsPerRequest) {
+		created, err := admin.CreateTopics(context.Background(), partitions, replicas, nil, portion...)
+		if err == nil {
+			err = created.Error()
+		}
+		if err != nil {
+			return fmt.Errorf("creating topics from %s on: %w", portion[0], err)
+		}
+	}
+	return nil
+}
+
+// primeAll passes one record through every partition. Otherwise a service that rarely sends would still be opening connections,
+// and the brokers creating files, during the measurement.
+func primeAll(services []*service) {
+	slots := make(chan struct{}, servicesAtOnce)
+	var running sync.WaitGroup
+	for _, each := range services {
+		slots <- struct{}{}
+		running.Go(func() {
+			each.prime()
+			<-slots
+		})
+	}
+	running.Wait()
+}
+
+// startSending sends records from random services to random partitions, as a Poisson process. It keeps to its schedule however
+// slowly the brokers respond.
+func startSending(services []*service, rate float64) (stop func()) {
+	ctx, stop := context.WithCancel(context.Background())
+	go func() {
+		for due := time.Now(); ; {
+			due = due.Add(time.Duration(rand.ExpFloat64() / rate * float64(time.Second)))
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(time.Until(due)):
+				services[rand.N(len(services))].send(rand.Int32N(partitions))
+			}
+		}
+	}()
+	return stop
+}
