@@ -123,6 +123,8 @@ pub(crate) struct Shared {
     unjournaled: AtomicU64,
     requested: RequestFlags,
     pub background: OnceLock<Waker>,
+    /// See [`crate::Store::after_flush_listeners`].
+    pub after_listeners: OnceLock<Waker>,
     /// See [`Disk::syncs_at_once`].
     pub syncs_at_once: bool,
     segment_commits: AtomicBool,
@@ -181,6 +183,7 @@ impl Shared {
             unjournaled: AtomicU64::new(0),
             requested: RequestFlags::default(),
             background: OnceLock::new(),
+            after_listeners: OnceLock::new(),
             syncs_at_once: disk.syncs_at_once(&root.join(LOGS)),
             segment_commits: AtomicBool::new(false),
             failed: AtomicBool::new(false),
@@ -236,6 +239,13 @@ impl Shared {
     /// Whether the volume with the logs is there.
     pub fn has_logs(&self) -> bool {
         self.disk.exists(&self.root.join(LOGS).join(IDENTITY)).unwrap_or(false)
+    }
+
+    /// Ends a series of calls of flush listeners.
+    pub fn listeners_notified(&self) {
+        if let Some(after) = self.after_listeners.get() {
+            after.wake();
+        }
     }
 
     fn wake_background(&self, flag: &AtomicBool) {

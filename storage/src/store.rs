@@ -13,7 +13,7 @@ use crate::recovery::{self, RecoveryReport};
 use crate::segment::log_dir_name;
 use crate::shared::{Garbage, Logs, Shared};
 use crate::space::{DiskState, StoreSpace};
-use crate::worker::WorkerHost;
+use crate::worker::{Waker, WorkerHost};
 use parking_lot::Mutex;
 use std::io;
 use std::path::Path;
@@ -293,6 +293,15 @@ impl Store {
     /// Bytes appended that the journal has not made durable yet. A node limits its intake by this number.
     pub fn journal_pending_bytes(&self) -> usize {
         self.shared.journal.pending_bytes()
+    }
+
+    /// Sets a function that follows the flush listeners of each group of the journal and of each checkpoint, on their
+    /// thread. It can pass on at once what they have gathered.
+    ///
+    /// # Panics
+    /// If one is set already.
+    pub fn after_flush_listeners(&self, then: impl Fn() + Send + Sync + 'static) {
+        assert!(self.shared.after_listeners.set(Waker::new(then)).is_ok(), "a store has one such function");
     }
 
     /// Size of the tail cache in bytes.

@@ -4,10 +4,13 @@ use super::{DeferredActions, Partition, RoleState, State};
 use strandline_core::partition::Effects;
 
 impl Partition {
-    /// Called when the journal has made more records durable.
+    /// The log's flush listener: called when more records are durable.
     pub(super) fn flushed(&self) {
         let mut deferred = DeferredActions::default();
         self.note_flushed(&mut self.state.lock(), &mut deferred);
+        if let Some(fetcher) = deferred.acknowledge.take() {
+            fetcher.mark_flushed(self.tp);
+        }
         self.carry_out(deferred);
     }
 

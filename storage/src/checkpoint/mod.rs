@@ -207,6 +207,7 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
     for noted in noted {
         noted.log.checkpointed(noted.end, noted.journaled, noted.truncations);
     }
+    shared.listeners_notified();
     for garbage in garbage {
         remove(shared, garbage);
         pauses.step();

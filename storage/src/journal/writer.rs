@@ -284,6 +284,7 @@ impl Worker for JournalWriter {
                     self.shared.meters.flushed(&group, self.shared.disk.clock().saturating_sub(began));
                     self.shared.journal.done(&group);
                     Self::notify(group);
+                    self.shared.listeners_notified();
                 }
                 // Nothing was synced yet, so the same bytes may be written to the same place again.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull && !Fatal::is(&error) => {

@@ -2,6 +2,7 @@
 //! here.
 
 use super::frame::{Frame, FrameReader, FrameWriter, Limits, PREFACE};
+use super::sender::Sender;
 use super::{KEEP_ALIVE, SILENCE};
 use crate::context::Context;
 use crate::env::clock::every;
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
 use strandline_storage::lock::Mutex;
@@ -44,14 +45,38 @@ pub struct Fetchers {
 
 impl Fetchers {
     pub fn new(context: Arc<Context>) -> Arc<Self> {
-        Arc::new(Fetchers { context, fetchers: Mutex::default() })
+        let fetchers = Arc::new(Fetchers { context, fetchers: Mutex::default() });
+        let weak = Arc::downgrade(&fetchers);
+        fetchers.context.store.after_flush_listeners(move || {
+            if let Some(fetchers) = weak.upgrade() {
+                fetchers.acknowledge();
+            }
+        });
+        fetchers
+    }
+
+    /// Sends the acknowledgements of a flush. Runs on the thread that has flushed.
+    fn acknowledge(&self) {
+        let has_news = |fetcher: &&Arc<Fetcher>| std::mem::take(&mut fetcher.state.lock().has_flushed);
+        let fetchers: Vec<Arc<Fetcher>> = self.fetchers.lock().values().filter(has_news).cloned().collect();
+        for fetcher in fetchers {
+            // Appends must not wait for the network.
+            if self.context.store.journal_pending_bytes() > 0 || !fetcher.try_send() {
+                fetcher.notify.notify_one();
+            }
+        }
     }
 
     /// Adds a partition to the fetcher for `leader`, and starts that fetcher if there is none.
     pub fn attach(&self, leader: BrokerId, partition: Arc<Partition>) -> Arc<Fetcher> {
         let mut fetchers = self.fetchers.lock();
         let fetcher = fetchers.entry(leader).or_insert_with(|| {
-            let fetcher = Arc::new(Fetcher { leader, state: Mutex::default(), notify: Notify::new() });
+            let fetcher = Arc::new(Fetcher {
+                leader,
+                state: Mutex::default(),
+                notify: Notify::new(),
+                sender: Mutex::default(),
+            });
             let (running, env) =
                 (crate::env::spawn(fetcher.clone().run(self.context.clone())), self.context.env.clone());
             crate::env::spawn(async move {
@@ -76,12 +101,17 @@ pub struct Fetcher {
     leader: BrokerId,
     state: Mutex<State>,
     notify: Notify,
+    /// The sending half of the open stream, which the task owns. Other threads hold this lock while they use it, so they
+    /// put no request on a stream after the partitions were told of its end. Taken before the lock of a partition.
+    sender: Mutex<Weak<tokio::sync::Mutex<Sender>>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     partitions: BTreeMap<TopicPartition, Arc<Partition>>,
     dirty: BTreeSet<TopicPartition>,
+    /// Whether `dirty` has partitions for which the task was not woken, see [`Fetcher::mark_flushed`].
+    has_flushed: bool,
     /// Refused requests, repeated together after a short pause.
     later: BTreeSet<TopicPartition>,
     /// Requests to repeat after a long pause.
@@ -117,12 +147,25 @@ impl Fetcher {
         self.notify.notify_one();
     }
 
-    /// Notes that the partition has a request or an acknowledgement to send. Cheap, because the journal's
-    /// thread calls it.
+    /// Notes that the partition has a request or an acknowledgement to send.
     pub fn mark_dirty(&self, tp: TopicPartition) {
         if self.state.lock().dirty.insert(tp) {
             self.notify.notify_one();
         }
+    }
+
+    /// Like [`Fetcher::mark_dirty`], for flush listeners. One message follows when all of them have been called.
+    pub fn mark_flushed(&self, tp: TopicPartition) {
+        let mut state = self.state.lock();
+        state.dirty.insert(tp);
+        state.has_flushed = true;
+    }
+
+    /// Sends the messages of dirty partitions without waiting. `false`: the task has to do it.
+    fn try_send(&self) -> bool {
+        let open = self.sender.lock();
+        let Some(sender) = open.upgrade() else { return false };
+        sender.try_lock().is_ok_and(|mut sender| sender.try_send(|| self.gather()))
     }
 
     /// Sends the partition's next request after a long pause.
@@ -149,6 +192,7 @@ impl Fetcher {
             if let Err(error) = ended {
                 tracing::debug!(leader = %self.leader, %error, "replication stream ended");
             }
+            *self.sender.lock() = Weak::new();
             for partition in self.all() {
                 partition.disconnected(self.leader);
                 self.mark_dirty(partition.tp());
@@ -189,9 +233,11 @@ impl Fetcher {
             let opened = receive(&mut reader).await?;
             Ok::<_, io::Error>((reader, writer, opened))
         };
-        let (mut reader, mut writer, opened) =
+        let (mut reader, writer, opened) =
             within(OPEN_DEADLINE, "the leader's broker did not open the stream", open).await?;
         self.take_in(context, opened)?;
+        let sender = Arc::new(tokio::sync::Mutex::new(Sender::new(writer, blank)));
+        *self.sender.lock() = Arc::downgrade(&sender);
         let mut much_later = every(ASK_MUCH_LATER);
         let mut later = every(ASK_LATER);
         let (mut sent, mut heard) = (Instant::now(), Instant::now());
@@ -238,13 +284,14 @@ impl Fetcher {
                 tokio::time::sleep(JOURNAL_PAUSE).await;
                 heard = Instant::now();
             }
+            // Held from the gathering on, so that messages are sent in the order of their content.
+            let mut sender = sender.lock().await;
             let partitions = if behind() { Vec::new() } else { self.gather() };
             if !partitions.is_empty() || sent.elapsed() >= KEEP_ALIVE {
-                let fetch = ReplicaFetch { partitions, ..blank.clone() };
-                within(SEND_DEADLINE, "the leader's broker does not read", writer.send(&fetch, Vec::new()))
-                    .await?;
+                sender.queue(partitions);
                 sent = Instant::now();
             }
+            within(SEND_DEADLINE, "the leader's broker does not read", sender.flush()).await?;
         }
     }
 

@@ -16,6 +16,7 @@
 
 mod fetcher;
 mod frame;
+mod sender;
 mod server;
 mod session;
 mod turns;

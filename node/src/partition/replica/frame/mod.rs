@@ -151,29 +151,48 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 /// Writes frames to a connection.
 pub struct FrameWriter<W> {
     io: W,
+    unsent: Rope,
+    is_flushed: bool,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     pub fn new(io: W) -> Self {
-        FrameWriter { io }
+        FrameWriter { io, unsent: Rope(VecDeque::new()), is_flushed: true }
     }
 
-    /// Writes one frame. If this is dropped halfway, the connection is unusable.
+    /// Writes one frame, after those that are queued.
+    pub async fn send(&mut self, head: &impl prost::Message, body: Vec<Bytes>) -> io::Result<()> {
+        self.queue(head, body);
+        self.flush().await
+    }
+
+    /// Adds a frame to those that [`FrameWriter::flush`] writes.
     ///
     /// # Panics
     /// If the head or the body is 4 GiB or longer. Callers stay far below.
-    pub async fn send(&mut self, head: &impl prost::Message, body: Vec<Bytes>) -> io::Result<()> {
+    pub fn queue(&mut self, head: &impl prost::Message, body: Vec<Bytes>) {
         let length = |bytes: usize| u32::try_from(bytes).expect("a frame stays below 4 GiB");
         let head_bytes = head.encoded_len();
         let mut first = BytesMut::with_capacity(LENGTHS + head_bytes);
         first.put_u32(length(head_bytes));
         first.put_u32(length(body.iter().map(Bytes::len).sum()));
         head.encode_raw(&mut first);
-        let mut rope = Rope(VecDeque::with_capacity(body.len() + 1));
-        rope.0.push_back(first.freeze());
-        rope.0.extend(body.into_iter().filter(|bytes| !bytes.is_empty()));
-        self.io.write_all_buf(&mut rope).await?;
-        self.io.flush().await
+        self.unsent.0.push_back(first.freeze());
+        self.unsent.0.extend(body.into_iter().filter(|bytes| !bytes.is_empty()));
+        self.is_flushed = false;
+    }
+
+    /// Writes the queued frames. Cancel safe.
+    pub async fn flush(&mut self) -> io::Result<()> {
+        self.io.write_all_buf(&mut self.unsent).await?;
+        self.io.flush().await?;
+        self.is_flushed = true;
+        Ok(())
+    }
+
+    /// Whether the connection has taken all frames.
+    pub fn is_flushed(&self) -> bool {
+        self.is_flushed
     }
 }
 
