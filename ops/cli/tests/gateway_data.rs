@@ -364,14 +364,20 @@ fn a_client_that_stops_reading_gives_up_the_memory_of_its_response_when_others_n
     }
     let path = "/consume?offset=0&max=1";
     let has_metric = |line: &str| get(&address, "/metrics").body.lines().any(|found| found == line);
-    // More responses than the sockets' buffers hold.
-    let mut stopped = TcpStream::connect(&address).unwrap();
-    stopped
-        .write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").repeat(50).as_bytes())
-        .unwrap();
-    wait_for("the client to be disconnected", || {
-        assert_eq!(get(&address, path).expect(200)["events"][0]["value"], *value);
-        has_metric(r#"strandline_http_connections_closed_total{reason="memory"} 1"#)
+    let none_closed = r#"strandline_http_connections_closed_total{reason="memory"} 0"#;
+    assert!(has_metric(none_closed));
+    // More clients than the budget has pools, each with more responses than the sockets' buffers hold.
+    let requests = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").repeat(50);
+    let stopped = [(); 4].map(|()| {
+        let mut client = TcpStream::connect(&address).unwrap();
+        client.write_all(requests.as_bytes()).unwrap();
+        client
     });
+    wait_for("a client to be disconnected", || !has_metric(none_closed));
+    wait_for("another client to be served", || {
+        let response = get(&address, path);
+        response.status == 200 && response.expect(200)["events"][0]["value"] == *value
+    });
+    drop(stopped);
     wait_for("the memory to be free", || has_metric("strandline_http_response_bytes 0"));
 }
