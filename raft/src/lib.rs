@@ -11,7 +11,7 @@
 //! * `state_machine`: applies entries to images;
 //! * `feed`, `change_kind`: hand images to the tasks that a change concerns;
 //! * `state_store`, `snapshots`: shorten starts and bound the log;
-//! * `network`, `service`: the two ends of a call between nodes;
+//! * `network`, `heartbeats`, `service`: the two ends of a call between nodes;
 //! * `commit_notices`: saves messages that only carry the commit index;
 //! * `messages`: the bodies of these calls that openraft has changed since the first release;
 //! * `join_barrier`: protects a joining node from votes and leaders of the past;
@@ -25,6 +25,7 @@ mod change_kind;
 mod commit_notices;
 mod feed;
 mod handle;
+mod heartbeats;
 pub mod io;
 mod join_barrier;
 mod leadership;

@@ -6,6 +6,7 @@
 //! abandoned.
 
 use crate::commit_notices::{CommitNotices, Delivery, Proposers};
+use crate::heartbeats::Heartbeats;
 use crate::io::{BoxedIo, Connect, first_connected};
 use crate::messages::{AppendReply, VoteCall};
 use crate::proto::raft_client::RaftClient;
@@ -171,7 +172,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        Peer { peers: self.peers.clone(), target, address: node.addr.clone(), class: TrafficClass::Bulk }
+        Peer {
+            peers: self.peers.clone(),
+            target,
+            address: node.addr.clone(),
+            class: TrafficClass::Bulk,
+            heartbeats: Heartbeats::default(),
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
@@ -186,6 +193,7 @@ pub struct Peer {
     address: String,
     /// Connection for entries; votes and leadership transfers always use the urgent one.
     class: TrafficClass,
+    heartbeats: Heartbeats,
 }
 
 impl Peer {
@@ -236,14 +244,19 @@ impl Peer {
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = Bytes;
 
+    /// Sends a heartbeat. Entries use `stream_append`.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult, Rpc> {
-        let mut client = self.client(self.class);
-        let call = async |message| client.append(message).await;
+        let client = self.client(self.class);
+        // It is put back only after a response.
+        let mut heartbeats = std::mem::take(&mut self.heartbeats);
+        let route = &mut heartbeats;
+        let call = move |message| Heartbeats::send(route, client, message);
         let reply: AppendReply = self.call(RPCTypes::AppendEntries, &request, &option, call).await?;
+        self.heartbeats = heartbeats;
         reply.into_result(&request).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
@@ -255,7 +268,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // Heartbeats are single requests, for which a stream would cost more than it saves.
+        // openraft asks for a stream for each heartbeat.
         if self.class == TrafficClass::Urgent {
             return stream_append_sequential(self, input, option);
         }

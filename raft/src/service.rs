@@ -153,6 +153,20 @@ impl Raft for Service {
         self.answer(message.from, answer.map(AppendReply::from))
     }
 
+    type HeartbeatsStream = BoxStream<'static, Result<Message, Status>>;
+
+    async fn heartbeats(
+        &self,
+        request: Request<Streaming<Message>>,
+    ) -> Result<Response<Self::HeartbeatsStream>, Status> {
+        let inner = self.inner.clone();
+        let responses = request.into_inner().then(move |message| {
+            let service = Service { inner: inner.clone() };
+            async move { service.append(Request::new(message?)).await.map(Response::into_inner) }
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+
     type StreamAppendStream = Pin<Box<dyn Stream<Item = Result<Message, Status>> + Send>>;
 
     async fn stream_append(
