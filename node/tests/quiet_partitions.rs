@@ -176,12 +176,13 @@ fn a_follower_that_hangs_leaves_the_isr_in_time_although_no_request_waits() {
 }
 
 #[test]
-fn a_request_to_a_resting_partition_ends_at_its_deadline() {
-    let mut trio = Trio::start(&[]);
-    trio.nodes[2].hang(LAG_MAX);
-    let began = elapsed();
-    assert_eq!(trio.write(ALL, 2 * SECOND), ResponseError::RequestTimedOut.code());
-    assert!(elapsed() - began < 3 * SECOND);
+fn a_request_ends_at_its_deadline_although_all_members_are_caught_up() {
+    let mut trio = Trio::start(&[("min.insync.replicas", "3")]);
+    trio.nodes[2].hang(3 * LAG_MAX);
+    let (began, timeout) = (elapsed(), LAG_MAX + 3 * SECOND);
+    assert_eq!(trio.write(ALL, timeout), ResponseError::RequestTimedOut.code());
+    assert!(elapsed() - began < timeout + SECOND);
+    assert_eq!(trio.offsets(1).maximal_isr.len(), 2);
 }
 
 #[test]
