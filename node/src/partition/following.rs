@@ -10,7 +10,7 @@ use strandline_storage::{AppendError, FlushMode};
 use strandline_wire::peer::replica_data_partition::Outcome as Wire;
 use strandline_wire::peer::{ReplicaDataPartition, ReplicaFetchPartition};
 
-/// A request that waited this long for its response belongs to a quiet partition.
+/// A request that waited this long at the leader belongs to a quiet partition.
 const QUIET_MS: u64 = 5;
 /// Largest response after which the next request may wait for the flush, in bytes.
 const QUIET_BYTES_MAX: usize = 64 << 10;
@@ -87,9 +87,10 @@ impl Following {
     /// Whether further records are unlikely to arrive during the flush of these: they are few, the leader had none for
     /// a while, and all earlier ones are acknowledged.
     fn is_quiet(&self, data: &ReplicaDataPartition, now_ms: u64) -> bool {
+        let waited_ms = self.fetcher.beyond_round_trip(now_ms.saturating_sub(self.requested_ms));
         data.batch_bytes as usize <= QUIET_BYTES_MAX
             && data.high_watermark == data.base_offset
-            && now_ms >= self.requested_ms + QUIET_MS
+            && waited_ms >= QUIET_MS
     }
 }
 

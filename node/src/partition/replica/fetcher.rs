@@ -12,6 +12,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
@@ -75,6 +76,7 @@ impl Fetchers {
                 leader,
                 state: Mutex::default(),
                 notify: Notify::new(),
+                round_trip_ms: AtomicU64::new(0),
                 sender: Mutex::default(),
             });
             let (running, env) =
@@ -101,6 +103,8 @@ pub struct Fetcher {
     leader: BrokerId,
     state: Mutex<State>,
     notify: Notify,
+    /// Shortest time from a request to its response on this stream.
+    round_trip_ms: AtomicU64,
     /// The sending half of the open stream, which the task owns. Other threads hold this lock while they use it, so they
     /// put no request on a stream after the partitions were told of its end. Taken before the lock of a partition.
     sender: Mutex<Weak<tokio::sync::Mutex<Sender>>>,
@@ -168,6 +172,11 @@ impl Fetcher {
         sender.try_lock().is_ok_and(|mut sender| sender.try_send(|| self.gather()))
     }
 
+    /// Notes the time from a request to its response, and returns the part that the network does not explain.
+    pub fn beyond_round_trip(&self, took_ms: u64) -> u64 {
+        took_ms.saturating_sub(self.round_trip_ms.fetch_min(took_ms, Ordering::Relaxed))
+    }
+
     /// Sends the partition's next request after a long pause.
     pub fn retry_much_later(&self, tp: TopicPartition) {
         self.state.lock().much_later.insert(tp);
@@ -224,6 +233,7 @@ impl Fetcher {
         let mut io = context.peers.connect(&addr).await?;
         // All partitions ask again on a new stream.
         self.state.lock().delayed.clear();
+        let opening = Instant::now();
         let open = async {
             io.write_all(&PREFACE).await?;
             let (read, write) = tokio::io::split(io);
@@ -235,6 +245,7 @@ impl Fetcher {
         };
         let (mut reader, writer, opened) =
             within(OPEN_DEADLINE, "the leader's broker did not open the stream", open).await?;
+        self.round_trip_ms.store(opening.elapsed().as_millis() as u64, Ordering::Relaxed);
         self.take_in(context, opened)?;
         let sender = Arc::new(tokio::sync::Mutex::new(Sender::new(writer, blank)));
         *self.sender.lock() = Arc::downgrade(&sender);
