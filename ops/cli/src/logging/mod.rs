@@ -10,6 +10,7 @@ use crate::otlp::{SPANS, Traces};
 use std::io::IsTerminal;
 use std::sync::OnceLock;
 use strandline_node::config::LogFormat;
+use tracing::Dispatch;
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
@@ -24,7 +25,8 @@ static NODE_LOG: OnceLock<(FilterHandle, String)> = OnceLock::new();
 /// Starts the log of a node or gateway, and the export of its spans if `traces` is given.
 pub fn for_node(level: &str, format: LogFormat, traces: Option<&Traces>) -> Result<(), Failure> {
     let filter = filter("log.level", level)?;
-    let handle = init(filter, format, BoxMakeWriter::new(writer::start(format)?), traces);
+    let (subscriber, handle) = subscriber(filter, format, BoxMakeWriter::new(writer::start(format)?), traces);
+    subscriber.init();
     NODE_LOG.get_or_init(|| (handle, level.to_owned()));
     Ok(())
 }
@@ -52,7 +54,7 @@ pub fn for_command(verbosity: u8) {
         _ => "debug",
     };
     let filter = filter("-v", level).expect("the levels are constant");
-    init(filter, LogFormat::Text, BoxMakeWriter::new(std::io::stderr), None);
+    subscriber(filter, LogFormat::Text, BoxMakeWriter::new(std::io::stderr), None).0.init();
 }
 
 /// Builds the log filter. At `info` and `warn`, libraries are limited to what operators can use. Naming a
@@ -75,22 +77,23 @@ fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
     })
 }
 
-fn init(
+fn subscriber(
     filter: EnvFilter,
     format: LogFormat,
     writer: BoxMakeWriter,
     traces: Option<&Traces>,
-) -> FilterHandle {
+) -> (Dispatch, FilterHandle) {
     let (filter, handle) = reload::Layer::new(filter);
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let lines = match format {
         LogFormat::Text => lines.with_ansi(wants_colour()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    let traces =
-        traces.map(|traces| traces.layer().with_filter(filter_fn(|metadata| metadata.target() == SPANS)));
-    tracing_subscriber::registry().with(lines.with_filter(filter)).with(traces).init();
-    handle
+    let log = tracing_subscriber::registry().with(lines.with_filter(filter));
+    // Not an `Option` as a layer: `None` has no filter, so each request's span would be built for nobody.
+    let Some(traces) = traces else { return (Dispatch::new(log), handle) };
+    let traces = traces.layer().with_filter(filter_fn(|metadata| metadata.target() == SPANS));
+    (Dispatch::new(log.with(traces)), handle)
 }
 
 /// Whether standard error is a terminal that shows colours, and its user has not turned them off (no-color.org).
@@ -138,6 +141,16 @@ fn logs_json(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_get_no_spans_unless_traces_are_exported() {
+        let filter = filter("log.level", "info").map_err(|failure| failure.message).unwrap();
+        let (subscriber, _) = subscriber(filter, LogFormat::Text, BoxMakeWriter::new(std::io::sink), None);
+        tracing::dispatcher::with_default(&subscriber, || {
+            assert!(tracing::info_span!(target: SPANS, "fetch").is_disabled());
+            assert!(!tracing::info_span!("logged").is_disabled());
+        });
+    }
 
     #[test]
     fn the_log_format_is_known_although_the_configuration_is_wrong() {
