@@ -79,7 +79,8 @@ pub struct FetchSet {
 }
 
 impl FetchSet {
-    /// Creates the set of a full request, which may name a partition twice. All entries are due.
+    /// Creates the set of a full request, which may name a partition many times. All entries are due, and share one
+    /// waiter, so that a partition gets it once.
     pub fn new(wanted: Vec<(Key, FetchPosition)>) -> Self {
         let mut set = FetchSet {
             entries: BTreeMap::new(),
@@ -90,24 +91,29 @@ impl FetchSet {
             authorized: (Weak::new(), 0),
         };
         for (key, wanted) in wanted {
-            set.add(key, wanted);
+            set.add(key, wanted, set.waiter.clone());
         }
         set
     }
 
-    fn add(&mut self, key: Key, wanted: FetchPosition) -> u64 {
+    fn add(&mut self, key: Key, wanted: FetchPosition, waiter: Arc<FetchWaiter>) -> u64 {
         let number = self.next_turn;
         self.next_turn += 1;
-        let waiter = self.waiter.tagged(number);
         self.entries.insert(number, Entry { number, key, wanted, sent: None, waiter, turn: number });
         self.due.insert(number);
         number
     }
 
-    /// Prepares the set for the changes of a session. Returns `false` if it has a partition twice.
+    /// Prepares the set for a session, before its first read. Returns `false` if it has a partition twice.
     pub fn index(&mut self) -> bool {
         self.numbers = self.entries.values().map(|entry| (entry.key.clone(), entry.number)).collect();
-        self.numbers.len() == self.entries.len()
+        if self.numbers.len() < self.entries.len() {
+            return false;
+        }
+        for entry in self.entries.values_mut() {
+            entry.waiter = self.waiter.tagged(entry.number);
+        }
+        true
     }
 
     /// Adds a partition, or changes what the client wants of it.
@@ -118,7 +124,7 @@ impl FetchSet {
                 self.due.insert(entry.number);
             }
             None => {
-                let number = self.add(key.clone(), wanted);
+                let number = self.add(key.clone(), wanted, self.waiter.tagged(self.next_turn));
                 self.numbers.insert(key, number);
             }
         }
@@ -215,11 +221,20 @@ pub(super) mod tests {
         assert_eq!(due(&set), [1, 2, 0]);
     }
 
+    /// With a waiter for each, the time to register them would grow with the square of their number.
+    #[test]
+    fn entries_for_the_same_partition_share_a_waiter() {
+        let mut set = FetchSet::new(vec![(key(0), at(0)); 3]);
+        assert!(!set.index());
+        assert!(set.due().iter().all(|entry| Arc::ptr_eq(&entry.waiter, set.waiter())));
+    }
+
     #[test]
     fn a_settled_partition_is_due_only_after_a_wake_up_a_new_position_or_other_rights() {
         let [alice, bob] = ["alice", "bob"].map(|name| Rights::new(Identity::user(name, "host")));
-        let mut set = FetchSet::new((0..3).map(|n| (key(n), at(0))).collect());
+        let mut set = FetchSet::new(vec![(key(0), at(0))]);
         assert!(set.index());
+        (1..3).for_each(|n| set.set_position(key(n), at(0)));
         let waiters: Vec<_> = set.due().iter().map(|entry| entry.waiter.clone()).collect();
         let read = |set: &mut FetchSet, rights: &Arc<Rights>, access_changed_at| {
             set.collect_changes(rights, access_changed_at);
@@ -229,8 +244,10 @@ pub(super) mod tests {
         };
         assert_eq!(read(&mut set, &alice, 1), [0, 1, 2]);
         assert!(read(&mut set, &alice, 1).is_empty());
-        waiters[1].wake();
-        assert_eq!(read(&mut set, &alice, 1), [1]);
+        for n in 0..3 {
+            waiters[n as usize].wake();
+            assert_eq!(read(&mut set, &alice, 1), [n]);
+        }
         set.set_position(key(2), at(7));
         assert_eq!(read(&mut set, &alice, 1), [2]);
         assert_eq!(read(&mut set, &alice, 2), [0, 1, 2]);

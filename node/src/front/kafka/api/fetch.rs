@@ -262,9 +262,9 @@ async fn read_all(
 }
 
 fn find(image: &Image, key: &Key) -> Result<TopicPartition, i16> {
-    let unknown = code(&ServeError::UnknownPartition);
+    let unknown = || code(&ServeError::UnknownPartition);
     let topic = match &key.topic {
-        TopicKey::Name(name) => image.topic_by_name(name).ok_or(unknown)?,
+        TopicKey::Name(name) => image.topic_by_name(name).ok_or_else(unknown)?,
         TopicKey::Id(id) => image.topics.get(&TopicId(*id)).ok_or(UnknownTopicId.code())?,
     };
     Ok(TopicPartition { topic: topic.id, partition: PartitionId(key.partition) })
