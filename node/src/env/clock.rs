@@ -27,12 +27,6 @@ impl Clock {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// Returns a time at least `wait` from now, and later by at most a tenth of it and [`SLOT_MAX_MS`]. Such times fall on
-    /// common slots, so that one wake-up of a thread ends many waits.
-    pub fn shared_deadline(&self, wait: Duration) -> Instant {
-        self.started + end_of_slot(self.started.elapsed(), wait)
-    }
-
     /// Time in milliseconds since 1970, to stamp records and commits with: this node's wall clock, or the
     /// cluster's time while the two disagree.
     pub fn wall_ms(&self) -> i64 {
@@ -55,6 +49,12 @@ impl Clock {
     /// while unknown.
     pub fn ahead_ms(&self) -> Option<i64> {
         self.state.lock().ahead_ms(self.env.wall_clock_ms(), self.now_ms())
+    }
+
+    /// Returns a time at least `wait` from now, and later by at most a tenth of it and [`SLOT_MAX_MS`]. Such times
+    /// fall on common slots, so that one wake-up of a thread ends many waits.
+    pub fn shared_deadline(&self, wait: Duration) -> Instant {
+        self.started + end_of_slot(self.started.elapsed(), wait)
     }
 
     /// Compares the wall clock with the cluster's time, as received from the controller (`None`: there is

@@ -84,8 +84,8 @@ impl Fetched {
 }
 
 impl Partition {
-    /// Registers a waiter that is woken once, when the high watermark or a leader's log start advances, or the role ends.
-    /// The stable end waits for markers to be below the high watermark, so it needs no event of its own.
+    /// Registers a waiter that is woken once, when the high watermark or a leader's log start advances, or the role
+    /// ends. The stable end waits for markers to be below the high watermark, so it needs no event of its own.
     pub fn wake_on_change(&self, waiter: &Arc<FetchWaiter>) {
         self.state.lock().waiters.add(waiter);
     }

@@ -89,7 +89,7 @@ macro_rules! requests {
         pub fn answer($call: &Call, key: ApiKey) -> BoxFuture<'_, Result<Answer, Refusal>> {
             match key {
                 $($(ApiKey::$key => Box::pin(async move { $call.encode(&$handler) }),)?)*
-                key => Box::pin(std::future::ready(Err(Refusal::NotServed { key: key as i16, version: $call.version }))),
+                key => Box::pin(async move { Err(Refusal::NotServed { key: key as i16, version: $call.version }) }),
             }
         }
     };
