@@ -103,7 +103,7 @@ fn never_repeated(error: io::Error) -> io::Error {
 }
 
 /// Writes zeros behind a frame that ends at `end`, once the earlier ones are used up. The last part of a segment gets
-/// none, so that a closed segment usually ends with its last frame.
+/// none, so that a roll seldom has to cut them.
 fn prewrite(segment: &mut Segment, end: u64, limits: Limits) -> io::Result<()> {
     let until = end + limits.prewrite_bytes;
     if end < segment.prewritten || until + limits.prewrite_bytes > limits.segment_bytes {
@@ -175,6 +175,10 @@ impl Worker for LogWorker {
             return self.give_up();
         }
         self.save_committed();
+        let has_failed = self.shared.lock().failed.is_some();
+        if !has_failed && let Err(error) = self.cut_zeros() {
+            tracing::warn!(%error, "raft log: could not cut the zeros behind the last frame");
+        }
         // An operation that comes later must not wait for this worker.
         self.fail(Vec::new(), &io::Error::other("the node has stopped"));
     }
@@ -277,11 +281,24 @@ impl LogWorker {
         self.segments.last().expect("checked by the caller")
     }
 
+    /// Ends the active segment with its last frame, as earlier releases expect of a closed one. At the end of the
+    /// log they would cut the zeros themselves, and lose the reserved space.
+    fn cut_zeros(&mut self) -> io::Result<()> {
+        let Some(segment) = self.segments.last_mut().filter(|s| s.prewritten > s.len) else { return Ok(()) };
+        segment.file.set_len(segment.len)?;
+        segment.file.sync_data().map_err(never_repeated)?;
+        segment.prewritten = segment.len;
+        match segment.file.allocate(self.limits.segment_bytes) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            reserved => reserved,
+        }
+    }
+
     /// Starts a new segment. If the disk is full, the present one is used for as long as possible.
     fn roll(&mut self) -> io::Result<()> {
         let number = self.segments.last().map_or(0, |s| s.header.number + 1);
         let path = segment_path(&self.dir, number);
-        match self.create_segment(number, path.clone()) {
+        match self.cut_zeros().and_then(|()| self.create_segment(number, path.clone())) {
             Ok(segment) => {
                 self.roll_at = self.limits.segment_bytes;
                 self.segments.push(segment);

@@ -290,7 +290,7 @@ fn frames_replace_zeros_without_changing_the_length_of_the_file_also_after_a_sta
 }
 
 #[test]
-fn zeros_in_place_of_the_last_frame_of_a_closed_segment_are_refused() {
+fn a_closed_segment_ends_with_its_last_frame_and_zeros_in_its_place_are_refused() {
     let disk = disk(1);
     block_on(async {
         let mut log = open_prewriting(&disk).unwrap();
@@ -299,11 +299,36 @@ fn zeros_in_place_of_the_last_frame_of_a_closed_segment_are_refused() {
     });
     let (first, _) = disk.files()[0].clone();
     let mut bytes = disk.read_file(&first, 1 << 20).unwrap();
-    assert!(disk.files().len() == 2 && bytes.ends_with(&[0; 100]));
+    assert!(disk.files().len() == 2 && !bytes.ends_with(&[0; 4]));
     assert_eq!(block_on(content(&mut open(&disk).unwrap())).entries.len(), 2);
     let frame = last_frame(&bytes);
     bytes[frame..].fill(0);
     disk.write_file_atomically(&first, &bytes).unwrap();
+    assert!(matches!(open(&disk), Err(LogError::Damaged { .. })));
+}
+
+#[test]
+fn a_stop_cuts_the_zeros() {
+    let (disk, host) = (disk(1), HeldHost::default());
+    block_on(async { Op::Append(1, 0..1, 10).run(&mut open_prewriting(&disk).unwrap()).await.unwrap() });
+    let (_, with_zeros) = disk.files()[0];
+    let _log = LogStore::open(Arc::new(disk.clone()), &host, Path::new(DIR), &config(), 77).unwrap();
+    host.0.lock().as_mut().unwrap().stop();
+    assert_eq!(disk.files()[0].1, with_zeros - 300);
+    assert_eq!(block_on(content(&mut open(&disk).unwrap())).entries, [entry(1, 0, 10)]);
+}
+
+#[test]
+fn a_damaged_frame_before_another_one_and_zeros_is_refused() {
+    let disk = disk(1);
+    block_on(async {
+        let mut log = open_prewriting(&disk).unwrap();
+        Op::Append(1, 0..1, 10).run(&mut log).await.unwrap();
+        Op::Append(1, 1..2, 10).run(&mut log).await.unwrap();
+    });
+    let (path, _) = disk.files()[0].clone();
+    assert!(disk.read_file(&path, 1 << 20).unwrap().ends_with(&[0; 100]));
+    disk.flip_bit(&path, 540, 1).unwrap();
     assert!(matches!(open(&disk), Err(LogError::Damaged { .. })));
 }
 
