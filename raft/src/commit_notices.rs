@@ -2,9 +2,9 @@
 //! With their responses they would be half of the messages of a lone entry.
 //!
 //! * A notice needs no response, because it proves nothing new about the follower's log.
-//! * A notice about offsets only is left out, unless the follower has proposed them. The next entry or heartbeat carries
-//!   the commit index, and so does the round of a linearizable read. The proposer needs the entry at once, because it
-//!   orders its next commit by its image.
+//! * A notice about offsets only is left out, unless the follower has proposed them. The next entry or heartbeat
+//!   carries the commit index, and so does the round of a linearizable read. The proposer needs the entry at once,
+//!   because it orders its next commit by its image.
 //!
 //! To Raft both look like lost messages. openraft matches responses to requests by their log ids, not by counting.
 
@@ -41,7 +41,7 @@ pub struct CommitNotices {
 }
 
 impl CommitNotices {
-    /// Decides about the stream's next request. `is_proposing`: the follower waits for a proposal that it has forwarded.
+    /// Decides about the stream's next request. `is_proposing`: the follower waits for a forwarded proposal.
     pub fn next(&mut self, request: &AppendEntriesRequest<TypeConfig>, is_proposing: bool) -> Delivery {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         if is_first {
