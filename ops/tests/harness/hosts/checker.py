@@ -5,11 +5,11 @@ The kinds follow Jepsen's Kafka workload (https://jepsen-io.github.io/jepsen/jep
 import re
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import chain, pairwise
+from itertools import chain
 
 from ..clients import SDK
 from .groups import Groups
-from .history import OK, UNKNOWN, Operation
+from .history import FAIL, OK, UNKNOWN, Operation
 from .log import Log, Write
 from .progress import Progress
 
@@ -78,25 +78,30 @@ def missing_writes(log: Log) -> Anomalies:
 
 
 def send_order(log: Log) -> Anomalies:
-    """Acknowledged records must be in the order of their producer's sends, and after all that were acknowledged before their send."""
+    """An acknowledged record must be before those that its producer sent later, and before all that were sent after its acknowledgement.
+
+    A record with an unknown outcome may arrive late, but not early.
+    """
     polled = {value: offset for _, offset, value in log.reads}
     partitions: dict[str, list[tuple[int, int, Write]]] = defaultdict(list)
     for number, write in enumerate(log.writes.values()):
         offset = polled.get(write.value) if write.offset is None else write.offset
-        if write.outcome == OK and offset is not None:
+        if write.outcome != FAIL and offset is not None:
             partitions[write.partition].append((offset, number, write))
     for writes in partitions.values():
         writes.sort(key=lambda each: each[:2])
-        latest, sessions = writes[0][2], defaultdict(list)
+        # Of the records at lower offsets, the one that was sent last: by anybody, and by each session.
+        latest = writes[0][2]
+        latest_own: dict[str, tuple[int, Write]] = {}
         for _, number, write in writes:
-            sessions[write.operation.session].append((number, write))
-            if write.operation.end < latest.operation.start and write.operation.session != latest.operation.session:
+            session = write.operation.session
+            if write.outcome == OK and write.operation.end < latest.operation.start and session != latest.operation.session:
                 yield "nonmonotonic-send", f"{write} was acknowledged before {latest} was sent"
             latest = max(latest, write, key=lambda each: each.operation.start)
-        for own in sessions.values():
-            for (number, write), (next_number, next_write) in pairwise(own):
-                if next_number < number:
-                    yield "nonmonotonic-send", f"{next_write} was sent before {write}"
+            if session not in latest_own or number > latest_own[session][0]:
+                latest_own[session] = number, write
+            elif write.outcome == OK:
+                yield "nonmonotonic-send", f"{write} was sent before {latest_own[session][1]}"
 
 
 def poll_order(log: Log, groups: Groups, session: str) -> Anomalies:

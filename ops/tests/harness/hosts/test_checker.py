@@ -116,6 +116,17 @@ class Records(Case):
         self.poll("final", b=0, a=1)
         self.finds("nonmonotonic-send")
 
+    def test_a_send_with_an_unknown_outcome_must_not_overtake_an_acknowledged_one(self) -> None:
+        self.send(a=2, b=UNKNOWN, c=UNKNOWN)
+        self.poll("final", c=0, b=1, a=2)
+        self.finds("nonmonotonic-send")
+
+    def test_nor_one_that_another_producer_had_completed(self) -> None:
+        self.send("sender1", a=1)
+        self.send("sender2", b=UNKNOWN)
+        self.poll("final", b=0, a=1)
+        self.finds("nonmonotonic-send")
+
     def test_producers_have_an_order_only_if_their_sends_do_not_overlap(self) -> None:
         first, second = self.send("sender1", a=1), self.send("sender2", b=0)
         self.poll("final", b=0, a=1)
