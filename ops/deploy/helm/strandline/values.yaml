@@ -11,11 +11,11 @@ image:
 
 # Number of nodes. An upgrade to a lower number first moves the replicas off the last nodes and removes them.
 replicas: 3
-# Lets nodes without data join the existing cluster, and never form a new one. Helm turns this on when a cluster of one or two
-# nodes grows. Set it yourself for that if you deploy the output of `helm template`.
+# Lets nodes without data join the existing cluster, and never form a new one. Helm turns this on when `replicas` changes
+# from or to 1 or 2. Set it yourself for that if you deploy the output of `helm template`.
 joinOnly: false
 
-# Keys of ops/docs/reference/configuration.md, such as `log.retention.ms: 30d`.
+# Keys of ops/docs/reference/configuration.md, such as `log.retention.ms: 30d`. Put numbers of 16 or more digits in quotes.
 config: {}
 
 # The volume of each node. Kubernetes does not let an upgrade change these.

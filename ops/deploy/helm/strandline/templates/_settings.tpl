@@ -13,6 +13,8 @@ upgrade would read the new settings in a pod that lacks their volumes.
     {{- $_ := set $.into $name (join (ternary ";" "," (eq $name "super.users")) $value) }}
   {{- else if kindIs "string" $value }}
     {{- $_ := set $.into $name $value }}
+  {{- else if and (kindIs "float64" $value) (ge $value 9007199254740992.0) }}
+    {{- fail (printf "config has a number for %s that Helm rounds; put it in quotes" $name) }}
   {{- else if not (kindIs "invalid" $value) }}
     {{- /* `toString` would write large numbers with an exponent. */}}
     {{- $_ := set $.into $name (toJson $value) }}
@@ -66,8 +68,9 @@ upgrade would read the new settings in a pod that lacks their volumes.
 
 {{- /* files/start sets these. */}}
 {{- $perPod := list "node.id" "broker.id" "form.cluster" "join" "advertised.listeners" (ternary "broker.rack" "" (ne .Values.racks.label "")) }}
+{{- $kafkasNames := list "log.dir" "log.dirs" "controller.quorum.voters" "controller.quorum.bootstrap.servers" }}
 {{- range $key, $value := $given }}
-  {{- if or (hasKey $own (lower $key)) (has (lower $key) $perPod) }}
+  {{- if or (hasKey $own (lower $key)) (has (lower $key) (concat $perPod $kafkasNames)) }}
     {{- fail (printf "config has the key %s, which the chart sets from its other values; remove it" $key) }}
   {{- end }}
   {{- /* Kubernetes would expand $(NAME), and turn $$ into $. */}}

@@ -31,7 +31,7 @@ spec:
     matchLabels: {{- include "strandline.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "strandline.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge (include "strandline.selector" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
