@@ -1,8 +1,8 @@
 # The cluster of compose.yaml with TLS, logins and access rules:
 #   docker compose -f ops/deploy/compose.yaml -f ops/deploy/compose.secured.yaml up
 # Dashboard: https://localhost:8080, user admin. Its password, and the authority that browsers and clients must trust:
-#   docker compose exec node-1 cat /etc/strandline/admin.password /etc/strandline/ca.pem
-# Command line: docker compose exec node-1 strandline cluster status
+#   docker compose -f ops/deploy/compose.yaml exec node-1 cat /etc/strandline/admin.password /etc/strandline/ca.pem
+# Command line: docker compose -f ops/deploy/compose.yaml exec node-1 strandline cluster status
 
 x-client: &client
   STRANDLINE_CA_FILE: /etc/strandline/ca.pem

@@ -5,7 +5,7 @@
 #   this machine        localhost:9092   localhost:7070   localhost:8080
 #   other containers    node-1:9092      node-1:7070      node-1:8080
 #
-# Command line: docker compose exec node-1 strandline cluster status
+# Command line: docker compose -f ops/deploy/compose.yaml exec node-1 strandline cluster status
 name: strandline
 
 x-node: &node
