@@ -170,7 +170,7 @@ fn the_manual_shows_the_fixtures_as_they_are() {
     let ops = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = std::fs::read_to_string(ops.join("docs/develop/testing.md")).unwrap();
     let blocks: Vec<&str> = page.split("](../../tests/fixtures/").skip(1).collect();
-    assert_eq!(blocks.len(), 8, "a fixture and a test for each language");
+    assert_eq!(blocks.len(), 5, "a fixture for each language, and one test");
     for block in blocks {
         let file = block.split_once(')').unwrap().0;
         let shown = block.split("```").nth(1).unwrap().split_once('\n').unwrap().1;
