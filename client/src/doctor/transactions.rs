@@ -44,7 +44,7 @@ pub(super) fn examine(open: &[TransactionFacts], now_ms: i64) -> Option<Finding>
     Some(Finding {
         kind: &TRANSACTION_OVERDUE,
         what: format!(
-            "the transaction of {} has been open for {} s, with a time-out of {} s{others}; readers of committed \
+            "the transaction of {} has been open for {} s, with a timeout of {} s{others}; readers of committed \
              records wait behind it",
             shell::word(&oldest.id),
             age(oldest).as_secs(),

@@ -183,7 +183,7 @@ impl Observed {
                 config.disk_slow.as_millis()
             ),
             DiskHealth::Stalled => format!(
-                "the disk with {path} does not answer: {} (disk.stall.ms is {}); the process ends after {} s \
+                "the disk with {path} does not respond: {} (disk.stall.ms is {}); the process ends after {} s \
                  (disk.hang.timeout.ms); check the device and the kernel's log (dmesg)",
                 if self.detail.is_empty() { "it hung a moment ago" } else { self.detail.as_str() },
                 config.disk_stall.as_millis(),

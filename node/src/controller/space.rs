@@ -103,7 +103,7 @@ impl Controller {
             // The controller would cancel the order, however small the copy is.
             if fitness.full.contains(&id) {
                 return Err(ServeError::InvalidRequest(format!(
-                    "node {id} takes no copies: its disk is nearly full or does not answer, or was so within the last {} s; \
+                    "node {id} takes no copies: its disk is nearly full or does not respond, or was so within the last {} s; \
                      wait until `strandline cluster status` shows no problem with its disk, or choose another node",
                     CALM_MS / 1000
                 )));

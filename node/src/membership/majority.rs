@@ -97,7 +97,7 @@ pub async fn report(context: Arc<Context>, session: Arc<Session>) {
 fn describe(probes: &ProbeResults) -> String {
     let missing: Vec<&str> = probes.silent.values().map(String::as_str).collect();
     format!(
-        "cannot reach a majority of the {} voters, so the cluster has no leader: no answer from {}. Start \
+        "cannot reach a majority of the {} voters, so the cluster has no leader: no response from {}. Start \
          these nodes. If their addresses have changed, restart this node with --join and a new address of \
          any other node. If their data is lost for good, see `strandline cluster recover --help`",
         probes.voters,

@@ -83,7 +83,7 @@ pub async fn run(command: TxnCommand, global: &Global, out: Output) -> Result<()
                         human(found.timeout),
                     ]
                 });
-                table(["transactional id", "state", "producer", "epoch", "open for", "time-out"], rows)
+                table(["transactional id", "state", "producer", "epoch", "open for", "timeout"], rows)
             })
         }
         TxnCommand::Describe { id } => {
@@ -178,7 +178,7 @@ fn page(found: &TransactionDescription, ends: &[Ends], now_ms: i64) -> String {
         ("producer", format!("{}, epoch {}", found.producer_id, found.producer_epoch)),
         ("started at", or_dash(found.start_time_ms.map(time_of_ms))),
         ("open for", or_dash(open_for(found, now_ms).map(human))),
-        ("time-out", human(found.timeout)),
+        ("timeout", human(found.timeout)),
         ("last ended by", or_dash(found.end_reason.as_ref())),
     ]);
     if !found.partitions.is_empty() {
