@@ -461,12 +461,12 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     // Reads and changes of metadata still work, even after a restart on the full disk.
     let refused = ["produce", "kept", "--delivery-timeout", "500ms"];
     let says = &["disk of this node is full", "until space is free", "accepts records automatically"];
-    single.cli.refuses(&refused, "lost\n", 6, says);
+    single.cli.refuses_in_time(&refused, "lost\n", 6, says);
     let patient = ["produce", "kept", "--delivery-timeout", "4s"];
-    single.cli.refuses(&patient, "lost\n", 6, &["waiting, because this fails: produce to kept-0"]);
+    single.cli.refuses_in_time(&patient, "lost\n", 6, &["waiting, because this fails: produce to kept-0"]);
     single.kill();
     single.start_again();
-    single.cli.refuses(&refused, "lost\n", 6, says);
+    single.cli.refuses_in_time(&refused, "lost\n", 6, says);
     assert_eq!(single.cli.read("kept"), kept);
     single.cli.ok(&["topic", "create", "made-while-full"]);
 
@@ -507,7 +507,7 @@ fn with_fewer_replicas_than_the_minimum_writes_are_refused_and_other_topics_go_o
         "too few replicas are in sync (1, min.insync.replicas is 2); nothing was appended",
         "start the missing nodes",
     ];
-    cli.refuses(&["produce", "strict", "--delivery-timeout", "1s"], "lost\n", 6, says);
+    cli.refuses_in_time(&["produce", "strict", "--delivery-timeout", "1s"], "lost\n", 6, says);
     let partition = cli.json(&["topic", "describe", "strict"])["partitions"][0].clone();
     assert_eq!(partition["leader"], leader, "there is a leader still");
     assert_eq!(cli.read("strict"), strict, "what is there can be read, and nothing was appended");

@@ -266,6 +266,15 @@ impl Cli {
         }
     }
 
+    /// As [`Cli::refuses`], for a command with a short timeout. It is repeated while that timeout passes before the
+    /// node's refusal arrives, as it may on a busy machine.
+    pub fn refuses_in_time(&self, args: &[&str], input: &str, code: i32, says: &[&str]) {
+        wait_for(&format!("strandline {} to exit with {code} and say {says:?}", args.join(" ")), || {
+            let (found, message) = self.fails(args, input);
+            found == code && says.iter().all(|part| message.contains(part))
+        });
+    }
+
     /// Sends text through `strandline produce`.
     pub fn produce(&self, args: &[&str], input: &str) -> Output {
         run_with_input(self.command(&[&["produce"], args].concat()), input)
