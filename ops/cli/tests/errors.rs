@@ -445,13 +445,15 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     let filler = Filler::new(&place.path().join("filler"), filler_bytes);
     let client = Client::builder().bootstrap(&single.cli.bootstrap).build().unwrap();
     single.cli.ok(&["topic", "create", "big", "--partitions", "1"]);
-    let producer = client.producer().delivery_timeout(Duration::from_secs(1)).build().unwrap();
-    let mut acknowledged = Vec::new();
+    let producer = client.producer().delivery_timeout(Duration::from_secs(3)).build().unwrap();
+    let (mut acknowledged, mut attempts) = (Vec::new(), 0..512);
     let error = loop {
         // The node checks the free space again only after some megabytes.
-        assert!(acknowledged.len() < 512, "256 MiB were accepted by a disk that is full");
+        assert!(attempts.next().is_some(), "256 MiB were not refused by a disk that is full");
         match producer.send_and_wait(Record::to("big").value(vec![b'x'; 512 << 10])).await {
             Ok(delivery) => acknowledged.push(delivery.offset),
+            // The timeout has passed while a retry was under way.
+            Err(error) if error.may_have_happened() && error.last_broker_error().is_some() => {}
             Err(error) => break error,
         }
     };

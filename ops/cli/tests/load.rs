@@ -59,8 +59,10 @@ fn every_acknowledged_record_is_in_the_log_once() {
         assert_eq!(on_disk, report);
     }
     // Events of the ingest pipeline: all different, all processed.
-    // The first event creates the pipeline's topics, which may take longer than a run on a busy machine.
-    http::post(&dev.http(1), "/api/events", r#"{"metric":"first"}"#).expect(200);
+    // A gateway's first event starts its pipeline, which may take longer than a run on a busy machine.
+    for node in 1..=3 {
+        http::post(&dev.http(node), "/api/events", &format!(r#"{{"metric":"first-{node}"}}"#)).expect(200);
+    }
     let mut taken = 0;
     for path in ["ingest", "register"] {
         let report = load(&dev, &["--path", path, "--url", &urls, "--rate", "100", "--warmup", "1s"]);

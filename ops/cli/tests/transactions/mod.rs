@@ -87,7 +87,7 @@ async fn an_operator_finds_and_aborts_the_transaction_that_holds_consumers_back(
     let held =
         json!([{ "topic": "t", "partition": 0, "stable_end": 0, "high_watermark": 2, "held_back": 2 }]);
     wait_for("the ends of t-0", || cli.json(&["txn", "describe", "stuck"])["partitions"] == held);
-    assert_says(&cli.ok(&["txn", "describe", "stuck"]), &["Ongoing", "STABLE END"]);
+    assert_says(&cli.ok(&["txn", "describe", "stuck"]), &["Ongoing", "LAST STABLE OFFSET"]);
     for command in ["describe", "abort"] {
         cli.refuses(&["txn", command, "nobody"], "", 3, &["no transactional id", "strandline txn list"]);
     }
