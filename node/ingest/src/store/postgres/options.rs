@@ -89,7 +89,7 @@ pub fn parse(text: &str) -> Result<(Config, TlsOptions), StoreError> {
         }
         "verify-ca" | "verify-full" if tls.authorities.is_none() => {
             return Err(invalid(format!(
-                "sslmode={mode} needs sslrootcert, the PEM file of the authority that issued the server's certificate, \
+                "sslmode={mode} needs sslrootcert, the PEM file of the CA that issued the server's certificate, \
                  or sslrootcert=system for public authorities"
             )));
         }

@@ -361,7 +361,7 @@ pub fn explain(error: &io::Error) -> Option<String> {
         Tls::InvalidCertificate(why) => explain_certificate(why),
         Tls::AlertReceived(alert) => match alert {
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "the server does not trust the authority that issued the client certificate (sslcert); add it to the \
+                "the server does not trust the CA that issued the client certificate (sslcert); add it to the \
                  server's ssl_ca_file"
                     .to_owned()
             }
