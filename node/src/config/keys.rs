@@ -437,7 +437,7 @@ node_config! {
         /// Memory for all schemas and subjects, with compressed texts. Every node holds them. Beyond this, the node
         /// that takes a request refuses new versions and settings.
         registry_max_bytes: u64 = 256 * MIB, "registry.max.bytes", "256MiB" [MIB, 1024 * MIB];
-        /// Permissions on the subjects `TOPIC-key` and `TOPIC-value` that follow from a topic. `read`: the topic's readers
+        /// Permissions that a topic gives on the subjects `TOPIC-key` and `TOPIC-value`. `read`: the topic's readers
         /// and writers may read its schemas. `write`: its writers may also register them. `none`: only rules for
         /// subjects count.
         registry_topic_rights: TopicRights = TopicRights::Write, "registry.topic.rights", "read";
