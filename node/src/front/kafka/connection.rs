@@ -44,6 +44,8 @@ const MAX_LOGIN_FRAME: usize = 64 << 10;
 const LOGIN_REQUEST: Duration = Duration::from_secs(10);
 /// Time for outstanding responses when the connection ends.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// Size from which a response is written only after other tasks have run.
+const LARGE_RESPONSE_BYTES: usize = 128 << 10;
 
 /// Reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -183,7 +185,13 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         };
         drop(held);
         frames.set_limit(limit(&login));
+        let is_large = matches!(&pending, Pending::Ready(answer) if answer.len() >= LARGE_RESPONSE_BYTES);
         responses.push(pending);
+        if is_large {
+            // The response keeps its memory while the other connections have their turns, so the budget bounds the
+            // bytes of one round. Hundreds of large writes in a row would delay the node's heartbeats until it is fenced.
+            tokio::task::yield_now().await;
+        }
         if login.has_failed() {
             return Err(Refusal::LoginFailed.into());
         }
