@@ -200,6 +200,48 @@ groups:
           summary: "group {{ $labels.group }} is {{ $value }} records behind, and the lag grows"
           description: "Its consumers are too slow, too few or gone: `strandline group describe {{ $labels.group }}`."
 
+      - alert: StrandlineQueueLettersWait
+        expr: sum by (group) (strandline_queue_letters_failing_partitions) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          finding: dead-letters-wait
+          summary: "Dead letters wait: group {{ $labels.group }} cannot write them"
+          description: "The records stay unfinished until then. `strandline queue describe {{ $labels.group }}` shows the cause."
+
+      - alert: StrandlineQueueBlocked
+        expr: sum by (group) (strandline_queue_blocked_partitions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          finding: queue-blocked
+          summary: "Queue blocked: group {{ $labels.group }} has too many unfinished records in {{ $value }} partitions"
+          description: "Its workers release every record, or all records wait for one key. `strandline queue describe {{ $labels.group }}` names the offset."
+
+      - alert: StrandlineQueueStalled
+        expr: >-
+          sum by (group) (strandline_queue_records{state="available",topic!~"dlq[.].*"}) > 0
+          and sum by (group) (increase(strandline_queue_events_total{event="delivered"}[5m])) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} records wait for group {{ $labels.group }}, and none is delivered"
+          description: "Its workers are gone or stuck: `strandline queue describe {{ $labels.group }}`."
+
+      - alert: StrandlineQueueDeadRecords
+        expr: sum by (group) (increase(strandline_queue_events_total{event="dead"}[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "group {{ $labels.group }} has given up on records"
+          description: "Its dead-letter topic, if it has one, has the reasons. `strandline queue redrive {{ $labels.group }}` sends the records again."
+
+      - alert: StrandlineQueueRecordsRemoved
+        expr: sum by (group) (increase(strandline_queue_events_total{event="removed"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "records were deleted before group {{ $labels.group }} had finished them"
+          description: "Retention and compaction do not wait for groups. Raise the retention of the topic, or add workers."
+
       - alert: StrandlineTransactionOverdue
         expr: max(strandline_transactions_overdue_seconds) > 30
         labels: {severity: critical}

@@ -453,3 +453,54 @@ tests:
       - expr: ALERTS{alertname="StrandlineLinkStrayWrites",alertstate="firing"}
         eval_time: 4m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineLinkStrayWrites",alertstate="firing",link="l",severity="critical"}', value: 1}]
+
+  - name: StrandlineQueueLettersWait
+    interval: 15s
+    input_series:
+      - {series: 'strandline_queue_letters_failing_partitions{group="g",topic="t"}', values: "1x20"}
+      - {series: 'strandline_queue_letters_failing_partitions{group="failover",topic="t"}', values: "0x10 1x4 0x6"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineQueueLettersWait",alertstate="firing"}
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineQueueLettersWait",alertstate="firing",group="g",severity="warning"}', value: 1}]
+
+  - name: StrandlineQueueBlocked
+    interval: 15s
+    input_series:
+      - {series: 'strandline_queue_blocked_partitions{group="g",topic="t"}', values: "1x30"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineQueueBlocked",alertstate="firing"}
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineQueueBlocked",alertstate="firing",group="g",severity="warning"}', value: 1}]
+
+  - name: StrandlineQueueStalled
+    interval: 15s
+    input_series:
+      - {series: 'strandline_queue_records{group="g",topic="t",state="available"}', values: "9x80"}
+      - {series: 'strandline_queue_events_total{group="g",topic="t",event="delivered"}', values: "5x80"}
+      - {series: 'strandline_queue_records{group="busy",topic="t",state="available"}', values: "9x80"}
+      - {series: 'strandline_queue_events_total{group="busy",topic="t",event="delivered"}', values: "0+1x80"}
+      - {series: 'strandline_queue_records{group="g.redrive",topic="dlq.g",state="available"}', values: "9x80"}
+      - {series: 'strandline_queue_events_total{group="g.redrive",topic="dlq.g",event="delivered"}', values: "5x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineQueueStalled",alertstate="firing"}
+        eval_time: 17m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineQueueStalled",alertstate="firing",group="g",severity="warning"}', value: 1}]
+
+  - name: StrandlineQueueDeadRecords
+    interval: 15s
+    input_series:
+      - {series: 'strandline_queue_events_total{group="g",topic="t",event="dead"}', values: "0x10 7x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineQueueDeadRecords",alertstate="firing"}
+        eval_time: 4m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineQueueDeadRecords",alertstate="firing",group="g",severity="warning"}', value: 1}]
+
+  - name: StrandlineQueueRecordsRemoved
+    interval: 15s
+    input_series:
+      - {series: 'strandline_queue_events_total{group="g",topic="t",event="removed"}', values: "0x10 7x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineQueueRecordsRemoved",alertstate="firing"}
+        eval_time: 4m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineQueueRecordsRemoved",alertstate="firing",group="g",severity="warning"}', value: 1}]
