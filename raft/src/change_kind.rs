@@ -6,7 +6,7 @@ use strandline_metadata::{Command, Delta};
 /// What an entry changes. Each kind includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChangeKind {
-    /// Committed offsets.
+    /// Committed offsets, and the progress of share groups.
     Offsets,
     /// The state of transactional ids.
     Transactions,
@@ -24,6 +24,10 @@ impl ChangeKind {
             Command::Batch(commands) => commands.iter().map(Self::of_command).max().unwrap_or(Self::Cluster),
             Command::Ordered { command, .. } => Self::of_command(command),
             Command::CommitOffsets { .. } => Self::Offsets,
+            // Members wait for the first progress in a partition.
+            Command::SaveShareProgress { saves, .. } if saves.iter().all(|save| save.expected.is_some()) => {
+                Self::Offsets
+            }
             Command::AddToTransaction { .. }
             | Command::AddTransactionOffsets { .. }
             | Command::EndTransaction { .. }
@@ -35,7 +39,7 @@ impl ChangeKind {
     /// The least that has changed if this is the delta.
     pub fn of_delta(delta: &Delta) -> Self {
         let (ids, closing) = (delta.transactions.ids.len(), delta.transactions.closing.len());
-        let frequent = delta.offsets.len() + delta.offset_keys.len() + ids + closing;
+        let frequent = delta.offsets.len() + delta.offset_keys.len() + delta.progress.len() + ids + closing;
         if delta.full || delta.quotas || delta.acls || delta.node_configs || delta.key_count() > frequent {
             Self::Cluster
         } else if closing > 0 {

@@ -195,7 +195,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return None;
         }
         // Clusters on an older metadata version have no limit for the data of groups.
-        let bytes = self.image.group_bytes + self.image.offset_bytes + self.image.transactions.bytes();
+        let bytes = self.image.group_bytes
+            + self.image.offset_bytes
+            + self.image.transactions.bytes()
+            + self.image.progress.bytes();
         if !force && let Err(why) = check_size(bytes) {
             tracing::error!("skipped a snapshot: {why}");
             return None;
@@ -284,7 +287,8 @@ impl Jobs {
     fn add(&mut self, state: StoredState, delta: Delta) -> bool {
         let index = state.image.index;
         let since = if self.write.is_some() { self.deferred_since } else { Some(index) };
-        let may_wait = !delta.full && (!delta.transactions.is_empty() || !delta.offsets.is_empty());
+        let may_wait = !delta.full
+            && (!delta.transactions.is_empty() || !delta.offsets.is_empty() || !delta.progress.is_empty());
         self.deferred_since = since.filter(|since| may_wait && index < since + DEFERRED_ENTRIES);
         let merged = match self.write.take() {
             Some((_, mut earlier)) => {
@@ -459,5 +463,8 @@ mod tests {
         assert_eq!(jobs.take_write().unwrap().1, Delta { quotas: true, ..of_id(1) });
 
         assert!(!jobs.add(state(10_002), Delta { offsets: ["g".into()].into(), ..Delta::default() }));
+        let partition = strandline_metadata::command::tp(strandline_record::TopicId(uuid::Uuid::nil()), 0);
+        let saved = Delta { progress: [("q".into(), partition)].into(), ..Delta::default() };
+        assert!(!jobs.add(state(10_003), saved));
     }
 }

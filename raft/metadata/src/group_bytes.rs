@@ -1,8 +1,9 @@
-//! Memory of the consumer groups in the metadata. Members bring their own data, so the number of groups alone does
+//! Memory of the groups in the metadata. Members bring their own data, so the number of groups alone does
 //! not limit the size of a snapshot, which every node must be able to read.
 
 use crate::consumer_group::{ConsumerGroup, ConsumerMember, Partitions};
 use crate::image::{Group, GroupMember, Image};
+use crate::share::{ShareGroup, ShareMember};
 use std::sync::Arc;
 
 /// Bytes of a group, a member or a list entry besides its texts.
@@ -26,23 +27,33 @@ impl Image {
         self.consumer_groups.insert_mut(id, group);
     }
 
+    /// Adds or replaces a share group.
+    pub fn put_share_group(&mut self, id: Arc<str>, group: Arc<ShareGroup>) {
+        self.remove_group(&id);
+        self.group_bytes += share_cost(&id, &group);
+        self.share_groups.insert_mut(id, group);
+    }
+
     pub(crate) fn remove_group(&mut self, id: &Arc<str>) {
         self.group_bytes = self.group_bytes.saturating_sub(self.group_cost(id));
         self.groups.remove_mut(id);
         self.consumer_groups.remove_mut(id);
+        self.share_groups.remove_mut(id);
     }
 
     /// Approximate memory used by one group; 0 if there is none.
     pub(crate) fn group_cost(&self, id: &Arc<str>) -> u64 {
         let classic = self.groups.get(id).map(|group| classic_cost(id, group));
-        classic.or_else(|| Some(consumer_cost(id, self.consumer_groups.get(id)?))).unwrap_or(0)
+        let consumer = self.consumer_groups.get(id).map(|group| consumer_cost(id, group));
+        classic.or(consumer).or_else(|| Some(share_cost(id, self.share_group(id)?))).unwrap_or(0)
     }
 
     /// Computes `group_bytes` after the groups were read as a whole.
     pub(crate) fn count_group_bytes(&mut self) {
         let classic = self.groups.iter().map(|(id, group)| classic_cost(id, group));
         let consumer = self.consumer_groups.iter().map(|(id, group)| consumer_cost(id, group));
-        self.group_bytes = classic.chain(consumer).sum();
+        let share = self.share_groups.iter().map(|(id, group)| share_cost(id, group));
+        self.group_bytes = classic.chain(consumer).chain(share).sum();
     }
 }
 
@@ -57,6 +68,15 @@ pub(crate) fn classic_cost(id: &str, group: &Group) -> u64 {
             protocols.map(|(name, metadata)| ITEM_BYTES + (name.len() + metadata.len()) as u64).sum();
         let texts = id.len() + member.client_id.len() + member.client_host.len() + member.assignment.len();
         MEMBER_BYTES + texts as u64 + len(&member.instance_id) + protocols
+    };
+    GROUP_BYTES + id.len() as u64 + group.members.iter().map(member).sum::<u64>()
+}
+
+pub(crate) fn share_cost(id: &str, group: &ShareGroup) -> u64 {
+    let member = |(id, member): (&Arc<str>, &Arc<ShareMember>)| {
+        let topics: u64 = member.topics.iter().map(|topic| ITEM_BYTES + topic.len() as u64).sum();
+        let texts = id.len() + member.client_id.len() + member.client_host.len();
+        MEMBER_BYTES + texts as u64 + len(&member.rack) + topics
     };
     GROUP_BYTES + id.len() as u64 + group.members.iter().map(member).sum::<u64>()
 }

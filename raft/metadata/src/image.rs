@@ -13,6 +13,7 @@ use crate::node_configs::NodeConfigs;
 use crate::offset_clock::OffsetClock;
 use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::registry::{Registry, RegistryDelta};
+use crate::share::{GroupConfigs, ProgressTable, ShareGroup};
 use crate::transactions::{TransactionLimit, Transactions, TransactionsDelta};
 use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
@@ -73,7 +74,7 @@ pub struct Image {
     /// Approximate memory used by all committed offsets ([`offset_cost`]), derived from `offsets`.
     #[serde(skip)]
     pub offset_bytes: u64,
-    /// Approximate memory used by all consumer groups (`group_bytes.rs`), derived from them.
+    /// Approximate memory used by all groups (`group_bytes.rs`), derived from them.
     #[serde(skip)]
     pub group_bytes: u64,
     /// Configuration of nodes that was changed while they ran.
@@ -139,6 +140,14 @@ pub struct Image {
     /// All client listeners of each broker that has a named one, from metadata version 9 on.
     #[serde(skip)]
     pub listeners: BTreeMap<BrokerId, Vec<BrokerListener>>,
+    /// Contains only groups with at least one setting. This and the next two fields need metadata version 10.
+    #[serde(skip)]
+    pub group_configs: Map<Arc<str>, Arc<GroupConfigs>>,
+    #[serde(skip)]
+    pub share_groups: Map<Arc<str>, Arc<ShareGroup>>,
+    /// The progress of share groups.
+    #[serde(skip)]
+    pub progress: ProgressTable,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.
@@ -363,12 +372,16 @@ pub struct Delta {
     /// Topics that were created or deleted, or whose configuration or partition count changed.
     pub topics: BTreeSet<TopicId>,
     pub partitions: BTreeSet<TopicPartition>,
-    /// Changed groups of both protocols.
+    /// Changed groups of all types, and share groups that have gained or lost a partition with progress.
     pub groups: BTreeSet<Arc<str>>,
     /// Groups whose committed offsets changed.
     pub offsets: BTreeSet<Arc<str>>,
     /// Committed offsets that were changed or removed.
     pub offset_keys: BTreeSet<(Arc<str>, TopicPartition)>,
+    /// Groups whose settings changed.
+    pub group_configs: BTreeSet<Arc<str>>,
+    /// Progress of share groups that was changed or removed.
+    pub progress: BTreeSet<(Arc<str>, TopicPartition)>,
     /// Some quota changed.
     pub quotas: bool,
     /// Users whose credentials changed.
@@ -393,7 +406,8 @@ impl Delta {
         let RegistryDelta { schemas, subjects, contexts } = &self.registry;
         let TransactionsDelta { ids, closing } = &self.transactions;
         let cluster = brokers.len() + topics.len() + partitions.len() + users.len() + self.links.key_count();
-        let consumers = groups.len() + offsets.len() + offset_keys.len();
+        let consumers =
+            groups.len() + offsets.len() + offset_keys.len() + self.group_configs.len() + self.progress.len();
         cluster + consumers + schemas.len() + subjects.len() + contexts.len() + ids.len() + closing.len()
     }
 
@@ -411,6 +425,8 @@ impl Delta {
         self.groups.extend(other.groups);
         self.offsets.extend(other.offsets);
         self.offset_keys.extend(other.offset_keys);
+        self.group_configs.extend(other.group_configs);
+        self.progress.extend(other.progress);
         self.quotas |= other.quotas;
         self.users.extend(other.users);
         self.acls |= other.acls;

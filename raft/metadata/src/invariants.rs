@@ -117,6 +117,7 @@ impl Image {
         self.registry.check(self.index)?;
         self.check_transactions()?;
         self.check_links()?;
+        self.check_shares()?;
         self.check_consumer_groups()
     }
 

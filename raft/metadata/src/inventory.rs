@@ -46,6 +46,10 @@ inventory! {
     Records "records" [],
     /// Committed offsets of groups. They follow the records, so that they never run ahead of them.
     Offsets "offsets" [offsets],
+    /// The settings of groups. They precede the progress, so that no worker continues without them.
+    GroupSettings "group settings" [group_configs],
+    /// Cursors and unfinished records of share groups. Like offsets, they follow the records.
+    ShareProgress "queues" [progress],
     /// Byte rates of users and client ids.
     Quotas "quotas" [quotas],
     /// Settings that were changed while the nodes ran.
@@ -60,7 +64,7 @@ inventory! {
     "another cluster has its own nodes, and places replicas by itself"
         [brokers, processes, listeners, cordoned, standby, partitions, former_members, new_replicas, given_up],
     "members join again in the other cluster"
-        [groups, consumer_groups],
+        [groups, consumer_groups, share_groups],
     "only the committed results of transactions are copied, as records and offsets; producers begin again"
         [transactions, transaction_limit, next_producer_id],
     "expiry begins again with the copy"

@@ -11,6 +11,7 @@
 //! * `links`: links to other clusters, with their topics and groups;
 //! * `node_configs`: configuration of nodes that changes while they run;
 //! * `registry`: schemas, subjects and contexts of the schema registry;
+//! * `share`: settings, members and progress of share groups;
 //! * `snapshot`: the encoding of a whole image;
 //! * `transactions`: transactional ids, their open transactions and unconfirmed markers;
 //! * `version`: the metadata version that all nodes of a cluster support.
@@ -30,6 +31,7 @@ pub mod offset_clock;
 pub mod quotas;
 pub mod registry;
 pub mod rejection;
+pub mod share;
 pub mod snapshot;
 pub mod subscription;
 pub mod transactions;

@@ -91,6 +91,12 @@ pub enum Rejection {
     Transaction(TransactionRejection),
     #[error("{0}")]
     Link(LinkRejection),
+    /// `is_share` is the type that the group has.
+    #[error(
+        "group '{group}' is a {} group, and an id has only one type; use another id, or delete the group",
+        if *is_share { "share" } else { "consumer" }
+    )]
+    OtherGroupType { group: Arc<str>, is_share: bool },
 }
 
 impl From<LinkRejection> for Rejection {

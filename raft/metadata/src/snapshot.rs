@@ -125,6 +125,9 @@ part_table! {
         109 registry,
         110 transactions,
         111 links,
+        112 group_configs,
+        113 share_groups,
+        114 progress,
     }
 }
 

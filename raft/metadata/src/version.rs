@@ -23,8 +23,10 @@ impl MetadataVersion {
     pub const V8: Self = Self(8);
     /// Named listeners, and defaults of topics that change at run time.
     pub const V9: Self = Self(9);
+    /// Share groups, settings of groups, and delayed records.
+    pub const V10: Self = Self(10);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V9;
+    pub const LATEST: Self = Self::V10;
 }
 
 impl Default for MetadataVersion {

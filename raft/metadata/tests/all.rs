@@ -12,5 +12,7 @@ mod partitions;
 mod properties;
 mod registry;
 mod replication;
+mod share_groups;
+mod share_settings;
 mod topics;
 mod transactions;

@@ -53,7 +53,7 @@ fn is_outdated(rejection: Rejection) -> bool {
 
 impl World {
     /// Three brokers, and a topic with one partition that is copying.
-    fn copying(kind: LinkKind) -> World {
+    pub fn copying(kind: LinkKind) -> World {
         let mut world = World::with_brokers(3);
         world.done(world.put(link(kind)));
         assert_eq!(world.apply(create(&[], world.image.index)), Response::TopicCreated { id: TOPIC });
@@ -68,7 +68,7 @@ impl World {
         Command::SetLinkTopics { link: "old".into(), changes: vec![change], seen: self.image.index }
     }
 
-    fn turn(&self, state: Option<LinkState>) -> Command {
+    pub fn turn(&self, state: Option<LinkState>) -> Command {
         self.change(LinkTopicChange::new(TOPIC, state.map(linked)))
     }
 
@@ -81,7 +81,7 @@ impl World {
         self.image.committed_offset(&group.into(), self.tp()).map(|committed| committed.offset.0)
     }
 
-    fn rewind(&self, at: i64) -> Command {
+    pub fn rewind(&self, at: i64) -> Command {
         Command::RewindPartition {
             tp: self.tp(),
             leader_epoch: self.partition().leader_epoch,

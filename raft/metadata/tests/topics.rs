@@ -215,6 +215,7 @@ fn settings_combine_defaults_and_configured_values() {
     let log = LogConfig {
         compaction: None,
         dedup: None,
+        delay_max_ms: 0,
         flush: FlushMode::Ack,
         flush_interval: Duration::from_secs(1),
         index_interval_bytes: 4096,
@@ -228,7 +229,13 @@ fn settings_combine_defaults_and_configured_values() {
     };
     assert_eq!(
         defaults,
-        TopicSettings { log, deletes: true, min_insync_replicas: 2, unclean_leader_election: false }
+        TopicSettings {
+            log,
+            deletes: true,
+            min_insync_replicas: 2,
+            unclean_leader_election: false,
+            takes_dead_letters: false
+        }
     );
     let set: BTreeMap<Arc<str>, Arc<str>> = [
         ("flush", "os"),

@@ -12,6 +12,9 @@
 //!   k │ group                        ConsumerGroup (KIP-848), then AssignmentEpochs unless empty
 //!   o │ group length u32 BE │ group │ topic id 16 │ partition BE   CommittedOffset, then CommitOrigin unless default
 //!   e │ group                        Raft index at which a classic group lost its last member
+//!   C │ group                        GroupConfigs
+//!   S │ group                        ShareGroup
+//!   P │ postcard of group and partition   ShareProgress
 //!   q                                all quotas
 //!   r │ topic id 16                  Replication
 //!   w │ topic id 16                  replicas that wait for more brokers
@@ -79,6 +82,13 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
             image.consumer_groups.get(group).map(|g| encode_with(&**g, &g.assigned_at)),
         );
         put(batch, empty_key(group), image.empty_since.get(group).map(encode));
+        put(batch, share_group_key(group), image.share_group(group).map(encode));
+    }
+    for group in &delta.group_configs {
+        put(batch, group_configs_key(group), image.group_configs.get(group).map(encode));
+    }
+    for (group, tp) in &delta.progress {
+        put(batch, progress_key(group, *tp), image.share_progress(group, *tp).map(encode));
     }
     for id in &delta.topics {
         put(batch, replication_key(*id), image.replication.get(id).map(|r| encode(&**r)));
@@ -186,6 +196,9 @@ pub(super) fn all_items(image: &Image) -> impl Iterator<Item = (Vec<u8>, Vec<u8>
         .chain(image.registry.contexts().iter().map(|(name, state)| (context_key(name), encode(state))))
         .chain(image.transactions.iter().map(|(id, p)| (transactional_key(id), encode_with(p, &p.extras))))
         .chain(closing.into_iter().filter_map(|tp| Some((closing_key(tp), encode_closing(image, tp)?))))
+        .chain(image.group_configs.iter().map(|(id, configs)| (group_configs_key(id), encode(configs))))
+        .chain(image.share_groups.iter().map(|(id, group)| (share_group_key(id), encode(group))))
+        .chain(image.progress.iter().map(|(id, tp, progress)| (progress_key(id, tp), encode(progress))))
         .chain(link_items(&image.links))
         .chain([
             (QUOTAS.to_vec(), encode(&image.quotas)),
@@ -221,6 +234,12 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
         b'h' => {
             let (tp, closing): (_, Vec<ClosingTransaction>) = (decode_tp(key)?, decode(value)?);
             closing.into_iter().for_each(|closing| image.transactions.put_closing(tp, closing));
+        }
+        b'C' => image.group_configs.insert_mut(text(key)?.into(), decode(value)?),
+        b'S' => image.put_share_group(text(key)?.into(), decode(value)?),
+        b'P' => {
+            let (group, tp): (Arc<str>, TopicPartition) = decode(key)?;
+            image.progress.put(&group, tp, Some(decode(value)?));
         }
         b'L' => image.links.by_name.insert_mut(text(key)?.into(), decode(value)?),
         b'T' => image.links.topics.insert_mut(decode_topic(key)?, decode(value)?),
@@ -349,6 +368,18 @@ fn group_key(group: &str) -> Vec<u8> {
 
 fn consumer_group_key(group: &str) -> Vec<u8> {
     [b"k".as_slice(), group.as_bytes()].concat()
+}
+
+fn group_configs_key(group: &str) -> Vec<u8> {
+    [b"C".as_slice(), group.as_bytes()].concat()
+}
+
+fn share_group_key(group: &str) -> Vec<u8> {
+    [b"S".as_slice(), group.as_bytes()].concat()
+}
+
+fn progress_key(group: &str, tp: TopicPartition) -> Vec<u8> {
+    [b"P".as_slice(), &encode(&(group, tp))].concat()
 }
 
 fn empty_key(group: &str) -> Vec<u8> {

@@ -15,7 +15,7 @@ use std::io;
 use std::sync::Arc;
 use strandline_metadata::{Delta, Image};
 
-/// Most entries whose changes of transactions and committed offsets wait for their write. A write wakes all of sled's
+/// Most entries whose changes of transactions, offsets and progress wait for their write. A write wakes all of sled's
 /// threads and costs more than many commits, and most of their changes are replaced by the next ones. After a crash the
 /// log has these entries.
 pub const DEFERRED_ENTRIES: u64 = 4096;

@@ -44,6 +44,7 @@ use crate::image::{
 use crate::links::{Link, LinkChange, LinkNote, LinkTopicChange, LinkedTopic};
 use crate::quotas::QuotaEntity;
 use crate::registry::{NewVersion, ScopeChange, Subject, Versions};
+use crate::share::{GroupConfigs, ShareGroupChange, SharePosition, ShareSave};
 use crate::transactions::{EndReason, ProducerIdentity, TransactionFlow, TransactionReply, WrittenMarker};
 use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
@@ -466,7 +467,7 @@ pub enum Command {
         remove: Vec<LinkNote>,
     },
     /// Cuts a copied partition at `offset`, as an unclean election of its present leader: a new leader epoch, and an
-    /// ISR of the leader alone. Records a [`Rewind`](crate::links::Rewind), lowers committed offsets above the cut, and
+    /// ISR of the leader alone. Records a [`Rewind`](crate::links::Rewind), lowers offsets and progress to the cut, and
     /// answers with `Response::Partition`. Rejected with `NotCopied` unless the topic pulls or `offset` is below that
     /// of a rewind that has not ended, `StalePartition` unless `leader_epoch` is current, `NoEligibleReplica` without a
     /// leader, and `Invalid` for a negative offset.
@@ -516,6 +517,35 @@ pub enum Command {
         epoch: BrokerEpoch,
         listeners: Vec<BrokerListener>,
     },
+    /// Sets and removes settings of a group, which need not exist.
+    AlterGroupConfigs {
+        group: Arc<str>,
+        set: GroupConfigs,
+        unset: BTreeSet<Arc<str>>,
+    },
+    /// Changes a share group by compare-and-set on its version (`None` creates it). Rejected with
+    /// `OtherGroupType`, `StaleGroupVersion` and `TooManyGroups`.
+    AlterShareGroup {
+        group: Arc<str>,
+        expected: Option<u64>,
+        change: ShareGroupChange,
+    },
+    /// Saves progress for the leaders of partitions. A part is skipped unless its group exists, and its leader
+    /// epoch and version are current. `SharesSaved` tells for each part whether it was applied, or repeats the
+    /// last save. So a leader must not send different parts with one epoch and version.
+    SaveShareProgress {
+        saves: Vec<ShareSave>,
+        now_ms: i64,
+    },
+    /// Sets or removes (`None`) progress: all or none. Creates a missing group, unless it only removes.
+    /// Rejected with `OtherGroupType`, `GroupNotEmpty`, `TooManyGroups`, `Invalid` ([`SharePosition::check`]),
+    /// for an unknown partition, and with `Outdated` if a progress was created or reset after `seen`.
+    ResetShareProgress {
+        group: Arc<str>,
+        changes: Vec<(TopicPartition, Option<SharePosition>)>,
+        seen: u64,
+        now_ms: i64,
+    },
 }
 
 /// Position of a proposal relative to others. A proposal can stay in the queue or the log of an isolated
@@ -564,6 +594,7 @@ pub enum Response {
     SchemaRegistered { id: u32, version: u32 },
     SchemasDeleted(Vec<u32>),
     Transaction(TransactionReply),
+    SharesSaved(Vec<bool>),
 }
 
 /// Returns partition `number` of `topic`.

@@ -65,7 +65,7 @@ impl Command {
             | Command::AbortTransaction { .. }
             | Command::MarkersWritten { .. }
             | Command::ExpireTransactionalIds { .. } => MetadataVersion::V6,
-            Command::FollowLink { .. } => MetadataVersion::V8,
+            Command::FollowLink { change, .. } => change.since(),
             Command::AlterLinkNotes { add, remove, .. } => {
                 add.iter().chain(remove).map(LinkNote::since).fold(MetadataVersion::V7, Ord::max)
             }
@@ -82,6 +82,10 @@ impl Command {
             | Command::AlterLinkedConfigs { .. } => MetadataVersion::V7,
             Command::SetTransactionLimit { .. } | Command::AgeTransactions { .. } => MetadataVersion::V8,
             Command::SetListeners { .. } => MetadataVersion::V9,
+            Command::AlterGroupConfigs { .. }
+            | Command::AlterShareGroup { .. }
+            | Command::SaveShareProgress { .. }
+            | Command::ResetShareProgress { .. } => MetadataVersion::V10,
         }
     }
 

@@ -6,6 +6,7 @@
 //! the two.
 
 mod cluster_defaults;
+mod queues;
 mod schema_ids;
 mod table;
 
@@ -18,6 +19,8 @@ use std::sync::Arc;
 use strandline_record::{DedupKey, LogConfig};
 
 pub use cluster_defaults::{CLUSTER_DEFAULTS_SINCE, with_node_default};
+pub use queues::check_dead_letters;
+pub(crate) use queues::check_delay_change;
 pub use schema_ids::{SubjectNameStrategy, checks_schema_ids};
 pub use strandline_record::FlushMode;
 pub use table::*;
@@ -123,17 +126,17 @@ fn row(key: &str) -> Option<&'static ConfigKey> {
 
 /// Returns the definition of `key`. The error for an unknown key suggests the most similar existing one.
 pub fn find(key: &str) -> Result<&'static ConfigKey, Rejection> {
-    row(key).ok_or_else(|| {
-        let nearest = TOPIC_CONFIGS
-            .iter()
-            .chain(STORED_CONFIGS)
-            .map(|row| (strsim::osa_distance(key, row.name), row.name))
-            .min()
-            .filter(|(distance, _)| *distance <= key.chars().count().max(6) / 2);
-        let hint = nearest.map(|(_, name)| format!("; did you mean {name}?{}", unit_of(name)));
-        let hint = hint.unwrap_or_default();
-        invalid(key, format!("unknown configuration key{hint}"))
-    })
+    row(key).ok_or_else(|| unknown_key(key, TOPIC_CONFIGS.iter().chain(STORED_CONFIGS).map(|row| row.name)))
+}
+
+pub(crate) fn unknown_key(key: &str, known: impl Iterator<Item = &'static str>) -> Rejection {
+    let nearest = known
+        .map(|name| (strsim::osa_distance(key, name), name))
+        .min()
+        .filter(|(distance, _)| *distance <= key.chars().count().max(6) / 2);
+    let hint = nearest.map(|(_, name)| format!("; did you mean {name}?{}", unit_of(name)));
+    let hint = hint.unwrap_or_default();
+    invalid(key, format!("unknown configuration key{hint}"))
 }
 
 /// Names the unit of a suggested key. Renaming `retention.hours=168` alone would keep records for 168 ms.
@@ -161,7 +164,7 @@ pub fn validate(configs: &TopicConfigs) -> Result<(), Rejection> {
         );
         return Err(invalid(DEDUP_KEY, reason));
     }
-    Ok(())
+    queues::check_delays(configs)
 }
 
 /// Longest name of a header used as idempotency key, in bytes.
@@ -185,21 +188,30 @@ fn millionths(value: &str) -> Option<u32> {
 /// Returns a value in its stored form: without spaces around it or its elements, and booleans in lower case.
 /// The value of an unknown key is not changed.
 pub fn normalize(key: &str, value: &str) -> Arc<str> {
-    let value = match row(key).map(|row| row.kind) {
-        Some(ConfigKind::Boolean) => value.trim().to_ascii_lowercase(),
-        Some(ConfigKind::Choice(_)) => value.split(',').map(str::trim).collect::<Vec<_>>().join(","),
-        Some(ConfigKind::Number { .. } | ConfigKind::Ratio) => value.trim().to_owned(),
-        Some(ConfigKind::DedupKey | ConfigKind::Text) | None => value.to_owned(),
-    };
-    value.into()
+    row(key).map_or(ConfigKind::Text, |row| row.kind).normalize(value)
 }
 
 impl ConfigKey {
     /// Checks whether `value` is valid for this key.
     pub fn check(&self, value: &str) -> Result<(), Rejection> {
-        let refused =
-            |expected: &dyn fmt::Display| Err(invalid(self.name, format!("'{value}' is not {expected}")));
-        match self.kind {
+        self.kind.check(self.name, value)
+    }
+}
+
+impl ConfigKind {
+    pub(crate) fn normalize(self, value: &str) -> Arc<str> {
+        let value = match self {
+            ConfigKind::Boolean => value.trim().to_ascii_lowercase(),
+            ConfigKind::Choice(_) => value.split(',').map(str::trim).collect::<Vec<_>>().join(","),
+            ConfigKind::Number { .. } | ConfigKind::Ratio => value.trim().to_owned(),
+            ConfigKind::DedupKey | ConfigKind::Text => value.to_owned(),
+        };
+        value.into()
+    }
+
+    pub(crate) fn check(self, key: &str, value: &str) -> Result<(), Rejection> {
+        let refused = |expected: &dyn fmt::Display| Err(invalid(key, format!("'{value}' is not {expected}")));
+        match self {
             ConfigKind::Number { min, max } => match value.parse::<i64>() {
                 Ok(n) if (min..=max).contains(&n) => Ok(()),
                 Ok(_) => refused(&format_args!("between {min} and {max}")),
@@ -219,14 +231,14 @@ impl ConfigKey {
                 _ => Ok(()),
             },
             ConfigKind::Text if value.len() > TEXT_MAX => {
-                Err(invalid(self.name, format!("the value is longer than {TEXT_MAX} bytes")))
+                Err(invalid(key, format!("the value is longer than {TEXT_MAX} bytes")))
             }
             ConfigKind::Text => Ok(()),
         }
     }
 }
 
-fn invalid(key: &str, reason: String) -> Rejection {
+pub(crate) fn invalid(key: &str, reason: String) -> Rejection {
     Rejection::InvalidConfig { key: key.to_owned(), reason }
 }
 
@@ -239,6 +251,8 @@ pub struct TopicSettings {
     /// The effective minimum, which is at most the number of replicas.
     pub min_insync_replicas: usize,
     pub unclean_leader_election: bool,
+    /// Whether `errors.deadletterqueue.group.enable` is set, and the topic is not compacted.
+    pub takes_dead_letters: bool,
 }
 
 impl TopicSettings {

@@ -15,7 +15,9 @@ use strandline_record::{CompactionConfig, DedupConfig, FlushMode, TimestampType}
 // Keys that other code refers to.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
 pub const COMPRESSION_TYPE: &str = "compression.type";
+pub const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 pub const DEDUP_KEY: &str = "dedup.key";
+pub const DELIVERY_DELAY_MAX_MS: &str = "delivery.delay.max.ms";
 pub const FLUSH: &str = "flush";
 pub const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
 pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
@@ -25,6 +27,7 @@ pub const RETENTION_BYTES: &str = "retention.bytes";
 pub const RETENTION_MS: &str = "retention.ms";
 pub const UNCLEAN_LEADER_ELECTION_ENABLE: &str = "unclean.leader.election.enable";
 
+const TEN_YEARS_MS: i64 = 3650 * 86_400_000;
 const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
 
 /// Every key that has an effect, in alphabetical order. The rows fill the settings in this order, so a row can
@@ -95,6 +98,20 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
                 compaction.delete_retention_ms = number(v);
             }
         }),
+    key(DELIVERY_DELAY_MAX_MS, V::V10, ConfigKind::Number { min: 0, max: TEN_YEARS_MS }, "0")
+        .doc(
+            "Longest time in milliseconds by which the header deliver-at may delay a record for share \
+            groups; 0: the header has no meaning. It is added to retention.ms. Must be set when the topic \
+            is created, and can then only be raised. Cannot be combined with compaction.",
+        )
+        .fill(|s, v| s.log.delay_max_ms = number(v)),
+    key(DEAD_LETTERS_ENABLE, V::V4, Boolean, "false")
+        .doc(
+            "Whether share groups may write dead letters to the topic, whose name must begin with dlq. \
+            for that. Cannot be combined with compaction.",
+        )
+        .optional()
+        .fill(|s, v| s.takes_dead_letters = v == "true" && s.log.compaction.is_none()),
     key(FLUSH, V::V1, Choice(&["ack", "interval", "os"]), "ack")
         .doc(
             "When records are made durable. ack: before they are acknowledged, on every in-sync \
@@ -227,7 +244,6 @@ pub const STORED_CONFIGS: &[ConfigKey] = &[
     key("compression.gzip.level", V::V2, between(-1, 9), "-1"),
     key("compression.lz4.level", V::V2, between(1, 17), "9"),
     key("compression.zstd.level", V::V2, between(-131_072, 22), "3"),
-    key("errors.deadletterqueue.group.enable", V::V4, Boolean, "false"),
     key("file.delete.delay.ms", V::V2, at_least(0), "60000").synonym("log.segment.delete.delay.ms"),
     key("flush.messages", V::V2, at_least(1), "9223372036854775807").synonym("log.flush.interval.messages"),
     key("follower.replication.throttled.replicas", V::V2, Text, "").list(),

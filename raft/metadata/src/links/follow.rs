@@ -5,9 +5,12 @@ use crate::access::{Acl, CredentialChange};
 use crate::command::Command;
 use crate::quotas::QuotaEntity;
 use crate::registry::{Scope, StoredSchema, Subject, Version};
+use crate::share::{GroupConfigs, SharePosition};
+use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strandline_record::TopicPartition;
 use uuid::Uuid;
 
 /// Number of schema ids that a promotion skips in each context, because the lost primary may have given them out.
@@ -38,6 +41,11 @@ pub enum LinkChange {
     Quota { entity: QuotaEntity, changes: BTreeMap<Arc<str>, Option<u64>> },
     /// Changes the registry whatever its modes say: all steps or none. The result must meet the registry's invariants.
     Schemas { steps: Vec<SchemaStep>, max_bytes: u64 },
+    /// Replaces all settings of a group.
+    GroupConfigs { group: Arc<str>, configs: GroupConfigs },
+    /// Like `ResetShareProgress`, for the partitions that `CopyOffsets` takes. `Outdated` also after a save,
+    /// and `GroupRunsHere` if a member subscribes to one of the topics. The group goes with its last progress.
+    ShareProgress { group: Arc<str>, changes: Vec<(TopicPartition, Option<SharePosition>)>, now_ms: i64 },
 }
 
 /// One change of a registry that follows another one. A schema exists as long as a version has it.
@@ -54,6 +62,21 @@ pub enum SchemaStep {
 }
 
 impl LinkChange {
+    /// The metadata version that the change needs.
+    pub fn since(&self) -> MetadataVersion {
+        match self {
+            Self::Notes { add, remove } => {
+                add.iter().chain(remove).map(LinkNote::since).fold(MetadataVersion::V8, Ord::max)
+            }
+            Self::Role(_)
+            | Self::Rules { .. }
+            | Self::Users(_)
+            | Self::Quota { .. }
+            | Self::Schemas { .. } => MetadataVersion::V8,
+            Self::GroupConfigs { .. } | Self::ShareProgress { .. } => MetadataVersion::V10,
+        }
+    }
+
     /// Returns the command of metadata version 7 that makes this change without a condition, if there is one.
     pub fn unconditional(self, link: &Arc<str>) -> Option<Command> {
         match self {
@@ -61,7 +84,9 @@ impl LinkChange {
             Self::Rules { add, remove } => Some(Command::AlterAcls { add, remove }),
             Self::Users(changes) => Some(Command::AlterCredentials { changes }),
             Self::Quota { entity, changes } => Some(Command::AlterQuotas { entity, changes }),
-            Self::Role(_) | Self::Schemas { .. } => None,
+            Self::Role(_) | Self::Schemas { .. } | Self::GroupConfigs { .. } | Self::ShareProgress { .. } => {
+                None
+            }
         }
     }
 }

@@ -77,6 +77,8 @@ pub enum LinkNote {
     /// A group's committed offsets on both sides when the link last compared them; -1 for none. `is_sent`: the link has
     /// written the one there.
     Offset { group: Arc<str>, partition: TopicPartition, there: Offset, here: Offset, is_sent: bool },
+    /// The settings of this group came from there. Needs metadata version 10.
+    GroupConfigs(Arc<str>),
 }
 
 /// Keys of [`Links`] that changed. A change of a topic's state also names its partitions in `Delta::partitions`, and
@@ -204,6 +206,7 @@ impl LinkNote {
             | Self::SkippedIds { .. }
             | Self::Missed { .. }
             | Self::Offset { .. } => MetadataVersion::V8,
+            Self::GroupConfigs(_) => MetadataVersion::V10,
         }
     }
 
@@ -219,7 +222,7 @@ impl LinkNote {
             LinkNote::Context(context) | LinkNote::SkippedIds { context, .. } => {
                 Subject::new(context.clone(), "").check_scope().map_err(Rejection::Invalid)
             }
-            LinkNote::Offset { group, .. } => {
+            LinkNote::Offset { group, .. } | LinkNote::GroupConfigs(group) => {
                 crate::machine::check_group_id(group).map_err(Rejection::InvalidName)
             }
             LinkNote::Role(_) | LinkNote::Missed { .. } => Ok(()),
@@ -229,10 +232,11 @@ impl LinkNote {
 }
 
 impl Image {
-    /// Whether the group has members of either protocol, or pending offsets of a transaction.
+    /// Whether the group has members of any protocol, or pending offsets of a transaction.
     pub fn is_group_in_use(&self, id: &Arc<str>) -> bool {
         self.groups.get(id).is_some_and(|group| !group.members.is_empty())
             || self.consumer_groups.get(id).is_some_and(|group| !group.members.is_empty())
+            || self.share_group(id).is_some_and(|group| !group.members.is_empty())
             || self.transactions.pending_offsets(id).next().is_some()
     }
 

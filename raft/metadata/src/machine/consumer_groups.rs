@@ -23,6 +23,7 @@ pub(super) fn alter(
     delta: &mut Delta,
 ) -> Applied {
     groups::check_group_id(id).map_err(Rejection::InvalidName)?;
+    image.check_not_share_group(id)?;
     if image.groups.get(id).is_some_and(|classic| !classic.members.is_empty()) {
         return Err(Rejection::OtherGroupProtocol);
     }

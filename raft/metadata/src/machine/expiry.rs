@@ -7,7 +7,7 @@
 //!   with members                 the last commit, and only for topics to which no member subscribes
 //! ```
 //! A group without members and offsets is removed too. An offset that an open transaction is about to replace stays,
-//! and so does its group.
+//! and so does its group. `share::expire` has the rules for share groups.
 
 use super::store::Applied;
 use crate::command::Response;
@@ -64,6 +64,7 @@ pub(super) fn expire(
         image.empty_since.remove_mut(&group);
         delta.groups.insert(group);
     }
+    super::share::expire(image, until, delta);
     super::links::expire_groups(image, until, delta);
     Ok(Response::Done)
 }

@@ -17,10 +17,10 @@ use strandline_record::Generation;
 
 /// Longest group id, in bytes.
 pub const MAX_GROUP_ID_BYTES: usize = 1024;
-/// Most groups of both protocols together that have or had members.
+/// Most groups of all types together that have or had members.
 pub const MAX_GROUPS: usize = 100_000;
 
-/// Most memory that groups of both protocols may use on every node (`Image::group_bytes`), from metadata version 4 on.
+/// Most memory that groups of all types may use on every node (`Image::group_bytes`), from metadata version 4 on.
 pub const MAX_GROUP_BYTES: u64 = 256 << 20;
 /// Further memory for assignments: existing groups must still complete their rebalances when new ones are refused.
 pub const ASSIGNMENT_RESERVE_BYTES: u64 = 128 << 20;
@@ -34,6 +34,7 @@ pub(super) fn put_generation(
     delta: &mut Delta,
 ) -> Applied {
     check_group_id(id).map_err(Rejection::InvalidName)?;
+    image.check_not_share_group(id)?;
     let other = image.consumer_groups.get(id);
     if other.is_some_and(|group| !group.members.is_empty()) {
         return Err(Rejection::OtherGroupProtocol);
@@ -121,6 +122,9 @@ pub(super) fn delete(
     order: Option<&ProposalOrder>,
     delta: &mut Delta,
 ) -> Applied {
+    if image.share_groups.contains_key(id) {
+        return super::share::delete(image, id, delta);
+    }
     let group = image.groups.get(id);
     let consumers = image.consumer_groups.get(id);
     let pending: BTreeSet<_> = image.transactions.pending_offsets(id).map(|(tp, _)| tp).collect();
@@ -168,8 +172,10 @@ fn put_group(image: &mut Image, id: &Arc<str>, group: Group, delta: &mut Delta) 
 
 /// Checks the limit on the number of groups, if this group is new.
 pub(super) fn check_capacity(image: &Image, id: &Arc<str>) -> Result<(), Rejection> {
-    let is_known = image.groups.get(id).is_some() || image.consumer_groups.get(id).is_some();
-    let groups = image.groups.size() + image.consumer_groups.size();
+    let is_known = image.groups.get(id).is_some()
+        || image.consumer_groups.get(id).is_some()
+        || image.share_group(id).is_some();
+    let groups = image.groups.size() + image.consumer_groups.size() + image.share_groups.size();
     if is_known || groups < MAX_GROUPS || image.metadata_version < MetadataVersion::V2 {
         return Ok(());
     }

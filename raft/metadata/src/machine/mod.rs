@@ -8,6 +8,7 @@
 //!   election    ElectLeader  RecoverPartition  ReplicaDamaged, and "elect" itself
 //!   groups      PutGeneration  PutAssignment  ReplaceMember  DeleteGroup
 //!   consumer_groups  AlterConsumerGroup
+//!   share       AlterGroupConfigs  AlterShareGroup  SaveShareProgress  ResetShareProgress
 //!   offsets     CommitOffsets  DeleteOffsets
 //!   expiry      ExpireOffsets
 //!   quotas      AlterQuotas
@@ -48,6 +49,7 @@ mod partitions;
 mod quotas;
 mod registry;
 mod replication;
+mod share;
 mod store;
 mod topics;
 mod transactions;
@@ -60,8 +62,8 @@ pub use topics::{MAX_TOPIC_NAME_BYTES, MAX_TOPIC_PARTITIONS, altered_configs, ch
 pub use transactions::fence_all_producers;
 
 use crate::command::{Command, ProposalOrder, Rejection, Response};
-use crate::configs::MIN_INSYNC_LIMITED_SINCE;
-use crate::image::{Delta, Image};
+use crate::configs::{MIN_INSYNC_LIMITED_SINCE, check_dead_letters};
+use crate::image::{Delta, Image, TopicConfigs};
 use crate::version::MetadataVersion;
 use store::Applied;
 use transactions::Sender;
@@ -129,6 +131,7 @@ fn decide(
         Command::SetDraining { id, draining } => brokers::set_draining(image, *id, *draining, delta),
         Command::UnregisterBroker { id } => brokers::unregister(image, index, *id, delta),
         Command::CreateTopic { id, name, assignments, configs, now_ms } => {
+            check_dead_letters(image.metadata_version, &TopicConfigs::new(), configs)?;
             topics::create(image, *id, name, assignments, configs, *now_ms, delta)
         }
         Command::DeleteTopic { id } => topics::delete(image, *id, delta),
@@ -269,6 +272,16 @@ fn decide(
             Ok(Response::Done)
         }
         Command::AgeTransactions { ages } => transactions::store_ages(image, ages, delta),
+        Command::AlterGroupConfigs { group, set, unset } => {
+            share::alter_configs(image, group, set, unset, delta)
+        }
+        Command::AlterShareGroup { group, expected, change } => {
+            share::alter_group(image, group, *expected, change, delta)
+        }
+        Command::SaveShareProgress { saves, now_ms } => share::save(image, saves, *now_ms, delta),
+        Command::ResetShareProgress { group, changes, seen, now_ms } => {
+            share::reset(image, group, changes, *seen, *now_ms, delta)
+        }
         Command::Batch(_) | Command::Ordered { .. } => {
             Err(Rejection::Invalid("commands are nested too deeply".to_owned()))
         }

@@ -42,6 +42,7 @@ pub(super) fn commit(
     delta: &mut Delta,
 ) -> Applied {
     groups::check_group_id(id).map_err(Rejection::InvalidName)?;
+    image.check_not_share_group(id)?;
     if let Some(group) = image.consumer_groups.get(id) {
         check_consumer(group, member)?;
     } else {

@@ -38,6 +38,9 @@ pub(super) fn check(image: &Image, order: &ProposalOrder, command: &Command) -> 
         Command::DeleteOffsets { group, partitions } => {
             newest(&mut partitions.iter().filter_map(|tp| Some(image.committed_offset(group, *tp)?.origin)))
         }
+        Command::DeleteGroup { group } if image.share_groups.contains_key(group) => {
+            image.progress.of_group(group).map(|(_, one)| one.reset).max().filter(|at| *at > order.seen)
+        }
         Command::DeleteGroup { group } => {
             newest(&mut image.group_offsets(group).map(|(_, offset)| offset.origin))
         }

@@ -1,7 +1,7 @@
 //! CreateTopic, DeleteTopic, AddPartitions, AlterTopicConfigs.
 
 use super::store::{Applied, put_partition};
-use super::{election, links, partitions, replication, transactions};
+use super::{election, links, partitions, replication, share, transactions};
 use crate::command::{Rejection, Response};
 use crate::configs;
 use crate::image::{Delta, Image, Partition, Topic, TopicConfigs};
@@ -66,7 +66,7 @@ pub(super) fn create(
     Ok(Response::TopicCreated { id })
 }
 
-/// Deletes a topic with its partitions and every group's committed offsets for them. Transactions go on without it.
+/// Deletes a topic with its partitions and every group's offsets or progress in them. Transactions go on without it.
 pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Applied {
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     for number in 0..topic.partitions {
@@ -75,6 +75,7 @@ pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Appli
         image.former_members.remove_mut(&tp);
         image.new_replicas.remove_mut(&tp);
         image.given_up.remove_mut(&tp);
+        share::remove_partition(image, tp, delta);
         delta.partitions.insert(tp);
     }
     let offsets: Vec<_> = image.offsets.keys().filter(|(_, tp)| tp.topic == id).cloned().collect();
@@ -114,6 +115,7 @@ pub(super) fn add_partitions(
     let partitions = expected + count(assignments.len());
     put_topic(image, Topic { partitions, ..Topic::clone(&topic) }, delta);
     put_new_partitions(image, id, expected, assignments, delta);
+    share::add_partitions(image, id, expected..partitions, delta);
     Ok(Response::Done)
 }
 
@@ -130,6 +132,9 @@ pub(super) fn alter_configs(
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     let next = altered_configs(&topic.configs, set, unset)?;
     check_supported(image, set, unset)?;
+    if !image.links.pulls(id) {
+        configs::check_dead_letters(image.metadata_version, &topic.configs, &next)?;
+    }
     put_topic(image, Topic { configs: next, ..Topic::clone(&topic) }, delta);
     if let Some(inherited) = image.inherited_configs.get(&id) {
         let is_named = |key: &&Arc<str>| set.contains_key(*key) || unset.contains(*key);
@@ -253,6 +258,7 @@ pub fn altered_configs(
     next.extend(set.iter().map(|(k, v)| (k.clone(), v.clone())));
     crate::configs::validate(&next)?;
     check_flush_change(configs, &next)?;
+    crate::configs::check_delay_change(configs, &next)?;
     Ok(next)
 }
 

@@ -1,11 +1,11 @@
 //! FollowLink, and the rules that change a link's role.
 
-use super::{alter_notes, check_seen, schemas, set_note};
+use super::{alter_notes, check_seen, groups, schemas, set_note};
 use crate::command::Response;
 use crate::image::{Delta, Image};
 use crate::links::{Link, LinkChange, LinkNote, LinkRole, LinkState, LinkTopicChange, Links};
 use crate::machine::store::Applied;
-use crate::machine::{access, quotas};
+use crate::machine::{access, quotas, share};
 use std::sync::Arc;
 
 pub(in crate::machine) fn follow(
@@ -26,6 +26,14 @@ pub(in crate::machine) fn follow(
         LinkChange::Rules { add, remove } => access::alter_acls(image, add, remove, None, delta),
         LinkChange::Users(changes) => access::alter_credentials(image, changes, None, delta),
         LinkChange::Quota { entity, changes } => quotas::alter(image, entity, changes, delta),
+        LinkChange::GroupConfigs { group, configs } => {
+            let present = image.group_configs.get(group).into_iter().flat_map(|present| present.keys());
+            let unset = present.filter(|key| !configs.contains_key(*key)).cloned().collect();
+            share::alter_configs(image, group, configs, &unset, delta)
+        }
+        LinkChange::ShareProgress { group, changes, now_ms } => {
+            groups::copy_progress(image, (link, group), changes, seen, *now_ms, delta)
+        }
         LinkChange::Schemas { steps, max_bytes } => {
             schemas::copy(image, link, steps, seen, *max_bytes, delta)
         }

@@ -1,11 +1,11 @@
-//! SetLinkGroups and CopyOffsets.
+//! SetLinkGroups, CopyOffsets, and the copies of progress.
 
 use super::{check_count, check_seen};
 use crate::command::{Rejection, Response};
 use crate::image::{CommitOrigin, CommittedOffset, Delta, Image};
 use crate::links::LinkRejection;
 use crate::machine::store::Applied;
-use crate::machine::{MAX_GROUPS, check_group_id, offsets};
+use crate::machine::{MAX_GROUPS, check_group_id, offsets, share};
 use std::sync::Arc;
 use strandline_record::TopicPartition;
 
@@ -49,13 +49,9 @@ pub(in crate::machine) fn copy_offsets(
     if image.links.runs_here(link, group) || image.is_group_in_use(group) {
         return Err(LinkRejection::GroupRunsHere(group.clone()).into());
     }
-    let is_shared =
-        |tp: &TopicPartition| image.partitions.contains_key(tp) && image.links.shares_offsets(link, tp.topic);
-    let shared: Vec<_> = copied.iter().filter(|(tp, _)| is_shared(tp)).cloned().collect();
-    for (tp, _) in &shared {
-        check_seen(image.links.topic(tp.topic).map_or(0, |topic| topic.changed), seen)?;
-        check_seen(image.committed_offset(group, *tp).map_or(0, |offset| offset.origin.index), seen)?;
-    }
+    let changed = |tp| image.committed_offset(group, tp).map_or(0, |offset| offset.origin.index);
+    let shared = select_shared(image, link, copied, seen, changed)?;
+    image.check_not_share_group(group)?;
     offsets::check_offsets(image.metadata_version, &shared)?;
     offsets::check_capacity(image, group, &shared)?;
     let group = image.intern_group_id(group);
@@ -67,11 +63,52 @@ pub(in crate::machine) fn copy_offsets(
     Ok(Response::Done)
 }
 
+pub(super) fn copy_progress(
+    image: &mut Image,
+    (link, group): (&Arc<str>, &Arc<str>),
+    copied: &share::Positions,
+    seen: u64,
+    now_ms: i64,
+    delta: &mut Delta,
+) -> Applied {
+    let changed = |tp| image.share_progress(group, tp).map_or(0, |progress| progress.changed);
+    let shared = select_shared(image, link, copied, seen, changed)?;
+    let mut topics = shared.iter().filter_map(|(tp, _)| image.topics.get(&tp.topic));
+    if image.share_group(group).is_some_and(|here| topics.any(|topic| here.subscribes_to(&topic.name))) {
+        return Err(LinkRejection::GroupRunsHere(group.clone()).into());
+    }
+    if !shared.is_empty() {
+        share::set_positions(image, group, &shared, now_ms, true, delta)?;
+        share::remove_if_unused(image, group, delta);
+    }
+    Ok(Response::Done)
+}
+
+/// Returns the items of the partitions that the link exchanges, unless one has changed after `seen`.
+/// `changed` gives the Raft index of the group's last change in a partition.
+fn select_shared<T: Clone>(
+    image: &Image,
+    link: &str,
+    copied: &[(TopicPartition, T)],
+    seen: u64,
+    changed: impl Fn(TopicPartition) -> u64,
+) -> Result<Vec<(TopicPartition, T)>, Rejection> {
+    let is_shared =
+        |tp: &TopicPartition| image.partitions.contains_key(tp) && image.links.shares_offsets(link, tp.topic);
+    let shared: Vec<_> = copied.iter().filter(|(tp, _)| is_shared(tp)).cloned().collect();
+    for (tp, _) in &shared {
+        check_seen(image.links.topic(tp.topic).map_or(0, |topic| topic.changed), seen)?;
+        check_seen(changed(*tp), seen)?;
+    }
+    Ok(shared)
+}
+
 /// Forgets groups that came here at index `until` or before, and of which nothing is left.
 pub(in crate::machine) fn expire_groups(image: &mut Image, until: u64, delta: &mut Delta) {
     let exists = |group: &Arc<str>| {
         image.groups.contains_key(group)
             || image.consumer_groups.contains_key(group)
+            || image.share_groups.contains_key(group)
             || image.group_offsets(group).next().is_some()
             || image.is_group_in_use(group)
     };

@@ -5,7 +5,7 @@ use crate::command::{Rejection, Response};
 use crate::image::{CommittedOffset, Delta, Image};
 use crate::links::Rewind;
 use crate::machine::store::{Applied, find_partition, put_partition, stale};
-use crate::machine::{election, offsets, transactions};
+use crate::machine::{election, offsets, share, transactions};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 
 pub(in crate::machine) fn rewind(
@@ -34,6 +34,7 @@ pub(in crate::machine) fn rewind(
     let linked = image.links.topic(tp.topic).cloned();
     topics::put(image, tp.topic, linked.as_deref(), delta);
     lower_committed_offsets(image, tp, offset, delta);
+    share::cut(image, tp, offset, delta);
     transactions::lower_pending(image, tp, offset, delta);
     Ok(Response::Partition(put_partition(image, tp, partition, delta)))
 }

@@ -39,6 +39,7 @@ pub(in crate::machine) fn add_offsets(
         }
     }
     groups::check_group_id(group).map_err(Rejection::InvalidName)?;
+    image.check_not_share_group(group)?;
     if let Some(member) = member {
         offsets::check_member(image, group, member, offsets)?;
     }
