@@ -105,6 +105,8 @@ impl Controller {
         }
         settings.extend(new.configs.iter().map(|(k, v)| (Arc::from(k.as_str()), topic_value(k, v))));
         configs::validate(&settings).map_err(ServeError::Rejected)?;
+        configs::check_dead_letters(image.metadata_version, &TopicConfigs::new(), &settings)
+            .map_err(ServeError::Rejected)?;
         check_own_minimum(&image, &settings, intended)?;
         if image.topic_by_name(&new.name).is_some() {
             return Err(ServeError::Rejected(Rejection::TopicExists(new.name.as_str().into())));
@@ -240,7 +242,7 @@ impl Controller {
             }
         }
         switching::check_topic(&image, topic)?;
-        check_alteration(known, &set, &unset)?;
+        check_alteration(image.metadata_version, known, &set, &unset)?;
         check_own_minimum(&image, &set, replication)?;
         if validate_only {
             return Ok(());
@@ -525,12 +527,13 @@ fn check_own_minimum(image: &Image, set: &TopicConfigs, replicas: usize) -> Resu
 
 /// Checks a change with the same rules as `apply`.
 fn check_alteration(
+    version: MetadataVersion,
     topic: &Topic,
     set: &BTreeMap<Arc<str>, Arc<str>>,
     unset: &BTreeSet<Arc<str>>,
 ) -> Result<(), ServeError> {
     strandline_metadata::machine::altered_configs(&topic.configs, set, unset)
-        .map(|_| ())
+        .and_then(|next| configs::check_dead_letters(version, &topic.configs, &next))
         .map_err(ServeError::Rejected)
 }
 
