@@ -3,8 +3,8 @@
 use strandline_record::BrokerId;
 use uuid::Uuid;
 
-/// Largest decompressed size of a batch in a log with compaction or deduplication, in bytes. Larger batches
-/// cannot be decoded there.
+/// Largest decompressed size of a batch in a log with compaction, deduplication or delays, in bytes. Larger
+/// batches cannot be decoded there.
 pub(crate) const KEYED_DECOMPRESSED_MAX: usize = 64 << 20;
 
 /// Where appended bytes become durable with `flush=ack`.

@@ -26,6 +26,7 @@ mod config;
 mod dedup;
 mod deletion;
 pub mod disk;
+mod due;
 mod epochs;
 mod error;
 mod files;
@@ -59,6 +60,7 @@ pub use compaction::CompactionStats;
 pub use config::{CommitMode, StoreConfig};
 pub use dedup::{DedupStats, DuplicateRecord};
 pub use deletion::{Deletion, RecordSpan, RetentionRule};
+pub use due::DueScan;
 pub use error::{AppendError, BindError, LogError, OpenError, ReadError};
 pub use high_watermarks::KnownHighWatermark;
 pub use log::{

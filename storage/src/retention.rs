@@ -92,8 +92,13 @@ impl Inner {
         }
     }
 
+    /// Age at which records expire. A delayed record gets the whole of `retention.ms` after its delivery time.
+    fn retention_ms(&self) -> Option<i64> {
+        self.config.retention_ms.map(|retention_ms| retention_ms.saturating_add(self.config.delay_max_ms))
+    }
+
     fn has_expired(&self, segment: &Segment, ages: Option<Ages>) -> bool {
-        let limits = self.config.retention_ms.zip(ages);
+        let limits = self.retention_ms().zip(ages);
         limits.is_some_and(|(retention_ms, ages)| ages.of(segment) > retention_ms)
     }
 

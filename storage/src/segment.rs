@@ -109,9 +109,15 @@ pub fn keys_name(base: Offset, number: u64) -> String {
     format!("{:020}-{number:08}.keys", base.get())
 }
 
+/// The name of the file with the delivery times of a segment's records.
+pub fn due_name(base: Offset, number: u64) -> String {
+    format!("{:020}-{number:08}.due", base.get())
+}
+
 /// Parses the name of a segment file or of one that belongs to it into base offset and number.
 pub fn parse_segment_name(name: &str) -> Option<(Offset, u64)> {
-    let (stem, _) = name.rsplit_once('.').filter(|(_, kind)| ["log", "index", "keys"].contains(kind))?;
+    let (stem, _) =
+        name.rsplit_once('.').filter(|(_, kind)| ["log", "index", "keys", "due"].contains(kind))?;
     let (base, number) = stem.split_once('-')?;
     if base.len() != 20 || number.len() < 8 || number.len() > 8 && number.starts_with('0') {
         return None;

@@ -10,6 +10,7 @@ mod crash_points;
 mod damage;
 mod dedup;
 mod dedup_model;
+mod delays;
 mod disk_contract;
 mod disk_power_loss;
 mod faults;

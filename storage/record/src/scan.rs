@@ -12,6 +12,7 @@ use crate::{Offset, varint};
 pub struct ScannedRecord<'a> {
     pub offset: Offset,
     pub key: Option<&'a [u8]>,
+    pub(crate) timestamp_delta: i64,
     /// The rest of the record, from the value's length on.
     fields: &'a [u8],
 }
@@ -20,17 +21,14 @@ impl<'a> ScannedRecord<'a> {
     /// Returns the value of the first header with this name; `None` if there is no such header, it has no
     /// value, or the record is malformed.
     pub fn header(&self, name: &[u8]) -> Option<&'a [u8]> {
+        self.headers().find(|(key, _)| *key == name)?.1
+    }
+
+    /// Iterates over the names and values of the headers, up to the first malformed one.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let mut fields = self.fields;
-        take(&mut fields)?;
-        let headers = varint::take_i32(&mut fields)?;
-        for _ in 0..headers {
-            let key = take(&mut fields)??;
-            let value = take(&mut fields)?;
-            if key == name {
-                return value;
-            }
-        }
-        None
+        let count = take(&mut fields).and_then(|_| varint::take_i32(&mut fields)).unwrap_or(0);
+        (0..count).map_while(move |_| Some((take(&mut fields)??, take(&mut fields)?)))
     }
 }
 
@@ -75,14 +73,14 @@ impl<'a> RecordScan<'a> {
         let length = usize::try_from(varint::take_i32(&mut self.records)?).ok()?;
         let (body, rest) = self.records.split_at_checked(length)?;
         let (_attributes, mut fields) = body.split_first()?;
-        varint::take_i64(&mut fields)?;
+        let timestamp_delta = varint::take_i64(&mut fields)?;
         let delta = varint::take_i32(&mut fields)?;
         if delta <= self.last_delta || delta > self.end_delta {
             return None;
         }
         let key = take(&mut fields)?;
         (self.records, self.last_delta) = (rest, delta);
-        Some(ScannedRecord { offset: self.base.plus(i64::from(delta)), key, fields })
+        Some(ScannedRecord { offset: self.base.plus(i64::from(delta)), key, timestamp_delta, fields })
     }
 }
 

@@ -85,6 +85,9 @@ pub struct LogConfig {
     /// Set with `dedup.key`: of several records with the same key within a time window, only the first is
     /// appended.
     pub dedup: Option<DedupConfig>,
+    /// Longest delay of a record by its header `deliver-at`; with 0 the header has no meaning
+    /// (`delivery.delay.max.ms`). The log adds it to `retention_ms`.
+    pub delay_max_ms: i64,
     /// Largest batch that a producer may write, header included (`max.message.bytes`).
     pub max_message_bytes: usize,
     pub flush: FlushMode,
@@ -107,6 +110,7 @@ impl Default for LogConfig {
             retention_bytes: None,
             compaction: None,
             dedup: None,
+            delay_max_ms: 0,
             max_message_bytes: i32::MAX as usize,
             flush: FlushMode::Ack,
             flush_interval: Duration::from_secs(1),

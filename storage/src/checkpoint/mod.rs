@@ -30,7 +30,9 @@ use crate::journal::JournalPosition;
 use crate::log::{Health, Inner, LogRecord, PartitionLog, open_segment, segment_path};
 use crate::page_cache::{ColdRange, KeptPages};
 use crate::reclaim;
-use crate::segment::{LOGS, ORPHANED, Segment, index_name, keys_name, log_dir, log_dir_name, segment_name};
+use crate::segment::{
+    LOGS, ORPHANED, Segment, due_name, index_name, keys_name, log_dir, log_dir_name, segment_name,
+};
 use crate::shared::{Garbage, Shared};
 use crate::worker::Worker;
 use std::io;
@@ -338,12 +340,13 @@ fn remove(shared: &Shared, garbage: Garbage) {
             let dir = log_dir(&shared.root, tp);
             let index = shared.disk.remove_file(&dir.join(index_name(base, number)));
             let keys = shared.disk.remove_file(&dir.join(keys_name(base, number)));
+            let due = shared.disk.remove_file(&dir.join(due_name(base, number)));
             // A checkpoint or a read that began before the log dropped this file may have opened it again, and a read may
             // do so until the name is gone. Its space is free only once it is closed.
             shared.files.forget(&(tp, number));
             let log = reclaim::remove_file(shared, &dir.join(segment_name(base, number)));
             shared.files.forget(&(tp, number));
-            ignore_missing(index).and(ignore_missing(keys)).and(ignore_missing(log))
+            ignore_missing(index).and(ignore_missing(keys)).and(ignore_missing(due)).and(ignore_missing(log))
         }
         Garbage::Log { tp } => ignore_missing(shared.remove_log_dir(tp)),
         Garbage::Quarantine { tp } => shared.if_absent(tp, || shared.quarantine(&log_dir_name(tp))),

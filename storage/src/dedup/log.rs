@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use strandline_record::{
-    BatchBuilder, BatchHeader, DecodeLimits, DedupConfig, InvalidRecord, Offset, batch_without_records,
+    BatchBuilder, BatchHeader, DecodeLimits, DedupConfig, Offset, batch_without_records,
     decode_verified_batch,
 };
 
@@ -276,7 +276,7 @@ impl PartitionLog {
         header: BatchHeader,
         bytes: Bytes,
         keys: &[(i32, Hash)],
-        refused: Vec<InvalidRecord>,
+        refused: Option<AppendError>,
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
         let base = inner.end;
@@ -316,10 +316,10 @@ impl PartitionLog {
             checked?;
         }
         let dedup = inner.dedup.current.as_mut().expect("it was just there");
-        if !refused.is_empty() {
+        if let Some(refusal) = refused {
             let known = keys.iter().filter(|(_, hash)| dedup.index.find(*hash).is_some()).count();
             if known as i64 != i64::from(header.count()) {
-                return Err(AppendError::InvalidRecords(refused));
+                return Err(refusal);
             }
         }
         dedup.index.warm(keys.iter().map(|(_, hash)| *hash));

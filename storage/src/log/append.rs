@@ -10,17 +10,17 @@ use crate::journal::Op;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{
-    BatchError, BatchHeader, BatchIter, BatchLimits, InvalidRecord, LeaderEpoch, Offset, ProducerStamp,
-    RecordRules, RecordsError, SchemaIdJudge, TimestampType, check_records, check_records_and_schema_ids,
-    filler_batch, stamp_log_append_time, validate_batch, write_base_offset, write_leader_epoch,
-    write_max_timestamp,
+    BatchError, BatchHeader, BatchIter, BatchLimits, DecodeLimits, DelayCheck, InvalidRecord, LeaderEpoch,
+    Offset, ProducerStamp, RecordRules, RecordsError, SchemaIdJudge, TimestampType, check_records,
+    check_records_and_schema_ids, decode_verified_batch, filler_batch, stamp_log_append_time, validate_batch,
+    write_base_offset, write_leader_epoch, write_max_timestamp,
 };
 
 /// Largest batch accepted from a leader: the largest that the format allows.
 pub(super) const FOLLOWER_BATCH_MAX: usize = i32::MAX as usize;
 
 /// Largest decompressed size of a producer's batch; the SDK's consumers read no larger one.
-pub(super) const DECOMPRESSED_MAX: usize = 256 << 20;
+pub(crate) const DECOMPRESSED_MAX: usize = 256 << 20;
 /// Largest offset range of one write, because indexes and journal entries store offsets relative to the
 /// first.
 pub(super) const SPAN_MAX: i64 = i32::MAX as i64;
@@ -35,6 +35,8 @@ pub struct CheckedBatches {
     /// Records with a wrong schema id. Their batch is never appended, but if it is a retry, it gets the answer of
     /// its first copy: the rules may have changed since that was accepted.
     refused: Vec<InvalidRecord>,
+    /// Set if the topic has delays. A retry passes this check too: the first leader may have had another time.
+    delays: Option<DelayCheck>,
 }
 
 impl CheckedBatches {
@@ -148,16 +150,20 @@ impl PartitionLog {
         batches: &Bytes,
         mut judge: Option<&mut dyn SchemaIdJudge>,
     ) -> Result<CheckedBatches, AppendError> {
-        let (max_message_bytes, compacted) = {
+        let (max_message_bytes, compacted, mut delays) = {
             let inner = self.lock();
             inner.usable()?;
-            (inner.config.max_message_bytes, inner.config.compaction.is_some())
+            let config = &inner.config;
+            let delays = (config.delay_max_ms > 0)
+                .then(|| DelayCheck::new(config.delay_max_ms, config.message_timestamp_type));
+            (config.max_message_bytes, config.compaction.is_some(), delays)
         };
         self.shared.admit(batches.len())?;
         let headers = validate(batches, BatchLimits::producer(max_message_bytes))?;
         check_one_transaction(&headers)?;
+        let is_decoded = compacted || delays.is_some();
         let rules = RecordRules {
-            max_decompressed_bytes: if compacted { KEYED_DECOMPRESSED_MAX } else { DECOMPRESSED_MAX },
+            max_decompressed_bytes: if is_decoded { KEYED_DECOMPRESSED_MAX } else { DECOMPRESSED_MAX },
             keys_required: compacted,
         };
         let mut max_timestamps = Vec::with_capacity(headers.len());
@@ -179,8 +185,12 @@ impl PartitionLog {
                 RecordsError::Invalid(records) => AppendError::InvalidRecords(records),
             })?;
             max_timestamps.push(facts.max_timestamp);
+            if let Some(delays) = &mut delays {
+                let limits = DecodeLimits { max_decompressed_bytes: rules.max_decompressed_bytes };
+                delays.read(&decode_verified_batch(batch, limits).map_err(rejected)?);
+            }
         }
-        Ok(CheckedBatches { bytes: batches.clone(), headers, max_timestamps, refused })
+        Ok(CheckedBatches { bytes: batches.clone(), headers, max_timestamps, refused, delays })
     }
 
     /// Appends producer batches as the leader of `epoch`: assigns offsets and epoch, and caches the resulting
@@ -197,7 +207,13 @@ impl PartitionLog {
         epoch: LeaderEpoch,
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
-        let CheckedBatches { bytes: batches, mut headers, max_timestamps, refused } = checked;
+        let CheckedBatches { bytes: batches, mut headers, max_timestamps, refused, delays } = checked;
+        let mistimed = delays.map(|delays| delays.refused(now_ms)).filter(|records| !records.is_empty());
+        let refused = if refused.is_empty() {
+            mistimed.map(AppendError::InvalidDeliveryTimes)
+        } else {
+            Some(AppendError::InvalidRecords(refused))
+        };
         let (timestamp_type, dedup) = {
             let inner = self.lock();
             inner.usable()?;
@@ -262,8 +278,8 @@ impl PartitionLog {
             let checked = inner.load(&self.shared, self.tp).map(|loaded| loaded.producers.check(&headers));
             checked.map_err(|fault| self.append_error(&mut inner, fault))??;
         }
-        if !refused.is_empty() {
-            return Err(AppendError::InvalidRecords(refused));
+        if let Some(refusal) = refused {
+            return Err(refusal);
         }
         self.write_batches(&mut inner, &bytes, &headers, now_ms, &[], true)?;
         drop(inner);

@@ -23,6 +23,7 @@ mod truncate;
 
 use crate::cache::TailCache;
 use crate::dedup::DedupRule;
+use crate::due::SavedTimes;
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, LogError, ReadError};
 use crate::index::SparseIndex;
@@ -41,9 +42,11 @@ use std::sync::atomic::AtomicBool;
 use strandline_record::{FlushMode, LeaderEpoch, LogConfig, Offset, TopicPartition};
 
 pub use aborted::BatchesAndAborted;
+pub(crate) use append::DECOMPRESSED_MAX;
 pub use append::{AppendOutcome, CheckedBatches};
 pub(crate) use doubt::Doubt;
 pub use read::ReadBatches;
+pub(crate) use read::{ATTEMPTS, kept_changing};
 pub use restore::{BackupBatches, CheckedBackup};
 pub(crate) use state::{
     LeftOver, StorageFault, closed_index, index_path, open_segment, read_fault, segment_path, store_index,
@@ -182,6 +185,8 @@ pub(crate) struct Inner {
     pub loaded: Option<AppendState>,
     /// Idempotency keys (`dedup.key`).
     pub dedup: DedupRule,
+    /// Delivery times (`delivery.delay.max.ms`).
+    pub saved_times: SavedTimes,
     pub cache: TailCache,
     /// Numbers of the files that have unsynced bytes.
     pub dirty: BTreeSet<u64>,
@@ -251,6 +256,7 @@ impl PartitionLog {
             uncopied: None,
             loaded: None,
             dedup,
+            saved_times: SavedTimes::default(),
             cache: TailCache::default(),
             dirty: BTreeSet::new(),
             new_names: false,

@@ -22,10 +22,10 @@ const READ_BYTES_MIN: usize = 16 << 10;
 /// Largest read, except for a single batch.
 const READ_BYTES_MAX: usize = 64 << 20;
 /// Number of times a read is started when truncation or retention interferes with it.
-pub(super) const ATTEMPTS: usize = 4;
+pub(crate) const ATTEMPTS: usize = 4;
 
 /// The error after [`ATTEMPTS`] attempts.
-pub(super) fn kept_changing() -> ReadError {
+pub(crate) fn kept_changing() -> ReadError {
     ReadError::Failed("the log kept changing during the read; try again".to_owned())
 }
 

@@ -251,6 +251,7 @@ impl Inner {
         self.damaged = self.damaged.map(|from| from.min(end));
         self.compacted_to = self.compacted_to.min(end);
         self.restored.end = self.restored.end.min(end);
+        self.check_times_from(end);
         self.transactions.first = self.transactions.first.filter(|first| *first < end);
         self.transactions.decided_to = self.transactions.decided_to.min(end);
     }

@@ -9,7 +9,8 @@ use crate::journal::reader::JournalScan;
 use crate::log::{LogRecord, PartitionLog, StorageFault};
 use crate::numbers;
 use crate::segment::{
-    LOGS, index_name, keys_name, log_dir, log_dir_name, parse_log_dir, parse_segment_name, segment_name,
+    LOGS, due_name, index_name, keys_name, log_dir, log_dir_name, parse_log_dir, parse_segment_name,
+    segment_name,
 };
 use crate::shared::{Garbage, Shared};
 use crate::volumes;
@@ -27,6 +28,7 @@ pub(super) struct LogFiles {
     /// Lengths of the segments.
     pub(super) segments: BTreeMap<(u64, Offset), u64>,
     pub(super) indexes: BTreeSet<(u64, Offset)>,
+    /// Segments with a file of idempotency keys or of delivery times.
     pub(super) keys: BTreeSet<(u64, Offset)>,
 }
 
@@ -257,8 +259,12 @@ impl Replay<'_> {
         Ok(())
     }
 
+    /// Removes the idempotency keys and the delivery times that were saved for these segments.
     pub(super) fn remove_keys(&self, tp: TopicPartition, files: BTreeSet<(u64, Offset)>) -> io::Result<()> {
-        files.into_iter().try_for_each(|(number, base)| self.remove(tp, &keys_name(base, number)))
+        files.into_iter().try_for_each(|(number, base)| {
+            self.remove(tp, &keys_name(base, number))?;
+            self.remove(tp, &due_name(base, number))
+        })
     }
 
     fn lose_groups(&mut self, groups: u64) {
@@ -283,7 +289,7 @@ impl Replay<'_> {
                 let Some((base, number)) = parse_segment_name(&file.name) else { continue };
                 if file.name.ends_with(".log") {
                     files.segments.insert((number, base), file.len);
-                } else if file.name.ends_with(".keys") {
+                } else if file.name.ends_with(".keys") || file.name.ends_with(".due") {
                     files.keys.insert((number, base));
                 } else {
                     files.indexes.insert((number, base));
