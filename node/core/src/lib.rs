@@ -3,6 +3,7 @@
 //!
 //! * `partition`: one replica as leader or follower, and which of the two it should be;
 //! * `group`: consumer groups of both protocols, at their coordinator;
+//! * `share`: the records of a share group, at the leader of their partition;
 //! * `controller`: sessions, fencing, placement, reassignment, voters (runs on the Raft leader);
 //! * `transaction_timeouts`: which open transactions to abort;
 //! * `link`: copying from and to another cluster;
@@ -20,4 +21,5 @@ pub mod disk;
 pub mod group;
 pub mod link;
 pub mod partition;
+pub mod share;
 pub mod transaction_timeouts;

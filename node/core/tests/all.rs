@@ -15,4 +15,5 @@ mod group_world;
 mod leader;
 mod replica;
 mod sessions;
+mod share;
 mod transactions;

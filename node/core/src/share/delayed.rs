@@ -1,0 +1,76 @@
+//! The delayed records that the cursor `next` has passed and the cursor `due` has not reached.
+
+use std::collections::BTreeSet;
+use strandline_metadata::share::{Due, ShareCursor};
+use strandline_record::Offset;
+
+/// Most delayed records of a group and partition in memory. The log is scanned for the next ones.
+pub const UPCOMING_MAX: usize = 65_536;
+
+#[derive(Debug, Default)]
+pub(super) struct Delayed {
+    /// The earliest of them, without gaps.
+    upcoming: BTreeSet<Due>,
+    /// The number of the others.
+    later: u64,
+    /// Whether the fields above may differ from the log.
+    is_outdated: bool,
+    /// Records taken since the lowest offset was last computed.
+    taken: usize,
+}
+
+impl Delayed {
+    pub fn new(cursor: &ShareCursor) -> Self {
+        Delayed { is_outdated: cursor.delayed_from.is_some(), ..Delayed::default() }
+    }
+
+    /// The result of a scan that found `count` records.
+    pub fn scanned(earliest: Vec<Due>, count: u64) -> Self {
+        let later = count.saturating_sub(earliest.len() as u64);
+        Delayed { upcoming: earliest.into_iter().collect(), later, ..Delayed::default() }
+    }
+
+    pub fn count(&self) -> u64 {
+        self.upcoming.len() as u64 + self.later
+    }
+
+    /// Counts the records in memory whose time is at most `time_ms`.
+    pub fn due_by(&self, time_ms: i64) -> u64 {
+        self.upcoming.iter().take_while(|due| due.time_ms <= time_ms).count() as u64
+    }
+
+    pub fn outdate(&mut self) {
+        self.is_outdated = true;
+    }
+
+    pub fn needs_scan(&self) -> bool {
+        self.is_outdated || (self.upcoming.is_empty() && self.later > 0)
+    }
+
+    pub fn first(&self) -> Option<Due> {
+        self.upcoming.first().copied().filter(|_| !self.is_outdated)
+    }
+
+    pub fn add(&mut self, due: Due) {
+        if self.later > 0 && self.upcoming.last().is_none_or(|last| due > *last) {
+            self.later += 1;
+            return;
+        }
+        self.upcoming.insert(due);
+        if self.upcoming.len() > UPCOMING_MAX {
+            self.upcoming.pop_last();
+            self.later += 1;
+        }
+    }
+
+    /// Removes the first record. Raises `lowest` to the lowest remaining offset, so rarely that the cost is
+    /// constant.
+    pub fn remove_first(&mut self, lowest: &mut Option<Offset>) {
+        self.upcoming.pop_first();
+        self.taken += 1;
+        if self.later == 0 && self.taken * 64 >= self.upcoming.len() {
+            *lowest = self.upcoming.iter().map(|due| due.offset).min();
+            self.taken = 0;
+        }
+    }
+}

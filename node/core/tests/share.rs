@@ -1,0 +1,239 @@
+//! A share partition with the agreed progress, and a log in memory.
+
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+use strandline_core::share::{Lock, Now, Outcome, Receipt, RecordFacts, Rules, SharePartition, Stale};
+use strandline_metadata::share::{Due, SharePosition, ShareProgress, ShareSave};
+use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+
+const LOCK_MS: u64 = 1_000;
+const RULES: Rules = Rules {
+    delivery_limit: 3,
+    locks_max: 100,
+    open_max: 100,
+    backoff_ms: 0,
+    backoff_max_ms: 10_000,
+    is_ordered: false,
+    has_letters: true,
+};
+const RELEASE: Outcome = Outcome::Release { delay_ms: None };
+
+struct Leader {
+    core: SharePartition,
+    agreed: ShareProgress,
+    log: Vec<RecordFacts>,
+    now: Now,
+    serial: u64,
+}
+
+fn keyed(keys: &[u64]) -> Vec<RecordFacts> {
+    keys.iter().map(|key| RecordFacts { key: Some(*key), ..RecordFacts::default() }).collect()
+}
+
+fn offsets(receipts: &[Receipt]) -> Vec<i64> {
+    receipts.iter().map(|receipt| receipt.offset.0).collect()
+}
+
+impl Leader {
+    fn new(rules: Rules, log: Vec<RecordFacts>) -> Self {
+        let agreed = ShareProgress::new(&SharePosition::at(Offset(0)), 1, 0);
+        let core = SharePartition::new(rules, 1, agreed.cursor, &mut agreed.open(), Offset(0));
+        Leader { core, agreed, log, now: Now { monotonic_ms: 0, wall_ms: 0, is_confirmed: true }, serial: 0 }
+    }
+
+    fn end(&self) -> Offset {
+        Offset(self.log.len() as i64)
+    }
+
+    fn fail_over(&mut self) {
+        let (rules, agreed) = (self.core.rules(), &self.agreed);
+        self.core =
+            SharePartition::new(rules, agreed.revision, agreed.cursor, &mut agreed.open(), self.end());
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.now.monotonic_ms += ms;
+        self.now.wall_ms += ms as i64;
+        self.core.tick(self.now);
+    }
+
+    fn save(&mut self) {
+        let Some(changes) = self.core.begin_save() else { return };
+        let save = ShareSave {
+            group: "g".into(),
+            partition: TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) },
+            leader_epoch: LeaderEpoch(1),
+            expected: Some((1, changes.revision)),
+            cursor: changes.cursor,
+            changes: changes.ranges,
+        };
+        self.agreed = ShareProgress::saved(Some(&self.agreed), &save, 1, 0);
+        assert_eq!(self.core.saved(), self.agreed.revision);
+    }
+
+    fn fetch(&mut self, most: usize) -> Vec<Receipt> {
+        let (end, core) = (self.end(), &mut self.core);
+        let records = || (0..).map(Offset).zip(self.log.iter().copied());
+        core.set_visible(Offset(0)..end);
+        if let Some((after, within)) = core.wanted_scan() {
+            let all = records().filter_map(|(offset, it)| Some(Due { time_ms: it.deliver_at_ms?, offset }));
+            let all: BTreeSet<Due> = all.filter(|due| *due > after && within.contains(&due.offset)).collect();
+            let lowest = all.iter().map(|due| due.offset).min();
+            // So few that scans are repeated.
+            core.scanned(all.iter().copied().take(2).collect(), all.len() as u64, lowest);
+        }
+        core.admit(&mut records(), end, most);
+        core.admit_due(most, self.now);
+        while let Some(offset) = core.unread() {
+            core.read(offset, self.log[offset.0 as usize]);
+        }
+        self.serial += 1;
+        let (serial, epoch) = (self.serial, LeaderEpoch(1));
+        let lock = Lock { member: Some("m".into()), serial, duration_ms: LOCK_MS };
+        let chosen = core.choose(most, true).into_iter();
+        let receipts = chosen.map(|offset| {
+            let deliveries = core.acquire(offset, &lock, self.now).unwrap();
+            Receipt { offset, reset: 1, leader_epoch: epoch, record_epoch: epoch, serial, deliveries }
+        });
+        receipts.collect()
+    }
+
+    fn answer(&mut self, receipt: Receipt, outcome: Outcome) -> Result<(), Stale> {
+        self.core.acknowledge(&receipt, &outcome, LOCK_MS, self.now)
+    }
+}
+
+#[test]
+fn a_released_record_and_the_successor_of_a_key_wait_for_the_save() {
+    let mut leader = Leader::new(Rules { is_ordered: true, ..RULES }, keyed(&[1, 2, 1, 2]));
+    let first = leader.fetch(9);
+    assert_eq!(offsets(&first), [0, 1]);
+    leader.answer(first[0], Outcome::Accept).unwrap();
+    leader.answer(first[1], RELEASE).unwrap();
+    assert_eq!(leader.fetch(9), []);
+    leader.save();
+    assert_eq!(offsets(&leader.fetch(9)), [1, 2]);
+}
+
+#[test]
+fn the_backoff_doubles_and_the_last_delivery_is_alone() {
+    let mut leader = Leader::new(Rules { backoff_ms: 100, ..RULES }, keyed(&[1, 2]));
+    for backoff_ms in [100, 200] {
+        assert_eq!(offsets(&leader.fetch(9)), [0, 1]);
+        leader.pass(LOCK_MS);
+        leader.save();
+        leader.fail_over();
+        leader.pass(backoff_ms);
+        assert_eq!(leader.fetch(9), []);
+        leader.pass(backoff_ms / 5 + 1);
+    }
+    let last = leader.fetch(9);
+    assert_eq!((offsets(&last), last[0].deliveries), (vec![0], 3));
+    leader.answer(last[0], RELEASE).unwrap();
+    assert_eq!(leader.core.dead().count(), 0, "no letter before the save");
+    leader.save();
+    assert_eq!(leader.core.dead().map(|dead| (dead.0, dead.1)).collect::<Vec<_>>(), [(Offset(0), 3)]);
+}
+
+#[test]
+fn a_clock_that_is_not_confirmed_dates_no_backoff() {
+    let mut leader = Leader::new(RULES, keyed(&[1]));
+    leader.now = Now { wall_ms: 1 << 40, is_confirmed: false, ..leader.now };
+    let receipt = leader.fetch(1)[0];
+    leader.answer(receipt, Outcome::Release { delay_ms: Some(500) }).unwrap();
+    leader.now = Now { wall_ms: 0, is_confirmed: true, ..leader.now };
+    leader.pass(400);
+    leader.save();
+    assert_eq!(leader.fetch(1), []);
+    leader.pass(101);
+    assert_eq!(offsets(&leader.fetch(1)), [0]);
+}
+
+#[test]
+fn a_member_acknowledges_all_of_its_ranges_or_none() {
+    let mut leader = Leader::new(RULES, keyed(&[1, 2, 3]));
+    leader.fetch(2);
+    let accept = |first, last| (Offset(first)..=Offset(last), Outcome::Accept);
+    let mut send = |member, ranges: &[_]| leader.core.acknowledge_ranges(member, ranges, leader.now);
+    assert_eq!(send("m", &[accept(0, i64::MAX)]), Err(Offset(2)));
+    assert_eq!(send("m", &[accept(0, 1), accept(1, 1)]), Err(Offset(1)));
+    assert_eq!(send("other", &[accept(0, 1)]), Err(Offset(0)));
+    assert_eq!(send("m", &[accept(0, 1)]), Ok(()));
+}
+
+#[test]
+fn a_late_receipt_counts_only_while_nobody_else_holds_the_record() {
+    let mut leader = Leader::new(RULES, keyed(&[1, 2, 3]));
+    let late = leader.fetch(3);
+    leader.pass(LOCK_MS);
+    leader.save();
+    assert_eq!(offsets(&leader.fetch(1)), [0]);
+    assert_eq!(leader.answer(late[0], Outcome::Accept), Err(Stale::HeldByOther));
+    assert_eq!(leader.answer(late[1], Outcome::Accept), Ok(()));
+    assert_eq!(leader.answer(late[2], Outcome::Renew), Ok(()));
+    assert_eq!(leader.fetch(9), []);
+    leader.answer(late[2], RELEASE).unwrap();
+    assert_eq!(leader.answer(late[2], Outcome::Renew), Err(Stale::LockEnded), "the release overtook it");
+    leader.save();
+    assert_eq!(leader.fetch(9)[0].deliveries, 2);
+}
+
+#[test]
+fn new_records_at_the_offsets_of_lost_ones_are_delivered() {
+    let mut leader = Leader::new(RULES, keyed(&[1, 2, 3]));
+    for receipt in leader.fetch(3) {
+        leader.answer(receipt, Outcome::Accept).unwrap();
+    }
+    leader.save();
+    leader.log.truncate(1);
+    leader.fail_over();
+    leader.log.extend(keyed(&[4, 5]));
+    assert_eq!(offsets(&leader.fetch(9)), [1, 2]);
+}
+
+proptest! {
+    #[test]
+    fn every_record_ends_once_in_the_order_of_its_key_and_never_early(
+        records in prop::collection::vec((0..4u64, prop::option::of(0..5_000i64)), 1..30),
+        steps in prop::collection::vec((0..8u8, 0..20usize), 0..150),
+    ) {
+        let facts = |&(key, deliver_at_ms)| RecordFacts { key: Some(key), timestamp_ms: 0, deliver_at_ms };
+        let rules = Rules { is_ordered: true, open_max: 6, backoff_ms: 50, delivery_limit: 1_000, ..RULES };
+        let mut leader = Leader::new(rules, records.iter().map(facts).collect());
+        let (mut held, mut accepted, mut saved) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let calm = [(0, 0), (2, usize::MAX), (4, 0), (6, 19)].into_iter().cycle().take(4 * 60);
+        for (kind, n) in steps.into_iter().chain(calm) {
+            match kind {
+                0 | 1 => for receipt in leader.fetch(n % 3 + 1) {
+                    let at = receipt.offset.0 as usize;
+                    prop_assert!(!saved.contains(&at));
+                    prop_assert!(records[at].1.unwrap_or(0) <= leader.now.wall_ms);
+                    let mut earlier = (0..at).filter(|it| records[*it] == (records[at].0, None));
+                    prop_assert!(earlier.all(|it| saved.contains(&it)));
+                    held.push(receipt);
+                },
+                2 | 3 if !held.is_empty() => {
+                    let receipt = held[n.min(held.len() - 1)];
+                    let outcome = if kind == 2 { Outcome::Accept } else { [RELEASE, Outcome::Renew][n % 2].clone() };
+                    if leader.answer(receipt, outcome).is_ok() && kind == 2 {
+                        accepted.insert(receipt.offset.0 as usize);
+                    }
+                }
+                4 | 5 => {
+                    leader.save();
+                    saved.append(&mut accepted);
+                    prop_assert!(leader.agreed.open_count() <= 6);
+                }
+                6 => leader.pass(n as u64 * 100),
+                7 => {
+                    leader.fail_over();
+                    accepted.clear();
+                    held.retain(|receipt| leader.core.has_admitted(receipt.offset) == Some(true));
+                }
+                _ => {}
+            }
+        }
+        prop_assert_eq!(saved.len(), records.len());
+        prop_assert_eq!(leader.agreed.start_offset(), leader.end());
+    }
+}
