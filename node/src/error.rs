@@ -175,12 +175,32 @@ pub enum ServeError {
     /// An order for a link does not fit its state. Nothing was changed, and a retry fails again.
     #[error("{0}")]
     LinkRefused(String),
+    /// The cluster's metadata version is below the first one with share groups.
+    #[error(
+        "queues need metadata version 10; run `strandline cluster upgrade` when all nodes run this release"
+    )]
+    QueuesUnavailable,
+    /// The worker does not hold the record that it acknowledges. Nothing was changed.
+    #[error("{0}")]
+    InvalidRecordState(String),
+    /// A partition admits no record until some of its open ones are finished.
+    #[error("{0}")]
+    QueueFull(String),
+    /// The header `deliver-at` of a record is malformed or too late; nothing was appended.
+    #[error("{0}")]
+    InvalidTimestamp(String),
 }
 
 /// The refusals of the metadata, such as `Image::check_writable`'s, are the same whether or not Raft was asked.
 impl From<LinkRejection> for ServeError {
     fn from(rejection: LinkRejection) -> Self {
         ServeError::Rejected(Rejection::Link(rejection))
+    }
+}
+
+impl From<Rejection> for ServeError {
+    fn from(rejection: Rejection) -> Self {
+        ServeError::Rejected(rejection)
     }
 }
 

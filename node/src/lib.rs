@@ -19,6 +19,7 @@ mod partition;
 mod registry;
 mod run;
 mod service;
+mod share;
 
 pub use env::descriptors;
 pub use error::{RunError, ServeError};

@@ -31,7 +31,7 @@ pub struct Broker {
     partitions: RwLock<BTreeMap<TopicPartition, Arc<Partition>>>,
     /// Partitions of this node whose log cannot be opened. None of them is in `partitions`.
     unopened: Mutex<BTreeMap<TopicPartition, Unopened>>,
-    /// Partitions of topics with a `dedup.key`.
+    /// Partitions of topics with a `dedup.key` or delays.
     keyed: Mutex<BTreeSet<TopicPartition>>,
     has_keyed: Notify,
     schedule: Arc<Schedule>,
@@ -124,7 +124,7 @@ impl Broker {
         self.partitions.read().len()
     }
 
-    /// The partitions of topics with a `dedup.key`.
+    /// The partitions of topics with a `dedup.key` or delays, whose logs keep files about their records.
     pub fn keyed_partitions(&self) -> Vec<Arc<Partition>> {
         let keyed = self.keyed.lock().clone();
         keyed.into_iter().filter_map(|tp| self.partition(tp)).collect()
@@ -187,7 +187,7 @@ impl Broker {
                     tracing::info!(partition = %tp, "opened the partition after earlier failures");
                 }
                 partition.apply(image, agreed);
-                if !partition.has_dedup_key() {
+                if !partition.has_dedup_key() && !partition.has_delays() {
                     self.keyed.lock().remove(&tp);
                 } else if self.keyed.lock().insert(tp) {
                     self.has_keyed.notify_one();

@@ -33,6 +33,7 @@ mod replicate;
 mod restore;
 mod rewind;
 mod schema_ids;
+mod share;
 mod ticks;
 pub mod transactions;
 mod wait;

@@ -7,6 +7,7 @@ use crate::link::Links;
 use crate::membership::lifecycle::holds_registration;
 use crate::partition::broker::Broker;
 use crate::partition::orphans::Orphans;
+use crate::share::Shares;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::MetadataVersion;
@@ -19,11 +20,12 @@ const SAVE_HIGH_WATERMARKS_MS: u64 = 5_000;
 /// Interval between checks whether maintenance is due.
 const MAINTENANCE: Duration = Duration::from_secs(1);
 
-/// Applies every change of the metadata to partitions, groups and links, until the node stops.
+/// Applies every change of the metadata to partitions, groups, queues and links, until the node stops.
 pub async fn follow_metadata(
     context: Arc<Context>,
     broker: Arc<Broker>,
     groups: Arc<Groups>,
+    shares: Arc<Shares>,
     links: Arc<Links>,
 ) {
     let mut images = context.raft.images().with_markers();
@@ -59,6 +61,7 @@ pub async fn follow_metadata(
         }
         broker.apply(&image, &delta, &mut orphans);
         groups.apply(&image, &delta);
+        shares.apply(&image, &delta);
         links.apply(&image, &delta);
         applied = image;
     }

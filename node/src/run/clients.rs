@@ -5,7 +5,8 @@ use crate::config::{Listener, ListenerProtocol, NodeConfig};
 use crate::env::{self, Env};
 use crate::error::RunError;
 use crate::front::grpc::{
-    AccessFront, GrpcFront, LinksFront, LoginLayer, OperationsFront, RegistryFront, TransactionsFront,
+    AccessFront, GrpcFront, LinksFront, LoginLayer, OperationsFront, QueuesFront, RegistryFront,
+    TransactionsFront,
 };
 use crate::front::kafka::KafkaFront;
 use crate::front::spans;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use strandline_wire::v1::access_server::AccessServer;
 use strandline_wire::v1::links_server::LinksServer;
 use strandline_wire::v1::operations_server::OperationsServer;
+use strandline_wire::v1::queues_server::QueuesServer;
 use strandline_wire::v1::registry_server::RegistryServer;
 use strandline_wire::v1::strandline_server::StrandlineServer;
 use strandline_wire::v1::transactions_server::TransactionsServer;
@@ -84,6 +86,7 @@ fn serve_grpc(
             .add_service(OperationsServer::new(OperationsFront { service: service.clone() }))
             .add_service(transactions.max_decoding_message_size(net::MAX_MESSAGE))
             .add_service(LinksServer::new(LinksFront { service: service.clone() }))
+            .add_service(QueuesServer::new(QueuesFront { service: service.clone() }))
             .add_service(AccessServer::new(AccessFront { service: service.clone() }))
             .add_service(RegistryServer::new(RegistryFront { context: context.clone() }));
     let stopping = context.stopping.clone();

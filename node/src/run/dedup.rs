@@ -1,5 +1,6 @@
 //! Idempotency keys of all partitions: reading them after a restart ([`PartitionLog::catch_up_dedup`]) and saving
-//! them for the next one. Every replica does both, so that the next leader has them too.
+//! them for the next one. Every replica does both, so that the next leader has them too. The delivery times of
+//! delayed records are saved with them.
 //!
 //! Invariants: one piece of one partition is read at a time, so that other work does not wait for long; a
 //! partition whose log cannot be read is skipped, and its damage is reported in the usual way.
@@ -43,7 +44,9 @@ pub async fn keep_keys(context: Arc<Context>, broker: Arc<Broker>, session: Arc<
         if context.now_ms().saturating_sub(saved_at) >= SAVE_MS {
             saved_at = context.now_ms();
             for partition in &partitions {
-                while !context.stopping.is_cancelled() && partition.save_keys().await {
+                while !context.stopping.is_cancelled()
+                    && (partition.save_keys().await || partition.save_due_times().await)
+                {
                     tokio::task::yield_now().await;
                 }
             }

@@ -38,6 +38,7 @@ use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
 use crate::partition::broker::Broker;
 use crate::service::Service;
+use crate::share::Shares;
 use futures::future::BoxFuture;
 use std::future::Future;
 use std::io;
@@ -131,27 +132,26 @@ async fn run_node(
     let context = Context::new(config, env, store, raft, peers, tls, stopping.clone());
     let broker = Broker::new(context.clone());
     let groups = Groups::new(context.clone());
+    let shares = Shares::new(broker.clone());
     let links = Links::new(broker.clone());
     let addresses = Addresses::new(&context.config);
     let (gateways, gateway_connections) = InternalListener::new();
-    on_start(Inspect::new(links.clone(), addresses.clone(), gateways.clone()));
+    on_start(Inspect::new(links.clone(), shares.clone(), addresses.clone(), gateways.clone()));
     let controller = Controller::new(context.clone());
     let session = Arc::new(Session::default());
     let gate = RaftGate::default();
 
     let tasks = CriticalTasks { tracker: TaskTracker::new(), env: context.env.clone() };
-    tasks.spawn(
-        "peer listener",
-        serve_peers(&context, &broker, &controller, &links, &gate, peer_listener, gateways),
-    );
     let service = Arc::new(Service {
         broker: broker.clone(),
         groups: groups.clone(),
+        shares: shares.clone(),
         controller: controller.clone(),
         links: links.clone(),
         addresses,
         listener: context.config.internal_listener(),
     });
+    tasks.spawn("peer listener", serve_peers(&service, &gate, peer_listener, gateways));
     sockets.serve(&tasks, &service, gateway_connections);
     tasks.spawn("logins", access::keep(context.access.clone(), stopping.clone()));
     tasks.spawn("settings", settings::follow(context.clone()));
@@ -196,7 +196,13 @@ async fn run_node(
         Ok(_) => {
             tasks.spawn(
                 "metadata follower",
-                background::follow_metadata(context.clone(), broker.clone(), groups.clone(), links.clone()),
+                background::follow_metadata(
+                    context.clone(),
+                    broker.clone(),
+                    groups.clone(),
+                    shares.clone(),
+                    links.clone(),
+                ),
             );
             tasks.spawn("ticker", background::tick(context.clone(), broker.clone(), groups.clone()));
             tasks.spawn("maintenance", background::maintain(context.clone(), broker.clone()));
@@ -205,6 +211,7 @@ async fn run_node(
             tasks.spawn("markers", broker.confirmations().run(context.clone()));
             tasks.spawn("transactions", transactions::watch(context.clone()));
             tasks.spawn("limits", crate::health::limits::watch(context.clone()));
+            tasks.spawn("queues", shares.clone().run());
             tasks.spawn("links", links.clone().run());
             tasks.spawn("cluster log", cluster_log::run(context.clone()));
             tasks.spawn("log ends", background::read_log_ends(context.clone(), broker.clone()));
@@ -351,16 +358,15 @@ async fn start_raft(
 }
 
 fn serve_peers(
-    context: &Arc<Context>,
-    broker: &Arc<Broker>,
-    controller: &Arc<Controller>,
-    links: &Arc<Links>,
+    parts: &Service,
     gate: &RaftGate,
     listener: Box<dyn crate::env::Listener>,
     gateways: InternalListener,
 ) -> impl Future<Output = ()> + use<> {
+    let (Service { broker, shares, controller, links, .. }, context) = (parts, parts.context());
     let service = PeerServer::new(PeerService {
         broker: broker.clone(),
+        shares: shares.clone(),
         controller: controller.clone(),
         links: links.clone(),
     })

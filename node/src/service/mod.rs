@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! front/kafka ─┐                                             ┌─▶ partition (Broker)
-//!              ├─▶ Caller: records, topics, groups, cluster ─┼─▶ group
-//! front/grpc  ─┘           transactions                      └─▶ controller, metadata
+//!              ├─▶ Caller: records, topics, groups, cluster ─┼─▶ group, share
+//! front/grpc  ─┘           transactions, shares              └─▶ controller, metadata
 //! ```
 //!
 //! Invariants
@@ -19,6 +19,8 @@ pub mod cluster;
 mod groups;
 mod links;
 mod records;
+pub mod share_admin;
+mod shares;
 mod topics;
 pub mod transactions;
 
@@ -36,6 +38,7 @@ use crate::net::addresses::Addresses;
 use crate::net::introduction::Introducer;
 use crate::net::{Acceptor, Limits};
 use crate::partition::broker::Broker;
+use crate::share::Shares;
 use std::sync::Arc;
 use strandline_metadata::Image;
 
@@ -44,6 +47,7 @@ use strandline_metadata::Image;
 pub struct Service {
     pub broker: Arc<Broker>,
     pub groups: Arc<Groups>,
+    pub shares: Arc<Shares>,
     pub controller: Arc<Controller>,
     pub links: Arc<Links>,
     pub addresses: Arc<Addresses>,

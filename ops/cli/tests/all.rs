@@ -17,6 +17,7 @@ mod files;
 mod gateway;
 mod gateway_data;
 mod gateway_schemas;
+mod http_queues;
 mod identity;
 mod ingest;
 mod ingest_analytics;
@@ -39,6 +40,8 @@ mod mistakes;
 mod operations;
 #[path = "../../../node/ingest/tests/postgres/mod.rs"]
 mod postgres;
+mod queue;
+mod queue_recovery;
 mod recover;
 mod registry;
 mod released_data;

@@ -13,7 +13,7 @@ use std::process::Command;
 use strandline_xtask::root;
 
 /// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too. The tests
-/// of `node` and `raft` may also use `testbed`.
+/// of `node` and `raft` may also use `testbed`, and those of `node` the SDK.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("record", &[]),
@@ -209,6 +209,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
         for (dependency, only_tests) in &package.dependencies {
             match ours(dependency) {
                 Some("testbed") if *only_tests && ["node", "raft"].contains(&name) => {}
+                Some("client") if *only_tests && name == "node" => {}
                 Some(inner) if !may.contains(&inner) => {
                     found.push(format!("{name} must not depend on {inner}"))
                 }

@@ -21,6 +21,7 @@ const ROOMS: &[(&str, &str)] = &[
     ("context", "Holds the state that all later rooms share"),
     ("partition", "Runs this node's replicas: produce, fetch and replication"),
     ("group", "Coordinates consumer groups and their offsets"),
+    ("share", "Hands out the records of share groups, and saves their progress"),
     ("membership", "Joins the cluster, keeps the session, notices a removal"),
     ("controller", "Runs the controller and the operations that change the cluster"),
     ("link", "Copies from and to other clusters, and changes the direction of topics"),

@@ -1,0 +1,219 @@
+//! One request for records, from its arrival until it has locked some or its time is over.
+
+use super::queue::Queue;
+use super::reader::{Prepared, Reader};
+use super::{Acquired, Delivery, Receive, Received, Shares};
+use crate::error::ServeError;
+use crate::partition::FetchWaiter;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use strandline_core::share::{Lock, Outcome, Receipt};
+use strandline_limits::{Position, Reservation};
+use strandline_record::{Offset, TopicPartition};
+
+/// Longest time for the reads of one partition, and for the wait for memory.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same when the fetch has locks already, which are running.
+const FURTHER_READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// Responses up to this size may use the memory that is kept for readers at the log end.
+const SMALL_BYTES: usize = 64 << 10;
+
+struct Fetch<'a> {
+    request: &'a Receive,
+    /// The place among the waiting fetches.
+    ticket: u64,
+    lock: Lock,
+    queues: Vec<Arc<Queue>>,
+    /// Records that go back to their queues if the fetch is dropped.
+    deliveries: Vec<(Arc<Queue>, Delivery)>,
+    records_left: usize,
+    bytes_left: usize,
+}
+
+impl Shares {
+    /// Locks records of partitions that the client may read. Cancel safe.
+    pub fn receive<'a>(&'a self, request: &'a Receive, lock: Duration) -> BoxFuture<'a, Received> {
+        Box::pin(async move {
+            let context = &self.common.context;
+            let deadline = context.clock.shared_deadline(request.wait);
+            let serial = context.random_u64();
+            let mut fetch = Fetch {
+                request,
+                ticket: self.tickets.fetch_add(1, Ordering::Relaxed),
+                lock: Lock { member: request.member.clone(), serial, duration_ms: lock.as_millis() as u64 },
+                queues: Vec::new(),
+                deliveries: Vec::new(),
+                records_left: request.max_records,
+                bytes_left: request.max_bytes,
+            };
+            let mut errors = self.begin(&request.group, &request.partitions).await;
+            // Partitions take turns at being first (KAFKA-17951).
+            let (later, sooner) =
+                request.partitions.split_at(serial as usize % request.partitions.len().max(1));
+            for &tp in sooner.iter().chain(later) {
+                match self.open(&request.group, tp) {
+                    Ok(queue) => fetch.queues.push(queue),
+                    Err(error) => _ = errors.entry(tp).or_insert(error),
+                }
+            }
+            for queue in &fetch.queues {
+                errors.remove(&queue.partition.tp());
+                if request.member.is_none() {
+                    queue.keep_alive();
+                }
+            }
+            let mut results: Vec<_> = errors.into_iter().map(|(tp, error)| (tp, Err(error))).collect();
+            let (waiter, memory) = (FetchWaiter::new(), context.responses.reservation(&request.recipient));
+            loop {
+                fetch.visit_queues(&waiter, &memory, &mut results).await;
+                if !(results.is_empty() && fetch.deliveries.is_empty()) {
+                    break;
+                }
+                if tokio::time::Instant::now() >= deadline
+                    || tokio::time::timeout_at(deadline, waiter.woken()).await.is_err()
+                {
+                    let by_receipt = fetch.queues.iter().filter(|_| request.member.is_none());
+                    results.extend(
+                        by_receipt.filter_map(|queue| Some((queue.partition.tp(), Err(full(queue)?)))),
+                    );
+                    break;
+                }
+            }
+            results.extend(fetch.deliveries.drain(..).map(|(queue, it)| (queue.partition.tp(), Ok(it))));
+            Received { partitions: results, lock, throttle: Duration::ZERO, memory }
+        })
+    }
+}
+
+/// The error of a queue whose open list is full of records that nobody can work on.
+fn full(queue: &Queue) -> Option<ServeError> {
+    let (offset, most) = queue.inspect(|core| Some((core.stuck_at()?, core.rules().open_max)))?;
+    let (group, topic, number) = (&queue.group, queue.partition.topic(), queue.partition.tp().partition);
+    Some(ServeError::QueueFull(format!(
+        "group {group} has reached the limit of {most} unfinished records in {topic}/{number}, from offset \
+         {offset} on; they wait for a backoff, their key or their dead letter, and later records wait in the \
+         topic; see `strandline queue describe`"
+    )))
+}
+
+impl Fetch<'_> {
+    /// Tries each queue at which the fetch does not wait, and begins to wait at those without records.
+    async fn visit_queues(
+        &mut self,
+        waiter: &Arc<FetchWaiter>,
+        memory: &Reservation,
+        errors: &mut Vec<(TopicPartition, Result<Delivery, ServeError>)>,
+    ) {
+        for queue in self.queues.clone() {
+            let is_first = self.deliveries.is_empty();
+            if !is_first && (self.records_left == 0 || self.bytes_left == 0) {
+                break;
+            }
+            if queue.has_fetch(self.ticket) {
+                continue;
+            }
+            let limit = if is_first { READ_TIMEOUT } else { FURTHER_READ_TIMEOUT };
+            match tokio::time::timeout(limit, self.take(&queue, memory, is_first)).await {
+                Err(_) if !is_first => break,
+                // Retention has overtaken the read, and the next one begins at the new start.
+                Ok(Ok(()) | Err(ServeError::OffsetOutOfRange { .. })) | Err(_) => {}
+                Ok(Err(error)) => errors.push((queue.partition.tp(), Err(error))),
+            }
+            if self.deliveries.is_empty() {
+                queue.add_fetch(self.ticket, waiter, self.request.max_records);
+            }
+        }
+    }
+
+    /// Reads records of one queue, and then locks them.
+    async fn take(
+        &mut self,
+        queue: &Arc<Queue>,
+        memory: &Reservation,
+        is_first: bool,
+    ) -> Result<(), ServeError> {
+        let mut part = None;
+        loop {
+            let mut reader = Reader::new(queue).await?;
+            let is_filled = reader.fill(self.records_left.max(1)).await?;
+            let offsets = queue.inspect(|core| core.choose(self.records_left.max(1), is_first));
+            if offsets.is_empty() && !is_filled && is_first && self.request.wait.is_zero() {
+                continue;
+            }
+            if offsets.is_empty() || queue.common.saves.is_stalled() {
+                return Ok(());
+            }
+            // The task waits for the turn, and then sees what is left.
+            queue.wake();
+            if self.request.max_records == 0 {
+                self.deliveries.push((queue.clone(), Delivery::default()));
+                return Ok(());
+            }
+            let prepared = reader.prepare(&offsets, self.bytes_left.min(memory.room()), is_first).await?;
+            let bytes = prepared.bytes;
+            let position = if bytes <= SMALL_BYTES { Position::Tail } else { Position::Behind };
+            let taken = part.take().or_else(|| memory.try_take(bytes, position));
+            if taken.is_some_and(|part| bytes > 0 && part.keep(bytes)) {
+                return self.acquire(queue, prepared);
+            }
+            if !is_first {
+                return Ok(());
+            }
+            // Other fetches go on while this one waits for memory.
+            drop((reader, prepared));
+            if bytes > 0 {
+                part = Some(memory.take(bytes, position).await);
+            }
+        }
+    }
+
+    fn acquire(&mut self, queue: &Arc<Queue>, prepared: Prepared) -> Result<(), ServeError> {
+        let (reset, leader_epoch, serial) = (queue.reset, queue.epoch, self.lock.serial);
+        let (rules, _) = queue.rules()?;
+        let mut acquired: Vec<Acquired> = Vec::new();
+        queue.change(|core, now| {
+            for (offset, record_epoch) in prepared.offsets {
+                let Some(deliveries) = core.acquire(offset, &self.lock, now) else { continue };
+                let is_last = deliveries >= rules.delivery_limit;
+                self.records_left = if is_last { 0 } else { self.records_left.saturating_sub(1) };
+                let receipt = Receipt { offset, reset, leader_epoch, record_epoch, serial, deliveries };
+                match acquired.last_mut() {
+                    Some(run) if (Receipt { offset: run.last.plus(1), ..run.receipt }) == receipt => {
+                        run.last = offset
+                    }
+                    _ => acquired.push(Acquired { first: offset, last: offset, receipt }),
+                }
+            }
+        });
+        queue.withdraw_offer(self.request.max_records);
+        if !acquired.is_empty() {
+            self.bytes_left = self.bytes_left.saturating_sub(prepared.bytes);
+            let batches = match &*prepared.batches {
+                [one] => one.clone(),
+                several => Bytes::from(several.concat()),
+            };
+            self.deliveries.push((queue.clone(), Delivery { batches, acquired }));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Fetch<'_> {
+    fn drop(&mut self) {
+        self.queues.iter().for_each(|queue| queue.remove_fetch(self.ticket));
+        for (queue, delivery) in &self.deliveries {
+            queue.change(|core, now| {
+                for run in &delivery.acquired {
+                    for offset in (run.first.0..=run.last.0).map(Offset) {
+                        // It fails only if the lock has expired.
+                        _ = core.acknowledge(&Receipt { offset, ..run.receipt }, &Outcome::Return, 0, now);
+                    }
+                }
+            });
+            queue.wake();
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! A queue's reads from its log: to admit records, to deliver them, and for their dead letters.
+
+use super::batches::{Batch, View};
+use super::queue::Queue;
+use crate::error::ServeError;
+use bytes::Bytes;
+use std::hash::{DefaultHasher, Hasher};
+use std::ops::Range;
+use std::sync::Arc;
+use strandline_core::share::{RecordFacts, UPCOMING_MAX};
+use strandline_metadata::share::Due;
+use strandline_record::{Isolation, LeaderEpoch, Offset, Record, deliver_at};
+
+/// Bytes to read for each record that is wanted, and the bounds of such a read.
+const RECORD_BYTES: usize = 1 << 10;
+const READ_BYTES: Range<usize> = 16 << 10..512 << 10;
+/// Bytes after which [`Reader::fill`] lets others have their turn.
+const TURN_BYTES: usize = 2 << 20;
+
+/// The right to read for a queue and to move its cursors. Fetches get it in the order of their arrival.
+pub(super) struct Reader<'a> {
+    queue: &'a Queue,
+    _turn: tokio::sync::MutexGuard<'a, ()>,
+    view: View,
+    isolation: Isolation,
+    visible: Range<Offset>,
+    /// Whether the keys or the headers of records matter.
+    needs_content: bool,
+    has_delays: bool,
+    /// Bytes that this turn has read from the log.
+    read_bytes: usize,
+}
+
+/// Records that are ready to be locked and sent.
+#[derive(Default)]
+pub(super) struct Prepared {
+    pub batches: Vec<Bytes>,
+    pub bytes: usize,
+    /// Each with the leader epoch of its batch.
+    pub offsets: Vec<(Offset, LeaderEpoch)>,
+}
+
+impl<'a> Reader<'a> {
+    /// Waits for the turn, and tells the queue its present settings and the visible offsets.
+    pub async fn new(queue: &'a Queue) -> Result<Self, ServeError> {
+        let _turn = queue.turn.lock().await;
+        let (rules, is_committed) = queue.rules()?;
+        let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
+        let visible = queue.partition.visible(queue.epoch, isolation).await?;
+        queue.change(|core, now| {
+            core.set_rules(rules);
+            core.set_visible(visible.clone());
+            core.tick(now);
+        });
+        let view = View { tp: queue.partition.tp(), epoch: queue.epoch, is_committed };
+        let has_delays = queue.partition.has_delays();
+        let needs_content = rules.is_ordered || has_delays;
+        Ok(Reader { queue, _turn, view, isolation, visible, needs_content, has_delays, read_bytes: 0 })
+    }
+
+    /// Admits records until `wanted` are available or there are no more. Returns `false` if it stopped before
+    /// that.
+    pub async fn fill(&mut self, wanted: usize) -> Result<bool, ServeError> {
+        while self.read_bytes < TURN_BYTES {
+            let (unread, lacking) = self.queue.inspect(|core| (core.unread(), core.lacking(wanted)));
+            if let Some(offset) = unread {
+                self.read_open(offset).await?;
+            } else if !self.advance(lacking).await? {
+                return Ok(true);
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(false)
+    }
+
+    /// Gives each cursor one turn, for at most `most` records. Returns whether one has moved.
+    async fn advance(&mut self, most: usize) -> Result<bool, ServeError> {
+        let queue = self.queue;
+        if let Some((after, offsets)) = queue.inspect(|core| core.wanted_scan()) {
+            let after = (after.time_ms, after.offset);
+            let scan = queue.partition.due_after(queue.epoch, after, offsets, UPCOMING_MAX).await?;
+            let earliest =
+                scan.earliest.into_iter().map(|(time_ms, offset)| Due { time_ms, offset }).collect();
+            queue.change(|core, _| core.scanned(earliest, scan.count, scan.lowest_offset));
+        }
+        if most == 0 {
+            return Ok(false);
+        }
+        let (due, next) = queue.change(|core, now| (core.admit_due(most, now), core.unadmitted()));
+        let Some(next) = next else { return Ok(due > 0) };
+        let ahead =
+            most.saturating_mul(RECORD_BYTES).max(self.read_bytes).clamp(READ_BYTES.start, READ_BYTES.end);
+        let batch = self.batch(next, ahead, self.needs_content).await?;
+        let mut records = batch.records(next).map(|record| (record.offset, self.facts(&record)));
+        queue.change(|core, now| {
+            core.admit(&mut records, batch.header.next_offset().min(self.visible.end), most);
+            core.tick(now);
+        });
+        Ok(true)
+    }
+
+    /// Admits records up to one that an earlier leader has delivered without saving that. Returns whether it
+    /// could.
+    pub async fn admit_up_to(&mut self, offset: Offset) -> Result<bool, ServeError> {
+        if offset >= self.visible.end {
+            return Ok(false);
+        }
+        let time_ms = self.record(offset).await?.and_then(|record| self.facts(&record).deliver_at_ms);
+        loop {
+            let is_admitted = self.queue.inspect(|core| {
+                let is_reached = time_ms.is_none_or(|time_ms| core.has_reached(Due { time_ms, offset }));
+                core.has_admitted(offset).unwrap_or(is_reached)
+            });
+            if is_admitted || !self.advance(16).await? {
+                return Ok(is_admitted);
+            }
+        }
+    }
+
+    async fn read_open(&mut self, offset: Offset) -> Result<(), ServeError> {
+        let batch = self.batch(offset, 1, self.needs_content).await?;
+        let facts = batch.record(offset).map(|record| self.facts(&record));
+        self.queue.change(|core, _| match facts {
+            Some(facts) => core.read(offset, facts),
+            None => core.found_missing(offset, !batch.is_hidden),
+        });
+        Ok(())
+    }
+
+    /// Reads ascending offsets as far as `max_bytes` allows, and finishes those without a record. With
+    /// `is_first`, the first batch may be larger.
+    pub async fn prepare(
+        &mut self,
+        mut offsets: &[Offset],
+        max_bytes: usize,
+        is_first: bool,
+    ) -> Result<Prepared, ServeError> {
+        let mut prepared = Prepared::default();
+        while let Some(&first) = offsets.first() {
+            let mut batch =
+                self.batch(first, (offsets.len() * RECORD_BYTES).min(READ_BYTES.start), false).await?;
+            let within;
+            (within, offsets) =
+                offsets.split_at(offsets.partition_point(|it| *it < batch.header.next_offset()));
+            let (present, missing): (Vec<Offset>, Vec<Offset>) =
+                within.iter().partition(|it| batch.has(**it));
+            for offset in missing {
+                self.queue.change(|core, _| core.found_missing(offset, !batch.is_hidden));
+            }
+            if present.is_empty() {
+                continue;
+            }
+            if batch.is_thinned_for(present.len()) {
+                batch = self.decode(batch).await?;
+            }
+            let bytes = batch.bytes_for(&present);
+            if prepared.bytes + bytes.len() > max_bytes && !(is_first && prepared.bytes == 0) {
+                break;
+            }
+            prepared.bytes += bytes.len();
+            prepared.batches.push(bytes);
+            prepared.offsets.extend(present.into_iter().map(|offset| (offset, batch.header.leader_epoch())));
+        }
+        Ok(prepared)
+    }
+
+    /// Returns a record with its content, if the log still has it.
+    pub async fn record(&mut self, offset: Offset) -> Result<Option<Record>, ServeError> {
+        if !self.visible.contains(&offset) {
+            return Ok(None);
+        }
+        let batch = self.batch(offset, 1, true).await?;
+        Ok(batch.record(offset).filter(|_| !batch.is_unreadable()))
+    }
+
+    /// Whether this turn has read so much that it should end.
+    pub fn is_spent(&self) -> bool {
+        self.read_bytes >= TURN_BYTES
+    }
+
+    /// Returns the batch of a visible offset. If the cache lacks it, reads about `ahead` bytes.
+    async fn batch(&mut self, offset: Offset, ahead: usize, decoded: bool) -> Result<Arc<Batch>, ServeError> {
+        let Queue { partition, epoch, common, .. } = self.queue;
+        let batch = match common.batches.get(self.view, offset) {
+            Some(batch) => batch,
+            None => {
+                let read = partition.read_visible(*epoch, self.isolation, offset..self.visible.end, ahead);
+                let fetched = Box::pin(read).await?;
+                self.read_bytes += fetched.batches.len();
+                let first = common.batches.add(self.view, &fetched);
+                first
+                    .filter(|batch| offset < batch.header.next_offset())
+                    .ok_or(ServeError::OffsetNotAvailable)?
+            }
+        };
+        if decoded || batch.has_gaps() { self.decode(batch).await } else { Ok(batch) }
+    }
+
+    async fn decode(&self, batch: Arc<Batch>) -> Result<Arc<Batch>, ServeError> {
+        self.queue.common.batches.decode(&self.queue.common.context, self.view, batch).await
+    }
+
+    fn facts(&self, record: &Record) -> RecordFacts {
+        // Keys with equal hashes only wait for each other.
+        let key = record.key.as_ref().map(|key| {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(key);
+            hasher.finish()
+        });
+        let deliver_at_ms = if self.has_delays { deliver_at(record).ok().flatten() } else { None };
+        RecordFacts { key, timestamp_ms: record.timestamp_ms, deliver_at_ms }
+    }
+}
