@@ -128,6 +128,16 @@ fn changes(command: &Command) -> Vec<String> {
             let set = set.iter().map(|(key, value)| format!("set {key}={value} for {whom}"));
             set.chain(unset.iter().map(|key| format!("unset {key} for {whom}"))).collect()
         }
+        Command::AlterGroupConfigs { set, unset, .. } => {
+            let set = set.iter().map(|(key, value)| format!("set {key}={}", value.trim()));
+            set.chain(unset.iter().map(|key| format!("unset {key}"))).collect()
+        }
+        Command::AlterShareGroup { change, .. } => {
+            change.defaults.iter().map(|(key, value)| format!("set {key}={}", value.trim())).collect()
+        }
+        Command::ResetShareProgress { changes, .. } => {
+            vec![format!("reset the progress in {} partitions", changes.len())]
+        }
         _ => Vec::new(),
     }
 }
@@ -200,13 +210,17 @@ impl Audit {
 
     /// Records users, rules and settings that were changed, one line each.
     pub fn changed(&self, who: &Identity, request: &str, command: &Command, now_ms: u64) {
-        let operation = match command {
-            Command::AlterNodeConfigs { .. } => AclOperation::AlterConfigs,
-            _ => AclOperation::Alter,
+        let (operation, resource) = match command {
+            Command::AlterNodeConfigs { .. } => (AclOperation::AlterConfigs, Resource::Cluster),
+            Command::AlterGroupConfigs { group, .. } | Command::AlterShareGroup { group, .. } => {
+                (AclOperation::AlterConfigs, Resource::Group(group))
+            }
+            Command::ResetShareProgress { group, .. } => (AclOperation::Alter, Resource::Group(group)),
+            _ => (AclOperation::Alter, Resource::Cluster),
         };
         for change in changes(command) {
             let asked = Asked { request, change: &change };
-            self.decided(who, asked, operation, Resource::Cluster, true, now_ms);
+            self.decided(who, asked, operation, resource, true, now_ms);
         }
     }
 

@@ -5,6 +5,7 @@ use crate::controller::{Controller, SessionEvent, log_ends};
 use crate::error::{Place, RunError};
 use crate::link::{Links, steer};
 use crate::partition::broker::Broker;
+use crate::share::{Shares, letters, status};
 use futures::Stream;
 use prost::Message;
 use std::pin::Pin;
@@ -14,7 +15,8 @@ use strandline_record::BrokerId;
 use strandline_wire::peer::peer_server::Peer;
 use strandline_wire::peer::{
     ForgetReply, ForgetRequest, Introduction, JoinReply, JoinRequest, LinkCall, LinkReply, LogEndsReply,
-    LogEndsRequest, ProbeReply, ProbeRequest, ReportReply, ReportRequest, SessionBeat, SessionReply,
+    LogEndsRequest, ProbeReply, ProbeRequest, QueuesReply, QueuesRequest, ReportReply, ReportRequest,
+    SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
@@ -31,6 +33,7 @@ pub struct PeerService {
     pub broker: Arc<Broker>,
     pub controller: Arc<Controller>,
     pub links: Arc<Links>,
+    pub shares: Arc<Shares>,
 }
 
 /// Admission of a node: the cluster, the term of the leader that admits it, and the index of that leader's
@@ -269,6 +272,17 @@ impl Peer for PeerService {
         Ok(Response::new(LinkReply {
             answer: steer::nodes::answer(&self.links, request.into_inner()).await?,
         }))
+    }
+
+    async fn write_letters(
+        &self,
+        request: Request<WriteLettersRequest>,
+    ) -> Result<Response<WriteLettersReply>, Status> {
+        letters::append(&self.broker, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn queues(&self, request: Request<QueuesRequest>) -> Result<Response<QueuesReply>, Status> {
+        status::answer(&self.broker, &self.shares, request.into_inner()).await.map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {

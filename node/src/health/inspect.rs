@@ -10,6 +10,7 @@ use crate::link::Links;
 use crate::net::addresses::Addresses;
 use crate::net::internal::{self, InternalListener};
 use crate::partition::broker::Broker;
+use crate::share::Shares;
 use std::io;
 use std::sync::Arc;
 use strandline_metadata::Image;
@@ -26,13 +27,20 @@ pub struct Inspect {
     context: Arc<Context>,
     broker: Arc<Broker>,
     links: Arc<Links>,
+    shares: Arc<Shares>,
     addresses: Arc<Addresses>,
     gateways: InternalListener,
 }
 
 impl Inspect {
-    pub(crate) fn new(links: Arc<Links>, addresses: Arc<Addresses>, gateways: InternalListener) -> Self {
-        Inspect { context: links.context.clone(), broker: links.broker.clone(), links, addresses, gateways }
+    pub(crate) fn new(
+        links: Arc<Links>,
+        shares: Arc<Shares>,
+        addresses: Arc<Addresses>,
+        gateways: InternalListener,
+    ) -> Self {
+        let (context, broker) = (links.context.clone(), links.broker.clone());
+        Inspect { context, broker, links, shares, addresses, gateways }
     }
 
     /// Opens a gRPC connection for the gateway in this process to the node with this peer or gRPC address. Returns `None`
@@ -74,7 +82,7 @@ impl Inspect {
     /// The node's metrics, with at most `limit` series each for topics, partitions and groups. Does not keep
     /// the node alive.
     pub fn metrics(&self, limit: usize) -> crate::health::metrics::NodeMetrics {
-        crate::health::metrics::NodeMetrics::new(&self.links, limit)
+        crate::health::metrics::NodeMetrics::new(&self.links, &self.shares, limit)
     }
 
     pub fn node(&self) -> BrokerId {

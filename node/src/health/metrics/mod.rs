@@ -13,6 +13,7 @@
 mod cluster;
 mod groups;
 mod links;
+mod queues;
 mod registry;
 mod requests;
 mod storage;
@@ -25,6 +26,7 @@ use crate::context::Context;
 use crate::link::Links;
 use crate::partition::PartitionMetrics;
 use crate::partition::broker::Broker;
+use crate::share::Shares;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use strandline_metrics::{Metric, Page, Source};
@@ -35,13 +37,15 @@ use strandline_wire::v1::Figure;
 pub struct NodeMetrics {
     broker: Weak<Broker>,
     links: Weak<Links>,
+    shares: Weak<Shares>,
     /// Maximum series of each kind: topics, partitions, groups.
     limit: usize,
 }
 
 impl NodeMetrics {
-    pub(crate) fn new(links: &Arc<Links>, limit: usize) -> Self {
-        NodeMetrics { broker: Arc::downgrade(&links.broker), links: Arc::downgrade(links), limit }
+    pub(crate) fn new(links: &Arc<Links>, shares: &Arc<Shares>, limit: usize) -> Self {
+        let broker = Arc::downgrade(&links.broker);
+        NodeMetrics { broker, links: Arc::downgrade(links), shares: Arc::downgrade(shares), limit }
     }
 }
 
@@ -50,6 +54,9 @@ impl Source for NodeMetrics {
         let Some(broker) = self.broker.upgrade() else { return };
         let partitions = gather(&broker, self.limit, page);
         groups::gather(broker.context(), &partitions, self.limit, page);
+        if let Some(shares) = self.shares.upgrade() {
+            queues::gather(&broker.context().image(), &shares, self.limit, page);
+        }
         if let Some(links) = self.links.upgrade() {
             links::gather(&links, page);
         }

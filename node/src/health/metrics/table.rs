@@ -118,6 +118,21 @@ table! {
         "Records between the group's committed offsets and the end of the partitions led by this node; sum over all nodes for the group's lag");
     GROUP_MEMBERS = gauge("strandline_group_members", &["group"], "Members of a group that this node coordinates");
 
+    // Queues.
+    QUEUE_RECORDS = gauge("strandline_queue_records", &["group", "topic", "state"],
+        "Unfinished records of a share group in the partitions led by this node, by state: available, locked, \
+        backoff, delayed, or dead (the dead letter is not written yet)");
+    QUEUE_OLDEST = gauge("strandline_queue_oldest_seconds", &["group", "topic"],
+        "Age of the first unfinished record, from its timestamp or its delivery time; the maximum of the \
+        partitions led by this node");
+    QUEUE_BLOCKED = gauge("strandline_queue_blocked_partitions", &["group", "topic"],
+        "Partitions led by this node that deliver nothing, because too many records are unfinished");
+    QUEUE_LETTERS = gauge("strandline_queue_letters_failing_partitions", &["group", "topic"],
+        "Partitions led by this node whose dead letters cannot be written");
+    QUEUE_EVENTS = counter("strandline_queue_events_total", &["group", "topic", "partition", "event"],
+        "Records since this node began to lead the partition, by event: delivered, accepted, released, \
+        expired (the lock ran out), dead, or removed (deleted from the log while unfinished)");
+
     // Transactions.
     TRANSACTIONS = gauge("strandline_transactions", &["state"],
         "Transactional ids by state, according to the metadata of this node: open (a transaction is open), closing (its markers are not confirmed) or idle");
@@ -241,5 +256,5 @@ table! {
 
     // The metrics themselves.
     OMITTED = gauge("strandline_metrics_omitted", &["kind"],
-        "Topics, partitions and groups without their own series, because there are more than http.metrics.max.partitions");
+        "Topics, partitions, groups and partitions of queues without their own series, because there are more than http.metrics.max.partitions");
 }
