@@ -1,7 +1,8 @@
 //! Producers that serve one request at a time.
 //!
 //! A node refuses a batch as a whole. The shared producer gathers the records of all callers into batches, so one
-//! caller's wrong schema id would fail the records of others. And a producer has one transaction at a time.
+//! caller's wrong schema id or delivery time would fail the records of others. And a producer has one
+//! transaction at a time.
 
 use crate::draft::Draft;
 use crate::http::problem::Problem;
@@ -14,10 +15,11 @@ use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, TopicDescr
 /// Longest time for which the transaction of a gateway that has died holds up consumers.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// Whether a topic refuses records whose schema id is wrong.
-pub(crate) fn checks_schema_ids(topic: &TopicDescription) -> bool {
+/// Whether a topic refuses records whose schema id or delivery time is wrong.
+pub(crate) fn checks_records(topic: &TopicDescription) -> bool {
     let is_set = |key: &str| topic.configs.get(key).is_some_and(|value| value == "true");
-    is_set("confluent.value.schema.validation") || is_set("confluent.key.schema.validation")
+    let has_delays = topic.configs.get("delivery.delay.max.ms").is_some_and(|limit| limit != "0");
+    has_delays || is_set("confluent.value.schema.validation") || is_set("confluent.key.schema.validation")
 }
 
 pub(crate) fn topics_of(records: &[Draft]) -> Topics {
@@ -49,7 +51,9 @@ impl PrivateProducers {
         write: impl FnOnce(Producer) -> F,
     ) -> Result<F::Output, Problem> {
         let lent = self.lanes.run(topics, self.patience, Box::pin(self.lend_now(write))).await;
-        lent.ok_or_else(|| not_ready("too many writes to topics that check schema ids wait for the cluster"))?
+        lent.ok_or_else(|| {
+            not_ready("too many writes to topics that check their records wait for the cluster")
+        })?
     }
 
     async fn lend_now<F: Future>(&self, write: impl FnOnce(Producer) -> F) -> Result<F::Output, Problem> {

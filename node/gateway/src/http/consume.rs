@@ -196,11 +196,9 @@ async fn read(
         _ => return Err(Problem::invalid("offset and timestamp must not be negative")),
     };
     let memory = app.admission.reservation(&permit);
-    // Pages that wait to be encoded are outside the budget, so they get smaller as reads get more.
-    let page_bytes = app.config.max_response_bytes / app.admission.in_use().reads.max(1);
     let mut options = ReadOptions {
         max_records: max_records(params.max)?,
-        max_bytes: memory.room().min(page_bytes).clamp(1, PAGE_BYTES) as u32,
+        max_bytes: page_bytes(app, &memory),
         max_wait: wait(params.wait_ms)?,
     };
     app.check_partition(&topic, params.partition).await?;
@@ -228,6 +226,13 @@ async fn read(
     };
     drop(taken);
     Ok(records_response(body, memory, permit))
+}
+
+/// Bytes of record batches to fetch for a response with this `memory`.
+pub(super) fn page_bytes(app: &App, memory: &Reservation) -> u32 {
+    // Pages that wait to be encoded are outside the budget, so they get smaller as reads get more.
+    let share = app.config.max_response_bytes / app.admission.in_use().reads.max(1);
+    memory.room().min(share).clamp(1, PAGE_BYTES) as u32
 }
 
 /// Decodes the records of a page. Those that do not fit into the answer are left for the next one.

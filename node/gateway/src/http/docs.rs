@@ -86,6 +86,7 @@ impl Documentation {
         self.json.get_or_init(|| {
             let mut api = Api::openapi();
             super::admin::document(&mut api);
+            super::queues::document(&mut api);
             super::registry::document(&mut api);
             self.extensions.iter().for_each(|extension| api.merge(extension.openapi()));
             add_problem_responses(&mut api);

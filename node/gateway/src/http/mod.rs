@@ -21,6 +21,7 @@ mod metrics;
 pub(crate) mod nesting;
 pub mod problem;
 mod produce;
+mod queues;
 mod quota;
 pub(crate) mod readiness;
 pub(crate) mod registry;
@@ -74,6 +75,7 @@ pub fn routes(app: AppState) -> Router {
         .route("/assets/{file}", get(dashboard::asset))
         .merge(docs::routes(app.host.extensions.clone()))
         .merge(admin::routes())
+        .merge(queues::routes())
         .merge(registry::routes())
         .merge(extensions.fold(Router::new(), Router::merge))
         .merge(access::routes())

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::time::Duration;
-use strandline_client::{Error, ErrorCode, ErrorKind};
+use strandline_client::{Error, ErrorCode, ErrorKind, Reason};
 
 /// An error response.
 ///
@@ -192,8 +192,15 @@ pub(crate) fn refuses_gateway(error: &Error) -> bool {
 /// Status, problem type and hint for each cause.
 fn meaning(error: &Error) -> (StatusCode, &'static str, Option<&'static str>) {
     use StatusCode as S;
+    let is = |reason| error.reason() == Some(reason);
     match error.kind() {
         _ if error.is_copied_topic() => (S::CONFLICT, "copied-topic", None),
+        _ if is(Reason::StaleReceipt) => (S::CONFLICT, "stale-receipt", None),
+        _ if is(Reason::InvalidReceipt) => (S::BAD_REQUEST, "invalid-receipt", None),
+        _ if is(Reason::InvalidTimestamp) => (S::BAD_REQUEST, "invalid-delivery-time", None),
+        _ if is(Reason::QueueFull) => {
+            (S::CONFLICT, "queue-full", Some("no record is lost; receive again later"))
+        }
         ErrorKind::Broker(code) => of_code(*code),
         ErrorKind::Indeterminate => (S::GATEWAY_TIMEOUT, "outcome-unknown", Some(UNKNOWN)),
         ErrorKind::Connection => (S::SERVICE_UNAVAILABLE, "cluster-unreachable", Some(LATER)),
@@ -285,6 +292,8 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("invalid-request", "400: the request is malformed or has an invalid value; nothing was done"),
     ("invalid-topic", "400: a topic name must have 1 to 249 letters, digits, '.', '_' and '-'"),
     ("invalid-idempotency-key", "400: a key must have 1 to 255 printable ASCII characters"),
+    ("invalid-receipt", "400: the receipt is malformed, or belongs to another topic or group"),
+    ("invalid-delivery-time", "400: the header `deliver-at` is malformed, or beyond delivery.delay.max.ms"),
     ("not-logged-in", "401: the request has no valid login; send the header Authorization"),
     ("access-denied", "403: the user may not do this; `strandline acl add` allows it"),
     ("no-such-path", "404: no route has this path; GET /docs lists them"),
@@ -312,6 +321,9 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ),
     ("rebalanced", "409: the partitions were assigned to other members; poll again"),
     ("rebalance-in-progress", "409: the group is rebalancing; poll, then commit again"),
+    ("no-common-assignor", "409: the group is of another type, or its members use other assignors"),
+    ("stale-receipt", "409: the delivery has ended, for example because its lock expired; do not retry"),
+    ("queue-full", "409: a partition has too many open records, and none is available; receive again later"),
     ("consumer-busy", "409: the consumer is serving another request"),
     ("body-too-large", "413: the request body exceeds http.max.body.bytes; split the batch"),
     ("record-too-large", "413: the record exceeds the topic's max.message.bytes"),

@@ -24,7 +24,7 @@ use crate::app::{App, AppState, check_topic_name};
 use crate::draft::Draft;
 use crate::extension::Rejections;
 use crate::input::otlp;
-use crate::private_producers::{checks_schema_ids, topics_of};
+use crate::private_producers::{checks_records, topics_of};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -238,7 +238,7 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
             if let Some(partition) = partitions.get(&record.topic) {
                 check_partition(app, &found, *partition).await?;
             }
-            is_checked |= checks_schema_ids(&found);
+            is_checked |= checks_records(&found);
             wants_ids |= sender_id::is_wanted(&found);
             looked = Some(&record.topic);
         }

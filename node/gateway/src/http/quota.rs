@@ -60,7 +60,9 @@ pub(super) fn traffic(method: &Method, route: &str, host: &Host) -> Option<Traff
             "GET",
             "/consume" | "/v1/topics/{topic}/records" | "/v1/groups/{group}/consumers/{consumer}/records",
         ) => Some(Traffic::Consumed),
-        ("POST", "/v1/topics/{topic}/search") => Some(Traffic::Consumed),
+        ("POST", "/v1/topics/{topic}/search" | "/v1/queues/{topic}/{group}/receive") => {
+            Some(Traffic::Consumed)
+        }
         (method, route) => host.policy(method, route)?.traffic,
     }
 }

@@ -79,6 +79,10 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("DELETE", "/v1/groups/{group}/consumers/{consumer}",        Rule::Group(Read, Read)),
     ("GET",    "/v1/groups/{group}/consumers/{consumer}/records", Rule::Group(Read, Read)),
     ("POST",   "/v1/groups/{group}/consumers/{consumer}/offsets", Rule::Group(Read, Read)),
+    ("GET",    "/v1/queues",                                     Rule::LoggedIn),
+    ("GET",    "/v1/queues/{topic}/{group}",                     Rule::Group(Describe, Describe)),
+    ("POST",   "/v1/queues/{topic}/{group}/receive",             Rule::Group(Read, Read)),
+    ("POST",   "/v1/queues/{topic}/{group}/acknowledge",         Rule::Group(Read, Read)),
     ("GET",    "/v1/cluster",                                    Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/topics",                             Rule::Cluster(Describe)),
     ("GET",    "/v1/cluster/partitions",                         Rule::Cluster(Describe)),
@@ -123,6 +127,7 @@ pub(super) fn purpose(method: &Method, route: &str, host: &Host) -> Purpose {
     }
     let is_for_applications = quota::traffic(method, route, host).is_some()
         || route.starts_with("/v1/groups/{group}/consumers")
+        || route.starts_with("/v1/queues/{topic}/{group}/")
         || registry::has_route(route);
     if is_for_applications { Purpose::Application } else { Purpose::Administration }
 }

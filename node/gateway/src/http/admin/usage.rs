@@ -6,6 +6,7 @@ use crate::app::{App, AppState, check_topic_name};
 use crate::http::access;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest};
 use crate::http::problem::Problem;
+use crate::http::queues::status;
 use axum::Json;
 use axum::extract::State;
 use futures::stream::{self, StreamExt};
@@ -56,8 +57,9 @@ pub(super) struct TopicUsage {
 #[derive(Serialize, ToSchema)]
 struct TopicReader {
     group: String,
+    /// `Queue` for a share group.
     state: String,
-    /// Records behind its committed offsets; null if it has none.
+    /// Records behind its committed offsets, or the unfinished ones of a queue; null if unknown.
     lag: Option<i64>,
 }
 
@@ -92,8 +94,11 @@ pub(super) async fn show(
         before
     );
     let size = async { if sees_cluster { size(&admin, &topic).await } else { None } };
-    let (bytes, readers) = tokio::join!(size, readers(&app, &name, starts.as_ref().zip(ends.as_ref())));
-    let (groups, complete) = readers?;
+    let readers = readers(&app, &name, starts.as_ref().zip(ends.as_ref()));
+    let (bytes, readers, (queues, has_all_queues)) = tokio::join!(size, readers, queues(&app, &name));
+    let (mut groups, complete) = readers?;
+    groups.extend(queues);
+    groups.sort_by(|a, b| a.group.cmp(&b.group));
     let from_start = |to: &Option<Offsets>| Some(distance(starts.as_ref()?, to.as_ref()?));
     Ok(Json(TopicUsage {
         partitions: topic.partitions.len(),
@@ -102,7 +107,7 @@ pub(super) async fn show(
         bytes,
         groups,
         // Whether groups were hidden from the caller is not for it to know.
-        groups_complete: complete && sees_cluster,
+        groups_complete: complete && has_all_queues && sees_cluster,
         topic: name,
     }))
 }
@@ -126,7 +131,20 @@ async fn size(admin: &Admin, topic: &TopicDescription) -> Option<u64> {
     (sizes.len() == topic.partitions.len()).then(|| sizes.values().sum())
 }
 
-/// The groups that read a topic, by name, and whether all groups have answered. `log` has its starts and ends.
+/// The share groups that read a topic, and whether these are all.
+async fn queues(app: &App, topic: &str) -> (Vec<TopicReader>, bool) {
+    let Ok(Ok(found)) = timeout(WITHIN, status::find(app, &|name, _| name == topic)).await else {
+        return (Vec::new(), false);
+    };
+    let is_complete = found.queues.len() == found.total;
+    let readers = found.queues.into_iter().map(|queue| {
+        let lag = queue.status.and_then(|status| status.lag.try_into().ok());
+        TopicReader { group: queue.group, state: "Queue".to_owned(), lag }
+    });
+    (readers.collect(), is_complete)
+}
+
+/// The consumer groups that read a topic, and whether all groups have answered. `log` has its starts and ends.
 async fn readers(
     app: &App,
     topic: &str,
@@ -148,7 +166,6 @@ async fn readers(
             found.extend(reader);
         }
     }
-    found.sort_by(|a: &TopicReader, b| a.group.cmp(&b.group));
     Ok((found, unanswered == 0))
 }
 

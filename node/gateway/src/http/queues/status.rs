@@ -1,0 +1,218 @@
+//! `GET /v1/queues` and `GET /v1/queues/{topic}/{group}`: the unfinished records of queues.
+
+use super::QueueName;
+use crate::app::{App, AppState};
+use crate::http::access;
+use crate::http::extract::{PathParams, QueryParams, ReadRequest};
+use crate::http::problem::Problem;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use strandline_client::queue::{QueueDescription, QueuePartition, QueueStatus};
+use strandline_client::{AccessQuestion, AclOperation, AclResource};
+use utoipa::{IntoParams, ToSchema};
+
+/// Queues in a list.
+const MAX_QUEUES: usize = 1_000;
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListParams {
+    /// Text that the name of the topic or the group must contain.
+    #[serde(default)]
+    search: String,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct QueueList {
+    /// Matching queues whose group and topic the caller may describe.
+    pub(crate) total: usize,
+    /// The first 1000, by group and topic.
+    pub(crate) queues: Vec<QueueSummary>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct QueueSummary {
+    topic: String,
+    pub(crate) group: String,
+    pub(crate) status: Option<QueueFigures>,
+}
+
+/// Numbers of unfinished records. Null in their place means that a leader has not reported them.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct QueueFigures {
+    available: u64,
+    locked: u64,
+    backoff: u64,
+    delayed: u64,
+    /// Dead records whose letters are not written yet.
+    dead: u64,
+    /// All of them.
+    pub(crate) lag: u64,
+    oldest_age_ms: Option<u64>,
+    /// A partition has reached its limit of open records, and none of them is available.
+    blocked: bool,
+    /// The reason why dead letters cannot be written.
+    letters_problem: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct QueueDetail {
+    /// Sums of all partitions; null if a leader has not reported.
+    status: Option<QueueFigures>,
+    partitions: Vec<PartitionOfQueue>,
+    /// Kafka's share consumers. Workers that use the SDK or HTTP are not members.
+    members: Vec<MemberOfQueue>,
+    /// Settings of the group; null without the permission DescribeConfigs on it.
+    configs: Option<Vec<SettingOfQueue>>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct PartitionOfQueue {
+    partition: i32,
+    leader: Option<u64>,
+    /// All records below this offset are finished.
+    start_offset: i64,
+    /// The record for which a blocked partition waits.
+    blocking_offset: Option<i64>,
+    status: Option<QueueFigures>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct MemberOfQueue {
+    member_id: String,
+    client_id: String,
+    client_host: String,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct SettingOfQueue {
+    name: String,
+    value: String,
+    is_default: bool,
+    documentation: String,
+}
+
+/// List work queues with their unfinished records
+#[utoipa::path(
+    get,
+    path = "/v1/queues",
+    operation_id = "list_queues",
+    tag = "queues",
+    params(ListParams),
+    responses((status = 200, description = "One queue for each topic of each share group", body = QueueList))
+)]
+pub(super) async fn list(
+    State(app): State<AppState>,
+    QueryParams(ListParams { search }): QueryParams<ListParams>,
+    _request: ReadRequest,
+) -> Result<Json<QueueList>, Problem> {
+    find(&app, &|topic, group| topic.contains(&search) || group.contains(&search)).await.map(Json)
+}
+
+/// Returns the queues that the caller may see, and whose topic and group are `wanted`.
+pub(crate) async fn find(
+    app: &App,
+    wanted: &(dyn Fn(&str, &str) -> bool + Sync),
+) -> Result<QueueList, Problem> {
+    let (admin, mut queues) = (app.client.admin(), Vec::new());
+    for listed in admin.list_queues().await? {
+        let topics = listed.topics.into_iter().filter(|topic| wanted(topic, &listed.group));
+        queues.extend(topics.map(|topic| QueueSummary { topic, group: listed.group.clone(), status: None }));
+    }
+    let queues = access::visible(AclResource::Group, queues, |queue| queue.group.clone()).await?;
+    let mut queues = access::visible(AclResource::Topic, queues, |queue| queue.topic.clone()).await?;
+    let total = queues.len();
+    queues.truncate(MAX_QUEUES);
+    let mut groups: Vec<_> = queues.iter().map(|queue| queue.group.clone()).collect();
+    groups.dedup();
+    let described = admin.describe_queues(&groups).await?;
+    let described: BTreeMap<_, _> = described.iter().flatten().map(|one| (&one.group, one)).collect();
+    for queue in &mut queues {
+        queue.status =
+            described.get(&queue.group).and_then(|group| figures(&partitions(group, &queue.topic)));
+    }
+    Ok(QueueList { total, queues })
+}
+
+/// Show the partitions, members and settings of a work queue
+#[utoipa::path(
+    get,
+    path = "/v1/queues/{topic}/{group}",
+    operation_id = "describe_queue",
+    tag = "queues",
+    params(QueueName),
+    responses((status = 200, description = "The queue", body = QueueDetail))
+)]
+pub(super) async fn describe(
+    State(app): State<AppState>,
+    PathParams(queue): PathParams<QueueName>,
+    _request: ReadRequest,
+) -> Result<Json<QueueDetail>, Problem> {
+    queue.check(&app).await?;
+    let configs = settings(&app, &queue.group).await?;
+    let mut group = app.client.admin().describe_queue(&queue.group).await?;
+    group.members.retain(|member| member.topics.contains(&queue.topic));
+    let read = partitions(&group, &queue.topic);
+    if read.is_empty() && group.members.is_empty() {
+        let detail = format!("group {} does not read topic {}", queue.group, queue.topic);
+        return Err(Problem::new(StatusCode::NOT_FOUND, "unknown-group", detail));
+    }
+    let partitions = read.iter().map(|one| PartitionOfQueue {
+        partition: one.partition.partition,
+        leader: one.leader,
+        start_offset: one.start_offset,
+        blocking_offset: one.status.as_ref().and_then(|status| status.blocking_offset),
+        status: figures(&[*one]),
+    });
+    let (status, partitions) = (figures(&read), partitions.collect());
+    let members = group.members.into_iter().map(|member| MemberOfQueue {
+        member_id: member.member_id,
+        client_id: member.client_id,
+        client_host: member.client_host,
+    });
+    Ok(Json(QueueDetail { status, partitions, members: members.collect(), configs }))
+}
+
+async fn settings(app: &App, group: &str) -> Result<Option<Vec<SettingOfQueue>>, Problem> {
+    let (operation, resource) = (AclOperation::DescribeConfigs, AclResource::Group);
+    if access::allowed(vec![AccessQuestion { operation, resource, name: group.to_owned() }]).await?.is_empty()
+    {
+        return Ok(None);
+    }
+    let configs = app.client.admin().group_configs(group).await?.into_iter().map(|config| SettingOfQueue {
+        name: config.name,
+        value: config.value.unwrap_or_default(),
+        is_default: config.is_default,
+        documentation: config.documentation,
+    });
+    Ok(Some(configs.collect()))
+}
+
+fn partitions<'a>(group: &'a QueueDescription, topic: &str) -> Vec<&'a QueuePartition> {
+    group.partitions.iter().filter(|one| *one.partition.topic == *topic).collect()
+}
+
+/// Adds up the figures of partitions, if all have some. A partial sum would look like a shorter queue.
+fn figures(partitions: &[&QueuePartition]) -> Option<QueueFigures> {
+    let all: Vec<&QueueStatus> = partitions.iter().map(|one| one.status.as_ref()).collect::<Option<_>>()?;
+    let sum = |of: fn(&QueueStatus) -> u64| all.iter().copied().map(of).fold(0, u64::saturating_add);
+    Some(QueueFigures {
+        available: sum(|status| status.available),
+        locked: sum(|status| status.locked),
+        backoff: sum(|status| status.backoff),
+        delayed: sum(|status| status.delayed),
+        dead: sum(|status| status.dead),
+        lag: sum(|status| status.lag),
+        oldest_age_ms: all.iter().filter_map(|status| status.oldest_age_ms).max(),
+        blocked: all.iter().any(|status| status.blocking_offset.is_some()),
+        letters_problem: all.iter().find_map(|status| status.letters_problem.clone()),
+    })
+}
