@@ -20,6 +20,7 @@ pub fn generate(directory: &Path) -> io::Result<()> {
         "registry.proto",
         "transactions.proto",
         "links.proto",
+        "queues.proto",
         "peer.proto",
     ];
     let files = protox::compile(files, [crate::root().join("client/wire/proto")])

@@ -488,6 +488,48 @@ pub struct LinkReply {
     #[prost(bytes = "bytes", tag = "1")]
     pub answer: ::prost::bytes::Bytes,
 }
+/// To the leader of a partition of a dead-letter topic: a batch to append with acks=all. Failures are a status.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteLettersRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub batch: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteLettersReply {
+    /// present if the batch is larger, and was not appended
+    #[prost(uint64, optional, tag = "1")]
+    pub max_batch_bytes: ::core::option::Option<u64>,
+}
+/// A request for the status of share groups in the partitions that the node leads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueuesRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the answer is based on metadata at least as new
+    #[prost(uint64, tag = "2")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueuesReply {
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<LedQueue>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LedQueue {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "3")]
+    pub partition: i32,
+    /// an encoded strandline.v1.QueueStatus
+    #[prost(bytes = "bytes", tag = "4")]
+    pub status: ::prost::bytes::Bytes,
+}
 crate::rpc::stubs::message!(ProbeRequest);
 crate::rpc::stubs::message!(ProbeReply);
 crate::rpc::stubs::message!(Introduction);
@@ -501,6 +543,10 @@ crate::rpc::stubs::message!(ReportRequest);
 crate::rpc::stubs::message!(ReportReply);
 crate::rpc::stubs::message!(LinkCall);
 crate::rpc::stubs::message!(LinkReply);
+crate::rpc::stubs::message!(WriteLettersRequest);
+crate::rpc::stubs::message!(WriteLettersReply);
+crate::rpc::stubs::message!(QueuesRequest);
+crate::rpc::stubs::message!(QueuesReply);
 crate::rpc::stubs::service! {
     #[doc = "Replication streams use separate connections."] Peer,
     peer_client::PeerClient, peer_server::PeerServer, "strandline.peer.v1.Peer";
@@ -513,5 +559,8 @@ crate::rpc::stubs::service! {
     "/strandline.peer.v1.Peer/Forget"; unary log_ends(LogEndsRequest) -> LogEndsReply,
     LogEndsStream, "/strandline.peer.v1.Peer/LogEnds"; unary report(ReportRequest) ->
     ReportReply, ReportStream, "/strandline.peer.v1.Peer/Report"; unary link(LinkCall) ->
-    LinkReply, LinkStream, "/strandline.peer.v1.Peer/Link";
+    LinkReply, LinkStream, "/strandline.peer.v1.Peer/Link"; unary
+    write_letters(WriteLettersRequest) -> WriteLettersReply, WriteLettersStream,
+    "/strandline.peer.v1.Peer/WriteLetters"; unary queues(QueuesRequest) -> QueuesReply,
+    QueuesStream, "/strandline.peer.v1.Peer/Queues";
 }

@@ -16,6 +16,57 @@ pub struct Error {
     /// with REJECTED: the topic is a read-only copy of another cluster's
     #[prost(bool, tag = "6")]
     pub copied_topic: bool,
+    #[prost(enumeration = "error::Cause", tag = "7")]
+    pub cause: i32,
+}
+/// Nested message and enum types in `Error`.
+pub mod error {
+    /// A cause that is more exact than the code.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Cause {
+        Unspecified = 0,
+        StaleReceipt = 1,
+        QueueFull = 2,
+        InvalidTimestamp = 3,
+        Unsupported = 4,
+    }
+    impl Cause {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "UNSPECIFIED",
+                Self::StaleReceipt => "STALE_RECEIPT",
+                Self::QueueFull => "QUEUE_FULL",
+                Self::InvalidTimestamp => "INVALID_TIMESTAMP",
+                Self::Unsupported => "UNSUPPORTED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNSPECIFIED" => Some(Self::Unspecified),
+                "STALE_RECEIPT" => Some(Self::StaleReceipt),
+                "QUEUE_FULL" => Some(Self::QueueFull),
+                "INVALID_TIMESTAMP" => Some(Self::InvalidTimestamp),
+                "UNSUPPORTED" => Some(Self::Unsupported),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProduceRequest {
@@ -3664,4 +3715,399 @@ crate::rpc::stubs::service! {
     CompareLinkResponse, CompareLinkStream, "/strandline.v1.Links/CompareLink"; unary
     accept_losses(AcceptLossesRequest) -> AdminResponse, AcceptLossesStream,
     "/strandline.v1.Links/AcceptLosses";
+}
+/// Creates the group if it does not exist.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReceiveRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// those that the broker leads
+    #[prost(int32, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<i32>,
+    /// 0: only wait until a record is available
+    #[prost(uint32, tag = "4")]
+    pub max_records: u32,
+    /// the first batch is returned even if it is larger
+    #[prost(uint32, tag = "5")]
+    pub max_bytes: u32,
+    #[prost(uint32, tag = "6")]
+    pub max_wait_ms: u32,
+    /// absent: share.record.lock.duration.ms of the group
+    #[prost(uint32, optional, tag = "7")]
+    pub lock_ms: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReceiveResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// those with an error, or with records that are acquired or available
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<ReceivedPartition>,
+    #[prost(uint32, tag = "3")]
+    pub lock_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReceivedPartition {
+    #[prost(int32, tag = "1")]
+    pub partition: i32,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+    /// the receiver skips records without a receipt
+    #[prost(bytes = "bytes", tag = "3")]
+    pub batches: ::prost::bytes::Bytes,
+    /// one for each acquired record, ordered by offset
+    #[prost(message, repeated, tag = "4")]
+    pub receipts: ::prost::alloc::vec::Vec<Receipt>,
+}
+/// One delivery of a record. Clients return it unchanged.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Receipt {
+    #[prost(int64, tag = "1")]
+    pub offset: i64,
+    /// identifies the last reset of the group in this partition
+    #[prost(uint64, tag = "2")]
+    pub reset: u64,
+    /// of the delivery
+    #[prost(int32, tag = "3")]
+    pub leader_epoch: i32,
+    /// leader epoch in which the record was appended
+    #[prost(int32, tag = "4")]
+    pub record_epoch: i32,
+    #[prost(uint64, tag = "5")]
+    pub serial: u64,
+    /// 1 for the first delivery
+    #[prost(uint32, tag = "6")]
+    pub deliveries: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcknowledgeRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "3")]
+    pub partition: i32,
+    #[prost(message, repeated, tag = "4")]
+    pub acknowledgements: ::prost::alloc::vec::Vec<Acknowledgement>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Acknowledgement {
+    #[prost(message, optional, tag = "1")]
+    pub receipt: ::core::option::Option<Receipt>,
+    #[prost(enumeration = "acknowledgement::Outcome", tag = "2")]
+    pub outcome: i32,
+    /// RELEASE; absent: the backoff of the group
+    #[prost(uint64, optional, tag = "3")]
+    pub delay_ms: ::core::option::Option<u64>,
+    /// REJECT
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `Acknowledgement`.
+pub mod acknowledgement {
+    /// RETURN is for a record that the application has not seen: its delivery is not counted.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Outcome {
+        Unspecified = 0,
+        Accept = 1,
+        Release = 2,
+        Reject = 3,
+        Renew = 4,
+        Return = 5,
+    }
+    impl Outcome {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "UNSPECIFIED",
+                Self::Accept => "ACCEPT",
+                Self::Release => "RELEASE",
+                Self::Reject => "REJECT",
+                Self::Renew => "RENEW",
+                Self::Return => "RETURN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNSPECIFIED" => Some(Self::Unspecified),
+                "ACCEPT" => Some(Self::Accept),
+                "RELEASE" => Some(Self::Release),
+                "REJECT" => Some(Self::Reject),
+                "RENEW" => Some(Self::Renew),
+                "RETURN" => Some(Self::Return),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcknowledgeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// in the order of the request; NONE if the acknowledgement counted
+    #[prost(message, repeated, tag = "2")]
+    pub results: ::prost::alloc::vec::Vec<Error>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQueuesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListQueuesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub queues: ::prost::alloc::vec::Vec<QueueListing>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueListing {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub members: u32,
+    #[prost(string, repeated, tag = "3")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeQueuesRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeQueuesResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub queues: ::prost::alloc::vec::Vec<QueueDescription>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueDescription {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<QueueMember>,
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<QueuePartition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueMember {
+    #[prost(string, tag = "1")]
+    pub member_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub client_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client_host: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueuePartition {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(uint64, optional, tag = "3")]
+    pub leader: ::core::option::Option<u64>,
+    /// the lowest unfinished offset
+    #[prost(int64, tag = "4")]
+    pub start_offset: i64,
+    /// absent if the leader did not answer
+    #[prost(message, optional, tag = "5")]
+    pub status: ::core::option::Option<QueueStatus>,
+}
+/// Numbers of records, as the leader of a partition sees them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueStatus {
+    #[prost(uint64, tag = "1")]
+    pub available: u64,
+    #[prost(uint64, tag = "2")]
+    pub locked: u64,
+    #[prost(uint64, tag = "3")]
+    pub backoff: u64,
+    #[prost(uint64, tag = "4")]
+    pub delayed: u64,
+    /// their dead letters are not written yet
+    #[prost(uint64, tag = "5")]
+    pub dead: u64,
+    /// all that are unfinished
+    #[prost(uint64, tag = "6")]
+    pub lag: u64,
+    #[prost(uint64, optional, tag = "7")]
+    pub oldest_age_ms: ::core::option::Option<u64>,
+    /// the record for which a full list waits
+    #[prost(int64, optional, tag = "8")]
+    pub blocking_offset: ::core::option::Option<i64>,
+    /// why dead letters cannot be written
+    #[prost(string, optional, tag = "9")]
+    pub letters_problem: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub defaults: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupConfig {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub is_default: bool,
+    #[prost(string, tag = "4")]
+    pub documentation: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeGroupConfigsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub configs: ::prost::alloc::vec::Vec<GroupConfig>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListGroupConfigsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<ConfiguredGroup>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfiguredGroup {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub configs: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlterGroupConfigsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub set: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(string, repeated, tag = "3")]
+    pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResetQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<QueueOffset>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueOffset {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(int64, tag = "3")]
+    pub offset: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteQueueOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportQueueResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<QueueProgress>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<QueueProgress>,
+}
+/// The whole progress of a group in a partition, in a format that only brokers read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueProgress {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub position: ::prost::bytes::Bytes,
+}
+crate::rpc::stubs::message!(AcknowledgeRequest);
+crate::rpc::stubs::message!(AcknowledgeResponse);
+crate::rpc::stubs::message!(ListQueuesRequest);
+crate::rpc::stubs::message!(ListQueuesResponse);
+crate::rpc::stubs::message!(DescribeQueuesRequest);
+crate::rpc::stubs::message!(DescribeQueuesResponse);
+crate::rpc::stubs::message!(CreateQueueRequest);
+crate::rpc::stubs::message!(QueueRequest);
+crate::rpc::stubs::message!(ListGroupConfigsResponse);
+crate::rpc::stubs::message!(DescribeGroupConfigsResponse);
+crate::rpc::stubs::message!(AlterGroupConfigsRequest);
+crate::rpc::stubs::message!(ResetQueueRequest);
+crate::rpc::stubs::message!(DeleteQueueOffsetsRequest);
+crate::rpc::stubs::message!(ExportQueueResponse);
+crate::rpc::stubs::message!(ImportQueueRequest);
+crate::rpc::stubs::service! {
+    Queues, queues_client::QueuesClient, queues_server::QueuesServer,
+    "strandline.v1.Queues"; #[doc =
+    "One request and one response. The client keeps its half of the stream open for as long as it wants to wait, and"]
+    #[doc =
+    "closes it to get the response at once. Cancelling the call instead could lose a response with locked records."]
+    streaming receive(ReceiveRequest) -> ReceiveResponse, ReceiveStream,
+    "/strandline.v1.Queues/Receive"; #[doc =
+    "Responds when the cluster has stored the outcomes."] unary
+    acknowledge(AcknowledgeRequest) -> AcknowledgeResponse, AcknowledgeStream,
+    "/strandline.v1.Queues/Acknowledge"; unary list_queues(ListQueuesRequest) ->
+    ListQueuesResponse, ListQueuesStream, "/strandline.v1.Queues/ListQueues"; unary
+    describe_queues(DescribeQueuesRequest) -> DescribeQueuesResponse,
+    DescribeQueuesStream, "/strandline.v1.Queues/DescribeQueues"; unary
+    create_queue(CreateQueueRequest) -> AdminResponse, CreateQueueStream,
+    "/strandline.v1.Queues/CreateQueue"; unary delete_queue(QueueRequest) ->
+    AdminResponse, DeleteQueueStream, "/strandline.v1.Queues/DeleteQueue"; unary
+    list_group_configs(ListQueuesRequest) -> ListGroupConfigsResponse,
+    ListGroupConfigsStream, "/strandline.v1.Queues/ListGroupConfigs"; unary
+    describe_group_configs(QueueRequest) -> DescribeGroupConfigsResponse,
+    DescribeGroupConfigsStream, "/strandline.v1.Queues/DescribeGroupConfigs"; unary
+    alter_group_configs(AlterGroupConfigsRequest) -> AdminResponse,
+    AlterGroupConfigsStream, "/strandline.v1.Queues/AlterGroupConfigs"; unary
+    reset_queue(ResetQueueRequest) -> AdminResponse, ResetQueueStream,
+    "/strandline.v1.Queues/ResetQueue"; unary
+    delete_queue_offsets(DeleteQueueOffsetsRequest) -> AdminResponse,
+    DeleteQueueOffsetsStream, "/strandline.v1.Queues/DeleteQueueOffsets"; unary
+    export_queue(QueueRequest) -> ExportQueueResponse, ExportQueueStream,
+    "/strandline.v1.Queues/ExportQueue"; unary import_queue(ImportQueueRequest) ->
+    AdminResponse, ImportQueueStream, "/strandline.v1.Queues/ImportQueue";
 }
