@@ -54,6 +54,8 @@ pub(crate) struct Inner {
     /// Number of commits so far. Copies for other runtimes share it, because they commit for the same members.
     commits: Arc<AtomicU64>,
     pub(crate) health: Health,
+    /// Time of the next lookup of each topic that is used as a queue.
+    pub(crate) queue_lookups: Mutex<BTreeMap<Arc<str>, Instant>>,
 }
 
 /// Lets concurrent callers share a refresh.
@@ -82,6 +84,7 @@ impl Inner {
             coordinators: Mutex::default(),
             commits: Arc::default(),
             health: Health::default(),
+            queue_lookups: Mutex::default(),
         }
     }
 

@@ -23,6 +23,7 @@ mod metadata;
 mod mock;
 mod offsets;
 mod producer;
+pub mod queue;
 mod read;
 mod record_ref;
 mod resolve;
@@ -76,6 +77,7 @@ pub use producer::{
     Acks, Compression, DeliveryHandle, Producer, ProducerBuilder, ProducerStatistics, Transaction,
     TransactionOutcome, TrySendError,
 };
+pub use queue::{Job, Queue};
 pub use read::{Page, ReadOptions};
 pub use record_ref::RecordRef;
 pub use settings::{SETTINGS, Settings};
@@ -100,3 +102,8 @@ struct TransactionsManual;
 #[cfg(doctest)]
 #[doc = include_str!("../../ops/docs/develop/rust-rdkafka.md")]
 struct RdkafkaManual;
+
+/// Compiles the example of the manual's page on queues.
+#[cfg(doctest)]
+#[doc = include_str!("../../ops/docs/develop/queues.md")]
+struct QueuesManual;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use std::fmt;
 use std::str::Utf8Error;
 use std::sync::Arc;
-use std::time::Duration;
-use strandline_record::DecodeLimits;
+use std::time::{Duration, SystemTime};
+use strandline_record::{DELIVER_AT, DecodeLimits};
 pub use strandline_record::{RecordHeader as Header, TopicId};
 
 /// A partition of a topic, identified by the topic's name.
@@ -108,6 +108,23 @@ impl Record {
     pub fn timestamp_ms(mut self, timestamp_ms: i64) -> Self {
         self.timestamp_ms = Some(timestamp_ms);
         self
+    }
+
+    /// Sets the time before which [queues](crate::queue) do not deliver the record. Other consumers see it at
+    /// once.
+    ///
+    /// **Only a topic that was created with `delivery.delay.max.ms` honours this.** It refuses the batch of a
+    /// record beyond that limit with [`Reason::InvalidTimestamp`](crate::Reason::InvalidTimestamp).
+    pub fn deliver_at(self, time: SystemTime) -> Self {
+        let nanos = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+        self.deliver_at_ms(i64::try_from(nanos.div_ceil(1_000_000)).unwrap_or(i64::MAX))
+    }
+
+    /// Like [`deliver_at`](Self::deliver_at), in milliseconds since the Unix epoch. A time before September 2001
+    /// is refused, because it is likely to be a duration or in seconds.
+    pub fn deliver_at_ms(mut self, time_ms: i64) -> Self {
+        self.headers.retain(|header| header.key != DELIVER_AT);
+        self.header(DELIVER_AT, time_ms.to_string())
     }
 
     /// Returns the topic of the record.

@@ -1,6 +1,6 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
-//! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`], [`access`] and
-//! [`backup`].
+//! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`], [`access`],
+//! [`queues`] and [`backup`].
 
 pub mod access;
 pub mod backup;
@@ -10,6 +10,7 @@ pub mod node_settings;
 pub mod nodes;
 pub mod observe;
 mod operate;
+pub mod queues;
 pub mod replicas;
 pub mod stop;
 pub mod topics;

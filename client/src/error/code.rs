@@ -79,8 +79,16 @@ macro_rules! reasons {
             CopiedTopic,
             /// The topic exists, and has no partition of this number.
             UnknownPartition,
-            /// The broker runs a release without this operation.
+            /// The broker runs a release without this operation, or the cluster's upgrade is not finished.
             Unsupported,
+            /// The delivery that a receipt names has ended. The message says why.
+            StaleReceipt,
+            /// The receipt is malformed, or belongs to another topic or group.
+            InvalidReceipt,
+            /// A partition delivers no further records until some of its unfinished ones are done. Retriable.
+            QueueFull,
+            /// The delivery time of a record in the batch is malformed, or later than the topic allows.
+            InvalidTimestamp,
         }
 
         impl ErrorCode {

@@ -176,8 +176,15 @@ impl Error {
             Err(_) => ErrorCode::Unknown,
         };
         let mut result = Self::new(ErrorKind::Broker(code), describe(code, &error.message));
-        if error.copied_topic {
-            result = result.with_reason(Reason::CopiedTopic);
+        let reason = match error.cause() {
+            v1::error::Cause::Unspecified => error.copied_topic.then_some(Reason::CopiedTopic),
+            v1::error::Cause::StaleReceipt => Some(Reason::StaleReceipt),
+            v1::error::Cause::QueueFull => Some(Reason::QueueFull),
+            v1::error::Cause::InvalidTimestamp => Some(Reason::InvalidTimestamp),
+            v1::error::Cause::Unsupported => Some(Reason::Unsupported),
+        };
+        if let Some(reason) = reason {
+            result = result.with_reason(reason);
         }
         if let Some(id) = error.leader_id {
             let endpoint = (!error.leader_endpoint.is_empty()).then(|| error.leader_endpoint.clone());

@@ -234,7 +234,7 @@ pub(crate) fn page(
     Ok(page)
 }
 
-fn damaged(tp: &TopicPartition, offset: i64, error: &BatchError) -> Error {
+pub(crate) fn damaged(tp: &TopicPartition, offset: i64, error: &BatchError) -> Error {
     if matches!(error, BatchError::CodecUnavailable { .. }) {
         return Error::invalid(format!("cannot read {tp} at offset {offset}: {error}"));
     }

@@ -1,0 +1,286 @@
+//! Share groups: their settings, their progress, and the state of their records.
+
+use super::Admin;
+use crate::call::{Answer, CallFuture, Effect, answers};
+use crate::connection::Channel;
+use crate::error::{Error, Result};
+use crate::queue::stub;
+use crate::types::TopicPartition;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use strandline_wire::v1::{self, queues_client::QueuesClient};
+
+/// Maximum number of groups in one request for descriptions.
+const DESCRIBED_MAX: usize = 1000;
+
+/// Defines a struct with the fields of the message of the same name, and the conversion from that message.
+macro_rules! from_wire {
+    ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Debug, Default, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct $name {
+            $($(#[$field_doc])* pub $field: $type,)*
+        }
+
+        impl $name {
+            fn parse(wire: v1::$name) -> Self {
+                $name { $($field: wire.$field,)* }
+            }
+        }
+    )*};
+}
+
+from_wire! {
+    /// A share group in the result of [`Admin::list_queues`].
+    QueueListing {
+        /// Group id.
+        group: String,
+        /// Number of [members](QueueMember).
+        members: u32,
+        /// Topics in which the group has progress, or to which a member subscribes.
+        topics: Vec<String>,
+    }
+
+    /// A share consumer of Kafka's protocol. Workers that use this crate or HTTP are not members.
+    QueueMember {
+        /// Id that the member has chosen.
+        member_id: String,
+        /// Name that the application gave itself.
+        client_id: String,
+        /// Address from which the member connects.
+        client_host: String,
+        /// Topics to which it subscribes.
+        topics: Vec<String>,
+    }
+
+    /// The unfinished records of a share group in one partition.
+    QueueStatus {
+        /// Records that wait for a worker.
+        available: u64,
+        /// Records that workers hold.
+        locked: u64,
+        /// Released records that wait for their next delivery.
+        backoff: u64,
+        /// Records whose delivery time has not come.
+        delayed: u64,
+        /// Records whose dead letters are not written yet.
+        dead: u64,
+        /// All unfinished records.
+        lag: u64,
+        /// Age of the oldest unfinished record in milliseconds, if known.
+        oldest_age_ms: Option<u64>,
+        /// Offset of the record that holds up a full partition.
+        blocking_offset: Option<i64>,
+        /// The reason why dead letters cannot be written.
+        letters_problem: Option<String>,
+    }
+
+    /// A setting of a group.
+    GroupConfig {
+        /// Key, such as `share.ordering`.
+        name: String,
+        /// Value in force, if there is one.
+        value: Option<String>,
+        /// Whether the group does not set the key.
+        is_default: bool,
+        /// Description of the key.
+        documentation: String,
+    }
+}
+
+/// A share group with its members and partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueDescription {
+    /// Group id.
+    pub group: String,
+    /// Members of the group.
+    pub members: Vec<QueueMember>,
+    /// Partitions in which the group has progress, in order.
+    pub partitions: Vec<QueuePartition>,
+}
+
+/// The state of a share group in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueuePartition {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// Node id of the leader, if there is one.
+    pub leader: Option<u64>,
+    /// Offset below which all records are finished.
+    pub start_offset: i64,
+    /// The leader's figures; `None` if it did not respond.
+    pub status: Option<QueueStatus>,
+}
+
+answers!(
+    ListQueuesResponse,
+    DescribeQueuesResponse,
+    DescribeGroupConfigsResponse,
+    ListGroupConfigsResponse,
+    ExportQueueResponse
+);
+
+impl Admin {
+    /// Returns all share groups, ordered by name.
+    pub async fn list_queues(&self) -> Result<Vec<QueueListing>> {
+        let (what, request) = ("list share groups".to_owned(), v1::ListQueuesRequest {});
+        let answer = self.call_queues(what, Effect::ReadOnly, QueuesClient::list_queues, request).await?;
+        Ok(answer.queues.into_iter().map(QueueListing::parse).collect())
+    }
+
+    /// Returns a share group with its members and the figures of its partitions.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`.
+    pub async fn describe_queue(&self, group: &str) -> Result<QueueDescription> {
+        self.describe_queues(&[group.to_owned()]).await?.remove(0)
+    }
+
+    /// Like [`describe_queue`](Self::describe_queue) for several groups, with one result for each.
+    pub async fn describe_queues(&self, groups: &[String]) -> Result<Vec<Result<QueueDescription>>> {
+        let mut described = Vec::new();
+        for groups in groups.chunks(DESCRIBED_MAX) {
+            let what = "describe share groups".to_owned();
+            let request = v1::DescribeQueuesRequest { groups: groups.to_vec() };
+            let answer =
+                self.call_queues(what, Effect::ReadOnly, QueuesClient::describe_queues, request).await?;
+            if answer.queues.len() != groups.len() {
+                return Err(Error::protocol("a broker left share groups out of its response"));
+            }
+            described.extend(groups.iter().zip(answer.queues).map(|(group, wire)| description(group, wire)));
+        }
+        Ok(described)
+    }
+
+    /// Creates a share group unless it exists. It gets those of the settings in `defaults` that it lacks.
+    ///
+    /// # Errors
+    /// `INVALID_CONFIG`; `INCONSISTENT_GROUP_PROTOCOL` if a consumer group has this id.
+    pub async fn create_queue(&self, group: &str, defaults: BTreeMap<String, String>) -> Result<()> {
+        let request = v1::CreateQueueRequest { group: group.to_owned(), defaults };
+        let what = format!("create share group {group}");
+        self.call_queues(what, Effect::Idempotent, QueuesClient::create_queue, request).await.map(drop)
+    }
+
+    /// Deletes a share group with its progress. A worker that is still running creates it again.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_EMPTY`, `GROUP_NOT_FOUND`.
+    pub async fn delete_queue(&self, group: &str) -> Result<()> {
+        let (what, request) = (format!("delete share group {group}"), named(group));
+        self.call_queues(what, Effect::NotIdempotent, QueuesClient::delete_queue, request).await.map(drop)
+    }
+
+    /// Returns all settings of a group, including the defaults. The group need not exist.
+    pub async fn group_configs(&self, group: &str) -> Result<Vec<GroupConfig>> {
+        let (what, call) = (format!("settings of group {group}"), QueuesClient::describe_group_configs);
+        let answer = self.call_queues(what, Effect::ReadOnly, call, named(group)).await?;
+        Ok(answer.configs.into_iter().map(GroupConfig::parse).collect())
+    }
+
+    /// Returns the settings that were set explicitly, by group. This includes groups that do not exist yet.
+    pub async fn list_group_configs(&self) -> Result<BTreeMap<String, BTreeMap<String, String>>> {
+        let (what, call) = ("list the settings of groups".to_owned(), QueuesClient::list_group_configs);
+        let answer = self.call_queues(what, Effect::ReadOnly, call, v1::ListQueuesRequest {}).await?;
+        Ok(answer.groups.into_iter().map(|listed| (listed.group, listed.configs)).collect())
+    }
+
+    /// Sets and removes settings of a group atomically. The group need not exist.
+    ///
+    /// # Errors
+    /// `INVALID_CONFIG`.
+    pub async fn alter_group_configs(
+        &self,
+        group: &str,
+        set: BTreeMap<String, String>,
+        unset: Vec<String>,
+    ) -> Result<()> {
+        let request = v1::AlterGroupConfigsRequest { group: group.to_owned(), set, unset };
+        let what = format!("alter group {group}");
+        self.call_queues(what, Effect::Idempotent, QueuesClient::alter_group_configs, request).await.map(drop)
+    }
+
+    /// Makes a share group begin again at these offsets, which [`reset_targets`](Self::reset_targets) can find.
+    /// Delivery counts and receipts of the partitions become void. A missing group is created.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_EMPTY` if the group has members; `UNKNOWN_TOPIC_OR_PARTITION`.
+    pub async fn reset_queue(&self, group: &str, offsets: BTreeMap<TopicPartition, i64>) -> Result<()> {
+        let offsets = offsets.into_iter().map(|(tp, offset)| v1::QueueOffset {
+            topic: tp.topic.to_string(),
+            partition: tp.partition,
+            offset,
+        });
+        let request = v1::ResetQueueRequest { group: group.to_owned(), offsets: offsets.collect() };
+        let what = format!("reset share group {group}");
+        self.call_queues(what, Effect::NotIdempotent, QueuesClient::reset_queue, request).await.map(drop)
+    }
+
+    /// Deletes the progress of a share group in these topics.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_EMPTY`, `GROUP_NOT_FOUND`, `UNKNOWN_TOPIC_OR_PARTITION`.
+    pub async fn delete_queue_offsets(&self, group: &str, topics: Vec<String>) -> Result<()> {
+        let request = v1::DeleteQueueOffsetsRequest { group: group.to_owned(), topics };
+        let (what, call) = (format!("delete offsets of group {group}"), QueuesClient::delete_queue_offsets);
+        self.call_queues(what, Effect::NotIdempotent, call, request).await.map(drop)
+    }
+
+    /// Returns the whole progress of a share group as of one moment, with delivery counts and times. Only
+    /// brokers read its format.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`.
+    pub async fn export_queue(&self, group: &str) -> Result<BTreeMap<TopicPartition, Bytes>> {
+        let (what, request) = (format!("export share group {group}"), named(group));
+        let answer = self.call_queues(what, Effect::ReadOnly, QueuesClient::export_queue, request).await?;
+        let partitions =
+            answer.partitions.into_iter().map(|p| (TopicPartition::new(p.topic, p.partition), p.position));
+        Ok(partitions.collect())
+    }
+
+    /// Like [`reset_queue`](Self::reset_queue), with progress from [`export_queue`](Self::export_queue).
+    /// Partitions are set one after another, so after an error some may have been set.
+    pub async fn import_queue(&self, group: &str, partitions: BTreeMap<TopicPartition, Bytes>) -> Result<()> {
+        for (index, (tp, position)) in partitions.into_iter().enumerate() {
+            let wire = v1::QueueProgress { topic: tp.topic.to_string(), partition: tp.partition, position };
+            let request = v1::ImportQueueRequest { group: group.to_owned(), partitions: vec![wire] };
+            let what = format!("import the progress of group {group} in {tp}");
+            let done = self.call_queues(what, Effect::Idempotent, QueuesClient::import_queue, request).await;
+            done.map_err(|error| if index > 0 { error.with_possible_effect() } else { error })?;
+        }
+        Ok(())
+    }
+
+    async fn call_queues<R: Clone + Sync, T: Answer>(
+        &self,
+        what: String,
+        effect: Effect,
+        method: fn(&mut QueuesClient<Channel>, R) -> CallFuture<T>,
+        request: R,
+    ) -> Result<T> {
+        let call = |channel| method(&mut stub(channel), request.clone());
+        self.client.inner.call_service(what, effect, call).await.map_err(|error| error.lacking("work queues"))
+    }
+}
+
+fn named(group: &str) -> v1::QueueRequest {
+    v1::QueueRequest { group: group.to_owned() }
+}
+
+fn description(group: &str, wire: v1::QueueDescription) -> Result<QueueDescription> {
+    if let Some(error) = Error::from_wire(wire.error.as_ref()) {
+        return Err(error.context(format_args!("describe share group {group}")));
+    }
+    let partitions = wire.partitions.into_iter().map(|wire| QueuePartition {
+        partition: TopicPartition::new(wire.topic, wire.partition),
+        leader: wire.leader,
+        start_offset: wire.start_offset,
+        status: wire.status.map(QueueStatus::parse),
+    });
+    let members = wire.members.into_iter().map(QueueMember::parse).collect();
+    Ok(QueueDescription { group: group.to_owned(), members, partitions: partitions.collect() })
+}
