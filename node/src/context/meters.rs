@@ -242,6 +242,19 @@ const METHODS: &[&str] = &[
     "AddStrays",
     "CompareLink",
     "AcceptLosses",
+    "Receive",
+    "Acknowledge",
+    "ListQueues",
+    "DescribeQueues",
+    "CreateQueue",
+    "DeleteQueue",
+    "ListGroupConfigs",
+    "DescribeGroupConfigs",
+    "AlterGroupConfigs",
+    "ResetQueue",
+    "DeleteQueueOffsets",
+    "ExportQueue",
+    "ImportQueue",
 ];
 
 impl Grpc {
@@ -365,6 +378,7 @@ mod tests {
             include_str!("../../../client/wire/proto/registry.proto"),
             include_str!("../../../client/wire/proto/transactions.proto"),
             include_str!("../../../client/wire/proto/links.proto"),
+            include_str!("../../../client/wire/proto/queues.proto"),
         ];
         let methods: Vec<&str> = services
             .iter()

@@ -37,6 +37,9 @@ replies! {
     OffsetFetchResponse, ListGroupsResponse, DescribeGroupResponse,
     // Transactions.
     ProducerResponse, TransactionsResponse, AbortTransactionResponse,
+    // Queues.
+    ReceiveResponse, ReceivedPartition, AcknowledgeResponse, ListQueuesResponse, DescribeQueuesResponse,
+    QueueDescription, ListGroupConfigsResponse, DescribeGroupConfigsResponse, ExportQueueResponse,
     // Links.
     CheckLinkResponse, MovedTopicsResponse, LinkStatusResponse, VerifyLinkResponse, ListLostResponse,
     LinkRecordsResponse, AddStraysResponse, CompareLinkResponse,

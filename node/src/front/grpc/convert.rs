@@ -9,7 +9,7 @@ use strandline_metadata::Rejection;
 use strandline_metadata::links::LinkRejection;
 use strandline_metadata::transactions::TransactionRejection;
 use strandline_record::{BrokerId, Isolation, LeaderEpoch, PartitionId, TopicId, TopicPartition};
-use strandline_wire::v1::{self, ErrorCode};
+use strandline_wire::v1::{self, ErrorCode, error::Cause};
 use uuid::Uuid;
 
 /// Returns the partition with this topic id (16 bytes) and number.
@@ -51,6 +51,13 @@ pub fn error(context: &Context, error: &ServeError) -> v1::Error {
     let mut wire = v1::Error { code: code as i32, message: error.to_string(), ..Default::default() };
     wire.copied_topic =
         matches!(error, ServeError::Rejected(Rejection::Link(LinkRejection::CopiedTopic { .. })));
+    wire.set_cause(match error {
+        ServeError::InvalidRecordState(_) => Cause::StaleReceipt,
+        ServeError::QueueFull(_) => Cause::QueueFull,
+        ServeError::InvalidTimestamp(_) => Cause::InvalidTimestamp,
+        ServeError::QueuesUnavailable => Cause::Unsupported,
+        _ => Cause::Unspecified,
+    });
     if let ServeError::NotLeader { leader, epoch } = error {
         wire.leader_epoch = Some(epoch.0);
         wire.leader_id = leader.map(|leader| leader.0);
@@ -120,6 +127,9 @@ fn code(error: &ServeError) -> ErrorCode {
             ErrorCode::InvalidRequest
         }
         ServeError::LinksUnavailable | ServeError::LinkRefused(_) => ErrorCode::Rejected,
+        ServeError::QueuesUnavailable | ServeError::InvalidRecordState(_) => ErrorCode::Rejected,
+        ServeError::QueueFull(_) => ErrorCode::Throttled,
+        ServeError::InvalidTimestamp(_) => ErrorCode::InvalidRecord,
         ServeError::OtherCluster(_) => ErrorCode::RequestTimedOut,
     }
 }
@@ -137,7 +147,9 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::IllegalGeneration { .. }
         | Rejection::StaleGeneration(_)
         | Rejection::StaleMemberEpoch { .. } => ErrorCode::IllegalGeneration,
-        Rejection::OtherGroupProtocol => ErrorCode::InconsistentGroupProtocol,
+        Rejection::OtherGroupProtocol | Rejection::OtherGroupType { .. } => {
+            ErrorCode::InconsistentGroupProtocol
+        }
         Rejection::UnknownMember => ErrorCode::UnknownMemberId,
         Rejection::RebalanceInProgress => ErrorCode::RebalanceInProgress,
         Rejection::Outdated { .. } => ErrorCode::NotCoordinator,

@@ -25,10 +25,10 @@ use tonic::Streaming;
 
 /// Maximum requests of one stream that wait at the same time.
 const MAX_IN_FLIGHT: usize = 64;
-const DEFAULT_MAX_BYTES: usize = 4 << 20;
+pub(super) const DEFAULT_MAX_BYTES: usize = 4 << 20;
 /// Maximum record bytes in a response, whatever the client and `fetch.max.bytes` allow: as much as the largest
 /// batch. The SDK refuses messages of more than 128 MiB, and would fetch the same records again and again.
-const MAX_BYTES: usize = 60 << 20;
+pub(super) const MAX_BYTES: usize = 60 << 20;
 
 /// Serves one stream until the client ends it. The receiver yields the responses.
 pub fn serve(

@@ -1,4 +1,4 @@
-//! The body of a fetch stream's responses.
+//! The body of the responses that carry records.
 //!
 //! tonic would copy each response into a buffer, and keep that buffer for as long as the stream lives. Here the batches
 //! stay where they were read, between the few bytes of protobuf around them, and hold their part of the budget until
@@ -31,7 +31,7 @@ const PIECE_BYTES: usize = 256 << 10;
 pub type Outgoing = Result<(v1::FetchResponse, Option<InFlight>), Status>;
 
 /// The stream that tonic gets in place of the responses.
-pub type Placeholder = stream::Empty<Result<v1::FetchResponse, Status>>;
+pub type Placeholder<T = v1::FetchResponse> = stream::Empty<Result<T, Status>>;
 
 #[derive(Clone)]
 struct OwnBody(Arc<Mutex<Option<Body>>>);
@@ -42,21 +42,48 @@ pub fn respond(responses: mpsc::Receiver<Outgoing>) -> tonic::Response<Placehold
         let mut responses = responses?;
         let status = match responses.recv().await {
             Some(Ok((response, memory))) => {
-                let hold = |piece: Bytes| match &memory {
-                    Some(memory) => memory.attach(piece),
-                    None => piece,
-                };
-                let frames = encode(response).into_iter().map(|piece| Ok(Frame::data(hold(piece))));
+                let frames = encode(response).into_iter().map(|piece| Ok(data(piece, memory.as_ref())));
                 return Some((frames.collect::<Vec<Result<_, Status>>>(), Some(responses)));
             }
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
-        let mut trailers = HeaderMap::new();
-        let added = status.add_header(&mut trailers);
-        Some((vec![added.map(|()| Frame::trailers(trailers))], None))
+        Some((vec![trailers(&status)], None))
     });
-    let body = Body::new(StreamBody::new(frames.flat_map(stream::iter)));
+    carry(Body::new(StreamBody::new(frames.flat_map(stream::iter))))
+}
+
+/// Like [`respond`] for a stream with one response, which is copied. The stream ends when `end` completes.
+pub fn respond_once<T: Message>(
+    response: T,
+    memory: Option<InFlight>,
+    end: impl Future<Output = ()> + Send + 'static,
+) -> tonic::Response<Placeholder<T>> {
+    let length = response.encoded_len();
+    let mut encoded = BytesMut::with_capacity(5 + length);
+    encoded.put_u8(0);
+    encoded.put_u32(u32::try_from(length).expect("responses are bounded"));
+    response.encode_raw(&mut encoded);
+    let encoded = encoded.freeze();
+    let pieces = encoded.chunks(PIECE_BYTES).map(|piece| encoded.slice_ref(piece));
+    let frames: Vec<_> = pieces.map(|piece| Ok(data(piece, memory.as_ref()))).collect();
+    let end = stream::once(end).map(|()| trailers(&Status::ok("")));
+    carry(Body::new(StreamBody::new(stream::iter(frames).chain(end))))
+}
+
+fn data(piece: Bytes, memory: Option<&InFlight>) -> Frame<Bytes> {
+    Frame::data(match memory {
+        Some(memory) => memory.attach(piece),
+        None => piece,
+    })
+}
+
+fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+}
+
+fn carry<T>(body: Body) -> tonic::Response<Placeholder<T>> {
     let mut response = tonic::Response::new(stream::empty());
     response.extensions_mut().insert(OwnBody(Arc::new(Mutex::new(Some(body)))));
     response

@@ -12,6 +12,7 @@ mod login;
 mod metadata;
 mod operations;
 mod produce;
+mod queues;
 mod registry;
 mod restore;
 mod rules;
@@ -22,6 +23,7 @@ pub use access::AccessFront;
 pub use links::LinksFront;
 pub use login::LoginLayer;
 pub use operations::OperationsFront;
+pub use queues::QueuesFront;
 pub use registry::RegistryFront;
 pub use transactions::TransactionsFront;
 

@@ -145,6 +145,24 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("AcceptLosses", Login),
         ],
     ),
+    (
+        "strandline.v1.Queues",
+        &[
+            ("Receive", Login),
+            ("Acknowledge", Login),
+            ("ListQueues", Login),
+            ("DescribeQueues", Login),
+            ("CreateQueue", Login),
+            ("DeleteQueue", Login),
+            ("ListGroupConfigs", Login),
+            ("DescribeGroupConfigs", Login),
+            ("AlterGroupConfigs", Login),
+            ("ResetQueue", Login),
+            ("DeleteQueueOffsets", Login),
+            ("ExportQueue", Login),
+            ("ImportQueue", Login),
+        ],
+    ),
 ];
 
 /// Returns the name of the method at `path`, such as `/strandline.v1.Strandline/Fetch`, and what it needs.
@@ -159,13 +177,14 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    const PROTOCOLS: [&str; 6] = [
+    const PROTOCOLS: [&str; 7] = [
         include_str!("../../../../client/wire/proto/strandline.proto"),
         include_str!("../../../../client/wire/proto/operations.proto"),
         include_str!("../../../../client/wire/proto/access.proto"),
         include_str!("../../../../client/wire/proto/registry.proto"),
         include_str!("../../../../client/wire/proto/transactions.proto"),
         include_str!("../../../../client/wire/proto/links.proto"),
+        include_str!("../../../../client/wire/proto/queues.proto"),
     ];
 
     /// Paths of all methods in a protocol file.
