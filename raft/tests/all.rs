@@ -7,3 +7,4 @@ mod disks;
 mod messages;
 mod recover;
 mod restarts;
+mod shares;
