@@ -3,6 +3,7 @@
 use crate::common::strangers::request_frame;
 use crate::common::wire::{Wire, batch, built};
 use crate::common::{cluster, on_one_node};
+use crate::kafka_share::split_lock;
 use bytes::{Buf, Bytes};
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -40,12 +41,17 @@ fn an_unknown_version_of_api_versions_is_answered_in_version_0_and_the_connectio
             assert_eq!(versions.error_code, 0);
             let produce = versions.api_keys.iter().find(|key| key.api_key == 0).unwrap();
             assert_eq!((produce.min_version, produce.max_version), (0, 13), "KAFKA-18659");
-            assert!(!versions.api_keys.iter().any(|key| key.api_key == 76), "not served, not advertised");
+            assert!(!versions.api_keys.iter().any(|key| key.api_key == 84), "not served, not advertised");
             let levels = versions.finalized_features.iter().map(|f| (&*f.name, f.max_version_level));
             let told: &[_] = if version < 3 {
                 &[]
             } else {
-                &[("group.version", 1), ("metadata.version", 25), ("transaction.version", 2)]
+                &[
+                    ("group.version", 1),
+                    ("metadata.version", 25),
+                    ("share.version", 2),
+                    ("transaction.version", 2),
+                ]
             };
             assert_eq!(levels.collect::<Vec<_>>(), told, "version {version}");
         }
@@ -528,6 +534,12 @@ fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
 
 /// Decodes the whole response to a request with this key, and returns its correlation id.
 fn decode_response(key: ApiKey, version: i16, response: Bytes) -> i32 {
+    // `kafka-protocol` lacks these versions. Only partitions have a lag, and the smallest request names none.
+    let (version, response) = match (key, version) {
+        (ApiKey::ShareAcknowledge, 2) => (1, split_lock(&response).0),
+        (ApiKey::ShareFetch, 2) | (ApiKey::DescribeShareGroupOffsets, 1) => (version - 1, response),
+        _ => (version, response),
+    };
     macro_rules! decode_as {
         ($($request:ident),*) => {
             match key as i16 {
@@ -550,7 +562,9 @@ fn decode_response(key: ApiKey, version: i16, response: Bytes) -> i32 {
         UnregisterBrokerRequest, ListTransactionsRequest, ConsumerGroupHeartbeatRequest,
         ConsumerGroupDescribeRequest, ListConfigResourcesRequest, DescribeTopicPartitionsRequest,
         AddPartitionsToTxnRequest, AddOffsetsToTxnRequest, EndTxnRequest, WriteTxnMarkersRequest,
-        TxnOffsetCommitRequest, DescribeTransactionsRequest
+        TxnOffsetCommitRequest, DescribeTransactionsRequest, ShareGroupHeartbeatRequest,
+        ShareGroupDescribeRequest, ShareFetchRequest, ShareAcknowledgeRequest,
+        DescribeShareGroupOffsetsRequest, AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest
     }
 }
 

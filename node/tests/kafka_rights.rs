@@ -127,7 +127,11 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             let of = |kind, name| {
                 DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name))
             };
-            let request = DescribeConfigsRequest::default().with_resources(vec![of(2, "t"), of(4, "1")]);
+            let request = DescribeConfigsRequest::default().with_resources(vec![
+                of(2, "t"),
+                of(4, "1"),
+                of(32, "a-group"),
+            ]);
             (wire.ask(4, &request).await.results.iter().map(|result| result.error_code).collect(), 1)
         }
         ApiKey::AlterConfigs => {
@@ -138,8 +142,11 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
         ApiKey::IncrementalAlterConfigs => {
             let of =
                 |kind, name| Incremental::default().with_resource_type(kind).with_resource_name(text(name));
-            let request =
-                IncrementalAlterConfigsRequest::default().with_resources(vec![of(2, "t"), of(4, "1")]);
+            let request = IncrementalAlterConfigsRequest::default().with_resources(vec![
+                of(2, "t"),
+                of(4, "1"),
+                of(32, "a-group"),
+            ]);
             (wire.ask(1, &request).await.responses.iter().map(|result| result.error_code).collect(), 1)
         }
         ApiKey::DescribeLogDirs => {
@@ -260,6 +267,35 @@ async fn try_request(wire: &mut Wire, key: ApiKey) -> (Vec<i16>, usize) {
             let request = request.with_topics(vec![TopicRequest::default().with_name(topic_name("t"))]);
             one(wire.ask(0, &request.with_cursor(None)).await.topics[0].error_code)
         }
+        ApiKey::ShareGroupHeartbeat => {
+            one(wire.ask(1, &ShareGroupHeartbeatRequest::default().with_group_id(group())).await.error_code)
+        }
+        ApiKey::ShareGroupDescribe => {
+            let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group()]);
+            one(wire.ask(1, &request).await.groups[0].error_code)
+        }
+        ApiKey::ShareFetch => {
+            let request = ShareFetchRequest::default().with_group_id(Some(group()));
+            one(wire.ask(1, &request.with_member_id(Some(text("m")))).await.error_code)
+        }
+        ApiKey::ShareAcknowledge => {
+            let request = ShareAcknowledgeRequest::default().with_group_id(Some(group()));
+            one(wire.ask(1, &request.with_member_id(Some(text("m")))).await.error_code)
+        }
+        ApiKey::DescribeShareGroupOffsets => {
+            let of = describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup::default();
+            let request =
+                DescribeShareGroupOffsetsRequest::default().with_groups(vec![of.with_group_id(group())]);
+            one(wire.ask(0, &request).await.groups[0].error_code)
+        }
+        ApiKey::AlterShareGroupOffsets => {
+            let request = AlterShareGroupOffsetsRequest::default().with_group_id(group());
+            one(wire.ask(0, &request).await.error_code)
+        }
+        ApiKey::DeleteShareGroupOffsets => {
+            let request = DeleteShareGroupOffsetsRequest::default().with_group_id(group());
+            one(wire.ask(0, &request).await.error_code)
+        }
         other => panic!("{other:?} is served, and this test does not try it"),
     }
 }
@@ -302,7 +338,7 @@ fn every_request_is_refused_without_rights_and_served_with_them() {
                 let (codes, _) = try_request(&mut admin, key).await;
                 assert!(!codes.iter().any(|code| refusals.contains(code)), "{key:?}: {codes:?}");
             }
-            assert!(tried >= 48, "only {tried} requests were tried");
+            assert!(tried >= 55, "only {tried} requests were tried");
             // Group rights name groups, and do not reach the cluster.
             add_rules(&mut admin, vec![rule("eve", GROUP, LITERAL, "a-group", READ, ALLOW)]).await;
             assert!(!refusals.contains(&try_request(&mut eve, ApiKey::Heartbeat).await.0[0]));

@@ -54,9 +54,9 @@ fn a_broker_describes_itself_with_kafkas_keys_and_other_resources_have_none() {
         assert_eq!(value(&broker, "process.roles"), ("broker,controller", OF_NODE));
         assert_eq!(value(&broker, "log.cleanup.policy"), ("delete", BUILT_IN));
         assert_eq!(value(&broker, "unclean.leader.election.enable"), ("false", BUILT_IN));
-        for (kind, name) in [(GROUP, "g"), (BROKER_LOGGER, "1")] {
-            assert!(describe(&mut wire, kind, name).await.is_empty());
-        }
+        assert!(describe(&mut wire, BROKER_LOGGER, "1").await.is_empty());
+        let group = describe(&mut wire, GROUP, "g").await;
+        assert_eq!(value(&group, "share.auto.offset.reset"), ("latest", BUILT_IN));
     });
 }
 

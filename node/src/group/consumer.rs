@@ -30,6 +30,7 @@ impl Groups {
         request: HeartbeatRequest,
     ) -> Result<HeartbeatAnswer, ServeError> {
         if request.epoch == JOIN_EPOCH {
+            self.check_not_share_group(group).await?;
             self.migrate(group).await?;
         }
         let answer = self.ask_consumer_group(group, request)?;

@@ -15,8 +15,10 @@ mod consumer;
 mod expiry;
 mod migration;
 mod offsets;
+mod share;
 
 pub use offsets::check_commit_size;
+pub use share::{Membership, ShareHeartbeat, ShareMembers, check_share_ids, share_assignment};
 
 use crate::context::Context;
 use crate::context::clock_watch::ClockWatch;
@@ -45,6 +47,7 @@ const GRACE: Duration = Duration::from_secs(10);
 /// All groups that this node coordinates.
 #[derive(Debug)]
 pub struct Groups {
+    pub share_members: ShareMembers,
     context: Arc<Context>,
     limits: Limits,
     shared: Mutex<Shared>,
@@ -78,7 +81,15 @@ impl Groups {
         };
         let limits = Limits { classic, consumer };
         let next_reply = AtomicU64::new(1);
-        Arc::new(Groups { context, limits, shared: Mutex::default(), next_reply, expiry: Mutex::default() })
+        let share_members = ShareMembers::new(context.clone());
+        Arc::new(Groups {
+            share_members,
+            context,
+            limits,
+            shared: Mutex::default(),
+            next_reply,
+            expiry: Mutex::default(),
+        })
     }
 
     /// Returns the group's coordinator, according to this node's image.
@@ -165,6 +176,7 @@ impl Groups {
 
     /// Applies a metadata change: committed generations, and groups that another node coordinates now.
     pub fn apply(self: &Arc<Self>, image: &Arc<Image>, delta: &Delta) {
+        self.share_members.apply(image, delta);
         let (changed, moved, assigning) = {
             let mut shared = self.shared.lock();
             shared.image = Some(image.clone());
@@ -239,6 +251,7 @@ impl Groups {
             self.shared.lock().cells.iter().map(|(name, cell)| (name.clone(), cell.clone())).collect();
         let (Ok(image), now) = (self.image_here(), self.now()) else { return };
         self.expire_offsets(&image, now.mono_ms);
+        self.share_members.tick();
         for (name, cell) in cells {
             self.contain(&cell, &mut cell.state.lock(), |state| {
                 let Some(group) = state.group.as_mut() else { return };
@@ -264,6 +277,7 @@ impl Groups {
     // ---- requests ----
 
     pub async fn join(self: &Arc<Self>, group: &str, request: JoinRequest) -> Result<JoinAnswer, ServeError> {
+        self.check_not_share_group(group).await?;
         let request = match self.join_consumers(group, request).await? {
             Ok(joined) => return Ok(joined),
             Err(request) => request,
@@ -276,6 +290,15 @@ impl Groups {
             Answer::Join(answer) => Ok(answer),
             Answer::Sync(_) => unreachable!("a join is answered as a join"),
         }
+    }
+
+    /// Refuses the id of a share group before a consumer joins. The refusal is final, so it needs the newest image.
+    async fn check_not_share_group(&self, group: &str) -> Result<(), ServeError> {
+        if self.context.image().share_group(group).is_some() {
+            self.context.metadata.linearize().await?;
+            self.context.image().check_not_share_group(&group.into()).map_err(ServeError::Rejected)?;
+        }
+        Ok(())
     }
 
     pub async fn sync(self: &Arc<Self>, group: &str, request: SyncRequest) -> Result<SyncAnswer, ServeError> {

@@ -65,6 +65,34 @@ fn versions_of(key: i16) -> String {
         .unwrap_or_default()
 }
 
+/// A request of `kafka-protocol`, or one that is decoded by hand.
+pub trait Decode: Sized {
+    fn from_body(body: &mut Bytes, version: i16) -> Result<Self, String>;
+}
+
+impl<Q: Decodable> Decode for Q {
+    fn from_body(body: &mut Bytes, version: i16) -> Result<Self, String> {
+        Q::decode(body, version).map_err(|error| error.to_string())
+    }
+}
+
+/// A response of `kafka-protocol`, or one that was encoded by hand.
+pub trait IntoAnswer {
+    fn into_answer(self, call: &Call) -> Result<Answer, Refusal>;
+}
+
+impl<R: Encodable + HeaderVersion> IntoAnswer for R {
+    fn into_answer(self, call: &Call) -> Result<Answer, Refusal> {
+        call.encode(&self)
+    }
+}
+
+impl IntoAnswer for Answer {
+    fn into_answer(self, _: &Call) -> Result<Answer, Refusal> {
+        Ok(self)
+    }
+}
+
 /// A request and its sender. It dereferences to the [`Caller`], which has the operations.
 pub struct Call {
     pub front: Arc<KafkaFront>,
@@ -91,14 +119,14 @@ impl Call {
     }
 
     /// Decodes the request after its counts were checked. Bytes in it are slices of the frame.
-    pub fn decode<Q: Decodable>(&self) -> Result<Q, Refusal> {
+    pub fn decode<Q: Decode>(&self) -> Result<Q, Refusal> {
         let served = self.served.expect("the one request without a row is not decoded");
         let (key, version) = (served.key, self.version);
         served.check(version, &self.body).map_err(|error| Refusal::Shape { key, version, error })?;
-        Q::decode(&mut self.body.clone(), version).map_err(|error| Refusal::Malformed {
+        Q::from_body(&mut self.body.clone(), version).map_err(|error| Refusal::Malformed {
             key,
             version,
-            error: error.to_string(),
+            error,
         })
     }
 

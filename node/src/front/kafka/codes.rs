@@ -64,6 +64,10 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::UnstableOffsets => UnstableOffsetCommit,
         ServeError::LinksUnavailable | ServeError::LinkRefused(_) => PolicyViolation,
         ServeError::OtherCluster(_) => RequestTimedOut,
+        ServeError::QueuesUnavailable => UnsupportedVersion,
+        ServeError::InvalidRecordState(_) => InvalidRecordState,
+        ServeError::QueueFull(_) => OffsetNotAvailable,
+        ServeError::InvalidTimestamp(_) => InvalidTimestamp,
     }
 }
 
@@ -130,6 +134,18 @@ pub fn produce_code(error: &ServeError, version: i16) -> Code {
     .code()
 }
 
+/// Returns the error code for a partition of ShareFetch. Java's client throws at most retriable codes there.
+pub fn share_fetch_code(error: &ServeError) -> Code {
+    match response_error(error) {
+        known @ (UnknownTopicOrPartition | KafkaStorageError | CorruptMessage) => known,
+        // The group or its progress is missing here. The next heartbeat corrects the assignment.
+        GroupIdNotFound | InvalidRecordState => NotLeaderOrFollower,
+        other if other.is_retriable() => NotLeaderOrFollower,
+        other => other,
+    }
+    .code()
+}
+
 fn of_rejection(rejection: &Rejection) -> ResponseError {
     match rejection {
         Rejection::TopicExists(_) => TopicAlreadyExists,
@@ -138,7 +154,7 @@ fn of_rejection(rejection: &Rejection) -> ResponseError {
         Rejection::InvalidName(_) => InvalidTopicException,
         Rejection::InvalidReplicas(_) => InvalidReplicaAssignment,
         Rejection::PartitionCountChanged(_) => InvalidPartitions,
-        Rejection::UnknownGroup => GroupIdNotFound,
+        Rejection::UnknownGroup | Rejection::OtherGroupType { .. } => GroupIdNotFound,
         Rejection::GroupNotEmpty => NonEmptyGroup,
         Rejection::IllegalGeneration { .. } | Rejection::StaleGeneration(_) => IllegalGeneration,
         Rejection::StaleMemberEpoch { .. } => StaleMemberEpoch,

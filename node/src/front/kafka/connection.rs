@@ -107,7 +107,10 @@ pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<St
     let mut responses = Responses::new(writing, idle);
     // Kafka writes a client's address with a slash in front.
     let host: Arc<str> = format!("/{}", host_of(&remote)).into();
-    let Err(end) = converse(&front, reading, &mut responses, host, login, recipient).await;
+    let number = front.late_commits.accept();
+    let connection = Arc::new(Connection::new(host, number, front.context().image().index, recipient));
+    let Err(end) = converse(&front, reading, &mut responses, connection, login).await;
+    front.share_sessions.disconnect(number, &front.service.shares);
     if !matches!(end, End::Write(_) | End::Late(CloseReason::Unread)) {
         let _ = tokio::time::timeout(LAST_ANSWERS, responses.finish()).await;
     }
@@ -130,9 +133,8 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     front: &Arc<KafkaFront>,
     io: R,
     responses: &mut Responses<W>,
-    host: Arc<str>,
+    connection: Arc<Connection>,
     mut login: Login,
-    recipient: Recipient,
 ) -> Result<Infallible, End> {
     let config = &front.context().config;
     let (max_request, idle) = (config.kafka_max_request_bytes as usize, config.connections_max_idle);
@@ -140,12 +142,6 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let limit =
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
-    let connection = Arc::new(Connection::new(
-        host,
-        front.late_commits.accept(),
-        front.context().image().index,
-        recipient,
-    ));
     let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
         responses.until_few_are_outstanding().await?;

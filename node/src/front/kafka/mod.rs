@@ -35,6 +35,7 @@ use crate::env::Listener;
 use crate::front::receiving::Budget;
 use crate::net::notices::Notices;
 use crate::service::Service;
+use api::share::sessions::ShareSessions;
 use late::LateCommits;
 use parking_lot::Mutex;
 use session::Sessions;
@@ -47,6 +48,7 @@ use takeovers::Takeovers;
 pub struct KafkaFront {
     service: Arc<Service>,
     sessions: Arc<Mutex<Sessions>>,
+    share_sessions: Arc<ShareSessions>,
     /// Memory for requests that are being received.
     receiving: Budget,
     /// Log lines about disconnected clients.
@@ -60,6 +62,7 @@ impl KafkaFront {
     pub fn start(service: Arc<Service>) -> Self {
         let front = KafkaFront {
             sessions: Arc::new(Mutex::new(Sessions::new(session::Limits::default()))),
+            share_sessions: Arc::default(),
             receiving: Budget::new(service.context().config.queued_max_request_bytes as usize),
             notices: Arc::new(Notices::of_ended("Kafka")),
             late_commits: Arc::default(),

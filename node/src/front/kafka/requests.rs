@@ -1,9 +1,9 @@
 //! The supported requests, one row each. The table defines what a connection accepts, the ApiVersions
-//! response, the dispatch, and two tables in `ops/docs/develop/kafka.md`.
+//! response, the dispatch, and the table in `ops/docs/develop/kafka.md`.
 //!
 //! | Column | Meaning |
 //! |---|---|
-//! | `Name(Type)` | the `ApiKey` and the request's type in `kafka-protocol` |
+//! | `Name(Type)` | the `ApiKey` and the request's type in `kafka-protocol`, or our own of that name |
 //! | `versions` | the versions that are decoded and answered |
 //! | `flexible` | the first version with a flexible header and body (KIP-482) |
 //! | `needs` | the rights that the handler may check, as in Kafka; `Caller::may` accepts no others |
@@ -15,17 +15,25 @@
 
 use super::api::{
     acls, admin, cluster, commits, configs, consumer_group, groups, links, offsets, quorum, quotas, replicas,
-    scram, transaction_admin, transactions,
+    scram, share, transaction_admin, transactions,
 };
-use super::call::{Call, Refusal};
+use super::call::{Call, Decode, IntoAnswer, Refusal};
 use super::frame::Answer;
 use super::shape::{self, Field, Kind, Shape, ShapeError, Tag, fields};
 use super::versions;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kafka_protocol::messages::{self, ApiKey};
-use kafka_protocol::protocol::{Decodable, VersionRange};
+use kafka_protocol::messages::ApiKey;
+use kafka_protocol::protocol::VersionRange;
 use strandline_metadata::{AclOperation, ResourceType};
+
+/// The types of requests. Ours replace those of `kafka-protocol` that lack a version.
+mod messages {
+    pub(super) use crate::front::kafka::api::share::request::{
+        DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareFetchRequest,
+    };
+    pub(super) use kafka_protocol::messages::*;
+}
 
 /// A supported request: one row of the table.
 #[derive(Debug)]
@@ -81,14 +89,14 @@ macro_rules! requests {
             rights: &[$((AclOperation::$operation, ResourceType::$resource)),*],
             note: concat!($($note)?),
             shape: &fields!($shape),
-            decodes: |body, version| messages::$request::decode(body, version).is_ok(),
+            decodes: |body, version| messages::$request::from_body(body, version).is_ok(),
         }),*];
 
         /// Calls the handler in the row of `key` and encodes its response. Each handler has its own future, so that a
         /// heartbeat does not allocate and move the state of the largest request.
         pub fn answer($call: &Call, key: ApiKey) -> BoxFuture<'_, Result<Answer, Refusal>> {
             match key {
-                $($(ApiKey::$key => Box::pin(async move { $call.encode(&$handler) }),)?)*
+                $($(ApiKey::$key => Box::pin(async move { $handler.into_answer($call) }),)?)*
                 key => Box::pin(async move { Err(Refusal::NotServed { key: key as i16, version: $call.version }) }),
             }
         }
@@ -218,12 +226,12 @@ requests! { |call|
         shape { [{ int8, string, int8, string, string, int8, int8 }] }
         => acls::delete(call, &call.decode()?).await;
     DescribeConfigs(DescribeConfigsRequest), versions 1..=4, flexible 4,
-        needs [DescribeConfigs Topic, DescribeConfigs Cluster, Alter Cluster],
+        needs [DescribeConfigs Topic, DescribeConfigs Group, DescribeConfigs Cluster, Alter Cluster],
         note "the cluster for brokers; Alter only for a mirror that asks for users and schemas",
         shape { [{ int8, string, [string] }], bool, bool(3+) }
         => links::describe_configs(call, call.decode()?).await;
     AlterConfigs(AlterConfigsRequest), versions 0..=2, flexible 2,
-        needs [AlterConfigs Topic, AlterConfigs Cluster],
+        needs [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
         note "the cluster for brokers",
         shape { [{ int8, string, [{ string, string }] }], bool }
         => configs::alter(call, call.decode()?).await;
@@ -244,7 +252,7 @@ requests! { |call|
         shape { int8(1+), [{ string, [int32] }], int32 }
         => replicas::elect_leaders(call, call.decode()?).await;
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest), versions 0..=1, flexible 1,
-        needs [AlterConfigs Topic, AlterConfigs Cluster],
+        needs [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
         note "the cluster for brokers",
         shape { [{ int8, string, [{ string, int8, string }] }], bool }
         => configs::incremental_alter(call, call.decode()?).await;
@@ -319,28 +327,56 @@ requests! { |call|
         note "others are not listed",
         shape { [{ string }], int32, (nullable { string, int32 }) }
         => cluster::describe_topic_partitions(call, &call.decode()?);
+    ShareGroupHeartbeat(ShareGroupHeartbeatRequest), versions 1..=1, flexible 0,
+        needs [Read Group, Describe Topic],
+        shape { string, string, int32, string, [string] }
+        => share::members::heartbeat(call, &call.decode()?).await;
+    ShareGroupDescribe(ShareGroupDescribeRequest), versions 1..=1, flexible 0,
+        needs [Describe Group, Describe Topic],
+        shape { [string], bool }
+        => share::members::describe(call, call.decode()?).await;
+    ShareFetch(ShareFetchRequest), versions 1..=2, flexible 0, needs [Read Group, Read Topic],
+        shape {
+            string, string, int32, int32, int32, int32, int32, int32, int8(2+), bool(2+),
+            [{ uuid, [{ int32, [{ int64, int64, [int8] }] }] }], [{ uuid, [int32] }]
+        }
+        => share::records::fetch(call, call.decode()?).await;
+    ShareAcknowledge(ShareAcknowledgeRequest), versions 1..=2, flexible 0, needs [Read Group, Read Topic],
+        shape { string, string, int32, bool(2+), [{ uuid, [{ int32, [{ int64, int64, [int8] }] }] }] }
+        => share::records::acknowledge(call, call.decode()?).await;
+    // Keys 83 to 87 are for requests between Kafka's brokers.
+    DescribeShareGroupOffsets(DescribeShareGroupOffsetsRequest), versions 0..=1, flexible 0,
+        needs [Describe Group, Describe Topic],
+        shape { [{ string, [{ string, [int32] }] }] }
+        => share::offsets::describe(call, call.decode()?).await;
+    AlterShareGroupOffsets(AlterShareGroupOffsetsRequest), versions 0..=0, flexible 0,
+        needs [Read Group, Read Topic],
+        shape { string, [{ string, [{ int32, int64 }] }] }
+        => share::offsets::alter(call, &call.decode()?).await;
+    DeleteShareGroupOffsets(DeleteShareGroupOffsetsRequest), versions 0..=0, flexible 0,
+        needs [Delete Group, Read Topic],
+        shape { string, [{ string }] }
+        => share::offsets::delete(call, &call.decode()?).await;
 }
 
 pub fn find(key: i16) -> Option<&'static Served> {
     SERVED.iter().find(|served| served.key as i16 == key)
 }
 
-/// The tables of rights and of versions in `ops/docs/develop/kafka.md`, with an empty line between them. A test compares
-/// the page with them; `cargo xtask fix` rewrites them.
+/// The table of versions and rights in `ops/docs/develop/kafka.md`. A test compares the page with it;
+/// `cargo xtask fix` rewrites it.
 pub fn kafka_tables() -> String {
-    let mut rights = String::from("| request | permissions | |\n|---|---|---|\n");
-    let mut versions = String::from("| request | key | versions |\n|---|---|---|\n");
+    let mut table = String::from("| request | key | versions | permissions | |\n|---|---|---|---|---|\n");
     for served in SERVED {
         let needed: Vec<String> = served.rights.iter().map(|(what, on)| format!("{what:?} {on:?}")).collect();
         let needed = if needed.is_empty() { "none".to_owned() } else { needed.join(", ") };
-        rights += &format!("| {} | {needed} | {} |\n", served.name, served.note);
-
         let VersionRange { min, max } = served.advertised();
         let range = if min == max { min.to_string() } else { format!("{min}–{max}") };
         let note = if min < served.min { format!(" (answered from {})", served.min) } else { String::new() };
-        versions += &format!("| {} | {} | {range}{note} |\n", served.name, served.key as i16);
+        let (name, key) = (served.name, served.key as i16);
+        table += &format!("| {name} | {key} | {range}{note} | {needed} | {} |\n", served.note);
     }
-    format!("{rights}\n{versions}")
+    table
 }
 
 #[cfg(test)]
@@ -352,14 +388,16 @@ mod tests {
         assert!(SERVED.is_sorted_by_key(|served| served.key as i16));
         for served in SERVED {
             let known = served.key.valid_versions();
-            assert!(known.min <= served.min && served.max <= known.max, "{} {known:?}", served.name);
+            let by_hand = [ApiKey::ShareFetch, ApiKey::ShareAcknowledge, ApiKey::DescribeShareGroupOffsets];
+            let max = known.max + i16::from(by_hand.contains(&served.key));
+            assert!(known.min <= served.min && served.max <= max, "{} {known:?}", served.name);
             for version in served.min..=served.max {
                 let flexible = served.key.request_header_version(version) == 2;
                 assert_eq!(served.is_flexible(version), flexible, "{} {version}", served.name);
             }
         }
         assert_eq!(find(ApiKey::Produce as i16).unwrap().advertised().min, 0);
-        assert!(find(ApiKey::ShareGroupHeartbeat as i16).is_none());
+        assert!(find(ApiKey::ReadShareGroupState as i16).is_none());
     }
 
     #[test]
@@ -371,9 +409,7 @@ mod tests {
     #[test]
     fn the_kafka_page_is_up_to_date() {
         let page = include_str!("../../../../ops/docs/develop/kafka.md");
-        for table in kafka_tables().trim_end().split("\n\n") {
-            let is_current = page.split("\n\n").any(|paragraph| paragraph == table);
-            assert!(is_current, "ops/docs/develop/kafka.md is out of date: run `cargo xtask fix`");
-        }
+        let is_current = page.split("\n\n").any(|paragraph| paragraph == kafka_tables().trim_end());
+        assert!(is_current, "ops/docs/develop/kafka.md is out of date: run `cargo xtask fix`");
     }
 }

@@ -92,6 +92,8 @@ pub enum ShapeError {
     Elements,
     #[error("a tagged field does not belong to this version")]
     Tag,
+    #[error("a string is not UTF-8")]
+    Text,
 }
 
 /// Checks one request body. Bytes after it are ignored.
@@ -101,13 +103,14 @@ pub fn check(shape: &Shape, version: i16, flexible: bool, body: &[u8]) -> Result
 
 /// Skips the tagged fields at the end of a flexible request header, and returns the rest.
 pub fn skip_tags(bytes: &[u8]) -> Result<&[u8], ShapeError> {
-    let mut walk = Walk { rest: bytes, version: 0, flexible: true, elements: MAX_ELEMENTS };
+    let mut walk = Walk::flexible(bytes);
     walk.tags(&[])?;
     Ok(walk.rest)
 }
 
-struct Walk<'a> {
-    rest: &'a [u8],
+/// A reader of fields. Requests that are decoded by hand use it too; for them, null is the same as empty.
+pub(super) struct Walk<'a> {
+    pub rest: &'a [u8],
     version: i16,
     flexible: bool,
     /// Number of elements that are still allowed.
@@ -115,6 +118,31 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
+    pub fn flexible(bytes: &'a [u8]) -> Self {
+        Walk { rest: bytes, version: 0, flexible: true, elements: MAX_ELEMENTS }
+    }
+
+    pub fn fixed<const N: usize>(&mut self) -> Result<[u8; N], ShapeError> {
+        Ok(self.take(N)?.try_into().expect("N bytes"))
+    }
+
+    pub fn int32(&mut self) -> Result<i32, ShapeError> {
+        self.fixed().map(i32::from_be_bytes)
+    }
+
+    pub fn count(&mut self) -> Result<usize, ShapeError> {
+        Ok(self.length(4)?.unwrap_or(0))
+    }
+
+    pub fn bytes(&mut self) -> Result<&'a [u8], ShapeError> {
+        self.count().and_then(|len| self.take(len))
+    }
+
+    pub fn text(&mut self) -> Result<&'a str, ShapeError> {
+        let len = self.length(2)?.unwrap_or(0);
+        str::from_utf8(self.take(len)?).map_err(|_| ShapeError::Text)
+    }
+
     fn fields(&mut self, shape: &Shape) -> Result<(), ShapeError> {
         let version = self.version;
         for field in shape.fields.iter().filter(|field| (field.from..=field.to).contains(&version)) {
@@ -130,10 +158,7 @@ impl<'a> Walk<'a> {
                 Some(len) => self.take(len).map(|_| ()),
                 None => Ok(()),
             },
-            Kind::Bytes => match self.length(4)? {
-                Some(len) => self.take(len).map(|_| ()),
-                None => Ok(()),
-            },
+            Kind::Bytes => self.bytes().map(|_| ()),
             Kind::Array(element) => {
                 let Some(count) = self.length(4)? else { return Ok(()) };
                 if count > self.rest.len() / self.least(element).max(1) {
@@ -150,7 +175,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn tags(&mut self, known: &[Tag]) -> Result<(), ShapeError> {
+    pub fn tags(&mut self, known: &[Tag]) -> Result<(), ShapeError> {
         let count = self.varint()? as usize;
         self.spend(count)?;
         for _ in 0..count {
@@ -196,8 +221,8 @@ impl<'a> Walk<'a> {
             return Ok((self.varint()? as usize).checked_sub(1));
         }
         let declared = match plain {
-            2 => i32::from(i16::from_be_bytes(self.take(2)?.try_into().expect("two bytes"))),
-            _ => i32::from_be_bytes(self.take(4)?.try_into().expect("four bytes")),
+            2 => i32::from(i16::from_be_bytes(self.fixed()?)),
+            _ => self.int32()?,
         };
         match declared {
             -1 => Ok(None),

@@ -7,6 +7,7 @@ use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatu
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::{StrBytes, VersionRange};
 use strandline_metadata::MetadataVersion as ClusterVersion;
+use strandline_metadata::share::SHARE_GROUPS_SINCE;
 
 /// A feature of the whole cluster (KIP-584), which has only one level.
 #[derive(Debug)]
@@ -27,10 +28,11 @@ pub struct MetadataVersion {
 pub const METADATA_VERSION: MetadataVersion = MetadataVersion { name: "4.0-IV3", level: 25 };
 
 /// `group.version` 1 means that groups may use the consumer protocol. `transaction.version` 2 means that
-/// producers may use the flow of KIP-890.
+/// producers may use the flow of KIP-890. `share.version` 2 means share groups with dead letters (KIP-1191).
 static FEATURES: &[Feature] = &[
     Feature { name: "group.version", level: 1, since: ClusterVersion::V1 },
     Feature { name: "metadata.version", level: METADATA_VERSION.level, since: ClusterVersion::V1 },
+    Feature { name: "share.version", level: 2, since: SHARE_GROUPS_SINCE },
     Feature { name: "transaction.version", level: 2, since: ClusterVersion::V6 },
 ];
 

@@ -1,5 +1,6 @@
-//! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources. Topics have Kafka's keys and
-//! defaults. A broker's configuration can be read here; [`settings`] has the keys that can be changed.
+//! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources. Topics and share groups have
+//! Kafka's keys and defaults. A broker's configuration can be read here; [`settings`] has the keys that can be
+//! changed.
 
 use super::cluster::refused;
 use super::{Code, NONE, text, wire_id};
@@ -28,6 +29,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
+use strandline_metadata::share::GROUP_CONFIGS;
 use strandline_metadata::{AclOperation, Image, Rejection, Topic};
 use strandline_record::BrokerId;
 
@@ -44,6 +46,7 @@ const DYNAMIC_BROKER_CONFIG: i8 = 2;
 const DYNAMIC_DEFAULT_BROKER_CONFIG: i8 = 3;
 const STATIC_BROKER_CONFIG: i8 = 4;
 const DEFAULT_CONFIG: i8 = 5;
+const DYNAMIC_GROUP_CONFIG: i8 = 8;
 
 /// Returns the source of a topic's value as Kafka's number.
 pub fn source_of(value: &TopicValue) -> i8 {
@@ -86,8 +89,11 @@ const DOUBLE: i8 = 6;
 const LIST: i8 = 7;
 
 fn wire_type(key: &ConfigKey) -> i8 {
-    match key.kind {
-        _ if key.is_list => LIST,
+    if key.is_list { LIST } else { type_of(key.kind) }
+}
+
+fn type_of(kind: ConfigKind) -> i8 {
+    match kind {
         ConfigKind::Boolean => BOOLEAN,
         ConfigKind::Number { max, .. } if max <= i64::from(i32::MAX) => INT,
         ConfigKind::Number { .. } => LONG,
@@ -97,34 +103,38 @@ fn wire_type(key: &ConfigKey) -> i8 {
     }
 }
 
-pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let detail = Detail {
         synonyms: request.include_synonyms,
         types: call.version >= 3,
         documentation: call.version >= 3 && request.include_documentation,
     };
     let asker = request.unknown_tagged_fields.get(&tags::TAG);
-    let results = request.resources.into_iter().map(|resource| {
+    let mut results = Vec::new();
+    for resource in request.resources {
         let wanted = |name: &str| {
             let keys = resource.configuration_keys.as_ref();
             keys.is_none_or(|keys| keys.is_empty() || keys.iter().any(|key| **key == *name))
         };
         let kind = resource.resource_type;
-        let allowed = if kind == TOPIC { Ok(()) } else { call.may(READ_SETTINGS, Resource::Cluster) };
-        let described = allowed.map_err(|error| refused(&error)).and_then(|()| match kind {
-            TOPIC => describe_topic(call, &resource.resource_name, &detail, wanted),
-            BROKER => describe_broker(call, &resource.resource_name, &detail, wanted),
+        let allowed =
+            if matches!(kind, TOPIC | GROUP) { Ok(()) } else { call.may(READ_SETTINGS, Resource::Cluster) };
+        let described = match allowed.map(|()| kind) {
+            Err(error) => Err(refused(&error)),
+            Ok(GROUP) => describe_group(call, &resource.resource_name, &detail, wanted).await,
+            Ok(TOPIC) => describe_topic(call, &resource.resource_name, &detail, wanted),
+            Ok(BROKER) => describe_broker(call, &resource.resource_name, &detail, wanted),
             // These have no configuration here. Kafka's tools describe all that they find.
-            BROKER_LOGGER | CLIENT_METRICS | GROUP => Ok(Vec::new()),
-            other => Err((
+            Ok(BROKER_LOGGER | CLIENT_METRICS) => Ok(Vec::new()),
+            Ok(other) => Err((
                 InvalidRequest.code(),
                 Some(text(&format!("resource type {other} has no configuration"))),
             )),
-        });
+        };
         let result = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
-        match described {
+        results.push(match described {
             Ok(configs) => {
                 let place =
                     asker.map(|id| tags::encode_place(&call.context().image(), id, &resource.resource_name));
@@ -133,9 +143,9 @@ pub fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigs
                 result.with_error_code(NONE).with_configs(configs).with_unknown_tagged_fields(tagged)
             }
             Err((code, message)) => result.with_error_code(code).with_error_message(message),
-        }
-    });
-    DescribeConfigsResponse::default().with_results(results.collect())
+        });
+    }
+    DescribeConfigsResponse::default().with_results(results)
 }
 
 /// Details of each value that the client asks for.
@@ -150,6 +160,29 @@ type Described = Result<Vec<DescribeConfigsResourceResult>, (Code, Option<StrByt
 fn describe_topic(call: &Call, name: &str, detail: &Detail, wanted: impl Fn(&str) -> bool) -> Described {
     let values = call.topic_configs(name).map_err(|error| refused(&error))?;
     Ok(values.iter().filter(|value| wanted(value.key.name)).map(|value| described(value, detail)).collect())
+}
+
+async fn describe_group(
+    call: &Call,
+    name: &str,
+    detail: &Detail,
+    wanted: impl Fn(&str) -> bool,
+) -> Described {
+    let values = call.group_configs(name).await.map_err(|error| refused(&error))?;
+    let rows = values.iter().filter(|key| wanted(key.name)).map(|key| {
+        let [shown, default] = [&key.value, &key.default].map(|value| value.as_deref().unwrap_or_default());
+        let mut result = DescribeConfigsResourceResult::default()
+            .with_name(text(key.name))
+            .with_value(Some(text(shown)))
+            .with_config_source(if key.is_set { DYNAMIC_GROUP_CONFIG } else { DEFAULT_CONFIG })
+            .with_documentation(detail.documentation.then(|| text(key.doc)));
+        if detail.synonyms {
+            result.synonyms.extend(key.is_set.then(|| synonym(key.name, shown, DYNAMIC_GROUP_CONFIG)));
+            result.synonyms.push(synonym(key.name, default, DEFAULT_CONFIG));
+        }
+        if detail.types { result.with_config_type(type_of(key.kind)) } else { result }
+    });
+    Ok(rows.collect())
 }
 
 fn synonym(name: &str, value: &str, source: i8) -> DescribeConfigsSynonym {
@@ -276,7 +309,7 @@ pub fn list_resources(call: &Call, request: &ListConfigResourcesRequest) -> List
     }
     let asked: &[i8] = match request.resource_types.as_slice() {
         _ if call.version == 0 => &[CLIENT_METRICS],
-        [] => &[TOPIC, BROKER],
+        [] => &[TOPIC, BROKER, GROUP],
         some => some,
     };
     let mut found = Vec::new();
@@ -284,8 +317,9 @@ pub fn list_resources(call: &Call, request: &ListConfigResourcesRequest) -> List
         let names: Vec<StrBytes> = match kind {
             TOPIC => image.topic_ids.keys().map(|name| text(name)).collect(),
             BROKER => image.brokers.keys().map(|id| text(&wire_id(*id).0.to_string())).collect(),
+            GROUP => image.group_configs.keys().map(|name| text(name)).collect(),
             // These resources have no configuration here.
-            BROKER_LOGGER | CLIENT_METRICS | GROUP => Vec::new(),
+            BROKER_LOGGER | CLIENT_METRICS => Vec::new(),
             _ => return response.with_error_code(UnsupportedVersion.code()),
         };
         let resource = |name| ConfigResource::default().with_resource_name(name).with_resource_type(kind);
@@ -319,7 +353,7 @@ async fn apply(
     change: Result<Change, ServeError>,
     validate_only: bool,
 ) -> (Code, Option<StrBytes>) {
-    if kind != TOPIC
+    if !matches!(kind, TOPIC | GROUP)
         && let Err(error) = call.may(ALTER_SETTINGS, Resource::Cluster)
     {
         return refused(&error);
@@ -332,7 +366,8 @@ async fn apply(
             Ok(node) => call.alter_settings(SettingsChange { node, set, unset, validate_only }).await,
             Err(error) => Err(error),
         },
-        (BROKER, Err(error)) => Err(error),
+        (GROUP, Ok((set, unset))) => call.alter_group_configs(name, set, unset, validate_only).await,
+        (BROKER | GROUP, Err(error)) => Err(error),
         _ => {
             return (
                 InvalidRequest.code(),
@@ -353,8 +388,8 @@ fn broker(name: &str) -> Result<Option<BrokerId>, ServeError> {
     }
 }
 
-/// Reads the changes of a broker's settings.
-fn broker_changes(operations: &[Operation<'_>]) -> Result<Change, ServeError> {
+/// Reads the changes of a broker's or a group's settings, none of which is a list.
+fn plain_changes(operations: &[Operation<'_>]) -> Result<Change, ServeError> {
     let (mut set, mut unset): Change = Default::default();
     for (key, operation, value) in operations {
         match *operation {
@@ -375,19 +410,23 @@ fn invalid(key: &str, reason: &str) -> ServeError {
     ServeError::Rejected(Rejection::InvalidConfig { key: key.to_owned(), reason: reason.to_owned() })
 }
 
-/// Replaces a topic's whole configuration. Keys that are not named return to their defaults.
+/// Replaces a resource's whole configuration. Keys that are not named return to their defaults.
 pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
     for resource in request.resources {
         let image = call.context().image();
         let topic = image.topic_by_name(&resource.resource_name);
         let change = match topic {
-            _ if resource.resource_type == BROKER => {
+            _ if matches!(resource.resource_type, BROKER | GROUP) => {
                 let sets =
                     resource.configs.iter().map(|config| (&*config.name, SET, config.value.as_deref()));
                 let sets: Vec<Operation<'_>> = sets.collect();
-                broker_changes(&sets).map(|(set, _)| {
-                    let unset = settings::changeable().filter(|key| !set.contains_key(*key));
+                plain_changes(&sets).map(|(set, _)| {
+                    let keys: Vec<&str> = match resource.resource_type {
+                        GROUP => GROUP_CONFIGS.iter().map(|key| key.name).collect(),
+                        _ => settings::changeable().collect(),
+                    };
+                    let unset = keys.into_iter().filter(|key| !set.contains_key(*key));
                     let unset = unset.map(str::to_owned).collect();
                     (set, unset)
                 })
@@ -437,7 +476,7 @@ pub async fn incremental_alter(
             .map(|config| (&*config.name, config.config_operation, config.value.as_deref()))
             .collect();
         let change = match topic {
-            _ if resource.resource_type == BROKER => broker_changes(&operations),
+            _ if matches!(resource.resource_type, BROKER | GROUP) => plain_changes(&operations),
             None => Err(ServeError::UnknownTopic(resource.resource_name.to_string())),
             Some(topic) => changes(topic, &operations),
         };

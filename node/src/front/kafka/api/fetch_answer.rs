@@ -92,9 +92,8 @@ pub struct FetchAnswer<'a> {
 
 impl FetchAnswer<'_> {
     pub fn encode(&self) -> Answer {
-        let mut out = Pieces { open: Answer::begin(), first: None, others: Vec::new() };
+        let mut out = Pieces::begin(self.correlation);
         let flexible = self.version >= FLEXIBLE;
-        out.open.put_i32(self.correlation);
         if flexible {
             out.open.put_u8(0);
         }
@@ -237,7 +236,7 @@ fn tagged(out: &mut BytesMut, number: u32, field: &[u8]) {
     out.put_slice(field);
 }
 
-fn varint(out: &mut BytesMut, mut value: u32) {
+pub(super) fn varint(out: &mut BytesMut, mut value: u32) {
     while value >= 0x80 {
         out.put_u8(value as u8 | 0x80);
         value >>= 7;
@@ -246,14 +245,21 @@ fn varint(out: &mut BytesMut, mut value: u32) {
 }
 
 /// Finished pieces, and the piece that is being written.
-struct Pieces {
-    open: BytesMut,
+pub(super) struct Pieces {
+    pub open: BytesMut,
     first: Option<BytesMut>,
     others: Vec<Bytes>,
 }
 
 impl Pieces {
-    fn records(&mut self, records: &Bytes) {
+    /// Begins a response with its correlation id.
+    pub fn begin(correlation: i32) -> Self {
+        let mut open = Answer::begin();
+        open.put_i32(correlation);
+        Pieces { open, first: None, others: Vec::new() }
+    }
+
+    pub fn records(&mut self, records: &Bytes) {
         if records.is_empty() {
             return;
         }
@@ -269,7 +275,7 @@ impl Pieces {
         }
     }
 
-    fn finish(mut self) -> Answer {
+    pub fn finish(mut self) -> Answer {
         self.close();
         Answer::new(self.first.expect("closed above"), self.others)
     }

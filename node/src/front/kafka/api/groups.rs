@@ -2,14 +2,14 @@
 //! coordinator. Subscriptions and assignments, which members exchange, are passed on unchanged: the SDK
 //! writes Kafka's own format, so Kafka clients and SDK clients can share a group.
 
-use super::{NO_OPERATIONS, NONE, Node, node_of, operations, text};
+use super::{NO_OPERATIONS, NONE, Node, node_of, operations, share, text};
 use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::group_code;
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
-    CoordinatorNotAvailable, GroupIdNotFound, InvalidGroupId, InvalidRequest,
+    CoordinatorNotAvailable, GroupIdNotFound, InconsistentGroupProtocol, InvalidGroupId, InvalidRequest,
 };
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
@@ -27,6 +27,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use strandline_core::group::classic::{GroupDescription, JoinRequest, SyncRequest};
 use strandline_core::group::{GroupError, GroupPhase};
+use strandline_metadata::AclOperation::Describe;
 use strandline_metadata::Rejection;
 use strandline_record::Generation;
 
@@ -44,6 +45,7 @@ const SEVERAL_MEMBERS: i16 = 3;
 const GROUP_NOT_FOUND: i16 = 6;
 const CLASSIC: &str = "classic";
 const CONSUMER: &str = "consumer";
+const SHARE: &str = "share";
 
 fn shared(text: &StrBytes) -> Arc<str> {
     Arc::from(&**text)
@@ -166,8 +168,12 @@ pub async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
                 ServeError::Group(GroupError::MemberIdRequired { member_id }) => text(member_id),
                 _ => asked,
             };
+            let code = match &error {
+                ServeError::Rejected(Rejection::OtherGroupType { .. }) => InconsistentGroupProtocol.code(),
+                error => group_code(error),
+            };
             JoinGroupResponse::default()
-                .with_error_code(group_code(&error))
+                .with_error_code(code)
                 .with_generation_id(-1)
                 .with_protocol_name((call.version < NULL_PROTOCOL).then(StrBytes::default))
                 .with_member_id(member_id)
@@ -288,11 +294,21 @@ pub async fn list(call: &Call, request: &ListGroupsRequest) -> ListGroupsRespons
         filter.is_empty() || filter.iter().any(|name| name.eq_ignore_ascii_case(value))
     };
     let groups = &call.service.groups;
-    let mine = visible.into_iter().filter(|(name, ..)| groups.coordinator(name) == Some(call.context().id));
-    let listed = mine.filter_map(|(name, agreed, protocol_type)| {
-        // Only the coordinator knows about a rebalance in progress.
-        let phase = groups.describe(&name).map_or(agreed, |described| described.phase);
-        let kind = if groups.is_consumer_protocol(&name) { CONSUMER } else { CLASSIC };
+    let is_mine = |name: &str| groups.coordinator(name) == Some(call.context().id);
+    let consumers =
+        visible.into_iter().filter(|(name, ..)| is_mine(name)).map(|(name, agreed, protocol_type)| {
+            // Only the coordinator knows about a rebalance in progress.
+            let phase = groups.describe(&name).map_or(agreed, |described| described.phase);
+            let kind = if groups.is_consumer_protocol(&name) { CONSUMER } else { CLASSIC };
+            (name, phase, protocol_type, kind)
+        });
+    let image = call.context().image();
+    let sees =
+        |name: &str| call.sees(Describe, Resource::Cluster) || call.sees(Describe, Resource::Group(name));
+    let shares = image.share_groups.iter().filter(|&(name, _)| is_mine(name) && sees(name));
+    let shares =
+        shares.map(|(name, group)| (name.clone(), share::members::phase(group), SHARE.into(), SHARE));
+    let listed = consumers.chain(shares).filter_map(|(name, phase, protocol_type, kind)| {
         if !wanted(&request.states_filter, phase.as_str()) || !wanted(&request.types_filter, kind) {
             return None;
         }

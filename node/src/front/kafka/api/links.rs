@@ -13,7 +13,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 /// Answers the request's question, or else describes its resources.
 pub async fn describe_configs(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let Some(question) = request.unknown_tagged_fields.get(&STATE_TAG) else {
-        return configs::describe(call, request);
+        return configs::describe(call, request).await;
     };
     let (context, response) = (call.context(), DescribeConfigsResponse::default());
     let confirmed = async {

@@ -17,6 +17,7 @@ pub mod quorum;
 pub mod quotas;
 pub mod replicas;
 pub mod scram;
+pub mod share;
 pub mod transaction_admin;
 pub mod transactions;
 

@@ -1,0 +1,206 @@
+//! ShareFetch and ShareAcknowledge. Acknowledgements take effect first, so that the fetch can use their locks.
+//! It runs while they are saved, and the response waits for both.
+//!
+//! A client over its quota waits before it acquires. Unlike Fetch, the response names no throttle time: the
+//! client would hold back its acknowledgements for as long, while its locks run.
+
+use super::answer::{PartitionAnswer, SessionAnswer};
+use super::request::{AcknowledgementBatch, SessionRequest, ShareAcknowledgeRequest, ShareFetchRequest};
+use super::sessions::{CLOSE_EPOCH, Turn};
+use super::{Status, status};
+use crate::access::Resource;
+use crate::error::ServeError;
+use crate::front::kafka::api::cluster::refused;
+use crate::front::kafka::api::{Code, node_of, text};
+use crate::front::kafka::call::Call;
+use crate::front::kafka::codes::{code, share_fetch_code};
+use crate::front::kafka::frame::Answer;
+use crate::group::check_share_ids;
+use crate::share::{Acknowledged, Acknowledgements, Receive, Received};
+use futures::future::{join, join_all};
+use kafka_protocol::error::ResponseError::{InvalidRequest, ShareSessionLimitReached, UnknownTopicId};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use strandline_core::share::Outcome;
+use strandline_metadata::AclOperation::Read;
+use strandline_record::{Offset, TopicPartition};
+
+/// Types of acknowledgements.
+const GAP: u8 = 0;
+const ACCEPT: u8 = 1;
+const RELEASE: u8 = 2;
+const REJECT: u8 = 3;
+const RENEW: u8 = 4;
+/// Longest delay of a refusal that is likely to recur. Java's client repeats a fetch at once.
+const REFUSAL_DELAY: Duration = Duration::from_millis(500);
+
+pub async fn fetch(call: &Call, request: ShareFetchRequest) -> Answer {
+    serve(call, &request.0).await.encode(call, true)
+}
+
+pub async fn acknowledge(call: &Call, request: ShareAcknowledgeRequest) -> Answer {
+    serve(call, &request.0).await.encode(call, false)
+}
+
+async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
+    let lock = Duration::from_millis(call.context().image().share_settings(&request.group).lock_ms);
+    let turn = match begin(call, request).await {
+        Ok(turn) => turn,
+        Err(status) => return SessionAnswer { status, ..SessionAnswer::default() },
+    };
+    let mut answer = SessionAnswer { lock, ..SessionAnswer::default() };
+    let mut saves = Vec::new();
+    for (&tp, batches) in &request.partitions {
+        answer.partitions.entry(tp).or_default();
+        if !batches.is_empty() {
+            let applied = apply(call, request, tp, batches).await;
+            saves.push(async move { (tp, async { applied?.saved().await }.await) });
+        }
+    }
+    if request.epoch == CLOSE_EPOCH {
+        call.front.share_sessions.close(request, &turn, &call.service.shares);
+    }
+    let (saves, received) = join(join_all(saves), receive(call, request, &turn)).await;
+    for (tp, saved) in saves {
+        if let Err(error) = saved {
+            let partition = answer.partitions.entry(tp).or_default();
+            partition.acknowledged = failure(call, tp, &error, code, partition);
+        }
+    }
+    let deliveries = match received {
+        None => Vec::new(),
+        Some(Ok(Received { partitions, lock, memory, .. })) => {
+            (answer.lock, answer.memory) = (lock, Some(memory));
+            partitions
+        }
+        // An error of the whole response would report the acknowledgements as failed.
+        Some(Err(error)) => turn.partitions.iter().map(|tp| (*tp, Err(error.clone()))).collect(),
+    };
+    for (tp, delivery) in deliveries {
+        let partition = answer.partitions.entry(tp).or_default();
+        match delivery {
+            Ok(delivery) => partition.delivery = delivery,
+            Err(error) => partition.fetched = failure(call, tp, &error, share_fetch_code, partition),
+        }
+    }
+    answer
+}
+
+/// Checks the request as a whole, and enters its session.
+async fn begin(call: &Call, request: &SessionRequest) -> Result<Turn, Status> {
+    let pause = || tokio::time::sleep(request.wait.min(REFUSAL_DELAY));
+    let allowed = check_share_ids(&request.group, &request.member)
+        .and_then(|()| call.may(Read, Resource::Group(&request.group)))
+        .and_then(|()| call.service.queues_ready());
+    if let Err(error) = allowed {
+        pause().await;
+        return Err(refused(&error));
+    }
+    if request.is_renewal && (request.max_records, request.max_bytes, request.wait) != Default::default() {
+        return Err(status(
+            InvalidRequest,
+            "a ShareFetch that renews locks must have 0 for its wait and limits",
+        ));
+    }
+    let begun = call.front.share_sessions.begin(request, call.connection.number);
+    if begun.as_ref().is_err_and(|(code, _)| *code == ShareSessionLimitReached.code()) {
+        pause().await;
+    }
+    begun
+}
+
+async fn apply(
+    call: &Call,
+    request: &SessionRequest,
+    tp: TopicPartition,
+    batches: &[AcknowledgementBatch],
+) -> Result<Acknowledged, ServeError> {
+    let outcomes = outcomes(batches, request.is_renewal)?;
+    call.acknowledge(&request.group, tp, Acknowledgements::ByMember(request.member.clone(), outcomes)).await
+}
+
+/// Converts the acknowledgements of one partition into ascending ranges.
+fn outcomes(
+    batches: &[AcknowledgementBatch],
+    may_renew: bool,
+) -> Result<Vec<(RangeInclusive<Offset>, Outcome)>, ServeError> {
+    let (mut outcomes, mut next) = (Vec::new(), 0);
+    for &AcknowledgementBatch { first, last, ref types } in batches {
+        let invalid = |why: &str| {
+            Err(ServeError::InvalidRequest(format!("the acknowledgement of offsets {first} to {last} {why}")))
+        };
+        if first < next || last < first || last == i64::MAX {
+            return invalid("is out of range, or not in ascending order");
+        }
+        if types.len() != 1 && types.len() as i64 != last - first + 1 {
+            return invalid("needs one type, or one for each offset");
+        }
+        next = first;
+        for run in types.chunk_by(|a, b| a == b) {
+            let outcome = match run[0] {
+                ACCEPT => Outcome::Accept,
+                RELEASE => Outcome::Release { delay_ms: None },
+                REJECT => Outcome::Reject { reason: "rejected by the consumer".into() },
+                // Only records are acquired here, so this one must not vanish without a dead letter.
+                GAP => Outcome::Reject { reason: "the consumer found no record at this offset".into() },
+                RENEW if may_renew => Outcome::Renew,
+                RENEW => return invalid("renews locks, which needs version 2 and IsRenewAck"),
+                _ => return invalid("has an unknown type"),
+            };
+            let end = if types.len() == 1 { last + 1 } else { next + run.len() as i64 };
+            outcomes.push((Offset(next)..=Offset(end - 1), outcome));
+            next = end;
+        }
+    }
+    Ok(outcomes)
+}
+
+/// Acquires records. Returns `None` if the request wants none, or if its session ends: its client has then
+/// given it up, and the records would stay locked.
+async fn receive(call: &Call, request: &SessionRequest, turn: &Turn) -> Option<Result<Received, ServeError>> {
+    if turn.partitions.is_empty() {
+        return None;
+    }
+    // As in Kafka, only a limit of at least 1 byte admits a larger first batch.
+    if request.max_bytes == 0 {
+        tokio::time::sleep(request.wait.min(REFUSAL_DELAY)).await;
+        return None;
+    }
+    let receive = Receive {
+        group: request.group.clone(),
+        member: Some(request.member.clone()),
+        partitions: turn.partitions.clone(),
+        max_records: request.max_records,
+        max_bytes: request.max_bytes,
+        wait: request.wait,
+        lock: None,
+        recipient: call.connection.recipient.clone(),
+    };
+    tokio::select! {
+        biased;
+        () = turn.ended.cancelled() => None,
+        received = call.receive(receive) => Some(received),
+    }
+}
+
+/// Returns the status for a partition's error, and names the leader in `answer` if that is another broker.
+fn failure(
+    call: &Call,
+    tp: TopicPartition,
+    error: &ServeError,
+    code: fn(&ServeError) -> Code,
+    answer: &mut PartitionAnswer,
+) -> Status {
+    let image = call.context().image();
+    if matches!(error, ServeError::NotLeader { .. } | ServeError::Deposed) {
+        answer.leader = image.partition(tp).and_then(|partition| {
+            let leader = image.broker(partition.leader.filter(|id| *id != call.context().id)?)?;
+            Some((node_of(call, &image, leader)?, partition.leader_epoch))
+        });
+    }
+    let code = if image.topics.contains_key(&tp.topic) { code(error) } else { UnknownTopicId.code() };
+    call.context().meters.kafka.answered(code);
+    // The message would reveal the name of a topic id.
+    let is_denied = matches!(error, ServeError::Denied { .. });
+    (code, (!is_denied).then(|| text(&error.to_string())))
+}

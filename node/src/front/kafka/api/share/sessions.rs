@@ -1,0 +1,130 @@
+//! Share sessions: the partitions that a member fetches from this node, and the order of its requests.
+//!
+//! A session belongs to the connection that opened it, and its end releases the member's locks. A new session
+//! of the member takes the locks over, so the end of the earlier connection leaves them alone (KAFKA-19950).
+
+use super::request::SessionRequest;
+use super::{Status, status};
+use crate::front::kafka::late::ConnectionNumber;
+use crate::share::Shares;
+use kafka_protocol::error::ResponseError::{
+    InvalidRequest, InvalidShareSessionEpoch, ShareSessionLimitReached, ShareSessionNotFound,
+};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use strandline_record::TopicPartition;
+use tokio_util::sync::CancellationToken;
+
+const OPEN_EPOCH: i32 = 0;
+pub(super) const CLOSE_EPOCH: i32 = -1;
+/// Kafka's default of `group.share.max.share.sessions`.
+const MAX_SESSIONS: usize = 2000;
+/// Maximum partitions of all sessions.
+const MAX_PARTITIONS: usize = 1_000_000;
+
+/// Group and member.
+type Key = (Arc<str>, Arc<str>);
+
+/// The share sessions of this node. Locks are released under its mutex, so none of a newer session is.
+#[derive(Default)]
+pub struct ShareSessions(Mutex<BTreeMap<Key, Session>>);
+
+struct Session {
+    connection: ConnectionNumber,
+    next_epoch: i32,
+    partitions: BTreeSet<TopicPartition>,
+    ended: CancellationToken,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.ended.cancel();
+    }
+}
+
+/// A request's view of its session.
+pub(super) struct Turn {
+    /// The partitions to fetch.
+    pub partitions: Vec<TopicPartition>,
+    /// Cancelled when the session is closed or replaced.
+    pub ended: CancellationToken,
+}
+
+impl ShareSessions {
+    /// Opens or continues the session of a request. After an error, the client opens a new one.
+    pub(super) fn begin(
+        &self,
+        request: &SessionRequest,
+        connection: ConnectionNumber,
+    ) -> Result<Turn, Status> {
+        let key = (request.group.clone(), request.member.clone());
+        let mut sessions = self.0.lock();
+        if request.epoch == OPEN_EPOCH {
+            if !request.is_fetch {
+                return Err(status(InvalidShareSessionEpoch, "only ShareFetch opens a share session"));
+            }
+            if request.partitions.values().any(|batches| !batches.is_empty()) {
+                return Err(status(
+                    InvalidRequest,
+                    "a request that opens a share session cannot acknowledge",
+                ));
+            }
+            if sessions.len() >= MAX_SESSIONS && !sessions.contains_key(&key) {
+                let why = format!("this node has {MAX_SESSIONS} share sessions; stop some consumers");
+                return Err(status(ShareSessionLimitReached, &why));
+            }
+            let (partitions, ended) = Default::default();
+            sessions.insert(key.clone(), Session { connection, next_epoch: OPEN_EPOCH, partitions, ended });
+        }
+        let Some(session) = sessions.get(&key) else {
+            return Err(status(ShareSessionNotFound, "the member has no share session here; open one"));
+        };
+        let mut turn = Turn { partitions: Vec::new(), ended: session.ended.clone() };
+        if request.epoch == CLOSE_EPOCH {
+            return Ok(turn);
+        }
+        if request.epoch != session.next_epoch {
+            let why =
+                format!("the share session expects epoch {}, not {}", session.next_epoch, request.epoch);
+            return Err(status(InvalidShareSessionEpoch, &why));
+        }
+        let is_new = |tp: &TopicPartition| request.is_fetch && !session.partitions.contains(tp);
+        let added: Vec<_> = request.partitions.keys().copied().filter(is_new).collect();
+        let total = || sessions.values().map(|session| session.partitions.len()).sum::<usize>();
+        if !added.is_empty() && total() + added.len() > MAX_PARTITIONS {
+            let why = format!("the share sessions of a node have at most {MAX_PARTITIONS} partitions");
+            return Err(status(ShareSessionLimitReached, &why));
+        }
+        let session = sessions.get_mut(&key).expect("found above");
+        session.next_epoch = session.next_epoch.checked_add(1).unwrap_or(1);
+        // A client names and forgets a partition in one request if it only acknowledges there.
+        session.partitions.extend(added);
+        for tp in &request.forgotten {
+            session.partitions.remove(tp);
+        }
+        if request.max_records > 0 {
+            turn.partitions.extend(&session.partitions);
+        }
+        Ok(turn)
+    }
+
+    /// Ends the session of `turn`, unless it has ended already.
+    pub(super) fn close(&self, request: &SessionRequest, turn: &Turn, shares: &Arc<Shares>) {
+        let mut sessions = self.0.lock();
+        if !turn.ended.is_cancelled() {
+            sessions.remove(&(request.group.clone(), request.member.clone()));
+            shares.release_member(&request.group, &request.member);
+        }
+    }
+
+    /// Ends the sessions that a connection has opened.
+    pub fn disconnect(&self, connection: ConnectionNumber, shares: &Arc<Shares>) {
+        self.0.lock().retain(|(group, member), session| {
+            if session.connection == connection {
+                shares.release_member(group, member);
+            }
+            session.connection != connection
+        });
+    }
+}
