@@ -24,10 +24,11 @@
 //! at any time), sequence numbers of producers, and groups.
 //!
 //! [`transactions`] is a separate, small model of the leaders' rules for transactions, and [`connections`] one of the
-//! rule against late requests of older clients.
+//! rule against late requests of older clients. [`delays`] models the two cursors of a share group.
 
 mod actions;
 pub mod connections;
+pub mod delays;
 mod follower;
 mod leader;
 mod log;

@@ -1,6 +1,7 @@
 //! The rules hold in the quick scenarios, and some property fails for each rule that is turned off.
 
 use std::collections::BTreeSet;
+use strandline_model::delays::{Delays, Rule};
 use strandline_model::search::exhaust;
 use strandline_model::{Rules, mutants, scenarios, to_reach};
 
@@ -66,5 +67,18 @@ fn the_table_has_every_sentence_of_the_page_and_every_rule_with_a_mutant() {
     for (rule, scenario) in mutants::MUTANTS {
         let row = rows.iter().find(|row| row[3].contains(&format!("`{rule}`"))).expect("checked above");
         assert!(row[4].split(' ').any(|name| name == *scenario), "{rule} is missed in {scenario}");
+    }
+}
+
+#[test]
+fn a_delayed_record_is_admitted_exactly_once_only_with_all_three_rules() {
+    assert_eq!(Delays { without: None }.failure(), None);
+    for (rule, property) in [
+        (Rule::NextIgnoresClock, "twice"),
+        (Rule::DueStaysBelowNext, "twice"),
+        (Rule::CutWithLog, "every record"),
+    ] {
+        let failure = Delays { without: Some(rule) }.failure();
+        assert!(failure.is_some_and(|name| name.contains(property)), "{rule:?}: {failure:?}");
     }
 }
