@@ -38,6 +38,14 @@ pub struct ProduceScope {
     catch_up: CatchUp,
     /// Without it, transactional batches are refused.
     pub transaction: Option<Enlistment>,
+    is_dead_letter: bool,
+}
+
+impl ProduceScope {
+    /// A scope in which schema ids are not checked: a wrong id may be the reason why a record is dead.
+    pub fn for_dead_letters() -> Self {
+        ProduceScope { is_dead_letter: true, ..ProduceScope::default() }
+    }
 }
 
 /// A batch on its way into the log.
@@ -61,9 +69,10 @@ impl Partition {
         completion: Completion,
     ) {
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let (checked, doubt) = match self.checks_schema_ids.load(Ordering::Relaxed) {
-            true => self.check_with_schema_ids(&batch, leader_epoch, &mut scope.catch_up).await,
-            false => (self.check_batch(&batch, None), None),
+        let (checked, doubt) = if self.checks_schema_ids.load(Ordering::Relaxed) && !scope.is_dead_letter {
+            self.check_with_schema_ids(&batch, leader_epoch, &mut scope.catch_up).await
+        } else {
+            (self.check_batch(&batch, None), None)
         };
         let mut deferred = DeferredActions::default();
         {
@@ -167,6 +176,7 @@ impl Partition {
             AppendError::Corrupt(error) => ServeError::CorruptRecord(error.to_string()),
             AppendError::Invalid(why) => ServeError::InvalidRecord(why),
             AppendError::InvalidRecords(records) => ServeError::InvalidRecords(records),
+            error @ AppendError::InvalidDeliveryTimes(_) => ServeError::InvalidTimestamp(error.to_string()),
             error @ AppendError::OutOfOrderSequence { .. } => {
                 ServeError::OutOfOrderSequence(error.to_string())
             }
