@@ -66,6 +66,7 @@ impl Links {
     fn start(self: &Arc<Self>, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.clone().for_each_link(catalog::run).boxed());
         tasks.spawn(self.clone().for_each_link(groups::run).boxed());
+        tasks.spawn(self.clone().for_each_link(groups::queues::run).boxed());
         tasks.spawn(self.clone().for_each_link(pull::run).boxed());
         tasks.spawn(self.clone().for_each_link(push::run).boxed());
         tasks.spawn(self.clone().for_each_link(steer::run).boxed());

@@ -4,5 +4,6 @@ pub mod catalog;
 pub mod groups;
 pub mod pull;
 pub mod push;
+pub mod queues;
 pub mod turn;
 pub mod watch;

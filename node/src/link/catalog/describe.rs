@@ -27,8 +27,9 @@ use strandline_metadata::{Acl, CredentialChange, ResourceType, ScramMechanism};
 /// Resource types of DescribeConfigs.
 pub const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-/// The source of a value that is set on the topic itself (KIP-226).
-const DYNAMIC_TOPIC_CONFIG: i8 = 1;
+pub const GROUP: i8 = 32;
+/// The sources of values that are set on the topic (KIP-226) or the group (KIP-848) itself.
+const OWN_SOURCES: [i8; 2] = [1, 8];
 /// Most topics in one request for settings. Each takes about 2 KiB of the response.
 const TOPICS_PER_REQUEST: usize = 500;
 
@@ -86,18 +87,20 @@ pub async fn broker(remote: &Remote, id: i32) -> Result<SettingsThere, RemoteErr
     response.results.first().map_or(Ok(SettingsThere::default()), settings_of)
 }
 
-fn resource(kind: i8, name: &str) -> DescribeConfigsResource {
+/// Asks for all settings of one resource.
+pub fn resource(kind: i8, name: &str) -> DescribeConfigsResource {
     let resource = DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
     resource.with_configuration_keys(None)
 }
 
-fn settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, RemoteError> {
+/// Reads the settings of one resource.
+pub fn settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, RemoteError> {
     RemoteError::check(result.error_code)?;
     let mut settings = SettingsThere::default();
     for config in &result.configs {
         let Some(value) = &config.value else { continue };
         settings.values.insert(config.name.to_string(), value.to_string());
-        if config.config_source == DYNAMIC_TOPIC_CONFIG {
+        if OWN_SOURCES.contains(&config.config_source) {
             settings.own.insert(config.name.to_string());
         }
     }

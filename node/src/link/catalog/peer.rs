@@ -7,7 +7,7 @@
 use super::describe::is_usable;
 use super::tags::STATE_TAG;
 use super::{Failure, Round, selects};
-use crate::link::remote::{RemoteError, Target};
+use crate::link::remote::{Remote, RemoteError, Target};
 use bytes::Bytes;
 use kafka_protocol::messages::DescribeConfigsRequest;
 use serde::de::DeserializeOwned;
@@ -18,7 +18,9 @@ use strandline_metadata::access::{UserCredentials, is_reserved};
 use strandline_metadata::links::{LinkNote, LinkRole};
 use strandline_metadata::quotas::{QuotaEntity, QuotaValues};
 use strandline_metadata::registry::{Digest, SchemaKey, StoredSchema};
+use strandline_metadata::share::{GroupConfigs, SharePosition};
 use strandline_metadata::{Acl, Image};
+use strandline_record::TopicPartition;
 
 /// An answer with texts of schemas ends with the one that passes this size.
 const TEXT_BYTES_MAX: usize = 4 << 20;
@@ -26,9 +28,11 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 pub(super) const TEXTS_MAX: usize = 1000;
 /// Longest question: that many schemas in contexts with the longest name.
 const QUESTION_BYTES_MAX: usize = 2 << 20;
+/// Number of partitions and open ranges after which a page of progress ends.
+const PAGE_RANGES: usize = 10_000;
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Question {
+pub(in crate::link) enum Question {
     /// Answered with a [`Side`]. Its users, rules and quotas are empty without `with_access`.
     Side { with_access: bool },
     /// Answered with the registry, whose schemas have empty texts.
@@ -37,6 +41,56 @@ pub(super) enum Question {
     Texts(Vec<(SchemaKey, Digest)>),
     /// Answered with those of these topics that the link to the asker neither has nor selects.
     Unwanted(Vec<String>),
+    /// Answered with a [`QueuesPage`] about all share groups, or `only` one.
+    Queues { only: Option<Arc<str>>, after: Option<(Arc<str>, TopicPartition)> },
+}
+
+/// A part of a cluster's share groups.
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::link) struct QueuesPage {
+    /// Only on the first page of a primary. Settings that came from the asker and were removed since are empty.
+    pub settings: Option<BTreeMap<Arc<str>, GroupConfigs>>,
+    pub progress: Vec<NamedProgress>,
+    pub continues_after: Option<(Arc<str>, TopicPartition)>,
+}
+
+/// A progress with its group, the name of its topic, and its partition.
+type NamedProgress = (Arc<str>, Arc<str>, TopicPartition, SharePosition);
+
+impl QueuesPage {
+    fn of(
+        image: &Image,
+        link: &str,
+        only: Option<Arc<str>>,
+        after: Option<(Arc<str>, TopicPartition)>,
+    ) -> Self {
+        let is_asked = |group: &Arc<str>| only.as_ref().is_none_or(|only| only == group);
+        let (mut page, mut ranges) = (QueuesPage::default(), 0);
+        if after.is_none() && image.links.role(link) == Some(LinkRole::Primary) {
+            let noted = image.links.notes_of(link).filter_map(|note| match note {
+                LinkNote::GroupConfigs(group) => Some(group),
+                _ => None,
+            });
+            let groups = noted.chain(image.group_configs.keys()).filter(|group| is_asked(group));
+            let configs =
+                |group: &Arc<str>| image.group_configs.get(group).map(|all| GroupConfigs::clone(all));
+            page.settings =
+                Some(groups.map(|group| (group.clone(), configs(group).unwrap_or_default())).collect());
+        }
+        for (group, tp, progress) in image.progress.iter() {
+            let is_due =
+                is_asked(group) && Some((group, tp)) > after.as_ref().map(|(group, tp)| (group, *tp));
+            let Some(topic) = image.topics.get(&tp.topic).filter(|_| is_due) else { continue };
+            let position = progress.position();
+            ranges += 1 + position.open.len();
+            page.progress.push((group.clone(), topic.name.clone(), tp, position));
+            if ranges >= PAGE_RANGES {
+                page.continues_after = Some((group.clone(), tp));
+                break;
+            }
+        }
+        page
+    }
 }
 
 /// One cluster's side of a link, from a single image.
@@ -84,21 +138,26 @@ pub(super) async fn ask<A: DeserializeOwned>(
     round: &Round<'_>,
     question: Question,
 ) -> Result<Option<A>, Failure> {
-    let Some(answer) = exchange(round, question).await? else { return Ok(None) };
+    let Some(answer) = exchange(&round.image, &round.remote, question).await? else { return Ok(None) };
     let answer = postcard::from_bytes(&answer);
     answer
         .map(Some)
         .map_err(|error| Failure::Lasting(format!("the other cluster's response is not valid: {error}")))
 }
 
-async fn exchange(round: &Round<'_>, question: Question) -> Result<Option<Bytes>, RemoteError> {
-    let asker = round.image.cluster_id.map(|id| id.to_string()).unwrap_or_default();
+/// Like [`ask`], but leaves the answer encoded.
+pub(in crate::link) async fn exchange(
+    image: &Image,
+    remote: &Remote,
+    question: Question,
+) -> Result<Option<Bytes>, RemoteError> {
+    let asker = image.cluster_id.map(|id| id.to_string()).unwrap_or_default();
     let question = postcard::to_stdvec(&(asker, question)).expect("a question can be encoded");
     let request = DescribeConfigsRequest::default().with_unknown_tagged_field(STATE_TAG, question.into());
-    let mut response = round.remote.call(Target::Any, 4..=4, &request).await?;
+    let mut response = remote.call(Target::Any, 4..=4, &request).await?;
     let code = response.results.first().map_or(0, |result| result.error_code);
     // A node that is cut off from its majority must not get the next question too.
-    RemoteError::check(code).inspect_err(|_| round.remote.forget(Target::Any))?;
+    RemoteError::check(code).inspect_err(|_| remote.forget(Target::Any))?;
     Ok(response.unknown_tagged_fields.remove(&STATE_TAG))
 }
 
@@ -106,10 +165,10 @@ async fn exchange(round: &Round<'_>, question: Question) -> Result<Option<Bytes>
 pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
     let question = Some(question).filter(|question| question.len() <= QUESTION_BYTES_MAX)?;
     let (asker, question): (&str, Question) = postcard::from_bytes(question).ok()?;
+    let link = image.links.iter().find(|link| *link.cluster_id == *asker).map_or("", |link| &*link.name);
     let answer = match question {
+        Question::Queues { only, after } => postcard::to_stdvec(&QueuesPage::of(image, link, only, after)),
         Question::Side { with_access } => {
-            let link =
-                image.links.iter().find(|link| *link.cluster_id == *asker).map_or("", |link| &*link.name);
             postcard::to_stdvec(&Side { node, ..Side::of(image, link, with_access) })
         }
         Question::Unwanted(mut names) => {

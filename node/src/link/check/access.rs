@@ -2,16 +2,17 @@
 
 use super::{BROKERS_AT_ONCE, Survey};
 use crate::link::catalog::{describe, some_of};
+use crate::link::groups::queues::SHARE;
 use crate::link::remote::{RemoteError, Target};
 use futures::StreamExt;
-use kafka_protocol::messages::ListGroupsRequest;
+use kafka_protocol::messages::{DescribeConfigsRequest, ListGroupsRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::link::catalog::access::is_copied;
 use strandline_metadata::links::LinkKind;
 use strandline_metadata::{Acl, AclPermission, PatternType, ResourceType};
 
-/// Types of groups whose protocols Strandline lacks (KIP-932, KIP-1071).
-const OTHER_GROUP_TYPES: [&str; 2] = ["share", "streams"];
+/// The type of groups whose protocol Strandline lacks (KIP-1071).
+const STREAMS: &str = "streams";
 const MAPPING_RULES: &str = "ssl.principal.mapping.rules";
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 
@@ -49,14 +50,15 @@ impl Survey<'_> {
         let brokers: Vec<i32> = self.there.brokers.keys().copied().collect();
         let answers =
             futures::stream::iter(brokers.clone()).map(|id| remote.call(Target::Broker(id), 0..=5, request));
-        let (mut copied, mut others) = (BTreeSet::new(), BTreeSet::new());
+        let (mut copied, mut others, mut shares) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         let answers: Vec<_> = answers.buffered(BROKERS_AT_ONCE).collect().await;
         for (broker, answer) in brokers.into_iter().zip(answers) {
             let answer = answer?;
             RemoteError::check(answer.error_code)?;
             for group in answer.groups.iter().filter(|group| self.link.groups.matches(&group.group_id)) {
-                let is_other =
-                    OTHER_GROUP_TYPES.iter().any(|kind| group.group_type.eq_ignore_ascii_case(kind));
+                let is_other = group.group_type.eq_ignore_ascii_case(STREAMS);
+                shares
+                    .extend(group.group_type.eq_ignore_ascii_case(SHARE).then(|| group.group_id.to_string()));
                 by_broker.entry(broker).or_default().extend((!is_other).then(|| group.group_id.to_string()));
                 let set = if is_other { &mut others } else { &mut copied };
                 set.insert(group.group_id.escape_debug().to_string());
@@ -65,16 +67,38 @@ impl Survey<'_> {
         self.result.groups = copied.len() as u32;
         if !others.is_empty() {
             let others = some_of(&Vec::from_iter(others));
-            let message = format!(
-                "Strandline has neither share groups nor the streams protocol, which these use: {others}"
-            );
+            let message = format!("Strandline lacks the streams protocol, which these groups use: {others}");
             self.obstacle(
                 "group-type",
                 message,
                 "change them to consumer groups, or exclude them and their topics",
             );
         }
+        if self.link.kind == LinkKind::Kafka && !shares.is_empty() {
+            self.judge_share_groups(&shares).await?;
+        }
         self.judge_groups(by_broker).await
+    }
+
+    async fn judge_share_groups(&mut self, groups: &[String]) -> Result<(), RemoteError> {
+        let names: Vec<_> = groups.iter().map(|name| name.escape_debug().to_string()).collect();
+        let message = format!(
+            "share groups ({}) move with their start offsets, so finished records above those come again; after \
+             a way back, Kafka ignores delays, order per key and backoff",
+            some_of(&names)
+        );
+        self.remark(
+            "share-groups",
+            message,
+            "let their workers finish the records they hold before they move",
+        );
+        let resources = groups.iter().map(|name| describe::resource(describe::GROUP, name)).collect();
+        let request = DescribeConfigsRequest::default().with_resources(resources);
+        let mut denied = self.remote.call(Target::Any, 4..=4, &request).await?.results;
+        denied.retain(|result| RemoteError::check(result.error_code).is_err_and(|error| error.is_denied()));
+        let denied = denied.iter().map(|result| format!("group {}", result.resource_name.escape_debug()));
+        self.lacks_right("DescribeConfigs", &Vec::from_iter(denied));
+        Ok(())
     }
 
     /// Names the topics and groups that clients may use there without a rule, and could not use here.

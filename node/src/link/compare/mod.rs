@@ -12,11 +12,11 @@ mod topics;
 use super::remote::{Metadata, Remote, RemoteError};
 use super::steer::status;
 use super::{Links, catalog, groups};
-use futures::future::{BoxFuture, join3};
+use futures::future::{BoxFuture, join4};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::links::{Link, LinkedTopic};
+use strandline_metadata::links::{Link, LinkKind, LinkedTopic};
 use strandline_metadata::{Image, Topic};
 use strandline_wire::v1::LinkLack;
 use strandline_wire::v1::link_lack::Kind;
@@ -53,10 +53,11 @@ pub fn lacks<'a>(
             found.extend(sides.unequal_ends(links).await);
             Ok::<_, RemoteError>(found)
         };
-        let (of_topics, state, offsets) = join3(
+        let (of_topics, state, offsets, queues) = join4(
             timeout(DEADLINE, of_topics),
             timeout(DEADLINE, catalog::differences(links, link, named)),
             timeout(DEADLINE, groups::differences(links, image, link, named)),
+            timeout(DEADLINE, groups::queues::differences(links, link, named, None)),
         )
         .await;
         let late = |what| unknown(what, format!("the other cluster has not responded within {DEADLINE:?}"));
@@ -74,14 +75,18 @@ pub fn lacks<'a>(
             ),
             Err(_) => found.push(late("the settings and permissions")),
         }
-        match offsets {
-            Ok(Ok(offsets)) => found.extend(
-                offsets
-                    .into_iter()
-                    .map(|(there, text)| LinkLack { there, ..passing(Kind::Offsets, "", text) }),
-            ),
-            Ok(Err(error)) => found.push(unknown("the offsets of groups", error)),
-            Err(_) => found.push(late("the offsets of groups")),
+        let offsets = offsets.map(|offsets| offsets.map_err(|error| error.to_string()));
+        let queues = queues.map(|queues| queues.map_err(|error| error.to_string()));
+        for (what, offsets) in [("the offsets of groups", offsets), ("the share groups", queues)] {
+            match offsets {
+                Ok(Ok(offsets)) => found.extend(
+                    offsets
+                        .into_iter()
+                        .map(|(there, text)| LinkLack { there, ..passing(Kind::Offsets, "", text) }),
+                ),
+                Ok(Err(error)) => found.push(unknown(what, error)),
+                Err(_) => found.push(late(what)),
+            }
         }
         for lack in &mut found {
             lack.may_pass &= !link.paused || lack.kind() == Kind::Unknown;
@@ -100,6 +105,16 @@ pub async fn needed_there(links: &Arc<Links>, image: &Arc<Image>, link: &Arc<Lin
             image.group_offsets(&name).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic));
         if reads && !group.runs_here && group.members_there > Some(0) {
             reasons.push(format!("group '{name}' still has members on the other cluster"));
+        }
+    }
+    if link.kind == LinkKind::Kafka && reasons.is_empty() {
+        match groups::queues::running_there(links, &link.name).await {
+            Ok(names) => reasons.extend(
+                names
+                    .iter()
+                    .map(|name| format!("share group '{name}' still has members on the other cluster")),
+            ),
+            Err(why) => reasons.push(unknown("the share groups", why).message),
         }
     }
     reasons

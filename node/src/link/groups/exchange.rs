@@ -16,7 +16,7 @@ use strandline_metadata::{Command, Image, Rejection};
 use strandline_record::{BrokerId, Offset, TopicPartition};
 
 /// Time limit for one step of one group, so that a coordinator that is down delays the others little.
-const STEP_DEADLINE: Duration = Duration::from_secs(3);
+pub const STEP_DEADLINE: Duration = Duration::from_secs(3);
 /// Most offsets in one proposal or commit.
 const OFFSETS_PER_STEP: usize = 1000;
 /// Most groups in one request, and most whose proposals are under way at once.

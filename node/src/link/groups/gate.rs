@@ -19,9 +19,41 @@ const IN_FLIGHT: Duration = Duration::from_millis(100);
 const ADOPTION_MS: u64 = 10_000;
 
 /// The offsets that wait for records.
-#[derive(Default)]
-pub struct Gate {
-    snapshots: Snapshots,
+pub struct Gate<P = Position> {
+    snapshots: Snapshots<P>,
+}
+
+impl<P> Default for Gate<P> {
+    fn default() -> Self {
+        Gate { snapshots: Snapshots::default() }
+    }
+}
+
+impl<P: Clone> Gate<P> {
+    /// The newest position of a group whose results are here.
+    pub fn released(&self, group: &str, tp: TopicPartition) -> Option<&P> {
+        self.snapshots.released(group, tp)
+    }
+
+    /// Adds positions that were just read there, and releases those whose results are here. Returns the reason if
+    /// newer ones wait for long.
+    pub async fn pass(
+        &mut self,
+        exchange: &Exchange<'_>,
+        offsets: BTreeMap<Arc<str>, BTreeMap<TopicPartition, P>>,
+    ) -> Result<(), Unequal> {
+        let Some(group) = offsets.keys().next().cloned() else {
+            *self = Gate::default();
+            return Ok(());
+        };
+        let read =
+            ends_there(exchange, &group).await.map(|ends| self.snapshots.push(Snapshot { offsets, ends }));
+        tokio::time::sleep(IN_FLIGHT).await;
+        let here = ends_here(exchange).await;
+        let lacking = self.snapshots.release(&exchange.image, &here, exchange.links.context.now_ms());
+        read?;
+        lacking.map_or(Ok(()), |(topic, partition)| Err(Unequal::AwaitsRecords { topic, partition }))
+    }
 }
 
 impl Gate {
@@ -33,15 +65,11 @@ impl Gate {
     ) -> Result<(), Unequal> {
         let advances = copies.iter().map(|(group, copy)| (group.clone(), copy.advances()));
         let offsets: BTreeMap<_, _> = advances.filter(|(_, offsets)| !offsets.is_empty()).collect();
-        let Some(group) = offsets.keys().next().cloned() else {
-            *self = Gate::default();
-            return Ok(());
-        };
-        let read =
-            ends_there(exchange, &group).await.map(|ends| self.snapshots.push(Snapshot { offsets, ends }));
-        tokio::time::sleep(IN_FLIGHT).await;
-        let here = ends_here(exchange).await;
-        let lacking = self.snapshots.release(&exchange.image, &here, exchange.links.context.now_ms());
+        let is_idle = offsets.is_empty();
+        let passed = self.pass(exchange, offsets).await;
+        if is_idle {
+            return passed;
+        }
         // Without any offset, a group would start as its `auto.offset.reset` says, and might skip records.
         let mut new = BTreeSet::new();
         for (group, copy) in copies.iter() {
@@ -51,8 +79,7 @@ impl Gate {
         for (group, copy) in copies {
             copy.hold(|tp| self.snapshots.released(group, tp).cloned(), |tp| starts.get(&tp).cloned());
         }
-        read?;
-        lacking.map_or(Ok(()), |(topic, partition)| Err(Unequal::AwaitsRecords { topic, partition }))
+        passed
     }
 }
 

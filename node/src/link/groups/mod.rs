@@ -10,6 +10,7 @@ mod differences;
 mod exchange;
 mod follow;
 mod gate;
+pub(super) mod queues;
 mod there;
 
 pub(super) use differences::differences;
@@ -243,6 +244,11 @@ impl Links {
             return Err(ServeError::LinkRefused(format!(
                 "group '{group}' has members or an open transaction on this cluster; stop its consumers here first"
             )));
+        }
+        if exchange.image.share_group(&group).is_some() {
+            let lacks = queues::differences(self, &exchange.link, &[], Some(&*group)).await;
+            let mut lacks = lacks.map_err(|why| ServeError::OtherCluster(why.to_string()))?;
+            return lacks.pop().map_or(Ok(()), |(_, lack)| Err(ServeError::LinkRefused(lack)));
         }
         if !has_run_here(&exchange.image, &exchange.link, &group) {
             return Ok(());

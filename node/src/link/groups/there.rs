@@ -1,6 +1,7 @@
 //! Requests about groups to the other cluster.
 
 use super::exchange::{Unequal, in_time};
+use super::queues::SHARE;
 use crate::link::remote::{LATEST, Metadata, Remote, RemoteError, Target};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
@@ -28,7 +29,7 @@ const MANY_GROUPS: i16 = 8;
 /// The answers about some groups. One that is missing was not answered.
 pub type Answers<T> = BTreeMap<Arc<str>, Result<T, Unequal>>;
 
-/// Lists the groups that `is_wanted` selects. The error is that of a broker whose groups are missing.
+/// Lists the consumer groups that `is_wanted` selects. The error is that of a broker whose groups are missing.
 pub async fn list(
     remote: &Remote,
     is_wanted: impl Fn(&str) -> bool,
@@ -44,7 +45,8 @@ pub async fn list(
     for answer in join_all(calls).await {
         match answer.and_then(|answer| Ok(RemoteError::check(answer.error_code).map(|()| answer)?)) {
             Ok(answer) => {
-                let names = answer.groups.iter().map(|group| group.group_id.as_str());
+                let consumers = answer.groups.iter().filter(|group| *group.protocol_type != *SHARE);
+                let names = consumers.map(|group| group.group_id.as_str());
                 let names = names.filter(|name| check_group_id(name).is_ok() && is_wanted(name));
                 let room = MAX_GROUPS - groups.len();
                 groups.extend(names.take(room).map(Arc::from));
@@ -275,7 +277,7 @@ pub fn has_members(error: &RemoteError) -> bool {
 }
 
 /// Like [`check`], but a group that does not exist is no error.
-fn exists(remote: &Remote, group: &str, code: i16) -> Result<bool, RemoteError> {
+pub fn exists(remote: &Remote, group: &str, code: i16) -> Result<bool, RemoteError> {
     match check(remote, group, code) {
         Err(RemoteError::Code(ResponseError::GroupIdNotFound)) => Ok(false),
         checked => checked.map(|()| true),
@@ -283,7 +285,7 @@ fn exists(remote: &Remote, group: &str, code: i16) -> Result<bool, RemoteError> 
 }
 
 /// Turns a coordinator's error code into a result, and forgets a coordinator that has moved.
-fn check(remote: &Remote, group: &str, code: i16) -> Result<(), RemoteError> {
+pub fn check(remote: &Remote, group: &str, code: i16) -> Result<(), RemoteError> {
     use ResponseError::{CoordinatorNotAvailable, NotCoordinator};
     RemoteError::check(code).inspect_err(|error| {
         if matches!(error, RemoteError::Code(NotCoordinator | CoordinatorNotAvailable)) {

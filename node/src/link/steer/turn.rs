@@ -89,7 +89,7 @@ impl Turns {
 
     async fn open_quiet(
         &mut self,
-        links: &Links,
+        links: &Arc<Links>,
         image: &Image,
         link: &Arc<Link>,
         topics: &[Turning<'_>],
@@ -134,7 +134,7 @@ impl Turns {
     /// looked up again, because one that was replaced unawares shows ends that never move.
     async fn open(
         &self,
-        links: &Links,
+        links: &Arc<Links>,
         image: &Image,
         link: &Arc<Link>,
         mut ready: Vec<(&Turning<'_>, Vec<Offset>)>,
@@ -154,6 +154,7 @@ impl Turns {
             crate::link::catalog::hand_over(links, link, &opening)
                 .await
                 .map_err(|why| format!("topics cannot open: {why}"))?;
+            crate::link::groups::queues::hand_over(links, &link.name).await;
         }
         let asked = keys(ready.iter().map(|(topic, _)| *topic));
         let mut listed = remote.list_offsets(&asked, LATEST, Isolation::Uncommitted).await.into_iter();

@@ -186,7 +186,7 @@ impl OffsetCopy {
 }
 
 /// The offset above which the two sides have different records: a topic without a way back parts where it opened.
-fn common_end(image: &Image, tp: TopicPartition) -> Offset {
+pub(super) fn common_end(image: &Image, tp: TopicPartition) -> Offset {
     match image.links.topic(tp.topic) {
         Some(topic) if !topic.state.pulls() && !image.links.pushes(tp.topic) => {
             topic.opened_at.get(tp.partition.0 as usize).copied().unwrap_or(Offset::ZERO)

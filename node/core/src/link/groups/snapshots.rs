@@ -4,7 +4,7 @@
 //! only when every partition has reached a high watermark that was read after them. Until then they are in memory only:
 //! a restart or a new coordinator delays them, and a promotion finds nothing to correct.
 
-use super::{Position, Positions};
+use super::Position;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use strandline_metadata::Image;
@@ -21,25 +21,31 @@ pub type Ends = BTreeMap<String, Vec<Option<Offset>>>;
 
 /// Offsets of groups there, and the high watermarks there that were read after them.
 #[derive(Clone, Debug)]
-pub struct Snapshot {
+pub struct Snapshot<P = Position> {
     /// By group.
-    pub offsets: BTreeMap<Arc<str>, Positions>,
+    pub offsets: BTreeMap<Arc<str>, BTreeMap<TopicPartition, P>>,
     /// Of all topics that the mirror is to copy, also those that it has not created yet.
     pub ends: Ends,
 }
 
-/// See the module.
-#[derive(Debug, Default)]
-pub struct Snapshots {
-    waiting: VecDeque<Snapshot>,
-    released: BTreeMap<Arc<str>, Positions>,
+/// See the module. `P` is a committed offset, or the progress of a share group.
+#[derive(Debug)]
+pub struct Snapshots<P = Position> {
+    waiting: VecDeque<Snapshot<P>>,
+    released: BTreeMap<Arc<str>, BTreeMap<TopicPartition, P>>,
     /// Time since which none was reached.
     stalled_since_ms: Option<u64>,
 }
 
-impl Snapshots {
+impl<P> Default for Snapshots<P> {
+    fn default() -> Self {
+        Snapshots { waiting: VecDeque::new(), released: BTreeMap::new(), stalled_since_ms: None }
+    }
+}
+
+impl<P: Clone> Snapshots<P> {
     /// Adds the newest snapshot.
-    pub fn push(&mut self, snapshot: Snapshot) {
+    pub fn push(&mut self, snapshot: Snapshot<P>) {
         self.waiting.retain(|older| older.ends.values().flatten().all(Option::is_some));
         self.waiting.truncate(WAITING_MAX - 1);
         self.waiting.push_back(snapshot);
@@ -72,12 +78,12 @@ impl Snapshots {
     }
 
     /// The position up to which the mirror has the group's results.
-    pub fn released(&self, group: &str, tp: TopicPartition) -> Option<&Position> {
+    pub fn released(&self, group: &str, tp: TopicPartition) -> Option<&P> {
         self.released.get(group)?.get(&tp)
     }
 }
 
-impl Snapshot {
+impl<P> Snapshot<P> {
     fn lacking<'a>(&'a self, here: &'a Ends) -> impl Iterator<Item = (&'a str, usize)> {
         self.ends.iter().flat_map(move |(name, ends)| {
             let reached = move |number: usize| *here.get(name)?.get(number)?;

@@ -1,0 +1,90 @@
+//! Decides on which side of a link the progress and the settings of a share group count.
+//!
+//! Workers with receipts are no members, so no event moves a share group from one side to the other. Each
+//! partition is judged by its progress alone: a copy follows the other side, and progress that workers have made
+//! here gives way only to progress that is further. Either way records may come again, but none is skipped.
+
+use super::catalog::settings::SettingsThere;
+use super::groups::common_end;
+use strandline_metadata::Image;
+use strandline_metadata::links::{LinkKind, LinkState};
+use strandline_metadata::share::{GROUP_CONFIGS, GroupConfigs, SharePosition};
+use strandline_record::{Offset, TopicPartition};
+
+/// The step that one group needs in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Store this progress here.
+    Copy(SharePosition),
+    /// Remove the copied progress here.
+    Remove,
+    /// Raise the start offset in Kafka.
+    Send { start: Offset, there: Option<Offset> },
+    /// The group began here at `first`, so neither side has finished the records from `there` up to it.
+    /// Only an operator knows whether that was intended.
+    Report { first: Offset, there: Offset },
+}
+
+/// Compares a group's progress with that `there`, which was read after `image`. Kafka's is a start offset.
+pub fn step(image: &Image, group: &str, tp: TopicPartition, there: Option<&SharePosition>) -> Option<Step> {
+    let ((link, topic), end) = (image.links.of_topic(tp.topic)?, common_end(image, tp));
+    let there = there.map(|there| there.clone().cut(end));
+    let Some(progress) = image.share_progress(group, tp) else { return there.map(Step::Copy) };
+    let (here, is_mirror) = (progress.position(), link.kind == LinkKind::Strandline);
+    let (start, first) = (here.start_offset().min(end), here.cursor.first.min(end));
+    let sends = !is_mirror && link.way_back && topic.way_back && !progress.is_copied;
+    // Members here hold locks on the progress that they have found.
+    let name = &image.topics.get(&tp.topic)?.name;
+    let is_free = image.share_group(group).is_none_or(|group| !group.subscribes_to(name));
+    let Some(there) = there else {
+        // Clearing out the old cluster after a cutover changes nothing here.
+        let removes = progress.is_copied && is_free && topic.state.pulls();
+        return if removes { Some(Step::Remove) } else { sends.then_some(Step::Send { start, there: None }) };
+    };
+    if progress.is_copied {
+        return (is_free && there != here).then_some(Step::Copy(there));
+    }
+    // Progress from before a switch or the way back becomes a copy, so that it follows resets too.
+    let start_there = there.start_offset();
+    let is_former = topic.state == LinkState::Copying && progress.changed <= topic.changed;
+    let adopts = if is_mirror { is_former || there == here } else { is_former && start_there == start };
+    // In an open topic, a lower progress here may be a reset, which must last.
+    if is_free && topic.state.pulls() && (adopts || is_further(&there, &here)) {
+        return Some(Step::Copy(there));
+    }
+    if start_there < first {
+        return Some(Step::Report { first, there: start_there });
+    }
+    (sends && start > start_there).then_some(Step::Send { start, there: Some(start_there) })
+}
+
+fn is_further(one: &SharePosition, other: &SharePosition) -> bool {
+    let open =
+        |position: &SharePosition| position.open.iter().map(|(at, _)| at.end.0 - at.start.0).sum::<i64>();
+    one.start_offset() > other.start_offset()
+        || one.cursor.next > other.cursor.next
+        || one.cursor.due > other.cursor.due
+        || one.cursor == other.cursor && open(one) < open(other)
+}
+
+/// Returns the settings that make a group behave as in Kafka, whose brokers may have other defaults. Keys that
+/// Kafka lacks keep their values.
+pub fn settings_from_kafka(here: &GroupConfigs, there: &SettingsThere) -> GroupConfigs {
+    let mut wanted = here.clone();
+    for key in GROUP_CONFIGS.iter().filter(|key| key.is_kafka) {
+        let Some(value) = there.get(key.name) else { continue };
+        if there.own.contains(key.name) || value != key.default {
+            wanted.insert(key.name.into(), value.into());
+        } else {
+            wanted.remove(key.name);
+        }
+    }
+    wanted
+}
+
+/// Returns the keys that are set here, and that Kafka has with another value.
+pub fn settings_for_kafka(here: &GroupConfigs, there: &SettingsThere) -> GroupConfigs {
+    let set = GROUP_CONFIGS.iter().filter(|key| key.is_kafka).filter_map(|key| here.get_key_value(key.name));
+    let differing = set.filter(|(key, value)| there.get(key).is_some_and(|there| *there != ***value));
+    differing.map(|(key, value)| (key.clone(), value.clone())).collect()
+}

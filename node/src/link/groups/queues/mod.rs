@@ -1,0 +1,222 @@
+//! Share groups across a link. The metadata leader compares both sides once a second, and
+//! `strandline_core::link::queues` decides. A mirror gets the whole progress; Kafka has only start offsets.
+
+mod plan;
+mod there;
+
+pub use there::SHARE;
+
+use super::exchange::{Exchange, Unequal};
+use super::gate::Gate;
+use super::{MOVE_DEADLINE, RECHECK_DEADLINE};
+use crate::error::ServeError;
+use crate::link::Links;
+use crate::link::catalog::some_of;
+use futures::future::BoxFuture;
+use plan::Plan;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_core::link::queues::Step;
+use strandline_metadata::Image;
+use strandline_metadata::links::Link;
+use strandline_metadata::share::ShareProgress;
+use strandline_record::TopicPartition;
+use tokio::time::{sleep, timeout};
+
+/// Pause between two rounds.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Key of this task's problem on the board.
+const PROBLEM: &str = "share groups";
+
+/// Runs until it is dropped.
+pub async fn run(links: Arc<Links>, name: Arc<str>) {
+    let mut gate = Gate::default();
+    loop {
+        let exchange = Exchange::new(&links, &name).ok().filter(|Exchange { image, link, .. }| {
+            links.context.raft.is_leader() && !link.paused && links.arrivals.has_groups(image, link)
+        });
+        let mut problems = Vec::new();
+        match exchange {
+            None => gate = Gate::default(),
+            Some(exchange) => match Plan::read(exchange, None).await {
+                Ok(plan) => {
+                    let failures = plan.carry_out(&mut gate).await;
+                    let lacks = plan.lacks(&failures, |_, _, _| true).into_iter();
+                    problems.extend(lacks.filter(|lack| lack.is_problem).map(|lack| lack.text));
+                }
+                // The other tasks of the link name a cluster that does not answer.
+                Err(Unequal::NoAnswer) => {}
+                Err(Unequal::Remote(error)) if !error.is_denied() => {}
+                Err(why) => problems.push(format!("cannot read the share groups there: {why}")),
+            },
+        }
+        links.board.set_problem(&name, PROBLEM, (!problems.is_empty()).then(|| some_of(&problems)));
+        sleep(PAUSE).await;
+    }
+}
+
+impl Links {
+    /// Fetches a share group's newest settings and progress. Call it before a member joins, and before a worker
+    /// begins in a partition without progress. New groups do not depend on the other cluster: if that does not
+    /// answer, the last known progress counts.
+    ///
+    /// # Errors
+    /// `ClusterNotReady` if the group has progress there that it lacks here. It might skip records.
+    pub async fn admit_worker(self: &Arc<Self>, image: &Image, group: &str) -> Result<(), ServeError> {
+        for link in image.links.iter() {
+            let is_linked = link.groups.matches(group) && self.arrivals.has_groups(image, link);
+            if is_linked && !image.is_group_in_use(&group.into()) {
+                arrive(self, &link.name, group).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn arrive<'a>(links: &'a Arc<Links>, link: &'a str, group: &'a str) -> BoxFuture<'a, Result<(), ServeError>> {
+    Box::pin(async move {
+        let Ok(Ok(plan)) = timeout(RECHECK_DEADLINE, compare(links, link, Some(group))).await else {
+            tracing::warn!(link, group, "the share group starts without news from the other cluster");
+            return Ok(());
+        };
+        let Some(own) = plan.groups.get(group) else { return Ok(()) };
+        let mut failures =
+            timeout(MOVE_DEADLINE, plan.carry_out(&mut Gate::default())).await.unwrap_or_default();
+        links.context.metadata.linearize().await?;
+        let image = links.context.image();
+        let mut copies = own.steps.iter().filter(|(_, step)| matches!(step, Step::Copy(_)));
+        let why = match &own.unread_progress {
+            Some(why) if image.progress.of_group(group).next().is_none() => why.to_string(),
+            _ if copies.all(|(tp, _)| image.share_progress(group, *tp).is_some()) => return Ok(()),
+            _ => failures.remove(group).unwrap_or_else(|| "a partition here is not ready".to_owned()),
+        };
+        Err(ServeError::ClusterNotReady(format!(
+            "share group '{group}' cannot start here without its progress on the other cluster: {why}; try \
+             again, or exclude it from the link"
+        )))
+    })
+}
+
+/// Copies the newest changes before a cutover, after which the other cluster may be stopped at any time. A
+/// failure does not keep producers waiting: the status shows it, and later rounds go on.
+pub async fn hand_over(links: &Arc<Links>, link: &str) {
+    let copy =
+        async { Ok::<_, Unequal>(compare(links, link, None).await?.carry_out(&mut Gate::default()).await) };
+    let outcome = timeout(RECHECK_DEADLINE, copy).await;
+    tracing::debug!(link, ?outcome, "compared the share groups");
+}
+
+async fn compare<'a>(links: &'a Arc<Links>, link: &str, only: Option<&'a str>) -> Result<Plan<'a>, Unequal> {
+    links.context.metadata.linearize().await?;
+    Plan::read(Exchange::new(links, link).map_err(ServeError::from)?, only).await
+}
+
+/// Returns a sentence for each share group (or `only` one) whose settings differ, or its progress in these topics
+/// (all, if none is named), with whether only the other side lacks something. Changes that await the next round
+/// are made first, unless the link is paused. A busy group is always a little ahead, so a partition does not
+/// count while both sides move.
+pub fn differences<'a>(
+    links: &'a Arc<Links>,
+    link: &'a Link,
+    topics: &'a [String],
+    only: Option<&'a str>,
+) -> BoxFuture<'a, Result<Vec<(bool, String)>, Unequal>> {
+    Box::pin(async move {
+        if !links.arrivals.has_groups(&links.context.image(), link) {
+            return Ok(Vec::new());
+        }
+        let (mut before, mut gate) = (compare(links, &link.name, only).await?, Gate::default());
+        let mut found = Vec::new();
+        for pause in [Duration::ZERO, PAUSE] {
+            if before.groups.is_empty() {
+                break;
+            }
+            sleep(pause).await;
+            let failures = if link.paused { BTreeMap::new() } else { before.carry_out(&mut gate).await };
+            let after = compare(links, &link.name, only).await?;
+            found = after.lacks(&failures, |group, tp, step| {
+                let is_meant =
+                    topics.is_empty() || topics.iter().any(|name| name == after.exchange.name_of(tp).0);
+                let here = |plan: &Plan<'_>| {
+                    plan.exchange.image.share_progress(group, tp).map(ShareProgress::position)
+                };
+                let lasts = match (before.groups.get(group).and_then(|plan| plan.steps.get(&tp)), step) {
+                    (_, Step::Report { .. }) => true,
+                    (None, _) => link.paused,
+                    (Some(Step::Send { start, there }), Step::Send { start: next, there: sent }) => {
+                        start == next || there == sent
+                    }
+                    // The first progress in a mirror may be no more than the group's beginning.
+                    (Some(old), _) => old == step || here(&before).is_none() || here(&before) == here(&after),
+                };
+                is_meant && lasts
+            });
+            if found.is_empty() {
+                break;
+            }
+            before = after;
+        }
+        Ok(found.into_iter().map(|lack| (lack.is_there, lack.text)).collect())
+    })
+}
+
+/// Returns the share groups that have members in Kafka, and progress in the link's topics.
+pub async fn running_there(links: &Arc<Links>, link: &str) -> Result<Vec<Arc<str>>, Unequal> {
+    let there = there::read(&Exchange::new(links, link).map_err(ServeError::from)?, None).await?;
+    let reads = |group: &Arc<str>| !there.progress[group].as_ref().is_ok_and(BTreeMap::is_empty);
+    Ok(there.running.iter().filter(|group| reads(group)).cloned().collect())
+}
+
+/// The most serious difference of one group.
+struct Lack {
+    text: String,
+    /// Only the other side lacks something.
+    is_there: bool,
+    /// It is more than the lag of a round.
+    is_problem: bool,
+}
+
+impl Plan<'_> {
+    fn lacks(
+        &self,
+        failures: &BTreeMap<Arc<str>, String>,
+        counts: impl Fn(&str, TopicPartition, &Step) -> bool,
+    ) -> Vec<Lack> {
+        let lacks = self.groups.iter().filter_map(|(group, plan)| {
+            let mut all = Vec::new();
+            let mut add = |is_there, is_problem, text: String| all.push(Lack { text, is_there, is_problem });
+            if let Some(why) = plan.unread_progress.as_ref().or(plan.unread_settings.as_ref()) {
+                add(
+                    false,
+                    true,
+                    format!("cannot be compared, which needs Describe and DescribeConfigs: {why}"),
+                );
+            }
+            if plan.settings.is_some() || !plan.keys.is_empty() {
+                add(plan.settings.is_none(), false, "has other settings on the other cluster".to_owned());
+            }
+            for (tp, step) in plan.steps.iter().filter(|(tp, step)| counts(group, **tp, step)) {
+                let (topic, number) = self.exchange.name_of(*tp);
+                let text = match step {
+                    Step::Copy(_) | Step::Remove => {
+                        format!("has other progress in {topic}-{number} on the other cluster")
+                    }
+                    Step::Send { start, .. } => {
+                        format!("starts at offset {start} in {topic}-{number} only on this cluster")
+                    }
+                    Step::Report { first, there } => format!(
+                        "began at offset {first} in {topic}-{number} on this cluster, but has reached only \
+                         {there} on the other one; reset it on one of them to the other's offset"
+                    ),
+                };
+                add(matches!(step, Step::Send { .. }), matches!(step, Step::Report { .. }), text);
+            }
+            let lack = all.into_iter().min_by_key(|lack| (lack.is_there, !lack.is_problem))?;
+            let cause = failures.get(group).map(|why| format!(": {why}")).unwrap_or_default();
+            let text = format!("share group '{group}' {}{cause}", lack.text);
+            Some(Lack { text, is_problem: lack.is_problem || !cause.is_empty(), ..lack })
+        });
+        lacks.collect()
+    }
+}

@@ -1,0 +1,185 @@
+//! Reads the share groups of the other cluster, and changes those of Kafka.
+
+use super::super::exchange::{Exchange, GROUPS_AT_ONCE, Unequal, in_time};
+use super::super::there::{check, exists};
+use crate::error::ServeError;
+use crate::link::catalog::describe::{GROUP, resource, settings_of};
+use crate::link::catalog::peer::{self, Question, QueuesPage};
+use crate::link::remote::{Remote, RemoteError, Target};
+use futures::future::join_all;
+use kafka_protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, DescribeConfigsRequest, DescribeShareGroupOffsetsRequest, GroupId,
+    IncrementalAlterConfigsRequest, ListGroupsRequest,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use strandline_core::link::catalog::settings::SettingsThere;
+use strandline_kafka::requests::{text, topic_name};
+use strandline_metadata::links::LinkKind;
+use strandline_metadata::machine::{MAX_GROUPS, check_group_id};
+use strandline_metadata::share::{GroupConfigs, SharePosition};
+use strandline_record::{Offset, PartitionId, TopicPartition};
+use uuid::Uuid;
+
+/// The type and the protocol of a share group in ListGroups.
+pub const SHARE: &str = "share";
+/// More pages than the largest progress of a cluster fills.
+const PAGES_MAX: usize = 256;
+
+/// The progress of one group in the partitions of the link.
+pub type Positions = BTreeMap<TopicPartition, SharePosition>;
+
+/// The share groups there. A group that is missing has no progress.
+#[derive(Default)]
+pub struct QueuesThere {
+    pub progress: BTreeMap<Arc<str>, Result<Positions, Unequal>>,
+    /// The settings of a mirror's primary.
+    pub primary_settings: Option<BTreeMap<Arc<str>, GroupConfigs>>,
+    pub kafka_settings: BTreeMap<Arc<str>, Result<SettingsThere, Unequal>>,
+    /// The groups that have members in Kafka.
+    pub running: BTreeSet<Arc<str>>,
+}
+
+/// Reads all groups of the link, or `only` one.
+pub async fn read(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
+    match exchange.link.kind {
+        LinkKind::Kafka => read_kafka(exchange, only).await,
+        LinkKind::Strandline => read_primary(exchange, only).await,
+    }
+}
+
+/// Whether the link follows a group, and it is the one that is asked for.
+pub fn is_wanted(exchange: &Exchange<'_>, only: Option<&str>, group: &str) -> bool {
+    only.is_none_or(|only| only == group)
+        && check_group_id(group).is_ok()
+        && exchange.link.groups.matches(group)
+}
+
+/// The partition here that has the records of one there.
+fn counterpart(exchange: &Exchange<'_>, name: &str, id: Uuid, number: i32) -> Option<TopicPartition> {
+    let Exchange { image, link, .. } = exchange;
+    let tp = TopicPartition { topic: image.topic_by_name(name)?.id, partition: PartitionId(number) };
+    let is_same = id.is_nil() || image.links.topic(tp.topic)?.remote_id.is_none_or(|known| known == id);
+    (is_same && image.partition(tp).is_some() && image.links.shares_offsets(&link.name, tp.topic))
+        .then_some(tp)
+}
+
+async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
+    let invalid = |why: String| ServeError::OtherCluster(format!("its share groups are not valid: {why}"));
+    let (mut there, mut after) = (QueuesThere::default(), None);
+    for _ in 0..PAGES_MAX {
+        let question = Question::Queues { only: only.map(Arc::from), after };
+        // A release that does not know the question has no share groups.
+        let Some(page) = in_time(peer::exchange(&exchange.image, &exchange.remote, question)).await? else {
+            return Ok(there);
+        };
+        let page: QueuesPage = postcard::from_bytes(&page).map_err(|error| invalid(error.to_string()))?;
+        there.primary_settings = there.primary_settings.or(page.settings);
+        for (group, topic, tp, position) in page.progress {
+            if is_wanted(exchange, only, &group)
+                && let Some(tp) = counterpart(exchange, &topic, tp.topic.0, tp.partition.0)
+                && let Ok(positions) = there.progress.entry(group).or_insert(Ok(Positions::new()))
+            {
+                position.check().map_err(invalid)?;
+                positions.insert(tp, position);
+            }
+        }
+        after = page.continues_after;
+        if after.is_none() {
+            return Ok(there);
+        }
+    }
+    Err(invalid("their list does not end".to_owned()).into())
+}
+
+async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
+    let (remote, mut there, mut groups) = (&exchange.remote, QueuesThere::default(), BTreeSet::new());
+    let brokers = in_time(remote.metadata(Some(&[]))).await?.brokers;
+    let request = ListGroupsRequest::default().with_types_filter(vec![text(SHARE)]);
+    let calls: Vec<_> =
+        brokers.keys().map(|id| in_time(remote.call(Target::Broker(*id), 5..=5, &request))).collect();
+    for answer in join_all(calls).await {
+        let answer = match answer {
+            Err(Unequal::Remote(RemoteError::Unsupported(_))) => continue,
+            answer => answer?,
+        };
+        RemoteError::check(answer.error_code)?;
+        for group in &answer.groups {
+            let name: Arc<str> = group.group_id.as_str().into();
+            let is_share = group.group_type.eq_ignore_ascii_case(SHARE);
+            if is_share && is_wanted(exchange, only, &name) && groups.len() < MAX_GROUPS {
+                there.running.extend(group.group_state.eq_ignore_ascii_case("stable").then(|| name.clone()));
+                groups.insert(name);
+            }
+        }
+    }
+    for part in Vec::from_iter(groups).chunks(GROUPS_AT_ONCE) {
+        let starts: Vec<_> = part.iter().map(|group| in_time(start_offsets(exchange, group))).collect();
+        let starts = join_all(starts).await;
+        there.progress.extend(part.iter().cloned().zip(starts));
+        let resources = part.iter().map(|group| resource(GROUP, group)).collect();
+        let request = DescribeConfigsRequest::default().with_resources(resources);
+        let results = in_time(remote.call(Target::Any, 4..=4, &request)).await?.results;
+        for group in part {
+            let result = results.iter().find(|result| *result.resource_name == **group);
+            let settings = result.ok_or(Unequal::NoAnswer).and_then(|result| Ok(settings_of(result)?));
+            there.kafka_settings.insert(group.clone(), settings);
+        }
+    }
+    Ok(there)
+}
+
+async fn start_offsets(exchange: &Exchange<'_>, group: &str) -> Result<Positions, RemoteError> {
+    let asked = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(GroupId(text(group)));
+    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked.with_topics(None)]);
+    let mut positions = Positions::new();
+    for answer in exchange.remote.call(Target::Group(group), 0..=0, &request).await?.groups {
+        exists(&exchange.remote, group, answer.error_code)?;
+        for topic in &answer.topics {
+            for one in &topic.partitions {
+                let tp = counterpart(exchange, &topic.topic_name, topic.topic_id, one.partition_index);
+                let Some(tp) = tp else { continue };
+                check(&exchange.remote, group, one.error_code)?;
+                if one.start_offset >= 0 {
+                    positions.insert(tp, SharePosition::at(Offset(one.start_offset)));
+                }
+            }
+        }
+    }
+    Ok(positions)
+}
+
+/// Sets the start offsets of a group without members. That creates a missing group.
+pub async fn set_start_offsets(
+    exchange: &Exchange<'_>,
+    group: &str,
+    starts: &[(TopicPartition, Offset)],
+) -> Result<(), RemoteError> {
+    let mut request = AlterShareGroupOffsetsRequest::default().with_group_id(GroupId(text(group)));
+    for of_topic in starts.chunk_by(|one, other| one.0.topic == other.0.topic) {
+        let partitions = of_topic.iter().map(|(tp, start)| {
+            let partition = AlterShareGroupOffsetsRequestPartition::default();
+            partition.with_partition_index(tp.partition.0).with_start_offset(start.0)
+        });
+        let topic = AlterShareGroupOffsetsRequestTopic::default().with_partitions(partitions.collect());
+        request.topics.push(topic.with_topic_name(topic_name(exchange.name_of(of_topic[0].0).0)));
+    }
+    let answer = exchange.remote.call(Target::Group(group), 0..=0, &request).await?;
+    let codes = answer.responses.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code);
+    [answer.error_code].into_iter().chain(codes).try_for_each(|code| check(&exchange.remote, group, code))
+}
+
+/// Sets one key of a group. Kafka has narrower limits, and a value beyond them must not keep the others out.
+pub async fn set_key(remote: &Remote, group: &str, key: &str, value: &str) -> Result<(), RemoteError> {
+    let config = AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)));
+    let resource = AlterConfigsResource::default().with_resource_type(GROUP).with_resource_name(text(group));
+    let request =
+        IncrementalAlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])]);
+    let answer = remote.call(Target::Any, 1..=1, &request).await?;
+    answer.responses.iter().try_for_each(|one| RemoteError::check(one.error_code))
+}

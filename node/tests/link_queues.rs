@@ -1,0 +1,406 @@
+//! Share groups across links to Kafka and to a mirror. The tests use the topic `t` and the group `g`.
+
+use crate::common::Node;
+use crate::common::linked::{LINK, Side, eventually, on_two_clusters, on_two_clusters_with};
+use crate::common::transactional::Transactional;
+use crate::link_catalog::wire;
+use crate::secured::add_rules;
+use bytes::Bytes;
+use kafka_protocol::messages::{GroupId, ShareGroupHeartbeatRequest};
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_client::links::{Cutover, Links, Switch};
+use strandline_client::queue::{LockedRecord, Outcome, ReceiveOptions};
+use strandline_client::{Admin, Client, Io, TopicPartition};
+use strandline_kafka::acl::{ALL, DENY, GROUP, LITERAL, rule};
+use strandline_kafka::requests::{text, topic_name};
+use strandline_metadata::share::{OpenState, SharePosition};
+use strandline_metadata::transactions::TransactionFlow;
+use strandline_record::{BatchBuilder, DELIVER_AT, Offset, RecordHeader};
+use strandline_testbed::{net, wall_clock_ms};
+use strandline_wire::v1::{self, LinkTopicState};
+use tokio::time::sleep;
+
+const ROUNDS: Duration = Duration::from_secs(4);
+const LIMIT: &str = "share.delivery.count.limit";
+const ORDERING: &str = "share.ordering";
+const LATEST: (&str, &str) = ("share.auto.offset.reset", "latest");
+
+/// The SDK at one of the clusters.
+struct Sdk {
+    client: Client,
+    admin: Admin,
+    links: Links,
+}
+
+impl Sdk {
+    fn at(side: &Side) -> Sdk {
+        let client = Client::builder()
+            .bootstrap(side.nodes.iter().map(Node::grpc).collect::<Vec<_>>().join(","))
+            .connector(Arc::new(|address| {
+                Box::pin(async move { Ok(Box::new(net::connect(&address)?) as Box<dyn Io>) })
+            }))
+            .clock(Arc::new(wall_clock_ms))
+            .seed(1)
+            .build()
+            .unwrap();
+        Sdk { admin: client.admin(), links: client.admin().links(), client }
+    }
+
+    async fn receive(&self, max: usize) -> Vec<LockedRecord> {
+        let options = ReceiveOptions::default().max_records(max).max_wait(Duration::from_secs(2));
+        self.client.receive("t", "g", options).await.unwrap()
+    }
+
+    /// Gives the next records these outcomes, and returns their offsets.
+    async fn work(&self, outcomes: &[Outcome]) -> Vec<i64> {
+        let mut offsets = Vec::new();
+        for outcome in outcomes {
+            let Some(job) = self.receive(1).await.pop() else { break };
+            self.client.acknowledge("t", "g", vec![(job.receipt, outcome.clone())]).await.remove(0).unwrap();
+            offsets.push(job.record.offset);
+        }
+        offsets
+    }
+
+    async fn accept(&self, max: usize) -> Vec<i64> {
+        self.work(&vec![Outcome::Accept; max]).await
+    }
+
+    async fn position(&self) -> Option<SharePosition> {
+        let all = self.admin.export_queue("g").await.ok()?;
+        Some(SharePosition::decode(all.get(&TopicPartition::new("t", 0))?).unwrap())
+    }
+
+    async fn start(&self) -> Option<i64> {
+        Some(self.position().await?.start_offset().0)
+    }
+
+    async fn reset(&self, offset: i64) {
+        self.admin.reset_queue("g", [(TopicPartition::new("t", 0), offset)].into()).await.unwrap();
+    }
+
+    async fn set(&self, configs: &[(&str, &str)]) {
+        let set = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        self.admin.alter_group_configs("g", set, Vec::new()).await.unwrap();
+    }
+
+    /// The value that is set; empty without one.
+    async fn setting(&self, key: &str) -> String {
+        let mut all = self.admin.list_group_configs().await.unwrap();
+        all.remove("g").unwrap_or_default().remove(key).unwrap_or_default()
+    }
+
+    async fn lacks(&self) -> String {
+        let lacks = self.links.compare(LINK, &[], Duration::ZERO, |_| true).await.unwrap();
+        lacks.into_iter().map(|lack| lack.message).collect()
+    }
+}
+
+async fn until<T: PartialEq<E> + Debug, E>(expected: E, read: impl AsyncFn() -> T) {
+    eventually(async || {
+        let found = read().await;
+        if found == expected { Ok(()) } else { Err(found) }
+    })
+    .await;
+}
+
+/// Creates the topic there, with six jobs in its first partition.
+async fn jobs(here: &Side, there: &Side) -> (Sdk, Sdk) {
+    there.create_topic("t", 2, &[("retention.ms", "-1"), ("delivery.delay.max.ms", "3600000")]).await;
+    there.write("t", 0, &["job"; 6]).await;
+    (Sdk::at(here), Sdk::at(there))
+}
+
+async fn await_copy(here: &Side) {
+    here.await_partitions("t", |it| it.joined && (it.partition > 0 || it.high_watermark >= 6)).await;
+}
+
+async fn migrate(here: &Side, there: &Side) {
+    here.start_link(there.as_source()).await;
+    await_copy(here).await;
+}
+
+async fn cut_over(here: &Side) {
+    let mut options = Cutover::default();
+    options.quiet = Some(Duration::ZERO);
+    Sdk::at(here).links.cutover(LINK, &options).await.unwrap();
+    here.await_state("t", LinkTopicState::Open).await;
+}
+
+async fn mirror(here: &Side, there: &Side) {
+    for (side, other, is_primary) in [(there, here, true), (here, there, false)] {
+        let settings = v1::LinkSettings { kind: v1::LinkKind::Strandline.into(), ..other.as_source() };
+        let request = v1::StartLinkRequest { settings: Some(settings), is_primary, ..Default::default() };
+        assert_eq!(side.links().await.start_link(request).await.unwrap().into_inner().error, None);
+    }
+    await_copy(here).await;
+}
+
+/// Joins with epoch 0, or leaves with -1. Returns the error code.
+async fn heartbeat(side: &Side, epoch: i32) -> i16 {
+    let request = ShareGroupHeartbeatRequest::default()
+        .with_group_id(GroupId(text("g")))
+        .with_member_id(text("worker"))
+        .with_member_epoch(epoch)
+        .with_subscribed_topic_names(Some(vec![topic_name("t")]));
+    wire(side).await.ask(1, &request).await.error_code
+}
+
+fn later() -> Outcome {
+    Outcome::ReleaseAfter(Duration::from_secs(60))
+}
+
+#[test]
+fn settings_and_start_offsets_follow_from_kafka_and_back() {
+    on_two_clusters(3, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        old.set(&[(LIMIT, "7")]).await;
+        new.set(&[(ORDERING, "key")]).await;
+        assert_eq!(old.work(&[Outcome::Accept, later(), Outcome::Accept]).await, [0, 1, 2]);
+        migrate(here, there).await;
+        until(Some(1), async || new.start().await).await;
+        assert_eq!([new.setting(LIMIT).await, new.setting(ORDERING).await], ["7", "key"]);
+        old.set(&[(LIMIT, "8")]).await;
+        cut_over(here).await;
+        assert_eq!(new.setting(LIMIT).await, "8");
+
+        here.write("t", 0, &["job"; 2]).await;
+        assert_eq!(
+            new.accept(6).await,
+            [1, 2, 3, 4, 5, 6],
+            "the finished record above the start comes again"
+        );
+        new.set(&[(LIMIT, "9")]).await;
+        until(Some(7), async || old.start().await).await;
+        until("9", async || old.setting(LIMIT).await).await;
+        assert_eq!(old.setting(ORDERING).await, "");
+
+        new.links.back(LINK, &[]).await.unwrap();
+        here.await_state("t", LinkTopicState::Copying).await;
+        until("", async || new.lacks().await).await;
+        assert_eq!(old.accept(9).await, [7]);
+        until(Some(8), async || new.start().await).await;
+        old.reset(2).await;
+        until(Some(2), async || new.start().await).await;
+        old.admin.delete_queue("g").await.unwrap();
+        until(None, async || new.start().await).await;
+    });
+}
+
+#[test]
+fn the_first_worker_on_a_copy_fetches_its_progress_and_skips_nothing() {
+    for is_member in [false, true] {
+        on_two_clusters(1, 1, async |here, there| {
+            let (new, old) = jobs(here, there).await;
+            migrate(here, there).await;
+            new.links.pause(LINK).await.unwrap();
+            sleep(ROUNDS).await;
+            assert_eq!(old.accept(2).await, [0, 1]);
+            old.set(&[LATEST]).await;
+            assert!(new.lacks().await.contains("share group 'g'"));
+            if is_member {
+                assert_eq!([heartbeat(here, 0).await, heartbeat(here, -1).await], [0, 0]);
+            }
+            assert_eq!(new.accept(2).await, [2, 3]);
+            assert!(new.lacks().await.contains("starts at offset 4 in t-0 only on this cluster"));
+            new.links.resume(LINK).await.unwrap();
+            new.links.return_group(LINK, "g").await.unwrap();
+            assert_eq!(old.accept(9).await, [4, 5]);
+        });
+    }
+}
+
+#[test]
+fn after_a_cutover_a_reset_lasts_and_never_makes_kafka_skip_records() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        old.accept(3).await;
+        migrate(here, there).await;
+        cut_over(here).await;
+        for offset in [1, 5] {
+            new.reset(offset).await;
+            sleep(ROUNDS).await;
+            assert_eq!([new.start().await, old.start().await], [Some(offset), Some(3)]);
+        }
+        assert!(new.lacks().await.contains("began at offset 5 in t-0"));
+        old.reset(5).await;
+        assert_eq!(new.lacks().await, "");
+    });
+}
+
+#[test]
+fn members_in_kafka_keep_start_offsets_out_and_the_link_from_finishing() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        old.accept(1).await;
+        migrate(here, there).await;
+        cut_over(here).await;
+        assert_eq!(heartbeat(there, 0).await, 0);
+        let refusal = new.links.finish(LINK, false).await.unwrap_err().to_string();
+        assert!(refusal.contains("share group 'g' still has members"), "{refusal}");
+        new.accept(2).await;
+        here.await_status(|status| format!("{status:?}").contains("stop it on one of them")).await;
+        assert_eq!(heartbeat(there, -1).await, 0);
+        until(Some(3), async || old.start().await).await;
+        new.links.finish(LINK, false).await.unwrap();
+    });
+}
+
+#[test]
+fn the_check_only_remarks_on_share_groups_unless_they_cannot_be_read() {
+    let with_rules = |node: &mut Node| {
+        (node.config.authorizer_enable, node.config.allow_everyone_if_no_acl_found) = (true, true);
+    };
+    on_two_clusters_with(1, 1, with_rules, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        old.accept(1).await;
+        let findings = async || {
+            let request = v1::CheckLinkRequest { settings: Some(there.as_source()) };
+            here.links().await.check_link(request).await.unwrap().into_inner().check.unwrap().findings
+        };
+        let found = findings().await;
+        assert!(found.iter().all(|one| !one.blocks), "{found:?}");
+        assert!(
+            found.iter().any(|one| one.message.contains("Kafka ignores delays, order per key and backoff"))
+        );
+        let (mut wire, denial) = (wire(there).await, rule("*", GROUP, LITERAL, "g", ALL, DENY));
+        add_rules(&mut wire, vec![denial]).await;
+        assert!(
+            findings()
+                .await
+                .iter()
+                .any(|one| one.blocks && one.message.contains("DescribeConfigs on group g"))
+        );
+        migrate(here, there).await;
+        assert!(new.lacks().await.contains("share group 'g' cannot be compared"));
+    });
+}
+
+#[test]
+fn a_queue_continues_after_a_switch_with_its_counts_backoff_and_delays() {
+    on_two_clusters(3, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        let (mut delayed, due_ms) = (BatchBuilder::default(), wall_clock_ms() + 60_000);
+        let header = RecordHeader::new(DELIVER_AT, Some(due_ms.to_string().into()));
+        delayed.append(wall_clock_ms(), None, None, &[header]);
+        assert_eq!(there.try_produce("t", 0, &delayed.build()).await, Ok(6));
+        there.write("t", 0, &["job"; 2]).await;
+        mirror(here, there).await;
+        assert_eq!(old.work(&[later()]).await, [0]);
+        assert_eq!(old.accept(6).await, [1, 2, 3, 4, 5, 7]);
+        old.set(&[(ORDERING, "key")]).await;
+        new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
+
+        assert_eq!(new.setting(ORDERING).await, "key");
+        assert_eq!(new.accept(9).await, [8]);
+        sleep(Duration::from_secs(60)).await;
+        let rest = new.receive(9).await;
+        assert_eq!(
+            Vec::from_iter(rest.iter().map(|job| (job.record.offset, job.deliveries))),
+            [(0, 2), (6, 1)]
+        );
+        // The former primary follows now, also backwards.
+        new.reset(3).await;
+        let keys = new.admin.list_group_configs().await.unwrap()["g"].keys().cloned().collect();
+        new.admin.alter_group_configs("g", BTreeMap::new(), keys).await.unwrap();
+        until(new.position().await, async || old.position().await).await;
+        until("", async || old.setting(ORDERING).await).await;
+    });
+}
+
+#[test]
+fn a_mirror_gets_progress_only_after_the_records_that_were_written_before() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        mirror(here, there).await;
+        let mut holder = Transactional::new(there.node(), "holder", TransactionFlow::Implicit).await;
+        holder.write(1, "result").await;
+        assert_eq!(old.accept(4).await, [0, 1, 2, 3]);
+        here.await_status(|status| format!("{status:?}").contains("until the copy of t-1 has the records"))
+            .await;
+        assert_eq!(new.start().await, Some(0));
+        assert!(new.lacks().await.contains("share group 'g' has other progress in t-0"));
+        holder.end(true).await;
+        until(Some(4), async || new.start().await).await;
+        until("", async || new.lacks().await).await;
+    });
+}
+
+#[test]
+fn a_rejoining_primary_loses_the_progress_of_its_lost_records() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        mirror(here, there).await;
+        new.links.promote(LINK, &[]).await.unwrap();
+        there.write("t", 0, &["lost"; 2]).await;
+        assert_eq!(old.accept(9).await.len(), 8);
+        here.write("t", 0, &["new"; 3]).await;
+        old.links.rejoin(&new.links, LINK, &[]).await.unwrap();
+        until(here.records("t", 0).await, async || there.records("t", 0).await).await;
+        assert_eq!(old.accept(9).await, [6, 7, 8]);
+    });
+}
+
+#[test]
+fn a_copy_can_be_consumed_and_its_letters_wait_until_their_topic_opens() {
+    on_two_clusters(1, 1, async |here, there| {
+        there.create_topic("dlq.t", 1, &[("errors.deadletterqueue.group.enable", "true")]).await;
+        let (new, old) = jobs(here, there).await;
+        old.set(&[("errors.deadletterqueue.topic.name", "dlq.t")]).await;
+        old.accept(1).await;
+        mirror(here, there).await;
+        until(Some(1), async || new.start().await).await;
+        assert_eq!(new.work(&[Outcome::Reject("bad".into()), Outcome::Accept]).await, [1, 2]);
+        sleep(ROUNDS).await;
+        assert_eq!((new.start().await, here.records("dlq.t", 0).await.len()), (Some(1), 0));
+        new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
+        until(Some(3), async || new.start().await).await;
+        assert_eq!(here.records("dlq.t", 0).await.len(), 1);
+    });
+}
+
+#[test]
+fn a_busy_queue_does_not_hold_up_a_switch() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        there.write("t", 0, &["job"; 2000]).await;
+        mirror(here, there).await;
+        let (mut accepted, options) = (0, Switch::default());
+        let working = async {
+            while !old.accept(1).await.is_empty() {
+                accepted += 1;
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = working => panic!("the switch has waited for the last job"),
+            switched = async { sleep(ROUNDS).await; new.links.switch(&old.links, LINK, &options).await } => drop(switched.unwrap()),
+        }
+        let start = new.start().await.unwrap();
+        assert!((accepted / 2..=accepted + 1).contains(&start), "{start} of {accepted}");
+    });
+}
+
+#[test]
+fn a_mirror_reads_large_progress_in_pages() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        there.write("t", 0, &vec![""; 12_000]).await;
+        let mut position = SharePosition::at(Offset(0));
+        position.cursor.next = Offset(12_000);
+        position.open = (0..6000).map(|n| (Offset(2 * n)..Offset(2 * n + 1), OpenState::default())).collect();
+        let progress = BTreeMap::from([(TopicPartition::new("t", 0), Bytes::from(position.encode()))]);
+        for group in ["e", "f", "g"] {
+            old.admin.import_queue(group, progress.clone()).await.unwrap();
+        }
+        mirror(here, there).await;
+        for group in ["e", "f", "g"] {
+            until(true, async || new.admin.export_queue(group).await.is_ok_and(|found| found == progress))
+                .await;
+        }
+    });
+}
