@@ -4,7 +4,7 @@ use super::format::{
     BatchWriter, GroupBackup, Manifest, OffsetBackup, PartitionBackup, TopicBackup, create_directory,
     remove_topic,
 };
-use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, replicas, state};
+use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, queues, replicas, state};
 use crate::copy::{PAUSE, copy};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
@@ -53,6 +53,8 @@ async fn run(
         true => every_topic(admin).await?,
         false => options.choose(admin.list_confirmed_topics().await?, |topic| &topic.name, "the cluster")?,
     };
+    let (queues, denied) = queues::read(admin, options).await?;
+    manifest.queues = queues;
     let mut warnings = Vec::new();
     let configs = all_effective_configs(admin, &topics, &mut warnings).await?;
     let replication = match admin.replication(&[]).await {
@@ -150,10 +152,15 @@ async fn run(
             partitions,
         });
     }
+    queues::select(&mut manifest.queues, &manifest.topics, options);
     let mut report = Report::new(manifest, warnings);
+    for (kind, error) in denied {
+        report.note_refusal(kind, &format!("{} for some groups", kind.name()), &error);
+    }
     if options.topics.is_empty() {
         state::save(client, directory, options, &mut report).await?;
     }
+    report.manifest.lacking = report.lacking.iter().map(|&kind| kind.to_owned()).collect();
     report.manifest.write(directory).await?;
     Ok(report)
 }

@@ -1,7 +1,7 @@
 //! The files of a backup.
 //!
 //! ```text
-//!   manifest.json           topics, committed offsets, quotas, users, rules, settings; SHA-256 of each other file
+//!   manifest.json           topics, offsets, queues, quotas, users, rules, settings; SHA-256 of each other file
 //!   passwords.json          hashes of the users' passwords ([`super::passwords`])
 //!   schemas.json            the schema registry ([`super::schemas`])
 //!   topics/NAME/N.batches   records of partition N: Kafka record batches (version 2) as they were stored
@@ -12,6 +12,7 @@
 //! at both ends of a file.
 
 use super::access::AccessBackup;
+pub use super::queues::{ProgressBackup, QueueBackup};
 use super::schemas::SchemasBackup;
 use super::settings::SettingBackup;
 use crate::directory::{Directory, NewFile};
@@ -59,6 +60,9 @@ pub struct Manifest {
     /// Older releases neither write this field nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schemas: Option<SchemasBackup>,
+    /// Older releases neither write this field nor read it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<QueueBackup>,
     /// Names of the kinds of state that a missing right has left incomplete. Older releases neither write this field nor
     /// read it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -196,6 +200,7 @@ impl Manifest {
             access: AccessBackup::default(),
             settings: Vec::new(),
             schemas: None,
+            queues: Vec::new(),
             lacking: Vec::new(),
         }
     }
@@ -252,6 +257,7 @@ impl Manifest {
             return Err(Failure::new(Cause::Other, message).hint("restore it with a newer program"));
         }
         let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(&error))?;
+        manifest.queues.iter().try_for_each(QueueBackup::check).map_err(|fault| damaged(&fault))?;
         match manifest.topics.iter().find(|topic| !is_topic_name(&topic.name)) {
             Some(topic) => Err(damaged(&format_args!("{:?} is not the name of a topic", topic.name))),
             None => Ok(manifest),

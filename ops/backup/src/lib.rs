@@ -1,8 +1,9 @@
 //! Backup and restore of a cluster, for `strandline cluster backup` and `restore`, and for the simulation.
 //!
 //! A backup is a [`Directory`] with a manifest and one file of record batches for each partition ([`mod@format`]).
-//! It is consistent because [`create()`] reads in this order: committed offsets, leaders, their high watermarks,
-//! and the records below them. [`restore()`] appends the records to new topics at the offsets that they had.
+//! It is consistent because [`create()`] reads in this order: committed offsets, the progress of share
+//! groups, leaders, their high watermarks, and the records below them. [`restore()`] appends the records to new
+//! topics at the offsets that they had.
 
 mod access;
 mod compare;
@@ -13,6 +14,7 @@ mod ends;
 mod failure;
 pub mod format;
 mod passwords;
+mod queues;
 mod restore;
 pub mod schemas;
 mod settings;
@@ -35,7 +37,7 @@ const RETENTION: [&str; 2] = ["retention.ms", "retention.bytes"];
 /// The parts to back up or restore.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Only these topics and their committed offsets; everything if it is empty.
+    /// Only these topics, with their committed offsets and share groups; everything if it is empty.
     pub topics: Vec<String>,
     /// Leaves out the hashes of the users' passwords.
     pub no_passwords: bool,

@@ -2,7 +2,7 @@
 
 use super::format::{BatchReader, GroupBackup, Manifest, PartitionBackup, TopicBackup};
 use super::state::CheckedState;
-use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, replicas};
+use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, queues, replicas};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use bytes::{Bytes, BytesMut};
@@ -13,6 +13,7 @@ use strandline_client::{
     Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, Restore,
     TopicDescription, TopicPartition,
 };
+use strandline_metadata::configs::{CLEANUP_POLICY, DEAD_LETTERS_ENABLE};
 use strandline_metadata::inventory::StateKind;
 
 /// Bytes of batches in one request. A larger batch has its own request.
@@ -49,7 +50,8 @@ async fn run(
         manifest.quotas.clear();
         manifest.settings.clear();
         manifest.schemas = None;
-        manifest.lacking.clear();
+        let of_queues = [StateKind::GroupSettings, StateKind::ShareProgress].map(StateKind::name);
+        manifest.lacking.retain(|kind| of_queues.contains(&kind.as_str()));
         manifest.access = Default::default();
     }
     if options.no_passwords {
@@ -61,6 +63,7 @@ async fn run(
         group.offsets.retain(|offset| manifest.topics.iter().any(|topic| topic.name == offset.topic));
     }
     manifest.groups.retain(|group| !group.offsets.is_empty());
+    queues::select(&mut manifest.queues, &manifest.topics, options);
     // Everything is checked before anything is changed.
     verify(&manifest, directory, progress).await?;
     admin.quotas().await.map_err(failed)?;
@@ -69,7 +72,9 @@ async fn run(
     let warn = |warnings: &[String]| {
         warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     };
-    let warnings = warn_of_missing(&manifest);
+    let mut warnings = warn_of_missing(&manifest);
+    warnings.extend(queues::prepare(admin, &mut manifest, options).await?);
+    warnings.extend(manifest.topics.iter_mut().filter_map(drop_dead_letter_key));
     warn(&warnings);
     let missing = missing_topics(admin, &manifest.topics).await?;
     for topic in &missing {
@@ -136,6 +141,16 @@ fn warn_of_missing(manifest: &Manifest) -> Vec<String> {
         )
     });
     missing.collect()
+}
+
+/// Removes a key that had no effect on a compacted topic, and with which none can be created. Returns a warning.
+fn drop_dead_letter_key(TopicBackup { name, configs, .. }: &mut TopicBackup) -> Option<String> {
+    let has_both =
+        configs.get(CLEANUP_POLICY)?.contains("compact") && configs.get(DEAD_LETTERS_ENABLE)? == "true";
+    has_both.then(|| {
+        configs.remove(DEAD_LETTERS_ENABLE);
+        format!("topic {name} is restored without {DEAD_LETTERS_ENABLE}, because it is compacted")
+    })
 }
 
 /// Warns of restored topics that should have fewer replicas than in the old cluster.

@@ -2,7 +2,7 @@
 
 use super::format::Manifest;
 use super::schemas::CheckedSchemas;
-use super::{Options, Progress, Report, access, passwords, restore, schemas, settings};
+use super::{Options, Progress, Report, access, passwords, queues, restore, schemas, settings};
 use crate::directory::Directory;
 use crate::failure::Failure;
 use strandline_client::{AclRule, Client, Error, ErrorKind, StoredUser, SubjectRule};
@@ -33,7 +33,12 @@ pub(crate) async fn save(
     for &kind in StateKind::ALL {
         match kind {
             // `create` reads these together, as one consistent cut.
-            StateKind::Topics | StateKind::TopicSettings | StateKind::Records | StateKind::Offsets => {}
+            StateKind::Topics
+            | StateKind::TopicSettings
+            | StateKind::Records
+            | StateKind::Offsets
+            | StateKind::GroupSettings
+            | StateKind::ShareProgress => {}
             StateKind::Schemas => {
                 report.manifest.schemas = schemas::save(&client.schemas(), directory, report).await?
             }
@@ -49,7 +54,6 @@ pub(crate) async fn save(
             StateKind::AccessRules => access::save_rules(admin, report).await?,
         }
     }
-    report.manifest.lacking = report.lacking.iter().map(|&kind| kind.to_owned()).collect();
     Ok(())
 }
 
@@ -112,6 +116,10 @@ impl CheckedState {
                 StateKind::Offsets => {
                     restore::commit(admin, manifest).await?;
                     lacks = crate::compare::offsets(admin, manifest).await?;
+                }
+                StateKind::GroupSettings => lacks = queues::restore_settings(admin, &manifest.queues).await?,
+                StateKind::ShareProgress => {
+                    (remarks, lacks) = queues::restore_progress(admin, &manifest.queues).await?
                 }
                 StateKind::Quotas => {
                     for quota in &manifest.quotas {

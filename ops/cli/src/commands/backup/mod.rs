@@ -137,15 +137,16 @@ fn summary(Report { manifest, warnings, .. }: &Report, args: &BackupArgs) -> (Va
         manifest.settings.len(),
     );
     let schemas = manifest.schemas.as_ref().map_or(0, |schemas| schemas.versions);
+    let queues = manifest.queues.len();
     let document = json!({
         "directory": args.directory.display().to_string(), "topics": topics, "partitions": partitions().count(),
         "records": records, "bytes": bytes, "groups": groups, "quotas": quotas, "users": users, "access_rules": rules,
         "passwords": manifest.access.passwords_sha256.is_some(), "settings": settings, "schema_versions": schemas,
-        "warnings": warnings,
+        "queues": queues, "warnings": warnings,
     });
     let text = format!(
         "{} records ({}); topics: {topics}, groups: {groups}, quotas: {quotas}, users: {users}, ACLs: {rules}, \
-         settings: {settings}, schema versions: {schemas}",
+         settings: {settings}, schema versions: {schemas}, queues: {queues}",
         grouped(records),
         human_bytes(bytes as f64)
     );
