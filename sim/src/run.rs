@@ -10,6 +10,7 @@ use crate::faults::plan::{self, PlannedFault, Scope};
 use crate::faults::{FaultCounters, FaultKind};
 use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
+use crate::history::queues::{Decision, Protocol, QueueStep};
 use crate::history::registry::Reply;
 use crate::history::transactions::Step;
 use crate::history::{Admission, Event, EventKind, Outcome};
@@ -141,6 +142,18 @@ pub struct WorkCounters {
     /// Records that readers of committed records got, and those that the copier sent on.
     pub committed_read: u64,
     pub copied: u64,
+    /// Acknowledged records of a queue, and their deliveries by protocol.
+    pub jobs_written: u64,
+    pub jobs_sdk: u64,
+    pub jobs_kafka: u64,
+    pub jobs_http: u64,
+    /// The decisions of workers, by their outcome.
+    pub jobs_accepted: u64,
+    pub jobs_released: u64,
+    pub jobs_rejected: u64,
+    pub locks_renewed: u64,
+    pub decisions_refused: u64,
+    pub decisions_unknown: u64,
 }
 
 impl WorkCounters {
@@ -181,6 +194,21 @@ impl WorkCounters {
                 Reply::Deleted(_) => self.schemas_deleted += 1,
                 Reply::InvalidRecord(_) => self.schema_ids_refused += 1,
                 Reply::Done => {}
+            },
+            EventKind::Queue { step, .. } => match step {
+                QueueStep::Written { .. } => self.jobs_written += 1,
+                QueueStep::Received { protocol: Protocol::Kafka, .. } => self.jobs_kafka += 1,
+                QueueStep::Received { protocol: Protocol::Http, .. } => self.jobs_http += 1,
+                QueueStep::Received { .. } => self.jobs_sdk += 1,
+                QueueStep::Acknowledged { decision, outcome, .. } => match (outcome, decision) {
+                    (Outcome::Failed(_), _) => self.decisions_refused += 1,
+                    (Outcome::Unknown(_), _) => self.decisions_unknown += 1,
+                    (_, Decision::Accept) => self.jobs_accepted += 1,
+                    (_, Decision::Release { .. }) => self.jobs_released += 1,
+                    (_, Decision::Reject) => self.jobs_rejected += 1,
+                    (_, Decision::Renew) => self.locks_renewed += 1,
+                },
+                _ => {}
             },
             EventKind::Transactional { step, .. } => match step {
                 Step::Ended { commit: false, .. } => self.transactions_aborted += 1,
@@ -294,7 +322,12 @@ fn draw_faults(harness: &Harness<'_>, options: &RunOptions) -> Vec<PlannedFault>
     let scope = Scope { faulty_us: options.faulty_for.as_micros() as u64, nodes: harness.plan.nodes };
     let mut faults = plan::draw(Seed::new(options.seed).fork("faults"), scope);
     faults.truncate(options.limits.faults);
-    if harness.plan.has_applications {
+    if harness.plan.has_queues {
+        // Delays and backoffs wait for as long as no majority of the clocks agrees.
+        let mut has_jumped = false;
+        faults
+            .retain(|fault| fault.kind != FaultKind::ClockJump || !std::mem::replace(&mut has_jumped, true));
+    } else if harness.plan.has_applications {
         // A loss of records is a final error for a consumer, and a change of members expects its topics to stay.
         faults.retain(|fault| !fault.kind.destroys() && fault.kind != FaultKind::Membership);
     }

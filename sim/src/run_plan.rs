@@ -47,6 +47,8 @@ pub struct RunPlan {
     pub linked: Option<LinkedPlan>,
     /// The condition starts [applications](crate::workload::applications) instead of the drawn clients.
     pub has_applications: bool,
+    /// These applications are the clients of a [work queue](crate::workload::queues).
+    pub has_queues: bool,
     pub pace: Pace,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
     pub releases: BTreeMap<u64, u32>,
@@ -159,6 +161,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         transactions: transactions::draw(seed.fork("transactions"), limits),
         linked: None,
         has_applications: false,
+        has_queues: false,
         pace: Pace::draw(seed.fork("pace")),
         releases: BTreeMap::new(),
         overrides: Overrides::default(),
@@ -294,7 +297,7 @@ impl RunPlan {
             config.log_retention_check_interval = Duration::from_secs(1);
         }
         let has_kafka_transactions = self.transactions.as_ref().is_some_and(|plan| plan.kafka);
-        if self.kafka.is_some() || has_kafka_transactions || self.linked.is_some() {
+        if self.kafka.is_some() || has_kafka_transactions || self.linked.is_some() || self.has_queues {
             config.broker_rack = Some(kafka::rack_of(id));
             config.listen_kafka = Some(HostPort::new("0.0.0.0", KAFKA_PORT));
             // Dead members must be noticed within the time that a run has for recovery.

@@ -4,4 +4,5 @@ mod access;
 mod cluster;
 mod in_turmoil;
 mod orders;
+mod queues;
 mod sdk;

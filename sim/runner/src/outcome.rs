@@ -153,6 +153,16 @@ counters! {
     transactions_late: "late requests",
     committed_read: "committed read",
     copied: "copied",
+    jobs_written: "jobs written",
+    jobs_sdk: "jobs by sdk",
+    jobs_kafka: "jobs by kafka",
+    jobs_http: "jobs by http",
+    jobs_accepted: "jobs accepted",
+    jobs_released: "jobs released",
+    jobs_rejected: "jobs rejected",
+    locks_renewed: "locks renewed",
+    decisions_refused: "decisions refused",
+    decisions_unknown: "decisions unknown",
 }
 
 #[cfg(test)]

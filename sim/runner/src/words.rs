@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use strandline_sim::history::queues::{Delivery, QueueStep};
 use strandline_sim::history::transactions::Step;
 use strandline_sim::history::{Attempt, EventKind, Outcome, Tp};
 
@@ -103,6 +104,17 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
         | EventKind::RegistryRequest { call, .. }
         | EventKind::RegistryAnswer { call, .. } => vec![Subject::Call(*call)],
         EventKind::AccessListed { .. } => Vec::new(),
+        EventKind::Queue { step, .. } => match step {
+            QueueStep::Send(job) => vec![Subject::Attempt(job.attempt), tp(&job.tp)],
+            QueueStep::Written { attempt, .. } => vec![Subject::Attempt(*attempt)],
+            QueueStep::Received { call, delivery, .. } => {
+                let attempt = delivery.attempt.map(Subject::Attempt);
+                attempt.into_iter().chain([Subject::Call(*call), tp(&delivery.tp)]).collect()
+            }
+            QueueStep::Commit { transaction: call }
+            | QueueStep::Acknowledge { call, .. }
+            | QueueStep::Acknowledged { call, .. } => vec![Subject::Call(*call)],
+        },
         EventKind::Transactional { step, .. } => match step {
             Step::Starts { .. } | Step::Started => Vec::new(),
             Step::Write { transaction, attempt, tp: to, .. } => {
@@ -211,7 +223,23 @@ fn did(kind: &EventKind) -> String {
             format!("has request {call} {}", became(outcome, |()| String::new()))
         }
         EventKind::Transactional { step, .. } => took(step),
+        EventKind::Queue { step, .. } => worked(step),
         EventKind::Gone { .. } => "is gone".to_owned(),
+    }
+}
+
+fn worked(step: &QueueStep) -> String {
+    match step {
+        QueueStep::Send(job) => format!("sends {job:?}"),
+        QueueStep::Written { attempt, offset } => format!("has attempt {} at offset {offset}", attempt.0),
+        QueueStep::Commit { transaction } => format!("asks to commit transaction {transaction}"),
+        QueueStep::Received { call, group, delivery: Delivery { tp, offset, count, .. }, .. } => {
+            format!("gets delivery {count} of offset {offset} of {tp} for group {group} in request {call}")
+        }
+        QueueStep::Acknowledge { call, decision } => format!("sends {decision:?} for request {call}"),
+        QueueStep::Acknowledged { call, decision, outcome } => {
+            format!("has {decision:?} for request {call} {}", became(outcome, |()| String::new()))
+        }
     }
 }
 

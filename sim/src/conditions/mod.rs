@@ -16,6 +16,7 @@ mod lost_majority;
 mod missing_volume;
 mod older_copy;
 mod operator;
+mod queues;
 mod recovering_connections;
 mod restart_alone;
 mod restored_application;
@@ -41,6 +42,8 @@ pub const SHORTEST_EXPLORATION: Duration = Duration::from_secs(20);
 const SHARES: usize = 25;
 /// The seeds of the free shares are divided again, into this many. Their numbers begin at [`SHARES`].
 const FURTHER_SHARES: usize = 13;
+/// The seeds that are still free are divided a third time.
+const LAST_SHARES: usize = 7;
 
 #[derive(Debug)]
 pub struct Condition {
@@ -83,13 +86,16 @@ pub const ALL: &[(usize, Condition)] = &[
     (SHARES + 3, linked::MIGRATED_APPLICATION),
     (SHARES + 5, linked::MIRRORED_APPLICATION),
     (SHARES + 8, restored_application::RESTORED_APPLICATION),
+    (SHARES + FURTHER_SHARES + 2, queues::QUEUES),
 ];
 
 /// The condition of the exploration with this seed.
 pub fn of(seed: u64) -> Option<&'static Condition> {
     let draw = |stream: &str, shares: usize| Seed::new(seed).fork(stream).rng().random_range(0..shares);
     let find = |drawn: usize| ALL.iter().find(|(share, _)| *share == drawn).map(|(_, condition)| condition);
-    find(draw("condition", SHARES)).or_else(|| find(SHARES + draw("applications", FURTHER_SHARES)))
+    find(draw("condition", SHARES))
+        .or_else(|| find(SHARES + draw("applications", FURTHER_SHARES)))
+        .or_else(|| find(SHARES + FURTHER_SHARES + draw("queues", LAST_SHARES)))
 }
 
 #[cfg(test)]

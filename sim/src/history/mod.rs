@@ -6,6 +6,7 @@
 //! assumes neither. An attempt that a crashed client left open counts as unknown.
 
 pub mod commands;
+pub mod queues;
 pub mod registry;
 pub mod transactions;
 
@@ -283,6 +284,11 @@ pub enum EventKind {
         session: Session,
         step: transactions::Step,
     },
+    /// A step of a producer or a worker of a queue.
+    Queue {
+        session: Session,
+        step: queues::QueueStep,
+    },
     /// The session has ended; no further event comes from it.
     Gone {
         session: Session,
@@ -320,6 +326,7 @@ impl EventKind {
             | EventKind::Command { session, .. }
             | EventKind::CommandEnded { session, .. }
             | EventKind::Transactional { session, .. }
+            | EventKind::Queue { session, .. }
             | EventKind::Gone { session } => Some(*session),
         }
     }

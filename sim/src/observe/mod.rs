@@ -4,11 +4,13 @@
 mod facts;
 mod features;
 mod links;
+mod queues;
 mod registry;
 mod transactions;
 
 pub use facts::Facts;
 pub use links::{Direction, LinksView};
+pub use queues::ProgressView;
 pub use registry::{RegistryView, SchemaView, VersionView};
 pub use transactions::TransactionsView;
 
@@ -183,6 +185,8 @@ pub struct ImageView {
     pub registry: Arc<RegistryView>,
     pub transactions: TransactionsView,
     pub links: LinksView,
+    /// The progress of share groups by (group, partition).
+    pub queues: BTreeMap<(Arc<str>, Tp), ProgressView>,
 }
 
 /// A topic's id, and the settings that change what its log may look like.
@@ -468,6 +472,7 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         access: access_of(image, before),
         transactions: transactions::view_of(image),
         links: links::view_of(image),
+        queues: queues::view_of(image),
         registry: registry::view_of(
             &image.registry,
             before.map(|(seen, view)| (&seen.registry, &view.registry)),

@@ -158,6 +158,7 @@ pub fn not_yet() -> &'static [NotYet] {
     const fn it(hazard: u8, name: &'static str, why: &'static str) -> NotYet {
         NotYet { name, hazard, why }
     }
+    const IN_QUEUES: &str = "explorations cover it, with the condition `queues`";
     static LIST: &[NotYet] = &[
         it(
             16,
@@ -178,6 +179,12 @@ pub fn not_yet() -> &'static [NotYet] {
              tests a connection that is not read",
         ),
         it(48, "version-skew", "explorations cover it, with the condition of this name"),
+        it(60, "repeated-job", IN_QUEUES),
+        it(61, "two-workers", IN_QUEUES),
+        it(62, "lost-job", IN_QUEUES),
+        it(63, "endless-job", IN_QUEUES),
+        it(64, "overtaken-job", IN_QUEUES),
+        it(65, "early-job", IN_QUEUES),
     ];
     LIST
 }
@@ -188,7 +195,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/internals/hazards.md`.
-    const HAZARDS: u8 = 59;
+    const HAZARDS: u8 = 65;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

@@ -10,6 +10,7 @@ pub mod kafka;
 pub mod offsets;
 pub mod operator;
 pub mod produce;
+pub(crate) mod queues;
 pub mod read;
 pub mod registry;
 pub mod transactions;

@@ -155,7 +155,7 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
             }
         }
         table.insert(&patch.name, row);
-        std::fs::write(root.join(TABLE), table.render())?;
+        std::fs::write(root.join(TABLE), table.render(&patches))?;
     }
     Ok(survivors)
 }

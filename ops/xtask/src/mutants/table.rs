@@ -68,9 +68,16 @@ impl Table {
         self.0.get(&patch.name).is_some_and(|row| row.hash == patch.hash && row.caught_by.is_some())
     }
 
-    pub fn render(&self) -> String {
+    /// The page. Its totals count all `patches`, also those without a row.
+    pub fn render(&self, patches: &[Patch]) -> String {
         let caught = self.0.values().filter(|row| row.caught_by.is_some()).count();
-        let mut text = format!("# Mutants\n\n**{caught} of {} caught.**\n\n{HEAD}", self.0.len());
+        let changed = caught - patches.iter().filter(|patch| self.has_caught(patch)).count();
+        let (all, survived) = (patches.len(), self.0.len() - caught);
+        let mut text = format!(
+            "# Mutants\n\n**{caught} of {all} caught**, {changed} of them with an earlier form of their diff. \
+             {survived} survived, and {} have no recorded run.\n\n{HEAD}",
+            all - self.0.len()
+        );
         for (name, row) in &self.0 {
             let Row { hazard, caught_by, run, runs, hash } = row;
             let caught_by = caught_by.as_deref().unwrap_or(SURVIVED);
@@ -114,9 +121,10 @@ mod tests {
         let mut table = Table::default();
         table.insert("37-b", row(None));
         table.insert("37-a", row(Some("I1-durability")));
-        let text = table.render();
+        let text = table.render(&[patch("37-a"), patch("37-b"), patch("37-c")]);
         assert_eq!(Table::parse(&text), table);
-        assert!(text.contains("1 of 2 caught"), "{text}");
+        assert!(text.contains("1 of 3 caught**, 0 of them"), "{text}");
+        assert!(text.contains("1 survived, and 1 have no"), "{text}");
         assert!(text.find("| 37-a |") < text.find("| 37-b |"), "{text}");
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_sim::faults::FaultKind;
 use strandline_sim::faults::links::FaultId;
+use strandline_sim::history::queues::QueueStep;
 use strandline_sim::history::transactions::Step;
 use strandline_sim::history::{Event, EventKind, Outcome, Session, Tp};
 use strandline_sim::observe::{GroupView, ImageView, PartitionView, Role};
@@ -159,6 +160,12 @@ impl Watcher for Timeline {
             EventKind::Read { .. } => bucket.read += 1,
             EventKind::Committed { outcome: Outcome::Acknowledged(()), .. } => bucket.commits += 1,
             EventKind::Committed { outcome, .. } => bucket.ended(outcome),
+            EventKind::Queue { step, .. } => match step {
+                QueueStep::Send(_) => bucket.sent += 1,
+                QueueStep::Received { .. } => bucket.read += 1,
+                QueueStep::Acknowledged { outcome, .. } => bucket.ended(outcome),
+                _ => {}
+            },
             EventKind::Transactional { step, .. } => match step {
                 Step::Write { .. } => bucket.sent += 1,
                 Step::Ended { outcome, .. } => bucket.ended(outcome),

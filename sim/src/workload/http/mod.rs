@@ -11,7 +11,7 @@
 
 mod produce;
 mod read;
-mod request;
+pub(super) mod request;
 
 use super::Signal;
 use crate::net::HttpListener;
@@ -25,7 +25,8 @@ use strandline_gateway::{GatewayConfig, Host};
 
 /// Prefix of the host names of the gateway and its clients.
 pub const NAME: &str = "http-";
-const GATEWAY: &str = "http-gateway";
+/// Host name of the gateway.
+pub const GATEWAY: &str = "http-gateway";
 const PORT: u16 = 8080;
 /// Share of the seeds without Kafka clients that have a gateway.
 const SHARE: f64 = 0.25;

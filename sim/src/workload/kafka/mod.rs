@@ -10,7 +10,8 @@
 //!                     cluster ─▶ strandline-kafka ─▶ the simulated network
 //! ```
 //!
-//! `transactional` and `committed` make the requests of the clients in [`super::transactions`].
+//! `transactional` and `committed` make the requests of the clients in [`super::transactions`], and `share`
+//! those of the workers in [`super::queues`].
 //!
 //! The client follows Kafka's own rules for retries and unknown outcomes, and believes responses as a Java
 //! client would. Judging them is the oracle's task.
@@ -30,6 +31,7 @@ mod produce;
 mod read;
 mod records;
 mod session;
+mod share;
 mod transactional;
 
 pub(super) use cluster::open;
@@ -37,6 +39,7 @@ pub(super) use committed::CommittedReader;
 pub use invalid_producer::{INVALID_PRODUCER, KafkaInvalidProducer};
 pub use produce::KafkaProducer;
 pub use read::KafkaReader;
+pub(super) use share::ShareConsumer;
 pub(super) use transactional::TransactionalProducer;
 
 use super::Signal;

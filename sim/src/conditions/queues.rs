@@ -1,0 +1,182 @@
+//! A [work queue](crate::workload::queues) replaces the usual clients, and I43 to I48 judge. After the faults
+//! its groups must finish all jobs, and a single waiting worker must get new ones promptly.
+
+use super::Condition;
+use super::common::{before_faults, draw_ms};
+use super::shell::{SETTLING, Shell, calmly, read_logs, run_calm, settle};
+use crate::clock::WallClock;
+use crate::harness::Harness;
+use crate::history::queues::{Job, Protocol};
+use crate::invariants::Violation;
+use crate::invariants::i48_timely_jobs::{self, PROMPT};
+use crate::invariants::queue_oracle::QueueOracle;
+use crate::observe::ProgressView;
+use crate::run_plan::RunPlan;
+use crate::seeds::Seed;
+use crate::workload::Signal;
+use crate::workload::http::{GATEWAY, HttpUser};
+use crate::workload::queues::worker::Workers;
+use crate::workload::queues::{Journal, QueuePlan, configs_of, partitions, producer};
+use crate::world::Failure;
+use rand::seq::IndexedRandom;
+use std::time::Duration;
+
+const WORKERS: [(&str, Protocol); 4] = [
+    ("worker-jobs", Protocol::SdkJobs),
+    ("worker-receipts", Protocol::SdkReceipts),
+    ("worker-kafka", Protocol::Kafka),
+    ("worker-http", Protocol::Http),
+];
+const LAST_WORKER: &str = "worker-last";
+const WAIT: Duration = Duration::from_secs(2);
+/// So long that a new request does not make up for a missing wake-up.
+const LAST_WAIT: Duration = Duration::from_secs(18);
+/// The first jobs may still meet connections that a fault has silenced.
+const PROMPT_TRIES: usize = 3;
+const LAST_DELAY: Duration = Duration::from_millis(500);
+
+pub const QUEUES: Condition = Condition {
+    name: "queues",
+    about: "workers of three protocols share jobs, crash, outlast their locks, and acknowledge twice or late",
+    setup,
+    script,
+    check,
+};
+
+fn setup(plan: &mut RunPlan, seed: Seed) {
+    plan.use_applications(QueuePlan::draw(seed).topics());
+    plan.has_queues = true;
+    plan.overrides.node = |config| config.log_retention_check_interval = Duration::from_secs(1);
+}
+
+fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
+    let mut rng = seed.rng();
+    before_faults(harness, |harness| {
+        start(harness, QueuePlan::draw(seed))?;
+        harness.run_for(draw_ms(&mut rng, 0..3_000))
+    })?;
+    // Most seeds draw no crashes of clients.
+    for _ in 0..3 {
+        harness.run_for(draw_ms(&mut rng, 1_000..6_000))?;
+        let (name, _) = WORKERS.choose(&mut rng).expect("there are workers");
+        if harness.world.client(name).is_up() {
+            let crash = harness.crash_client(name);
+            harness.repair_in(crash, draw_ms(&mut rng, 100..2_000));
+        }
+    }
+    Ok(())
+}
+
+fn start(harness: &mut Harness<'_>, plan: QueuePlan) -> Result<(), Failure> {
+    harness.world.trace().note("run", format_args!("{plan:?}"));
+    let shell = Shell::open(harness, "queue-creator");
+    for &group in &plan.groups {
+        calmly(harness, "a share group cannot be created", |harness| {
+            run_calm(harness, &shell, async move |client| {
+                client.admin().create_queue(group.name, configs_of(&group)).await
+            })
+        })?;
+    }
+    let world = &mut harness.world;
+    let clocks = world.node_ids().into_iter().map(|id| world.node(id).machine().clock.clone());
+    let oracle = QueueOracle::new(plan.groups.clone(), clocks.collect());
+    world.add_invariant(Box::new(oracle.clone()));
+    let (grpc, kafka, calm) = (world.bootstrap(), world.kafka_bootstrap(), harness.stop.clone());
+    world.add_client("producer", producer::program(plan.clone(), grpc.clone(), false, calm.clone()));
+    if plan.has_transactions {
+        world.add_client("producer-txn", producer::program(plan.clone(), grpc.clone(), true, calm.clone()));
+    }
+    let gateway = HttpUser::Gateway { bootstrap: grpc.clone(), users: Default::default() };
+    world.add_client(GATEWAY, gateway.software(Signal::default()));
+    let workers = Workers { plan, grpc, kafka, wait: WAIT, calm };
+    for (name, protocol) in WORKERS {
+        world.add_client(name, workers.program(protocol));
+    }
+    harness.of_condition = Some(Box::new((workers, oracle)));
+    Ok(())
+}
+
+fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
+    let kept = harness.of_condition.take().and_then(|kept| kept.downcast::<(Workers, QueueOracle)>().ok());
+    let (workers, oracle) = *kept.expect("the script has left it");
+    harness.stop.set();
+    harness.until(SETTLING, "the producers did not end", |harness| {
+        let mut names = harness.world.client_names().into_iter();
+        let running =
+            names.find(|name| name.starts_with("producer") && harness.world.client_is_running(name));
+        running.map_or(Ok(()), |name| Err(format!("{name} still runs")))
+    })?;
+    drain(harness, &workers.plan)?;
+
+    WORKERS.iter().for_each(|(name, _)| harness.world.crash_client(name));
+    harness.world.crash_client(GATEWAY);
+    harness.world.restart_client(GATEWAY);
+    let (_, protocol) = WORKERS.choose(&mut seed.fork("last").rng()).expect("there are workers");
+    harness.world.add_client(LAST_WORKER, Workers { wait: LAST_WAIT, ..workers.clone() }.program(*protocol));
+    harness.run_for(Duration::from_secs(1))?;
+    let shell = Shell::open(harness, "queue-judge");
+    deliver_promptly(harness, &shell, &oracle, workers.plan.has_delays && oracle.has_exact_clocks())?;
+    drain(harness, &workers.plan)?;
+
+    harness.world.crash_client(LAST_WORKER);
+    oracle.check_logs(&read_logs(harness, &shell)?).map_err(Failure::Safety)?;
+    settle(harness)
+}
+
+/// Waits until the metadata shows that each group has finished all records.
+fn drain(harness: &mut Harness<'_>, plan: &QueuePlan) -> Result<(), Failure> {
+    let drained = harness.until(SETTLING, "the groups did not finish their jobs", |harness| {
+        let agreed = harness.agreed();
+        for (group, tp) in plan.groups.iter().flat_map(|group| partitions().map(move |tp| (group.name, tp))) {
+            let leader = harness.leader_of(&tp).and_then(|leader| harness.replica(leader, &tp));
+            let next = leader.ok_or_else(|| format!("{tp} has no leader"))?.log_end;
+            let progress = agreed.queues.get(&(group.into(), tp.clone()));
+            if progress != Some(&ProgressView { next, ..ProgressView::default() }) {
+                return Err(format!("{tp} ends at {next}, and group {group} has {progress:?}"));
+            }
+        }
+        Ok(())
+    });
+    drained.map_err(|failure| match failure {
+        Failure::Liveness(violation) => late(violation.what),
+        other => other,
+    })
+}
+
+/// Sends a job to each partition, and waits for their deliveries. `delays`: the first one has a time.
+fn deliver_promptly(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    oracle: &QueueOracle,
+    delays: bool,
+) -> Result<(), Failure> {
+    let (recorder, delay) = (harness.world.recorder().clone(), delays.then_some(LAST_DELAY));
+    for _ in 0..PROMPT_TRIES {
+        let jobs = calmly(harness, "jobs cannot be sent", |harness| {
+            let now_ms = WallClock::default().read_ms(recorder.now_us());
+            let mut due_ms = delay.map(|delay| now_ms + delay.as_millis() as i64);
+            let jobs = Vec::from_iter(partitions().map(|tp| Job {
+                attempt: recorder.new_attempt(),
+                tp,
+                key: Some(0),
+                deliver_at_ms: due_ms.take(),
+                transaction: None,
+            }));
+            let journal = Journal::new(&recorder, "queue-judge");
+            run_calm(harness, shell, async move |client| {
+                producer::send(client, journal, jobs.clone()).await.map(|()| jobs)
+            })
+        })?;
+        let within = PROMPT + delay.unwrap_or_default();
+        if harness.wait(within, |_| jobs.iter().all(|job| oracle.is_delivered(job.attempt)))? {
+            return Ok(());
+        }
+    }
+    Err(late(format!(
+        "a waiting worker did not get new jobs within {PROMPT:?}, {PROMPT_TRIES} times in a row"
+    )))
+}
+
+fn late(what: String) -> Failure {
+    Failure::Liveness(Violation { invariant: i48_timely_jobs::NAME, what })
+}

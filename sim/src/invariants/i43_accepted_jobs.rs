@@ -1,0 +1,25 @@
+//! I43: a record whose accept was answered is finished in the metadata, and neither that leader nor a later
+//! one delivers it again. Source: hazard 60 in hazards.md, KIP-932.
+//!
+//! Exceptions that correct clusters need:
+//! * A replaced leader may still deliver the record, and an earlier response may arrive late.
+//! * An unclean election moves progress back.
+
+use super::queue_ledger::{DeliveryState, QueueLedger};
+use super::{Check, named};
+
+named!("I43-accepted-jobs");
+
+pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
+    let mut all = ledger.of_job(one.group.name, one.job.attempt);
+    let accepted = all.clone().filter_map(|other| other.accepted).min();
+    let Some((at_us, epoch)) = accepted.filter(|_| ledger.is_clean(&one.job.tp)) else { return Ok(()) };
+    if let Some(again) = all.find(|other| (*other.epochs.start(), other.during_us.start) > (epoch, at_us)) {
+        return violated(format!("{again} was delivered after its accept in leader epoch {epoch}"));
+    }
+    let progress = ledger.progress(one.group.name, &one.job.tp);
+    if !progress.is_some_and(|progress| progress.has_passed(one.delivery.offset)) {
+        return violated(format!("the accept of {one} was answered, but the metadata has {progress:?}"));
+    }
+    Ok(())
+}
