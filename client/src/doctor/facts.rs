@@ -1,6 +1,7 @@
 //! Gathers the facts for [`super::examine`].
 
 use super::groups::{self, GroupFacts};
+use super::queues;
 use super::transactions::{self, TransactionFacts};
 use crate::admin::Admin;
 use crate::admin::cluster::{ClusterStatus, MetadataVersions};
@@ -8,6 +9,7 @@ use crate::admin::nodes::NodeStatus;
 use crate::admin::replicas::MoveProgress;
 use crate::error::Result;
 use crate::metadata::{Broker, TopicDescription};
+use crate::queue::QueueDescription;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +39,7 @@ pub(super) struct Facts {
     pub minimums: BTreeMap<String, usize>,
     pub moves: Vec<MoveProgress>,
     pub groups: Vec<GroupFacts>,
+    pub queues: Vec<QueueDescription>,
     pub transactions: Vec<TransactionFacts>,
     /// Wall clock of this program.
     pub now_ms: i64,
@@ -140,8 +143,9 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
             replication.iter().map(|(topic, known)| (topic.clone(), known.minimums.clone())).collect();
         let intended = replication.into_iter().map(|(topic, known)| (topic, known.intended)).collect();
         let minimums = minimums(admin, &topics).await;
-        let (groups, transactions) = futures::join!(
+        let (groups, queues, transactions) = futures::join!(
             part("consumer groups", &skipped, groups::gather(admin, &status.brokers, &topics, &skipped)),
+            part("queues", &skipped, queues::gather(admin, &skipped)),
             part("transactions", &skipped, transactions::gather(admin))
         );
         let skipped = skipped.into_inner();
@@ -156,6 +160,7 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
             minimums,
             moves,
             groups,
+            queues,
             transactions,
             now_ms,
             skipped,

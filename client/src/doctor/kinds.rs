@@ -69,6 +69,8 @@ kinds! {
     CERTIFICATE_EXPIRES: "certificate-expires-soon", "Certificate expires soon", Warning;
     OPEN_TO_STRANGERS: "open-to-strangers", "Open to strangers", Warning;
     GROUP_STUCK: "group-makes-no-progress", "Group makes no progress", Warning;
+    LETTERS_WAIT: "dead-letters-wait", "Dead letters wait", Warning;
+    QUEUE_BLOCKED: "queue-blocked", "Queue blocked", Warning;
     TRANSACTION_OVERDUE: "transaction-overdue", "Transaction overdue", Warning;
     CONFIG_DIFFERS: "configuration-differs", "Configuration differs", Warning;
     LISTENER_MISSING: "listener-missing", "Listener missing", Warning;

@@ -14,6 +14,7 @@ mod groups;
 mod kinds;
 mod listeners;
 mod partitions;
+mod queues;
 mod transactions;
 
 pub use kinds::{FINDING_KINDS, FindingKind, Urgency};
@@ -59,8 +60,8 @@ impl Diagnosis {
 }
 
 impl Admin {
-    /// Examines nodes, advertised addresses, partitions, groups and transactions. [`Diagnosis::skipped`] lists those that did not answer in
-    /// time and those that the user may not see.
+    /// Examines nodes, advertised addresses, partitions, groups, queues and transactions.
+    /// [`Diagnosis::skipped`] lists those that did not answer in time and those that the user may not see.
     ///
     /// # Errors
     /// The last error if no node answers.
@@ -68,6 +69,7 @@ impl Admin {
         let mut facts = facts::gather(self).await?;
         let mut findings = examine::all(&facts);
         findings.extend(groups::examine(&facts.groups, facts.now_ms));
+        findings.extend(queues::examine(&facts.queues));
         findings.extend(transactions::examine(&facts.transactions, facts.now_ms));
         let answers = listeners::ask(self, &facts).await;
         let (wrong, unchecked) = listeners::examine(&facts, &answers);

@@ -61,6 +61,7 @@ fn healthy() -> Facts {
         minimums: BTreeMap::new(),
         moves: Vec::new(),
         groups: Vec::new(),
+        queues: Vec::new(),
         transactions: Vec::new(),
         now_ms: NOW_MS,
         skipped: Vec::new(),
