@@ -3,7 +3,7 @@
 use crate::client_settings::LoginArgs;
 use crate::commands::{
     acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, fault, gateway, group, ingest,
-    link, produce, schema, serve, topic, txn, user,
+    link, produce, queue, schema, serve, topic, txn, user,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -84,6 +84,8 @@ pub enum Command {
     #[command(subcommand)]
     Group(group::GroupCommand),
     #[command(subcommand)]
+    Queue(queue::QueueCommand),
+    #[command(subcommand)]
     Txn(txn::TxnCommand),
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
@@ -110,7 +112,7 @@ pub enum Command {
     Completions(completions::CompletionsArgs),
 }
 
-/// Parses a duration above zero: `500ms`, `15s`, `2m`, `1h`, or seconds without a unit.
+/// Parses a duration above zero: `500ms`, `15s`, `2m`, `1h`, `7d`, or seconds without a unit.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -119,7 +121,8 @@ pub fn parse_time(text: &str) -> Result<Duration, String> {
         "" | "s" => 1.0,
         "m" | "min" => 60.0,
         "h" => 3600.0,
-        _ => return Err(format!("unknown unit of time `{unit}`; use ms, s, m or h")),
+        "d" => 86_400.0,
+        _ => return Err(format!("unknown unit of time `{unit}`; use ms, s, m, h or d")),
     };
     let number: f64 =
         number.parse().map_err(|_| format!("`{text}` is not a duration such as 500ms, 15s or 2m"))?;

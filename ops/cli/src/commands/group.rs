@@ -90,7 +90,9 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             if !create {
                 must_exist(&admin, &group).await?;
             }
-            reset(&admin, &group, &topic, partitions, to.0, out).await
+            let partitions = chosen_partitions(&admin, &topic, partitions).await?;
+            let offsets = admin.reset_group_partitions(&group, partitions, to.0).await?;
+            show_reset(&group, &topic, to.0, &offsets, out)
         }
         GroupCommand::Delete { group } => {
             admin.delete_group(&group).await?;
@@ -166,25 +168,28 @@ async fn must_exist(admin: &Admin, group: &str) -> Result<(), Failure> {
     }
 }
 
-async fn reset(
+/// Returns the partitions of a topic with these numbers; all of them if there is none.
+pub(super) async fn chosen_partitions(
     admin: &Admin,
+    topic: &str,
+    numbers: Vec<i32>,
+) -> Result<Vec<TopicPartition>, Failure> {
+    let known = admin.describe_topic(topic).await?.partitions.len();
+    if let Some(wrong) = numbers.iter().find(|number| **number as usize >= known) {
+        return Err(super::no_partition(topic, *wrong, known));
+    }
+    let numbers = if numbers.is_empty() { (0..known as i32).collect() } else { numbers };
+    Ok(numbers.into_iter().map(|number| TopicPartition::new(topic, number)).collect())
+}
+
+/// Prints the offsets that a reset to `to` has set.
+pub(super) fn show_reset(
     group: &str,
     topic: &str,
-    partitions: Vec<i32>,
     to: OffsetSpec,
+    offsets: &BTreeMap<TopicPartition, i64>,
     out: Output,
 ) -> Result<(), Failure> {
-    let offsets = if partitions.is_empty() {
-        admin.reset_group_offsets(group, topic, to).await
-    } else {
-        let known = admin.describe_topic(topic).await?.partitions.len();
-        if let Some(wrong) = partitions.iter().find(|p| **p as usize >= known) {
-            return Err(super::no_partition(topic, *wrong, known));
-        }
-        let partitions = partitions.iter().map(|p| TopicPartition::new(topic, *p)).collect();
-        admin.reset_group_partitions(group, partitions, to).await
-    };
-    let offsets = offsets?;
     let documents: Vec<Value> = offsets
         .iter()
         .map(|(tp, offset)| {

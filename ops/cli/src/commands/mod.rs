@@ -19,6 +19,7 @@ pub mod group;
 pub mod ingest;
 pub mod link;
 pub mod produce;
+pub mod queue;
 mod reference;
 pub mod schema;
 pub mod serve;
@@ -36,6 +37,7 @@ use crate::logging;
 use crate::output::Output;
 use crate::signals::Signals;
 use futures::future::LocalBoxFuture;
+use queue::QueueCommand;
 use std::time::Duration;
 use strandline_client::{Client, ClientBuilder};
 
@@ -67,6 +69,11 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Produce(args) => run_on_threads(DATA_THREADS, Box::pin(produce::run(args, &global, out))),
         Command::Consume(args) => run_on_threads(DATA_THREADS, Box::pin(consume::run(args, &global, out))),
         Command::Group(command) => run_on_one_thread(Box::pin(group::run(command, &global, out))),
+        // `receive` may block on its output, so signals keep their default effect. `redrive` handles them.
+        Command::Queue(command @ (QueueCommand::Receive(_) | QueueCommand::Redrive(_))) => {
+            run_on_threads(1, Box::pin(queue::run(command, &global, out)))
+        }
+        Command::Queue(command) => run_on_one_thread(Box::pin(queue::run(command, &global, out))),
         Command::Txn(command) => run_on_one_thread(Box::pin(txn::run(command, &global, out))),
         Command::Schema(command) => run_on_one_thread(Box::pin(schema::run(command, &global, out))),
         Command::Dlq(command) => run_on_one_thread(Box::pin(dlq::run(command, &global, out))),

@@ -78,6 +78,15 @@ impl<W: Write> Writer<W> {
 
     /// Adds a record with the results of decoding its key and its value.
     pub fn add_decoded(&mut self, record: &ConsumerRecord, decoded: &[Decoding; 2]) {
+        self.push(record, decoded, None);
+    }
+
+    /// Adds a record of a queue. Only JSON has the number of its deliveries.
+    pub fn add_delivered(&mut self, record: &ConsumerRecord, deliveries: u32) {
+        self.push(record, &Default::default(), Some(deliveries));
+    }
+
+    fn push(&mut self, record: &ConsumerRecord, decoded: &[Decoding; 2], delivery_count: Option<u32>) {
         match (&self.format, decoded) {
             (Some(format), [Decoding::Unchanged, Decoding::Unchanged]) => {
                 format.write(record, &mut self.buffer)
@@ -91,8 +100,8 @@ impl<W: Write> Writer<W> {
                 format.write(&ConsumerRecord { key, value, ..record.clone() }, &mut self.buffer);
             }
             (None, _) => {
-                serde_json::to_writer(&mut self.buffer, &JsonRecord::new(record, decoded))
-                    .expect("our own type serialises");
+                let record = JsonRecord { delivery_count, ..JsonRecord::new(record, decoded) };
+                serde_json::to_writer(&mut self.buffer, &record).expect("our own type serialises");
             }
         }
         self.buffer.push(b'\n');
@@ -168,6 +177,8 @@ struct JsonRecord<'a> {
     value_error: Option<&'a str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     headers: Vec<JsonHeader<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery_count: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -218,6 +229,7 @@ impl<'a> JsonRecord<'a> {
             value_schema,
             value_error,
             headers: record.headers.iter().map(header).collect(),
+            delivery_count: None,
         }
     }
 }

@@ -116,10 +116,7 @@ pub(super) fn parse_address(text: &str) -> Result<String, String> {
 
 /// Parses an age or a time, and returns milliseconds since 1970. A number without a unit is neither.
 fn parse_since(text: &str) -> Result<i64, String> {
-    let age = match text.strip_suffix('d') {
-        Some(days) => parse_time(&format!("{days}h")).ok().and_then(|hours| hours.checked_mul(24)),
-        None => parse_time(text).ok().filter(|_| text.ends_with(char::is_alphabetic)),
-    };
+    let age = parse_time(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
     match (age, text.parse()) {
         (Some(age), _) => {
             let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);

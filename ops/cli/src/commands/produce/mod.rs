@@ -17,7 +17,8 @@ mod lines;
 mod tally;
 
 use super::connect;
-use crate::cli::Global;
+use super::queue::DELIVERY_DELAY_MAX_MS;
+use crate::cli::{Global, parse_time};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
 use crate::pipeline::{EVENTS, Upload, pipeline_rules};
@@ -31,7 +32,7 @@ use lines::{Block, Splitter};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{DeliveryHandle, Error, ErrorKind, Producer, Record};
+use strandline_client::{Client, DeliveryHandle, Error, ErrorKind, Producer, Record};
 use strandline_gateway::input::{DecodingReader, Encoding};
 use tally::{Counts, Tally};
 use tokio::sync::mpsc;
@@ -62,6 +63,7 @@ Examples:
     strandline produce orders --partition 3 --acks leader < lines.txt
     strandline produce orders --key-separator '\t' < export.tsv
     strandline produce orders --value-schema latest < orders.jsonl
+    strandline produce reminders --delay 2h < lines.txt
     strandline produce ingest.events < export.csv
     strandline produce ingest.events --encoding windows-1252 < excel.csv
     strandline produce ingest.events --sheet January < sales.xlsx
@@ -88,6 +90,9 @@ pub struct ProduceArgs {
     /// Write to this partition; by default the key decides, and lines without a key are spread
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
+    /// Time before queues deliver each record, such as 10m or 2d; the topic needs delivery.delay.max.ms
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub delay: Option<Duration>,
     /// Continue after a line that failed or whose outcome is unknown
     #[arg(long)]
     pub keep_going: bool,
@@ -137,6 +142,9 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
     }
     let mut signals = Signals::listen()?;
     let client = connect(global).await?;
+    if let Some(delay) = args.delay {
+        check_delay(&client, &args.topic, delay).await?;
+    }
     let encoder = Encoder::fetch(&args.schemas, &args.topic, &client).await?;
     let producer = args.producer.build(&client)?;
     // Reports an unknown topic before any input is read.
@@ -193,6 +201,21 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
     }
     progress.finish();
     summary(&counts, begun.elapsed(), stopped, upload.map(|upload| upload.id), out)
+}
+
+/// Refuses a delay that the topic does not allow. A topic without delays would deliver the records at once.
+async fn check_delay(client: &Client, topic: &str, delay: Duration) -> Result<(), Failure> {
+    let configs =
+        client.admin().topic_configs(topic).await.map_err(|error| Failure::from(error).context("--delay"))?;
+    let limit = configs.iter().find(|config| config.name == DELIVERY_DELAY_MAX_MS);
+    let limit_ms: u128 = limit.and_then(|config| config.value.parse().ok()).unwrap_or(0);
+    if delay.as_millis() <= limit_ms {
+        return Ok(());
+    }
+    let message =
+        format!("--delay is too long for topic {topic}, which has {DELIVERY_DELAY_MAX_MS}={limit_ms}");
+    let hint = "`strandline queue create TOPIC GROUP --max-delay TIME` creates a topic with delays";
+    Err(Failure::new(Exit::Refused, message).hint(hint))
 }
 
 /// Waits until every record has a result: within the delivery timeout, or after a signal for at most
@@ -278,10 +301,14 @@ async fn send_all(
                 }
             };
             let bytes = key.as_ref().map_or(0, Bytes::len) + value.len();
-            let record = match upload {
+            let mut record = match upload {
                 Some(upload) => upload.mark(record(&topic, args.partition, key, value.clone()), &value),
                 None => record(&topic, args.partition, key, value),
             };
+            if let Some(delay) = args.delay {
+                let now_ms = jiff::Timestamp::now().as_millisecond();
+                record = record.deliver_at_ms(now_ms.saturating_add(delay.as_millis() as i64));
+            }
             match producer.send(record).await {
                 Ok(handle) => sent.push((handle, bytes)),
                 // Only this record is too large; later ones can still be sent.

@@ -118,7 +118,7 @@ Examples:
 }
 
 /// Refuses a key that is given twice, because it is unclear which value was meant.
-fn each_key_once(configs: &[(String, String)], unset: &[String]) -> Result<(), Failure> {
+pub(super) fn each_key_once(configs: &[(String, String)], unset: &[String]) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     match configs.iter().map(|(key, _)| key).chain(unset).find(|key| !seen.insert(*key)) {
         Some(twice) => Err(Failure::usage(format_args!("{twice} is given twice"))),

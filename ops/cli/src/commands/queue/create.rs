@@ -1,0 +1,204 @@
+//! `strandline queue create`. The progress comes last, so a run that has failed can be repeated.
+
+use super::{DEAD_LETTER_TOPIC, DELIVERY_DELAY_MAX_MS, each_key_once, own_settings};
+use crate::cli::{parse_pair, parse_time};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use strandline_client::{Admin, Client, ErrorCode, NewTopic};
+use tokio::time::Instant;
+
+/// The key with which a topic takes dead letters.
+const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
+/// Room for a letter's own headers.
+const LETTER_HEADER_BYTES: u64 = 4096;
+/// The largest value of `max.message.bytes`.
+const MESSAGE_BYTES_MAX: u64 = 60 << 20;
+
+/// Create a share group on a topic, with a dead-letter topic
+///
+/// A missing topic is created. A new group begins with the oldest record, skips aborted transactions, and
+/// waits 1 s before a second delivery, doubled for each further one. Its dead records are copied to the topic
+/// dlq.GROUP, which keeps them without a time limit. A group that reads other topics keeps its settings.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+    strandline queue create mail senders
+    strandline queue create reminders notifiers --partitions 6 --ordered --max-delay 30d
+    strandline queue create clicks counters --config errors.deadletterqueue.topic.name=
+
+That key names another dead-letter topic, or none. Exits with 6 if the group reads the topic already.")]
+pub struct CreateArgs {
+    /// Name of the topic
+    topic: String,
+    /// Name of the group
+    group: String,
+    /// Number of partitions of new topics; the node's num.partitions if not given
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    partitions: Option<i32>,
+    /// Replicas of each partition of new topics; the node's default.replication.factor if not given
+    #[arg(long, value_name = "R", value_parser = clap::value_parser!(i32).range(1..))]
+    replication: Option<i32>,
+    /// Allow records with a delay of up to this time, such as 7d; only a new topic can get delays
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    max_delay: Option<Duration>,
+    /// Deliver the records of one key one after the other (share.ordering=key)
+    #[arg(long)]
+    ordered: bool,
+    /// Configuration of the group, such as share.delivery.count.limit=10; may be repeated
+    #[arg(long = "config", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    configs: Vec<(String, String)>,
+    /// Succeed without a change if the group reads the topic already
+    #[arg(long)]
+    if_not_exists: bool,
+}
+
+pub async fn run(
+    mut args: CreateArgs,
+    client: &Client,
+    timeout: Duration,
+    out: Output,
+) -> Result<(), Failure> {
+    args.configs.extend(args.ordered.then(|| ("share.ordering".to_owned(), "key".to_owned())));
+    each_key_once(&args.configs, &[])?;
+    let (admin, topic, group) = (client.admin(), &args.topic, &args.group);
+    let read = match admin.describe_queue(group).await {
+        Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
+        described => described?.partitions,
+    };
+    if read.iter().any(|it| *it.partition.topic == **topic) {
+        let message = format!("group {group} reads topic {topic} already");
+        if args.if_not_exists {
+            return out.show(&json!({ "topic": topic, "group": group, "created": false }), || message);
+        }
+        return Err(Failure::new(Exit::Refused, message).hint("`strandline queue alter GROUP` changes it"));
+    }
+    let mut settings = BTreeMap::new();
+    if read.is_empty() {
+        settings = owned(&[
+            ("share.auto.offset.reset", "earliest"),
+            ("share.isolation.level", "read_committed"),
+            ("share.retry.backoff.ms", "1000"),
+            ("errors.deadletterqueue.copy.record.enable", "true"),
+            (DEAD_LETTER_TOPIC, &format!("dlq.{group}")),
+        ]);
+    }
+    settings.extend(own_settings(&admin, group).await?.into_iter().chain(args.configs.clone()));
+    let letters = settings.get(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()).cloned();
+
+    let missing = missing_topics(&admin, &args, letters.as_deref()).await?;
+    for new in missing.values() {
+        admin.create_topic(new.clone().validate_only()).await?;
+    }
+    admin.create_queue(group, settings.clone()).await?;
+    if own_settings(&admin, group).await? != settings {
+        admin.alter_group_configs(group, settings, Vec::new()).await?;
+    }
+    for new in missing.values() {
+        admin.create_topic(new.clone()).await?;
+    }
+    begin(client, topic, group, timeout).await?;
+
+    let made: Vec<&str> = missing.into_keys().collect();
+    let document = json!({
+        "topic": topic, "group": group, "dead_letter_topic": letters, "created_topics": made, "created": true,
+    });
+    out.show(&document, || {
+        let mut lines: Vec<String> = made.iter().map(|name| format!("created topic {name}")).collect();
+        let dead = letters.as_ref().map_or("are only counted".to_owned(), |name| format!("go to {name}"));
+        lines.push(format!("group {group} reads topic {topic}; dead records {dead}"));
+        lines.join("\n")
+    })
+}
+
+/// Returns the topics to create, by name. Fails if one that exists does not fit.
+async fn missing_topics<'a>(
+    admin: &Admin,
+    args: &'a CreateArgs,
+    letters: Option<&'a str>,
+) -> Result<BTreeMap<&'a str, NewTopic>, Failure> {
+    let new = |name: &str| {
+        let topic = args.partitions.into_iter().fold(NewTopic::new(name), NewTopic::partitions);
+        args.replication
+            .into_iter()
+            .fold(topic, NewTopic::replication_factor)
+            .config("cleanup.policy", "delete")
+    };
+    let (topic, mut missing) = (args.topic.as_str(), BTreeMap::new());
+    let configs = topic_configs(admin, topic).await?;
+    let number = |key: &str| configs.as_ref()?.get(key)?.parse::<u64>().ok();
+    let delay_ms = args.max_delay.unwrap_or_default().as_millis();
+    let allowed_ms = number(DELIVERY_DELAY_MAX_MS).unwrap_or(0);
+    if configs.is_none() && delay_ms > 0 {
+        missing.insert(topic, new(topic).config(DELIVERY_DELAY_MAX_MS, delay_ms.to_string()));
+    } else if configs.is_none() {
+        missing.insert(topic, new(topic));
+    } else if delay_ms > u128::from(allowed_ms) {
+        let message = format!("topic {topic} exists with {DELIVERY_DELAY_MAX_MS}={allowed_ms}");
+        let hint = "choose a new topic, or raise a limit that is above 0 with `strandline topic alter`";
+        return Err(Failure::new(Exit::Refused, message).hint(hint));
+    }
+    let Some(name) = letters else { return Ok(missing) };
+    match topic_configs(admin, name).await? {
+        None => {
+            let max_bytes = number("max.message.bytes").unwrap_or(1 << 20) + LETTER_HEADER_BYTES;
+            let topic = new(name)
+                .config(DEAD_LETTERS_ENABLE, "true")
+                .config("dedup.key", "header:__dlq.errors.id")
+                .config("retention.ms", "-1")
+                .config("max.message.bytes", max_bytes.min(MESSAGE_BYTES_MAX).to_string());
+            missing.insert(name, topic);
+        }
+        Some(configs) if configs.get(DEAD_LETTERS_ENABLE).is_some_and(|value| value == "true") => {}
+        Some(_) => {
+            let message = format!("topic {name} exists and takes no dead letters");
+            let hint =
+                format!("set {DEAD_LETTERS_ENABLE}=true on it, or add --config {DEAD_LETTER_TOPIC}=dlq.NAME");
+            return Err(Failure::new(Exit::Refused, message).hint(hint));
+        }
+    }
+    Ok(missing)
+}
+
+/// Returns the configuration of a topic; `None` if it does not exist.
+async fn topic_configs(admin: &Admin, name: &str) -> Result<Option<BTreeMap<String, String>>, Failure> {
+    // The SDK would wait for an unknown topic to appear.
+    if !admin.list_topics().await?.iter().any(|topic| *topic.name == *name) {
+        return Ok(None);
+    }
+    Ok(Some(admin.topic_configs(name).await?.into_iter().map(|config| (config.name, config.value)).collect()))
+}
+
+/// Waits until a group has progress in all partitions of a topic, and returns its lag there. The leaders save
+/// that progress, because a reset would repeat the records of workers that run already.
+pub(super) async fn begin(
+    client: &Client,
+    topic: &str,
+    group: &str,
+    timeout: Duration,
+) -> Result<u64, Failure> {
+    let (began, count) = (Instant::now(), client.topic(topic).await?.partitions.len());
+    loop {
+        client.queue(topic, group).await?;
+        let partitions = client.admin().describe_queue(group).await?.partitions.into_iter();
+        let known: Vec<_> =
+            partitions.filter(|it| *it.partition.topic == *topic).filter_map(|it| it.status).collect();
+        if known.len() >= count {
+            return Ok(known.iter().map(|status| status.lag).sum());
+        }
+        if began.elapsed() >= timeout {
+            let message =
+                format!("only {} of {count} partitions of topic {topic} serve group {group}", known.len());
+            return Err(
+                Failure::new(Exit::Failure, message).hint("`strandline cluster doctor` shows the cause")
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+pub(super) fn owned(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}

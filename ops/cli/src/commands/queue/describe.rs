@@ -1,0 +1,101 @@
+//! `strandline queue list` and `describe`. Figures that depend on a silent leader are unknown, not 0.
+
+use super::existing;
+use crate::exit::Failure;
+use crate::output::{Output, human_ms};
+use crate::table::{list, or_dash, table};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use strandline_client::Admin;
+use strandline_client::queue::{GroupConfig, QueueMember, QueuePartition};
+
+const STATES: [&str; 5] = ["available", "locked", "backoff", "delayed", "dead"];
+
+pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
+    let queues = admin.list_queues().await?;
+    let groups: Vec<String> = queues.iter().map(|queue| queue.group.clone()).collect();
+    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    for (queue, described) in queues.into_iter().zip(admin.describe_queues(&groups).await?) {
+        let total = described.map_or(Value::Null, |described| total(&described.partitions));
+        let [available, locked, backoff, delayed, dead] = cells(&total);
+        documents.push(json!({
+            "group": queue.group, "topics": queue.topics, "members": queue.members, "total": total,
+        }));
+        rows.push([queue.group, list(queue.topics), available, locked, backoff, delayed, dead]);
+    }
+    out.show(&documents, || {
+        table(["group", "topics", "available", "locked", "backoff", "delayed", "dead"], rows)
+    })
+}
+
+pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure> {
+    let queue = existing(admin, group).await?;
+    let configs = match admin.group_configs(group).await {
+        Err(error) if error.is_access_denied() => {
+            out.remark(&format!("the settings are left out: {error}"));
+            Vec::new()
+        }
+        configs => configs?,
+    };
+    let (mut partitions, mut rows, mut notes) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for it in &queue.partitions {
+        let (tp, status) = (&it.partition, it.status.clone().unwrap_or_default());
+        let records = total(std::slice::from_ref(it));
+        let [available, locked, backoff, delayed, dead] = cells(&records);
+        let (topic, number, start) =
+            (tp.topic.to_string(), tp.partition.to_string(), it.start_offset.to_string());
+        let oldest = or_dash(status.oldest_age_ms.map(|ms| human_ms(ms as f64)));
+        rows.push([topic, number, start, available, locked, backoff, delayed, dead, oldest]);
+        partitions.push(json!({
+            "topic": &*tp.topic, "partition": tp.partition, "leader": it.leader,
+            "start_offset": it.start_offset, "records": records, "oldest_age_ms": status.oldest_age_ms,
+            "blocking_offset": status.blocking_offset, "letters_problem": status.letters_problem,
+        }));
+        notes.extend(it.status.is_none().then(|| format!("no leader of {tp} responds")));
+        notes.extend(status.letters_problem.map(|why| format!("dead letters wait: {why}")));
+        let blocked =
+            |offset| format!("{tp} is blocked: too many records are unfinished from offset {offset} on");
+        notes.extend(status.blocking_offset.map(blocked));
+    }
+    let member = |it: &QueueMember| {
+        json!({
+            "member": it.member_id, "client_id": it.client_id, "client_host": it.client_host,
+            "topics": it.topics,
+        })
+    };
+    let config = |it: &GroupConfig| json!({ "name": it.name, "value": it.value, "default": it.is_default });
+    let document = json!({
+        "group": group, "total": total(&queue.partitions), "partitions": partitions,
+        "members": Value::from_iter(queue.members.iter().map(member)),
+        "configs": Value::from_iter(configs.iter().map(config)),
+    });
+    out.show(&document, || {
+        let header =
+            ["topic", "partition", "start", "available", "locked", "backoff", "delayed", "dead", "oldest"];
+        let mut parts = vec![table(header, rows)];
+        parts.extend(notes);
+        if !queue.members.is_empty() {
+            let row = |it: QueueMember| [it.member_id, it.client_id, it.client_host, list(it.topics)];
+            parts.push(table(["member", "client", "host", "topics"], queue.members.into_iter().map(row)));
+        }
+        let source = |is_default| if is_default { "default" } else { "group" }.to_owned();
+        let row = |it: GroupConfig| [it.name, or_dash(it.value), source(it.is_default)];
+        parts.push(table(["key", "value", "source"], configs.into_iter().map(row)));
+        parts.join("\n\n")
+    })
+}
+
+/// Returns the unfinished records of the partitions by state; null if a leader has not responded.
+fn total(partitions: &[QueuePartition]) -> Value {
+    let mut sums = [0_u64; 6];
+    for partition in partitions {
+        let Some(it) = &partition.status else { return Value::Null };
+        let counts = [it.available, it.locked, it.backoff, it.delayed, it.dead, it.lag];
+        sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+    }
+    STATES.into_iter().chain(["lag"]).zip(sums).collect()
+}
+
+fn cells(total: &Value) -> [String; 5] {
+    STATES.map(|state| or_dash(total[state].as_u64()))
+}

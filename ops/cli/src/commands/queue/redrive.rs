@@ -1,0 +1,279 @@
+//! `strandline queue redrive`: sends the records of dead letters to their topics again.
+//!
+//! The command is a worker of its own share group on the dead-letter topic. It accepts a letter only after
+//! the record is in its topic, and gives all others back. Its locks keep two runs from sending one letter.
+
+use super::create::{begin, owned};
+use super::receive::{RECORDS_AT_ONCE, acknowledge};
+use super::{DEAD_LETTER_TOPIC, existing, own_settings};
+use crate::commands::group::chosen_partitions;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::signals::Signals;
+use futures::FutureExt;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use strandline_client::queue::{LockedRecord, Outcome, Receipt, ReceiveOptions};
+use strandline_client::{
+    Client, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation, OffsetSpec, Producer,
+    ReadOptions, Reason, Record, TopicDescription, TopicPartition, shell,
+};
+
+/// The beginning of the names of a letter's own headers.
+const PREFIX: &[u8] = b"__dlq.errors.";
+
+/// Send the records of a group's dead letters to their topics again
+///
+/// Every group of such a topic gets them as new records. The letters stay in the dead-letter topic, and the
+/// share group GROUP.redrive remembers those that were sent. If a letter has no copy, its record is read from
+/// the topic. A run that is killed may leave up to 500 records to be sent twice.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+    strandline queue redrive senders
+    strandline queue redrive payers --id-header payment --json | jq .not_sent
+
+Exits with 8 if some letters were not sent. It lists the reasons, and the next run tries them again.")]
+pub struct RedriveArgs {
+    /// Name of the group
+    group: String,
+    /// Put a header with this name and the letter's id first, so that a topic with dedup.key=header:NAME does
+    /// not drop the record as a duplicate
+    #[arg(long, value_name = "NAME")]
+    id_header: Option<String>,
+}
+
+/// Partition and offset of a letter.
+type Place = (i32, i64);
+
+struct Redrive<'a> {
+    args: &'a RedriveArgs,
+    client: &'a Client,
+    producer: Producer,
+    /// The dead-letter topic.
+    topic: &'a str,
+    /// The share group that remembers the letters that were sent.
+    memory: &'a str,
+    /// The ends of the topic at the start. A record that dies again must not go round for ever.
+    ends: BTreeMap<TopicPartition, i64>,
+    /// All topics, because the SDK would wait for a deleted one at each letter.
+    topics: Vec<TopicDescription>,
+    sent: u64,
+    /// Records of the topic that are no letters of this group.
+    foreign: u64,
+    not_sent: BTreeMap<Place, String>,
+    /// Letters that are given back at the end.
+    held: BTreeMap<Place, Receipt>,
+}
+
+/// Reason why a letter was not sent.
+enum Obstacle {
+    /// Other letters may succeed.
+    Letter(String),
+    /// The run ends, because each further letter could take as long to fail.
+    Cluster(Failure),
+}
+
+impl From<Error> for Obstacle {
+    fn from(error: Error) -> Self {
+        if error.may_have_happened() || matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Connection) {
+            return Obstacle::Cluster(error.into());
+        }
+        Obstacle::Letter(error.to_string())
+    }
+}
+
+pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Output) -> Result<(), Failure> {
+    let (admin, group, memory) = (client.admin(), &args.group, &format!("{}.redrive", args.group));
+    let settings = own_settings(&admin, group).await?;
+    let Some(topic) = settings.get(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()) else {
+        existing(&admin, group).await?;
+        return Err(Failure::new(Exit::NotFound, format_args!("group {group} has no {DEAD_LETTER_TOPIC}")));
+    };
+    let partitions = chosen_partitions(&admin, topic, Vec::new()).await?;
+    let defaults = owned(&[
+        ("share.auto.offset.reset", "earliest"),
+        ("share.delivery.count.limit", "1000"),
+        ("share.partition.max.record.locks", "10000"),
+        ("share.record.lock.duration.ms", "300000"),
+    ]);
+    admin.create_queue(memory, defaults).await?;
+    let waiting = begin(client, topic, memory, timeout).await?;
+    let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await?;
+    let topics = admin.list_topics().await?;
+    let producer = client.producer().auto_create_topics(false).delivery_timeout(timeout).build()?;
+    let (sent, foreign, not_sent, held) = Default::default();
+    let mut redrive =
+        Redrive { args: &args, client, producer, topic, memory, ends, topics, sent, foreign, not_sent, held };
+
+    let ended = redrive.send_all().await;
+    let Redrive { sent, foreign, not_sent, held, .. } = redrive;
+    let returned = acknowledge(client, topic, memory, held.into_values().collect(), &Outcome::Return).await;
+    let missed = waiting.saturating_sub(sent + foreign + not_sent.len() as u64);
+    let listed = not_sent.iter().map(|(at, why)| json!({ "partition": at.0, "offset": at.1, "reason": why }));
+    let document = json!({
+        "group": group, "dead_letter_topic": topic, "sent": sent, "of_other_groups": foreign,
+        "not_sent": Value::from_iter(listed), "not_reached": missed,
+    });
+    out.show(&document, || {
+        let mut lines = vec![format!("sent {sent} records of {topic} again")];
+        lines.extend(not_sent.iter().map(|(at, why)| format!("offset {} of {topic}-{}: {why}", at.1, at.0)));
+        lines.join("\n")
+    })?;
+    ended.and(returned)?;
+    if missed > 0 {
+        let message = format!("{missed} letters were not reached");
+        let hint = "another run holds them for up to 5 minutes, or 10 000 earlier ones cannot be sent";
+        return Err(Failure::new(Exit::Warning, message).hint(hint));
+    }
+    if !not_sent.is_empty() {
+        let message = format!("{} letters were not sent; the next run tries them again", not_sent.len());
+        let hint =
+            format!("`strandline queue receive {topic} {}` takes one off the list", shell::operand(memory));
+        return Err(Failure::new(Exit::Warning, message).hint(hint));
+    }
+    Ok(())
+}
+
+impl Redrive<'_> {
+    /// Sends letters until none is available. A signal ends that between two batches, so it repeats nothing.
+    async fn send_all(&mut self) -> Result<(), Failure> {
+        let mut signals = Signals::listen()?;
+        let options = ReceiveOptions::default().max_records(RECORDS_AT_ONCE);
+        loop {
+            match self.client.receive(self.topic, self.memory, options).await {
+                Err(error) if error.reason() == Some(Reason::QueueFull) => return Ok(()),
+                Ok(letters) if letters.is_empty() => return Ok(()),
+                letters => self.send_batch(letters?).await?,
+            }
+            if let Some(stop) = signals.next().now_or_never() {
+                return Err(Failure::interrupted(format_args!(
+                    "interrupted by {stop}; run it again for the rest"
+                )));
+            }
+        }
+    }
+
+    async fn send_batch(&mut self, letters: Vec<LockedRecord>) -> Result<(), Failure> {
+        let (mut started, mut finished, mut ended) = (Vec::new(), Vec::new(), Ok(()));
+        for LockedRecord { record: letter, receipt, .. } in letters {
+            let place = (letter.partition, letter.offset);
+            let is_again = self.held.insert(place, receipt).is_some();
+            let is_new = self.ends.get(&letter.topic_partition()).is_none_or(|end| letter.offset >= *end);
+            if is_again || is_new || matches!(started.last(), Some((_, Err(Obstacle::Cluster(_))))) {
+                continue;
+            }
+            if header(&letter, "group") == Some(self.args.group.as_str()) {
+                let sending = self.start(&letter).await;
+                started.push((place, sending));
+            } else {
+                self.foreign += 1;
+                finished.extend(self.held.remove(&place));
+            }
+        }
+        for (place, sending) in started {
+            match async { self.finish(sending?).await }.await {
+                Ok(()) => {
+                    self.sent += 1;
+                    finished.extend(self.held.remove(&place));
+                }
+                Err(Obstacle::Letter(why)) => drop(self.not_sent.insert(place, why)),
+                Err(Obstacle::Cluster(failure)) => {
+                    self.not_sent.insert(place, failure.message.clone());
+                    if ended.is_ok() || failure.exit == Exit::OutcomeUnknown {
+                        ended = Err(failure);
+                    }
+                }
+            }
+        }
+        acknowledge(self.client, self.topic, self.memory, finished, &Outcome::Accept).await.and(ended)
+    }
+
+    /// Gives a letter's record to the producer.
+    async fn start(&self, letter: &ConsumerRecord) -> Result<Sending, Obstacle> {
+        let unfit = || Obstacle::Letter("its headers do not name a record".to_owned());
+        let (tp, offset) = source(letter).ok_or_else(unfit)?;
+        let unknown = || Obstacle::Letter(format!("there is no topic {} that this user may see", tp.topic));
+        let topic = self.topics.iter().find(|topic| topic.name == tp.topic).ok_or_else(unknown)?;
+        let (id, mut copy) = (header(letter, "id"), letter.clone());
+        // Kafka's letters have no id, and do not say whether they have a copy.
+        let is_bare = id.is_none() && letter.key.is_none() && letter.value.is_none();
+        if let Some(why) = header(letter, "no.copy").or(is_bare.then_some("no key and no value")) {
+            let gone =
+                || Obstacle::Letter(format!("it has no copy ({why}), and {tp} no longer has the record"));
+            copy = self.read(&tp, offset).await?.ok_or_else(gone)?;
+            // The offset has another record if the topic was created again, or after an unclean election.
+            let expected = format!("{}/{}/{offset}/{}/", topic.id.0, tp.partition, copy.leader_epoch);
+            id.filter(|id| id.starts_with(&expected)).ok_or_else(gone)?;
+        }
+        let mut record = Record::to(tp.topic).partition(tp.partition % topic.partitions.len() as i32);
+        if let Some(name) = self.args.id_header.clone() {
+            let place = || format!("{}/{}/{}", letter.topic, letter.partition, letter.offset);
+            record = record.header(name, id.map_or_else(place, str::to_owned));
+        }
+        record = copy.key.into_iter().fold(record, Record::key);
+        record = copy.value.into_iter().fold(record, Record::value);
+        record = copy
+            .headers
+            .into_iter()
+            .filter(|it| !it.key.starts_with(PREFIX))
+            .fold(record, Record::with_header);
+        Ok(Sending { handle: self.producer.send(record.clone()).await?, record, dead_offset: offset })
+    }
+
+    /// Waits until a record is in its topic.
+    async fn finish(&self, sending: Sending) -> Result<(), Obstacle> {
+        let delivery = match sending.handle.await {
+            // The fault may be that of another record in the batch.
+            Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
+                self.producer.send(sending.record).await?.await?
+            }
+            delivery => delivery?,
+        };
+        // A match after the dead record has brought the work back already, perhaps in a run that was killed.
+        if delivery.key_deduplicated() && delivery.offset <= Some(sending.dead_offset) {
+            return Err(Obstacle::Letter(format!(
+                "topic {} drops the record as a duplicate; wait for its dedup.window.ms, or use \
+                 --id-header NAME with dedup.key=header:NAME",
+                delivery.topic
+            )));
+        }
+        Ok(())
+    }
+
+    /// Reads the record at an offset, if the log still has it.
+    async fn read(&self, tp: &TopicPartition, offset: i64) -> Result<Option<ConsumerRecord>, Error> {
+        let one = ReadOptions { max_records: 1, max_bytes: 1, max_wait: Duration::ZERO };
+        match self
+            .client
+            .with_isolation(Isolation::Uncommitted)
+            .read(tp, OffsetSpec::Offset(offset), one)
+            .await
+        {
+            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => Ok(None),
+            page => Ok(page?.records.iter().find(|it| it.offset == offset).map(ConsumerRecord::detached)),
+        }
+    }
+}
+
+/// A record that the producer has taken.
+struct Sending {
+    handle: DeliveryHandle,
+    record: Record,
+    /// Offset of the record that it repeats.
+    dead_offset: i64,
+}
+
+/// Returns the partition and the offset of a letter's dead record.
+fn source(letter: &ConsumerRecord) -> Option<(TopicPartition, i64)> {
+    let tp = TopicPartition::new(header(letter, "topic")?, header(letter, "partition")?.parse().ok()?);
+    Some((tp, header(letter, "offset")?.parse().ok()?))
+}
+
+/// Returns one of a letter's own headers.
+fn header<'a>(letter: &'a ConsumerRecord, name: &str) -> Option<&'a str> {
+    let found =
+        letter.headers.iter().find(|header| header.key.strip_prefix(PREFIX) == Some(name.as_bytes()))?;
+    std::str::from_utf8(found.value.as_deref()?).ok()
+}

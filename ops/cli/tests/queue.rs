@@ -1,0 +1,120 @@
+//! `strandline queue` against real nodes, with the metrics, rights and audit lines of queues.
+
+use crate::access::Secured;
+use crate::common::{Cli, Dev, Single, assert_says, http, wait_for};
+use serde_json::{Value, json};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn total(cli: &Cli, group: &str) -> Value {
+    cli.json(&["queue", "describe", group])["total"].take()
+}
+
+/// Takes `count` records of the topic `mail` that must be there, and returns their keys and values.
+fn receive(cli: &Cli, group: &str, count: usize, then: &str) -> String {
+    let flags = format!("--max-messages {count} --then {then} --wait 60s --format %k:%v");
+    cli.ok(&words(&format!("queue receive mail {group} {flags}")))
+}
+
+#[test]
+fn a_queue_is_created_worked_on_reset_and_deleted() {
+    let dev = Dev::start(1);
+    let cli = &dev.cli();
+    cli.refuses(&words("queue create mail g --config share.ordring=key"), "", 2, &["share.ordering"]);
+    cli.refuses(&words("topic describe mail"), "", 3, &[]);
+    let created = cli.json(&words("queue create mail g --partitions 1 --max-delay 2d"));
+    assert_eq!(created["created_topics"], json!(["dlq.g", "mail"]));
+    cli.refuses(&words("queue create mail g"), "", 6, &["already"]);
+    assert_eq!(cli.json(&words("queue create mail g --if-not-exists"))["created"], false);
+    for typo in ["describe h", "receive mail h", "redrive h", "delete h", "reset h --topic mail --to 0"] {
+        cli.refuses(&words(&format!("queue {typo}")), "", 3, &["strandline queue list"]);
+    }
+
+    cli.refuses(&words("produce dlq.g --delay 1h"), "x\n", 6, &["delivery.delay.max.ms=0"]);
+    cli.produce_ok(&words("mail --delay 1d"), "later\n");
+    cli.produce_ok(&["mail"], "a\nb\nc\n");
+    cli.ok(&words("queue alter g --config share.retry.backoff.ms=900000"));
+    assert_eq!(receive(cli, "g", 1, "return"), ":a\n");
+    let first = cli.json(&words("queue receive mail g --wait 60s"));
+    assert_eq!((&first["value"], &first["delivery_count"]), (&json!("a"), &json!(1)));
+    assert_eq!(receive(cli, "g", 1, "release"), ":b\n");
+    let expected = json!({ "available": 1, "locked": 0, "backoff": 1, "delayed": 1, "dead": 0, "lag": 3 });
+    assert_eq!(total(cli, "g"), expected);
+    let listed = json!([{ "group": "g", "topics": ["mail"], "members": 0, "total": expected }]);
+    assert_eq!(cli.json(&words("queue list")), listed);
+    let series = [
+        "strandline_queue_records{group=\"g\",topic=\"mail\",state=\"delayed\"} 1\n",
+        "strandline_queue_events_total{group=\"g\",topic=\"mail\",partition=\"0\",event=\"accepted\"} 1\n",
+    ];
+    assert_says(&http::get(&dev.http(1), "/metrics").body, &series);
+
+    cli.ok(&words("queue reset g --topic mail --to earliest"));
+    assert_eq!(receive(cli, "g", 3, "accept"), ":a\n:b\n:c\n");
+    cli.ok(&words("queue delete g"));
+    assert_eq!(cli.json(&words("queue list")), json!([]));
+    cli.ok(&words("queue create mail g"));
+    let configs = cli.json(&words("queue describe g"))["configs"].take();
+    let backoff = json!({ "name": "share.retry.backoff.ms", "value": "1000", "default": false });
+    assert!(configs.as_array().unwrap().contains(&backoff), "{configs}");
+}
+
+#[test]
+fn redrive_sends_each_letter_once_and_keeps_those_that_it_cannot_send() {
+    let single = Single::start(&[]);
+    let cli = &single.cli;
+    cli.ok(&words("topic create mail --partitions 1 --config dedup.key=key"));
+    cli.ok(&words("queue create mail g"));
+    let bare = "--config errors.deadletterqueue.topic.name=dlq.g \
+                --config errors.deadletterqueue.copy.record.enable=false";
+    cli.ok(&words(&format!("queue create mail bare {bare}")));
+    cli.produce_ok(&words("mail --key-separator :"), "a\nknown:b\nc\n");
+    for (group, count) in [("g", 3), ("bare", 1)] {
+        receive(cli, group, count, "reject");
+        wait_for("the letters", || total(cli, group)["dead"] == 0);
+    }
+    let redrive = |group: &str, code: i32, sent: u64| {
+        let output = cli.run(&["queue", "redrive", group, "--json"]);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        let mut document: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!((&document["sent"], &document["not_reached"]), (&json!(sent), &json!(0)), "{document}");
+        document["not_sent"].take()
+    };
+    let not_sent = redrive("g", 8, 2);
+    assert_eq!(not_sent[0]["offset"], 1);
+    assert_says(not_sent[0]["reason"].as_str().unwrap(), &["as a duplicate"]);
+    assert_eq!(redrive("g", 8, 0), not_sent);
+    cli.ok(&words("topic alter mail --unset dedup.key"));
+    wait_for("the last letter", || cli.run(&words("queue redrive g")).status.success());
+    redrive("g", 0, 0);
+    redrive("bare", 0, 1);
+    let records = cli.ok(&words("consume mail --exit-at-end --format %k:%v%h"));
+    assert_eq!(records, ":a\nknown:b\n:c\n:a\n:c\nknown:b\n:a\n");
+}
+
+#[test]
+fn administration_needs_the_rights_of_kafka_and_changes_are_audited() {
+    let cluster = Secured::start();
+    cluster.add_user("alice", "x");
+    cluster.admin(&words("queue create mail g --partitions 1"));
+    let allow = |rule: &str| cluster.admin(&words(&format!("acl add --user alice {rule}")));
+    let needs = |line: &str, rule: &str| {
+        cluster.refuses("alice", "x", &words(line), 6, &["alice"]);
+        allow(rule);
+        cluster.ok_as("alice", "x", &words(line))
+    };
+    assert_eq!(cluster.ok_as("alice", "x", &words("queue list --json")), "[]\n");
+    let described = needs("queue describe g", "--group g --allow describe");
+    assert!(!described.contains("mail") && !described.contains("dlq.g"), "{described}");
+    allow("--topic mail --allow read");
+    needs("queue reset g --topic mail --to latest", "--group g --allow read");
+    let redirect = "errors.deadletterqueue.topic.name=dlq.alice";
+    needs(&format!("queue alter g --config {redirect}"), "--group g --allow alter-configs");
+    needs("queue delete g --topic mail", "--group g --allow delete");
+    for (who, change) in [("admin", "topic.name=dlq.g"), ("alice", redirect), ("alice", "reset the progress")]
+    {
+        let is_it = |line: &str| ["audit", who, "Group", change].iter().all(|part| line.contains(part));
+        wait_for(change, || cluster.log().lines().any(is_it));
+    }
+}
