@@ -3,9 +3,10 @@
 use crate::common::Node;
 use crate::common::linked::{LINK, Side, eventually, on_two_clusters, on_two_clusters_with};
 use crate::common::transactional::Transactional;
-use crate::link_catalog::wire;
+use crate::link_catalog::{await_setting, wire};
 use crate::secured::add_rules;
 use bytes::Bytes;
+use kafka_protocol::error::ResponseError::InvalidTimestamp;
 use kafka_protocol::messages::{GroupId, ShareGroupHeartbeatRequest};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -16,6 +17,7 @@ use strandline_client::queue::{LockedRecord, Outcome, ReceiveOptions};
 use strandline_client::{Admin, Client, Io, TopicPartition};
 use strandline_kafka::acl::{ALL, DENY, GROUP, LITERAL, rule};
 use strandline_kafka::requests::{text, topic_name};
+use strandline_metadata::configs::DEAD_LETTERS_ENABLE;
 use strandline_metadata::share::{OpenState, SharePosition};
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_record::{BatchBuilder, DELIVER_AT, Offset, RecordHeader};
@@ -178,6 +180,10 @@ fn settings_and_start_offsets_follow_from_kafka_and_back() {
         until("9", async || old.setting(LIMIT).await).await;
         assert_eq!(old.setting(ORDERING).await, "");
 
+        here.create_topic("dlq.t", 1, &[(DEAD_LETTERS_ENABLE, "true")]).await;
+        here.await_state("dlq.t", LinkTopicState::Open).await;
+        await_setting(there, "dlq.t", DEAD_LETTERS_ENABLE, "true").await;
+
         new.links.back(LINK, &[]).await.unwrap();
         here.await_state("t", LinkTopicState::Copying).await;
         until("", async || new.lacks().await).await;
@@ -283,18 +289,21 @@ fn the_check_only_remarks_on_share_groups_unless_they_cannot_be_read() {
 fn a_queue_continues_after_a_switch_with_its_counts_backoff_and_delays() {
     on_two_clusters(3, 1, async |here, there| {
         let (new, old) = jobs(here, there).await;
-        let (mut delayed, due_ms) = (BatchBuilder::default(), wall_clock_ms() + 60_000);
-        let header = RecordHeader::new(DELIVER_AT, Some(due_ms.to_string().into()));
-        delayed.append(wall_clock_ms(), None, None, &[header]);
-        assert_eq!(there.try_produce("t", 0, &delayed.build()).await, Ok(6));
+        let due_ms = wall_clock_ms() + 60_000;
+        for (time, outcome) in [(due_ms / 1000, Err(InvalidTimestamp)), (due_ms, Ok(6))] {
+            let mut delayed = BatchBuilder::default();
+            let header = RecordHeader::new(DELIVER_AT, Some(time.to_string().into()));
+            delayed.append(wall_clock_ms(), None, None, &[header]);
+            assert_eq!(there.try_produce("t", 0, &delayed.build()).await, outcome);
+        }
         there.write("t", 0, &["job"; 2]).await;
         mirror(here, there).await;
         assert_eq!(old.work(&[later()]).await, [0]);
         assert_eq!(old.accept(6).await, [1, 2, 3, 4, 5, 7]);
-        old.set(&[(ORDERING, "key")]).await;
+        old.set(&[(LIMIT, "7")]).await;
         new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
 
-        assert_eq!(new.setting(ORDERING).await, "key");
+        assert_eq!(new.setting(LIMIT).await, "7");
         assert_eq!(new.accept(9).await, [8]);
         sleep(Duration::from_secs(60)).await;
         let rest = new.receive(9).await;
@@ -307,7 +316,7 @@ fn a_queue_continues_after_a_switch_with_its_counts_backoff_and_delays() {
         let keys = new.admin.list_group_configs().await.unwrap()["g"].keys().cloned().collect();
         new.admin.alter_group_configs("g", BTreeMap::new(), keys).await.unwrap();
         until(new.position().await, async || old.position().await).await;
-        until("", async || old.setting(ORDERING).await).await;
+        until("", async || old.setting(LIMIT).await).await;
     });
 }
 
@@ -347,7 +356,7 @@ fn a_rejoining_primary_loses_the_progress_of_its_lost_records() {
 #[test]
 fn a_copy_can_be_consumed_and_its_letters_wait_until_their_topic_opens() {
     on_two_clusters(1, 1, async |here, there| {
-        there.create_topic("dlq.t", 1, &[("errors.deadletterqueue.group.enable", "true")]).await;
+        there.create_topic("dlq.t", 1, &[(DEAD_LETTERS_ENABLE, "true")]).await;
         let (new, old) = jobs(here, there).await;
         old.set(&[("errors.deadletterqueue.topic.name", "dlq.t")]).await;
         old.accept(1).await;
@@ -375,10 +384,14 @@ fn a_busy_queue_does_not_hold_up_a_switch() {
                 sleep(Duration::from_millis(20)).await;
             }
         };
+        let switching = async {
+            sleep(ROUNDS).await;
+            new.links.switch(&old.links, LINK, &options).await
+        };
         tokio::select! {
             biased;
             () = working => panic!("the switch has waited for the last job"),
-            switched = async { sleep(ROUNDS).await; new.links.switch(&old.links, LINK, &options).await } => drop(switched.unwrap()),
+            switched = switching => drop(switched.unwrap()),
         }
         let start = new.start().await.unwrap();
         assert!((accepted / 2..=accepted + 1).contains(&start), "{start} of {accepted}");

@@ -1,8 +1,8 @@
-//! The two cursors with which a share group admits delayed records: one partition, a clock that also goes back,
-//! and new leaders that continue from the last save, possibly with a shorter log.
+//! The two cursors with which a share group admits delayed records: one partition, a clock that also goes
+//! back, and new leaders that continue from the last save, possibly with a shorter log.
 //!
-//! A record has been admitted if its offset is below `next`, and it has no time or its (time, offset) is at most
-//! `due`. The model counts the admissions of each record, which stand for the list of open records.
+//! A record has been admitted if its offset is below `next`, and it has no time or its (time, offset) is at
+//! most `due`. The model counts the admissions of each record, which stand for the list of open records.
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 

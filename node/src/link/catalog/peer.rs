@@ -48,7 +48,8 @@ pub(in crate::link) enum Question {
 /// A part of a cluster's share groups.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::link) struct QueuesPage {
-    /// Only on the first page of a primary. Settings that came from the asker and were removed since are empty.
+    /// Only on the first page of a primary. Settings that came from the asker and were removed since are
+    /// empty.
     pub settings: Option<BTreeMap<Arc<str>, GroupConfigs>>,
     pub progress: Vec<NamedProgress>,
     pub continues_after: Option<(Arc<str>, TopicPartition)>,

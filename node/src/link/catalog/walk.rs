@@ -57,7 +57,8 @@ impl<'a> Walk<'a> {
                 // They change all the time, so each has its own task: `topics`, `link::pull` with `link::push`, and
                 // `link::groups`. `link::compare` compares them.
                 StateKind::Topics | StateKind::Records | StateKind::Offsets => Ok(Vec::new()),
-                // `link::groups::queues` copies and compares both, because settings follow where a group runs.
+                // `link::groups::queues` copies and compares both, because settings follow where a group
+                // runs.
                 StateKind::GroupSettings | StateKind::ShareProgress => Ok(Vec::new()),
                 // They describe the other cluster's machines, and its defaults must not change the topics that were
                 // here before. A default that keeps more records becomes a setting of each copy (`settings`).

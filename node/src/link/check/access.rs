@@ -83,14 +83,15 @@ impl Survey<'_> {
     async fn judge_share_groups(&mut self, groups: &[String]) -> Result<(), RemoteError> {
         let names: Vec<_> = groups.iter().map(|name| name.escape_debug().to_string()).collect();
         let message = format!(
-            "share groups ({}) move with their start offsets, so finished records above those come again; after \
-             a way back, Kafka ignores delays, order per key and backoff",
+            "share groups ({}) move with their start offsets, so finished records above those come again; \
+             after a way back, Kafka ignores delays, order per key and backoff",
             some_of(&names)
         );
         self.remark(
             "share-groups",
             message,
-            "let their workers finish the records they hold before they move",
+            "Kafka's start offset may trail even at lag 0; if no job may run twice, stop the producers, and \
+             reset the drained group there with `kafka-share-groups --reset-offsets --to-latest`",
         );
         let resources = groups.iter().map(|name| describe::resource(describe::GROUP, name)).collect();
         let request = DescribeConfigsRequest::default().with_resources(resources);

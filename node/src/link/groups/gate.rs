@@ -35,8 +35,8 @@ impl<P: Clone> Gate<P> {
         self.snapshots.released(group, tp)
     }
 
-    /// Adds positions that were just read there, and releases those whose results are here. Returns the reason if
-    /// newer ones wait for long.
+    /// Adds positions that were just read there, and releases those whose results are here. Returns the
+    /// reason if newer ones wait for long.
     pub async fn pass(
         &mut self,
         exchange: &Exchange<'_>,

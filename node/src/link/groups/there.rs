@@ -29,7 +29,8 @@ const MANY_GROUPS: i16 = 8;
 /// The answers about some groups. One that is missing was not answered.
 pub type Answers<T> = BTreeMap<Arc<str>, Result<T, Unequal>>;
 
-/// Lists the consumer groups that `is_wanted` selects. The error is that of a broker whose groups are missing.
+/// Lists the consumer groups that `is_wanted` selects. The error is that of a broker whose groups are
+/// missing.
 pub async fn list(
     remote: &Remote,
     is_wanted: impl Fn(&str) -> bool,

@@ -7,7 +7,7 @@ use crate::error::ServeError;
 use crate::link::catalog::some_of;
 use crate::link::remote::{Isolation, LATEST, Metadata, Remote, RemoteError, Target};
 use crate::link::{Links, compare};
-use kafka_protocol::error::ResponseError::{InvalidPartitions, TopicAlreadyExists};
+use kafka_protocol::error::ResponseError::{InvalidConfig, InvalidPartitions, TopicAlreadyExists};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::{CreatePartitionsRequest, InitProducerIdRequest};
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::link::push::{created_here, settings_there};
 use strandline_kafka::requests::{create_topic, topic_name};
+use strandline_metadata::configs::DEAD_LETTERS_ENABLE;
 use strandline_metadata::links::{Link, LinkKind, LinkState, LinkTopicChange, LinkedTopic};
 use strandline_metadata::transactions::ProducerIdentity;
 use strandline_metadata::{Command, Image, Rejection, Topic};
@@ -184,14 +185,16 @@ impl Round<'_> {
                 self.image.intended_replicas(TopicPartition { topic: topic.id, partition: PartitionId(0) });
             let replicas = replicas.min(there.brokers.len()) as i16;
             let defaults = self.links.context.topic_defaults(&self.image);
-            let request =
-                create_topic(&topic.name, topic.partitions, replicas, &settings_there(topic, &defaults));
-            let request = request.with_timeout_ms(CREATE_TIMEOUT_MS);
-            let response = self.remote.call(Target::Controller, 2..=7, &request).await?;
-            let mut codes = response.topics.iter().map(|topic| topic.error_code);
-            return Ok(RemoteError::check(
-                codes.find(|code| *code != TopicAlreadyExists.code()).unwrap_or(0),
-            )?);
+            let mut settings = settings_there(topic, &defaults);
+            if let Some(value) = topic.configs.get(DEAD_LETTERS_ENABLE) {
+                settings.push((DEAD_LETTERS_ENABLE, value));
+                match self.create_with(topic, replicas, &settings).await {
+                    // This release of Kafka has no dead letters.
+                    Err(RemoteError::Code(InvalidConfig)) => _ = settings.pop(),
+                    created => return Ok(created?),
+                }
+            }
+            return Ok(self.create_with(topic, replicas, &settings).await?);
         };
         let partitions: Vec<_> =
             (0..existing.partitions.len()).map(|number| (&*topic.name, number as i32)).collect();
@@ -207,6 +210,19 @@ impl Round<'_> {
             LinkedTopic { opened_at, ..LinkedTopic::new(&self.link, existing.id, LinkState::Open, now_ms) };
         let (link, changes) = (self.link.name.clone(), vec![LinkTopicChange::new(topic.id, Some(linked))]);
         Ok(self.propose(Command::SetLinkTopics { link, changes, seen: self.image.index }).await?)
+    }
+
+    async fn create_with(
+        &self,
+        topic: &Topic,
+        replicas: i16,
+        settings: &[(&str, &str)],
+    ) -> Result<(), RemoteError> {
+        let request = create_topic(&topic.name, topic.partitions, replicas, settings);
+        let request = request.with_timeout_ms(CREATE_TIMEOUT_MS);
+        let response = self.remote.call(Target::Controller, 2..=7, &request).await?;
+        let mut codes = response.topics.iter().map(|topic| topic.error_code);
+        RemoteError::check(codes.find(|code| *code != TopicAlreadyExists.code()).unwrap_or(0))
     }
 
     async fn create_partitions(&self, grown: &mut BTreeMap<TopicId, i32>) -> Result<(), RoundError> {

@@ -57,9 +57,9 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
 }
 
 impl Links {
-    /// Fetches a share group's newest settings and progress. Call it before a member joins, and before a worker
-    /// begins in a partition without progress. New groups do not depend on the other cluster: if that does not
-    /// answer, the last known progress counts.
+    /// Fetches a share group's newest settings and progress. Call it before a member joins, and before a
+    /// worker begins in a partition without progress. New groups do not depend on the other cluster: if that
+    /// does not answer, the last known progress counts.
     ///
     /// # Errors
     /// `ClusterNotReady` if the group has progress there that it lacks here. It might skip records.
@@ -112,10 +112,10 @@ async fn compare<'a>(links: &'a Arc<Links>, link: &str, only: Option<&'a str>) -
     Plan::read(Exchange::new(links, link).map_err(ServeError::from)?, only).await
 }
 
-/// Returns a sentence for each share group (or `only` one) whose settings differ, or its progress in these topics
-/// (all, if none is named), with whether only the other side lacks something. Changes that await the next round
-/// are made first, unless the link is paused. A busy group is always a little ahead, so a partition does not
-/// count while both sides move.
+/// Returns a sentence for each share group (or `only` one) whose settings differ, or its progress in these
+/// topics (all, if none is named), with whether only the other side lacks something. Changes that await the
+/// next round are made first, unless the link is paused. A busy group is always a little ahead, so a
+/// partition does not count while both sides move.
 pub fn differences<'a>(
     links: &'a Arc<Links>,
     link: &'a Link,
