@@ -32,7 +32,7 @@ const EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
 /// First offset, last offset and types of each batch.
 type Batches<'a> = &'a [(i64, i64, &'a [i8])];
 
-/// Sends a request in the version after the last one of `kafka-protocol`, with `fields` at byte `at` of its body.
+/// Sends a request one version above that of `kafka-protocol`, with `fields` at byte `at` of its body.
 pub async fn ask_newer<Q: Request>(wire: &mut Wire, request: &Q, at: usize, fields: &[u8]) -> Bytes {
     let mut body = Vec::new();
     request.encode(&mut body, Q::VERSIONS.max).unwrap();
@@ -234,6 +234,7 @@ fn the_end_of_a_session_releases_its_locks_unless_the_member_has_a_newer_one() {
         let worker = async |member| Worker::new(Wire::introduced(node).await, member, topic);
         let (mut old, mut a, mut b) = (worker("a").await, worker("a").await, worker("b").await);
         assert_eq!(old.take(2).await, [(0, 1), (1, 1)]);
+        sleep(Duration::from_secs(20)).await;
         let waiting = old.fetch_request(2, &[]).with_max_wait_ms(20_000);
         let began = Instant::now();
         let (given_up, taken) = tokio::join!(old.wire.ask(1, &waiting), async {
@@ -250,6 +251,25 @@ fn the_end_of_a_session_releases_its_locks_unless_the_member_has_a_newer_one() {
         assert_eq!(b.take(2).await, [(1, 2)]);
         drop(b);
         assert_eq!(a.take(2).await, [(1, 3)]);
+    });
+}
+
+#[test]
+fn a_fetch_does_not_hold_back_the_acknowledgements_that_are_due() {
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        let topic = queue(&mut wire, &["0", "1", "2"]).await;
+        let mut a = Worker::new(wire, "a", topic);
+        assert_eq!(a.take(3).await.len(), 3);
+        let mut waited_ms = async |batches: Batches<'_>| {
+            let began = Instant::now();
+            assert_eq!(acquired(&a.fetch(3, batches).await), []);
+            began.elapsed().as_millis()
+        };
+        assert!(waited_ms(&[]).await < 20);
+        sleep(Duration::from_millis(200)).await;
+        assert!((100..200).contains(&waited_ms(&[(0, 1, &[ACCEPT])]).await));
+        assert!(waited_ms(&[(2, 2, &[ACCEPT])]).await >= 400);
     });
 }
 

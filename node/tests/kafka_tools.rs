@@ -42,7 +42,7 @@ fn value<'a>(configs: &'a [DescribeConfigsResourceResult], key: &str) -> (&'a st
 }
 
 #[test]
-fn a_broker_describes_itself_with_kafkas_keys_and_other_resources_have_none() {
+fn a_broker_describes_itself_and_groups_with_kafkas_keys() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         let broker = describe(&mut wire, BROKER, "1").await;
@@ -65,7 +65,7 @@ fn a_topic_accepts_the_newest_keys_of_kafka_and_names_the_brokers_keys_as_synony
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         let own = [
-            ("cleanup.policy", "compact"),
+            ("cleanup.policy", "delete"),
             ("errors.deadletterqueue.group.enable", "true"),
             ("max.decompressed.message.bytes", "5000"),
             ("remote.copy.lag.bytes", "5"),

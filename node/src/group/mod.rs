@@ -292,7 +292,7 @@ impl Groups {
         }
     }
 
-    /// Refuses the id of a share group before a consumer joins. The refusal is final, so it needs the newest image.
+    /// Refuses a consumer that joins a share group. That is final, so it needs the newest image.
     async fn check_not_share_group(&self, group: &str) -> Result<(), ServeError> {
         if self.context.image().share_group(group).is_some() {
             self.context.metadata.linearize().await?;

@@ -1,6 +1,6 @@
 //! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources. Topics and share groups have
-//! Kafka's keys and defaults. A broker's configuration can be read here; [`settings`] has the keys that can be
-//! changed.
+//! Kafka's keys and defaults. A broker's configuration can be read here; [`settings`] has the keys that can
+//! be changed.
 
 use super::cluster::refused;
 use super::{Code, NONE, text, wire_id};

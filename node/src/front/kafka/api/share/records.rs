@@ -1,4 +1,4 @@
-//! ShareFetch and ShareAcknowledge. Acknowledgements take effect first, so that the fetch can use their locks.
+//! ShareFetch and ShareAcknowledge. Acknowledgements take effect first, so the fetch can use their locks.
 //! It runs while they are saved, and the response waits for both.
 //!
 //! A client over its quota waits before it acquires. Unlike Fetch, the response names no throttle time: the
@@ -79,7 +79,10 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
     for (tp, delivery) in deliveries {
         let partition = answer.partitions.entry(tp).or_default();
         match delivery {
-            Ok(delivery) => partition.delivery = delivery,
+            Ok(delivery) => {
+                call.front.share_sessions.delivered(request, &delivery.acquired);
+                partition.delivery = delivery;
+            }
             Err(error) => partition.fetched = failure(call, tp, &error, share_fetch_code, partition),
         }
     }
@@ -117,6 +120,14 @@ async fn apply(
 ) -> Result<Acknowledged, ServeError> {
     let outcomes = outcomes(batches, request.is_renewal)?;
     call.acknowledge(&request.group, tp, Acknowledgements::ByMember(request.member.clone(), outcomes)).await
+}
+
+impl AcknowledgementBatch {
+    /// The number of offsets that are not just renewed.
+    pub(super) fn decided(&self) -> u64 {
+        let each = if self.types.len() == 1 { self.last.abs_diff(self.first).saturating_add(1) } else { 1 };
+        each * self.types.iter().filter(|kind| **kind != RENEW).count() as u64
+    }
 }
 
 /// Converts the acknowledgements of one partition into ascending ranges.
@@ -172,7 +183,7 @@ async fn receive(call: &Call, request: &SessionRequest, turn: &Turn) -> Option<R
         partitions: turn.partitions.clone(),
         max_records: request.max_records,
         max_bytes: request.max_bytes,
-        wait: request.wait,
+        wait: turn.wait,
         lock: None,
         recipient: call.connection.recipient.clone(),
     };

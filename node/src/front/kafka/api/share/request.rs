@@ -4,7 +4,7 @@
 //! group, member, session epoch
 //! ShareFetch only: wait, minimum and maximum bytes, maximum records, batch size, acquire mode (2+)
 //! whether it renews (2+)
-//! topics: id; partitions: number; acknowledgements: first offset, last offset, one type or one for each offset
+//! topics: id; partitions: number; acknowledgements: first and last offset, one type or one for each offset
 //! ShareFetch only: forgotten topics: id, numbers
 //! ```
 

@@ -2,18 +2,23 @@
 //!
 //! A session belongs to the connection that opened it, and its end releases the member's locks. A new session
 //! of the member takes the locks over, so the end of the earlier connection leaves them alone (KAFKA-19950).
+//!
+//! Clients fetch ahead, and send one request at a time. So a waiting fetch holds back acknowledgements, and
+//! with them the next record of a key. While some are due, it waits only half the time since the delivery.
 
-use super::request::SessionRequest;
+use super::request::{AcknowledgementBatch, SessionRequest};
 use super::{Status, status};
 use crate::front::kafka::late::ConnectionNumber;
-use crate::share::Shares;
+use crate::share::{Acquired, Shares};
 use kafka_protocol::error::ResponseError::{
     InvalidRequest, InvalidShareSessionEpoch, ShareSessionLimitReached, ShareSessionNotFound,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use strandline_record::TopicPartition;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const OPEN_EPOCH: i32 = 0;
@@ -22,6 +27,8 @@ pub(super) const CLOSE_EPOCH: i32 = -1;
 const MAX_SESSIONS: usize = 2000;
 /// Maximum partitions of all sessions.
 const MAX_PARTITIONS: usize = 1_000_000;
+/// Lower limit of a wait that is shortened for acknowledgements.
+const SHORTEST_WAIT: Duration = Duration::from_millis(5);
 
 /// Group and member.
 type Key = (Arc<str>, Arc<str>);
@@ -35,6 +42,9 @@ struct Session {
     next_epoch: i32,
     partitions: BTreeSet<TopicPartition>,
     ended: CancellationToken,
+    /// Delivered records about which the client has not decided, whether or not their locks still hold.
+    undecided: u64,
+    delivered_at: Option<Instant>,
 }
 
 impl Drop for Session {
@@ -47,6 +57,8 @@ impl Drop for Session {
 pub(super) struct Turn {
     /// The partitions to fetch.
     pub partitions: Vec<TopicPartition>,
+    /// Longest wait for records.
+    pub wait: Duration,
     /// Cancelled when the session is closed or replaced.
     pub ended: CancellationToken,
 }
@@ -74,13 +86,15 @@ impl ShareSessions {
                 let why = format!("this node has {MAX_SESSIONS} share sessions; stop some consumers");
                 return Err(status(ShareSessionLimitReached, &why));
             }
-            let (partitions, ended) = Default::default();
-            sessions.insert(key.clone(), Session { connection, next_epoch: OPEN_EPOCH, partitions, ended });
+            let (partitions, ended, undecided, delivered_at) = Default::default();
+            let session =
+                Session { connection, next_epoch: OPEN_EPOCH, partitions, ended, undecided, delivered_at };
+            sessions.insert(key.clone(), session);
         }
         let Some(session) = sessions.get(&key) else {
             return Err(status(ShareSessionNotFound, "the member has no share session here; open one"));
         };
-        let mut turn = Turn { partitions: Vec::new(), ended: session.ended.clone() };
+        let mut turn = Turn { partitions: Vec::new(), wait: request.wait, ended: session.ended.clone() };
         if request.epoch == CLOSE_EPOCH {
             return Ok(turn);
         }
@@ -106,7 +120,20 @@ impl ShareSessions {
         if request.max_records > 0 {
             turn.partitions.extend(&session.partitions);
         }
+        let decided = request.partitions.values().flatten().map(AcknowledgementBatch::decided);
+        session.undecided = decided.fold(session.undecided, u64::saturating_sub);
+        if let Some(delivered_at) = session.delivered_at.filter(|_| session.undecided > 0) {
+            turn.wait = turn.wait.min(SHORTEST_WAIT.max(delivered_at.elapsed() / 2));
+        }
         Ok(turn)
+    }
+
+    /// Notes the records in the response to a request.
+    pub(super) fn delivered(&self, request: &SessionRequest, acquired: &[Acquired]) {
+        if let Some(session) = self.0.lock().get_mut(&(request.group.clone(), request.member.clone())) {
+            session.undecided += acquired.iter().map(|run| run.last.0.abs_diff(run.first.0) + 1).sum::<u64>();
+            session.delivered_at = Some(Instant::now());
+        }
     }
 
     /// Ends the session of `turn`, unless it has ended already.
