@@ -39,13 +39,15 @@ pub fn limit(request: Request<Body>, budget: &Budget) -> Request<Body> {
 fn limited(body: Body, largest: usize, budget: &Budget) -> Body {
     let receiver =
         Receiver { body, message: Message::default(), largest, held: budget.part(), waited: Duration::ZERO };
-    Body::new(StreamBody::new(stream::unfold(Some(receiver), async |receiver| {
+    let frames = stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
         match receiver.next().await? {
             Ok(frame) => Some((Ok(frame), Some(receiver))),
             Err(status) => Some((Err(status), None)),
         }
-    })))
+    });
+    // tonic polls the body whenever a handler asks for a message, also after its end.
+    Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
 }
 
 /// The message of which the last bytes have arrived.
