@@ -20,7 +20,7 @@ _REASONS: list[tuple[str, list[str], str]] = [
     ("quotas", ["a share of the processor's time", "a rate of changes", "connections of an address"],
      "these quotas do not exist"),
     ("topic configurations", ["an unknown operation"], "Kafka answers with an internal error"),
-    ("listed configurations", ["dedup.key", "dedup.window.ms", "flush"], "not in Kafka"),
+    ("listed configurations", ["dedup.key", "dedup.window.ms", "delivery.delay.max.ms", "flush"], "not in Kafka"),
     ("listed configurations", ["confluent.key.schema.validation", "confluent.key.subject.name.strategy",
                                "confluent.value.schema.validation", "confluent.value.subject.name.strategy"],
      "keys of the schema registry, which Apache Kafka lacks"),

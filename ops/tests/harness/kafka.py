@@ -40,6 +40,7 @@ TOOLS = {
     "consumer-groups": "ConsumerGroupCommand", "delete-records": "DeleteRecordsCommand", "dump-log": "DumpLogSegments",
     "get-offsets": "GetOffsetShell", "producer-perf-test": "ProducerPerformance", "storage": "StorageTool", "topics": "TopicCommand",
     "transactions": "TransactionsCommand", "verifiable-consumer": "VerifiableConsumer", "verifiable-producer": "VerifiableProducer",
+    "console-share-consumer": "ConsoleShareConsumer", "share-consumer-perf-test": "ShareConsumerPerformance", "share-groups": "ShareGroupCommand",
     "zookeeper-shell": "ZooKeeperMain",
 }
 JVM = ("java", "-XX:-UsePerfData", "-Djava.net.preferIPv4Stack=true", "-Dorg.slf4j.simpleLogger.showDateTime=true")

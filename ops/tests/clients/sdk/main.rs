@@ -8,6 +8,7 @@ mod member;
 mod produce;
 mod session;
 mod transactions;
+mod worker;
 
 use member::Member;
 use serde_json::{Value, json};
@@ -31,6 +32,9 @@ fn ok() -> Result {
 
 #[tokio::main]
 async fn main() -> Result<()> {
+    if let [_, _, topic, group, records_max] = &std::env::args().collect::<Vec<_>>()[..] {
+        return worker::run(&client()?, topic, group, records_max.parse()?).await;
+    }
     let mut driver = Driver {
         client: client()?,
         member: None,

@@ -57,7 +57,7 @@ class Program:
 
     def errors(self) -> Counter[str]:
         """The errors that it has reported and survived."""
-        return Counter(line[:100] for line in re.findall(r"^(?:aborts|starts again): .*", self.log.read_text(), re.MULTILINE))
+        return Counter(line[:100] for line in re.findall(r"^(?:aborts|continues|starts again): .*", self.log.read_text(), re.MULTILINE))
 
 
 @dataclass
