@@ -9,6 +9,7 @@ import { IngestPage } from "./pages/ingest";
 import { LinksPage } from "./pages/links";
 import { NodePage } from "./pages/node_config";
 import { Overview } from "./pages/overview";
+import { QueuesPage } from "./pages/queues";
 import { SchemasPage } from "./pages/schemas";
 import { TopicsPage } from "./pages/topics";
 import { TransactionsPage } from "./pages/transactions";
@@ -24,6 +25,7 @@ const PAGES: [string, string][] = [
   ["cluster", "Cluster"],
   ["topics", "Topics"],
   ["groups", "Groups"],
+  ["queues", "Queues"],
   ["schemas", "Schemas"],
   ["ingest", "Ingest"],
   ["links", "Links"],
@@ -100,7 +102,7 @@ function titleOf(page: string, { parts, parameters }: Route): string {
   const tab = parameters.get("tab") ?? "";
   const view = tab === "failed" ? "Dead letters" : capital(tab) || parameters.get("filter");
   const thing = page !== "cluster" ? parts[1] : parts[1] === "nodes" ? `Node ${parts[2]}` : capital(parts[1] ?? "");
-  return [view, thing, PAGES.find(([path]) => path === page)?.[1] ?? "Not found", "Strandline"].filter(Boolean).join(" · ");
+  return [view, page === "queues" && parts[2], thing, PAGES.find(([path]) => path === page)?.[1] ?? "Not found", "Strandline"].filter(Boolean).join(" · ");
 }
 
 function ClusterView({ live, route: { parts } }: { live: Live; route: Route }) {
@@ -175,6 +177,7 @@ export function App() {
           {OF_CLUSTER.includes(page) && isRefused && visible !== undefined && <NotAllowed />}
           {page === "topics" && <TopicsPage name={route.parts[1]} />}
           {page === "groups" && <GroupsPage name={route.parts[1]} />}
+          {page === "queues" && <QueuesPage topic={route.parts[1]} group={route.parts[2]} />}
           {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}
           {page === "ingest" && <IngestPage theme={theme} />}
         </Boundary>

@@ -122,7 +122,7 @@ export function Meter(props: { part: number; whole: number }) {
 
 export function groupTone(state: string): Tone {
   if (state === "Stable") return "good";
-  if (state === "View") return "info";
+  if (state === "View" || state === "Queue") return "info";
   if (state === "Empty" || state === "Dead") return "plain";
   return "warn";
 }

@@ -21,11 +21,12 @@ export function useVisiblePages(all: string[]): string[] | undefined {
   const useList = <T,>(path: string) => useLoad<T>(isLimited && ingests ? path : null, RELOAD_MS).data;
   const topics = useList<{ topics: unknown[] }>("/v1/topics")?.topics;
   const groups = useList<{ groups: unknown[] }>("/v1/groups")?.groups;
+  const queues = useList<{ queues: unknown[] }>("/v1/queues")?.queues;
   const subjects = useList<unknown[]>("/subjects?limit=1");
   if ([cluster, operator, tenant, editor].some((rights) => !rights.known)) return undefined;
   if (!isLimited) return all;
-  if (!ingests) return ["topics", "groups", "schemas"];
-  const lists = Object.entries({ topics, groups, schemas: subjects });
+  if (!ingests) return ["topics", "groups", "queues", "schemas"];
+  const lists = Object.entries({ topics, groups, queues, schemas: subjects });
   return ["ingest", ...lists.filter(([, list]) => (list?.length ?? 0) > 0).map(([page]) => page)];
 }
 

@@ -85,9 +85,9 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
         <Panel title="Cluster activity" aside={<a href={link("cluster")}>Cluster</a>}>
           <Events events={live.events.slice(0, 40)} />
         </Panel>
-        <Panel title="Longest queues" aside={<a href={link("topics")}>Topics</a>}>
+        <Panel title="Largest backlogs" aside={<a href={link("topics")}>Topics</a>}>
           {tick === null || tick.deepest.length === 0 ? (
-            <Empty title="No backlog">A queue is the distance between the end of a partition and its slowest reader.</Empty>
+            <Empty title="No backlog">A backlog is the distance between the end of a partition and its slowest reader.</Empty>
           ) : (
             <div className="scroll">
               <table>

@@ -46,7 +46,7 @@ export function Partitions(props: { topic?: string; state?: string | undefined; 
         { title: "In sync", cell: (row) => <InSync row={row} />, width: "minmax(5rem, 1fr)" },
         { title: "Epoch", cell: (row) => row.leaderEpoch, width: "3.6rem", number: true, extra: true },
         { title: "End", cell: (row) => count(row.highWatermark), width: "minmax(5rem, 1fr)", number: true, extra: true },
-        { title: "Queue", cell: (row) => (row.depth === null ? NONE : compact(row.depth)), width: "4.5rem", number: true },
+        { title: "Backlog", cell: (row) => (row.depth === null ? NONE : compact(row.depth)), width: "4.5rem", number: true },
       ]}
     />
   );

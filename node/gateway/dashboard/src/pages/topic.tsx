@@ -38,19 +38,20 @@ function Retention({ settings }: { settings: Setting[] | undefined }) {
   return <Stat label="Retention" value={ms < 0 ? "No time limit" : duration(ms)} note={notes.filter(Boolean).join(", ")} />;
 }
 
-function Readers({ usage }: { usage: Usage | undefined }) {
+function Readers({ topic, usage }: { topic: string; usage: Usage | undefined }) {
   if (usage === undefined) return <Empty title="Loading" />;
   const others = usage.groupsComplete ? undefined : "Groups that are not shown here may read it.";
   if (usage.groups.length === 0) return <Empty title={usage.groupsComplete ? "No group reads this topic" : "No groups to show"}>{others}</Empty>;
+  const address = ({ group, state }: Usage["groups"][number]) => (state === "Queue" ? link("queues", topic, group) : link("groups", group));
   return (
     <>
       <RowsTable
         label="Groups"
         rows={usage.groups}
         rowKey={(row) => row.group}
-        open={(row) => go(link("groups", row.group))}
+        open={(row) => go(address(row))}
         columns={[
-          { title: "Group", sort: "group", cell: (row) => <a href={link("groups", row.group)} tabIndex={-1}>{row.group}</a>, width: "minmax(8rem, 2fr)" },
+          { title: "Group", sort: "group", cell: (row) => <a href={address(row)} tabIndex={-1}>{row.group}</a>, width: "minmax(8rem, 2fr)" },
           { title: "State", sort: "state", cell: (row) => <Badge tone={groupTone(row.state)}>{row.state}</Badge>, width: "minmax(5rem, 1fr)" },
           { title: "Lag", sort: "lag", cell: (row) => compact(row.lag), width: "5rem", number: true },
         ]}
@@ -140,7 +141,7 @@ export function Topic({ name }: { name: string }) {
             {tab === "records" && rights.may("read") && <Records topic={name} partitions={data?.partitions.length ?? 0} version={written} />}
             {tab === "records" && !rights.may("read") && <Empty title="You may not read this topic">{rights.refusal("read")}.</Empty>}
             {tab === "partitions" && (cluster.may("describe") ? <Partitions topic={name} open={open} /> : <OwnPartitions rows={data?.partitions ?? []} open={open} />)}
-            {tab === "groups" && <Readers usage={usage.data} />}
+            {tab === "groups" && <Readers topic={name} usage={usage.data} />}
             {tab === "settings" && settingRows !== undefined && <ConfigTable label="Settings" rows={settingRows} />}
             {tab === "settings" && !rights.may("describe-configs") && <Empty title="You may not see the settings">{rights.refusal("describe-configs")}.</Empty>}
           </Panel>

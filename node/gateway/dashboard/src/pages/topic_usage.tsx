@@ -53,7 +53,7 @@ export function readers(usage: Usage | undefined, consequence: string): ReactNod
   const others = usage?.groupsComplete === true ? "" : "Groups that are not shown here may read it.";
   const groups = usage?.groups ?? [];
   if (groups.length === 0) return others;
-  const detail = ({ state, lag }: Usage["groups"][number]) => [state === "Empty" ? "idle" : "active", ...(lag === null ? [] : [`${count(lag)} unread`])].join(", ");
+  const detail = ({ state, lag }: Usage["groups"][number]) => [state === "Empty" ? "idle" : state === "Queue" ? "queue" : "active", ...(lag === null ? [] : [`${count(lag)} unread`])].join(", ");
   return (
     <>
       {groups.length === 1 ? "1 group reads it" : `${count(groups.length)} groups read it`}:{" "}

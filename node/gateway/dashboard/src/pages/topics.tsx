@@ -79,7 +79,7 @@ function AllTopics({ search }: { search: string }) {
         { title: "Replicas", sort: "replicationFactor", cell: (topic) => topic.replicationFactor, width: "5rem", number: true, extra: true },
         { title: "Write rate", sort: "rate", cell: (topic) => rate(topic.rate), width: "5.5rem", number: true },
         { title: "Written", sort: "end", cell: (topic) => count(topic.end), width: "minmax(6rem, 1fr)", number: true, extra: true },
-        { title: "Queue", sort: "depth", cell: (topic) => compact(topic.depth), width: "5rem", number: true, extra: true },
+        { title: "Backlog", sort: "depth", cell: (topic) => compact(topic.depth), width: "5rem", number: true, extra: true },
         { title: "Status", sort: "health", cell: (topic) => <Health topic={topic} />, width: "minmax(9rem, 1fr)", extra: true },
       ]}
     />
