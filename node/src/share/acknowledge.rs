@@ -1,5 +1,6 @@
 //! Acknowledgements change a queue's memory at once, and are answered when a save with them is agreed.
 
+use super::fetch::LOCK_MS_MASK;
 use super::queue::Queue;
 use super::reader::Reader;
 use super::saves::SAVE_TIMEOUT;
@@ -64,8 +65,8 @@ impl Shares {
                 Acknowledgements::ByReceipt(receipts) => {
                     let checked = timeout_at(deadline, check(&queue, &receipts)).await;
                     let checked = checked.unwrap_or(Err(ServeError::OffsetNotAvailable))?;
-                    let lock_ms = self.common.context.image().share_settings(group).lock_ms;
                     let results = receipts.iter().zip(checked).map(|((receipt, outcome), checked)| {
+                        let lock_ms = receipt.serial & LOCK_MS_MASK;
                         let apply =
                             |()| queue.change(|core, now| core.acknowledge(receipt, outcome, lock_ms, now));
                         checked.and_then(apply).map_err(|why| refusal(&queue, receipt.offset, why))

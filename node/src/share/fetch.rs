@@ -20,6 +20,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const FURTHER_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Responses up to this size may use the memory that is kept for readers at the log end.
 const SMALL_BYTES: usize = 64 << 10;
+/// The bits of a serial that have the lock's duration, so that a later leader renews it by as much.
+pub(super) const LOCK_MS_MASK: u64 = (1 << 26) - 1;
 
 struct Fetch<'a> {
     request: &'a Receive,
@@ -39,11 +41,12 @@ impl Shares {
         Box::pin(async move {
             let context = &self.common.context;
             let deadline = context.clock.shared_deadline(request.wait);
-            let serial = context.random_u64();
+            let (random, duration_ms) = (context.random_u64(), lock.as_millis() as u64);
+            let serial = (random & !LOCK_MS_MASK) | duration_ms;
             let mut fetch = Fetch {
                 request,
                 ticket: self.tickets.fetch_add(1, Ordering::Relaxed),
-                lock: Lock { member: request.member.clone(), serial, duration_ms: lock.as_millis() as u64 },
+                lock: Lock { member: request.member.clone(), serial, duration_ms },
                 queues: Vec::new(),
                 deliveries: Vec::new(),
                 records_left: request.max_records,
@@ -52,7 +55,7 @@ impl Shares {
             let mut errors = self.begin(&request.group, &request.partitions).await;
             // Partitions take turns at being first (KAFKA-17951).
             let (later, sooner) =
-                request.partitions.split_at(serial as usize % request.partitions.len().max(1));
+                request.partitions.split_at(random as usize % request.partitions.len().max(1));
             for &tp in sooner.iter().chain(later) {
                 match self.open(&request.group, tp) {
                     Ok(queue) => fetch.queues.push(queue),

@@ -16,6 +16,8 @@ const RECORD_BYTES: usize = 1 << 10;
 const READ_BYTES: Range<usize> = 16 << 10..512 << 10;
 /// Bytes after which [`Reader::fill`] lets others have their turn.
 const TURN_BYTES: usize = 2 << 20;
+/// Time after which a delivery takes no further batch. Each of its records may need a read of its own.
+const PREPARE_TIME: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// The right to read for a queue and to move its cursors. Fetches get it in the order of their arrival.
 pub(super) struct Reader<'a> {
@@ -87,6 +89,10 @@ impl<'a> Reader<'a> {
             return Ok(false);
         }
         let (due, next) = queue.change(|core, now| (core.admit_due(most, now), core.unadmitted()));
+        if due > 0 {
+            // If this turn ends before it has read their keys, the task must do so.
+            queue.wake();
+        }
         let Some(next) = next else { return Ok(due > 0) };
         let ahead =
             most.saturating_mul(RECORD_BYTES).max(self.read_bytes).clamp(READ_BYTES.start, READ_BYTES.end);
@@ -135,8 +141,10 @@ impl<'a> Reader<'a> {
         max_bytes: usize,
         is_first: bool,
     ) -> Result<Prepared, ServeError> {
-        let mut prepared = Prepared::default();
-        while let Some(&first) = offsets.first() {
+        let (mut prepared, began) = (Prepared::default(), tokio::time::Instant::now());
+        while let Some(&first) = offsets.first()
+            && (prepared.bytes == 0 || began.elapsed() < PREPARE_TIME)
+        {
             let mut batch =
                 self.batch(first, (offsets.len() * RECORD_BYTES).min(READ_BYTES.start), false).await?;
             let within;
