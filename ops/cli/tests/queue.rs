@@ -94,6 +94,42 @@ fn redrive_sends_each_letter_once_and_keeps_those_that_it_cannot_send() {
 }
 
 #[test]
+fn mistaken_names_and_unfit_dead_letter_topics_are_reported() {
+    let single = Single::start(&[]);
+    let cli = &single.cli;
+    let refuses = |line: &str, code, text: &str| cli.refuses(&words(line), "", code, &[text]);
+    refuses("queue create dlq.g g", 2, "its own dead letters");
+    cli.ok(&words("queue create mail g --partitions 1"));
+    refuses("queue receive dlq.g g", 3, "does not read topic dlq.g");
+    refuses("queue alter h --unset share.ordering", 3, "strandline queue list");
+
+    cli.ok(&words("topic alter dlq.g --config dedup.key=key"));
+    refuses("queue create other g", 6, "dedup.key is key");
+    cli.produce_ok(&["mail"], "a\n");
+    receive(cli, "g", 1, "reject");
+    wait_for("the problem", || cli.ok(&words("queue describe g")).contains("dead letters wait"));
+    let redriven = cli.run(&words("queue redrive g"));
+    assert_eq!(redriven.status.code(), Some(8), "{redriven:?}");
+
+    cli.ok(&words("queue alter g --unset errors.deadletterqueue.topic.name"));
+    assert_says(&cli.ok(&words("queue create mail g --if-not-exists")), &["only counted"]);
+}
+
+#[test]
+fn letters_outlast_the_defaults_of_nodes_and_a_compressed_record_is_sent_again() {
+    let single = Single::start(&words("--message-max-bytes 100000 --log-retention-bytes 100000000"));
+    let cli = &single.cli;
+    cli.ok(&words("queue create mail g --partitions 1"));
+    assert_says(&cli.ok(&words("topic list")), &["max.message.bytes=104096", "retention.bytes=-1"]);
+    let large = "x".repeat(200_000) + "\n";
+    cli.produce_ok(&words("mail --compression gzip"), &large);
+    cli.ok(&words("queue receive mail g --then reject --wait 60s --format %o"));
+    wait_for("the letter", || total(cli, "g")["dead"] == 0);
+    assert_eq!(cli.json(&words("queue redrive g"))["sent"], 1);
+    assert!(receive(cli, "g", 1, "accept") == format!(":{large}"), "the record has changed");
+}
+
+#[test]
 fn administration_needs_the_rights_of_kafka_and_changes_are_audited() {
     let cluster = Secured::start();
     cluster.add_user("alice", "x");

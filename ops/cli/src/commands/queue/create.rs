@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 /// The key with which a topic takes dead letters.
 const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
+/// The only `dedup.key` that such a topic may have.
+const BY_ID: &str = "header:__dlq.errors.id";
 /// Room for a letter's own headers.
 const LETTER_HEADER_BYTES: u64 = 4096;
 /// The largest value of `max.message.bytes`.
@@ -21,7 +23,7 @@ const MESSAGE_BYTES_MAX: u64 = 60 << 20;
 ///
 /// A missing topic is created. A new group begins with the oldest record, skips aborted transactions, and
 /// waits 1 s before a second delivery, doubled for each further one. Its dead records are copied to the topic
-/// dlq.GROUP, which keeps them without a time limit. A group that reads other topics keeps its settings.
+/// dlq.GROUP, which keeps them without a limit. A group that reads other topics keeps its settings.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -68,8 +70,11 @@ pub async fn run(
         Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
         described => described?.partitions,
     };
+    let own = own_settings(&admin, group).await?;
     if read.iter().any(|it| *it.partition.topic == **topic) {
-        let message = format!("group {group} reads topic {topic} already");
+        // A worker that was faster has created the group without a dead-letter topic.
+        let message =
+            format!("group {group} reads topic {topic} already; {}", fate(own.get(DEAD_LETTER_TOPIC)));
         if args.if_not_exists {
             return out.show(&json!({ "topic": topic, "group": group, "created": false }), || message);
         }
@@ -85,7 +90,7 @@ pub async fn run(
             (DEAD_LETTER_TOPIC, &format!("dlq.{group}")),
         ]);
     }
-    settings.extend(own_settings(&admin, group).await?.into_iter().chain(args.configs.clone()));
+    settings.extend(own.into_iter().chain(args.configs.clone()));
     let letters = settings.get(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()).cloned();
 
     let missing = missing_topics(&admin, &args, letters.as_deref()).await?;
@@ -96,8 +101,15 @@ pub async fn run(
     if own_settings(&admin, group).await? != settings {
         admin.alter_group_configs(group, settings, Vec::new()).await?;
     }
-    for new in missing.values() {
+    if let Some(new) = missing.get(topic.as_str()) {
         admin.create_topic(new.clone()).await?;
+    }
+    if let Some(new) = letters.as_deref().and_then(|name| missing.get(name)) {
+        // Only a topic that exists shows the nodes' default.
+        let limit = admin.topic_configs(topic).await?.into_iter().find(|it| it.name == "max.message.bytes");
+        let limit = limit.and_then(|it| it.value.parse().ok()).unwrap_or(MESSAGE_BYTES_MAX);
+        let max_bytes = (limit + LETTER_HEADER_BYTES).min(MESSAGE_BYTES_MAX);
+        admin.create_topic(new.clone().config("max.message.bytes", max_bytes.to_string())).await?;
     }
     begin(client, topic, group, timeout).await?;
 
@@ -107,10 +119,17 @@ pub async fn run(
     });
     out.show(&document, || {
         let mut lines: Vec<String> = made.iter().map(|name| format!("created topic {name}")).collect();
-        let dead = letters.as_ref().map_or("are only counted".to_owned(), |name| format!("go to {name}"));
-        lines.push(format!("group {group} reads topic {topic}; dead records {dead}"));
+        lines.push(format!("group {group} reads topic {topic}; {}", fate(letters.as_ref())));
         lines.join("\n")
     })
+}
+
+/// Says what becomes of the dead records of a group with this dead-letter topic.
+fn fate(letters: Option<&String>) -> String {
+    match letters.filter(|name| !name.is_empty()) {
+        Some(name) => format!("dead records go to {name}"),
+        None => "dead records are only counted".to_owned(),
+    }
 }
 
 /// Returns the topics to create, by name. Fails if one that exists does not fit.
@@ -141,25 +160,41 @@ async fn missing_topics<'a>(
         return Err(Failure::new(Exit::Refused, message).hint(hint));
     }
     let Some(name) = letters else { return Ok(missing) };
+    if name == topic {
+        let hint = format!("add --config {DEAD_LETTER_TOPIC}= for none");
+        return Err(Failure::usage(format_args!("topic {topic} cannot take its own dead letters")).hint(hint));
+    }
     match topic_configs(admin, name).await? {
         None => {
-            let max_bytes = number("max.message.bytes").unwrap_or(1 << 20) + LETTER_HEADER_BYTES;
             let topic = new(name)
                 .config(DEAD_LETTERS_ENABLE, "true")
-                .config("dedup.key", "header:__dlq.errors.id")
+                .config("dedup.key", BY_ID)
                 .config("retention.ms", "-1")
-                .config("max.message.bytes", max_bytes.min(MESSAGE_BYTES_MAX).to_string());
+                .config("retention.bytes", "-1");
             missing.insert(name, topic);
         }
-        Some(configs) if configs.get(DEAD_LETTERS_ENABLE).is_some_and(|value| value == "true") => {}
-        Some(_) => {
-            let message = format!("topic {name} exists and takes no dead letters");
-            let hint =
-                format!("set {DEAD_LETTERS_ENABLE}=true on it, or add --config {DEAD_LETTER_TOPIC}=dlq.NAME");
+        Some(configs) => check_takes_letters(name, &configs)?,
+    }
+    Ok(missing)
+}
+
+/// Refuses a topic to which the leaders would write no dead letters.
+fn check_takes_letters(name: &str, configs: &BTreeMap<String, String>) -> Result<(), Failure> {
+    let needed = [
+        (DEAD_LETTERS_ENABLE, "true"),
+        (DELIVERY_DELAY_MAX_MS, "0"),
+        ("cleanup.policy", "delete"),
+        ("dedup.key", BY_ID),
+    ];
+    for (key, wanted) in needed {
+        if let Some(value) = configs.get(key).filter(|value| ![wanted, "none"].contains(&value.as_str())) {
+            let message =
+                format!("topic {name} exists and takes no dead letters: {key} is {value}, not {wanted}");
+            let hint = format!("alter it, or add --config {DEAD_LETTER_TOPIC}=dlq.NAME");
             return Err(Failure::new(Exit::Refused, message).hint(hint));
         }
     }
-    Ok(missing)
+    Ok(())
 }
 
 /// Returns the configuration of a topic; `None` if it does not exist.

@@ -103,7 +103,7 @@ pub async fn run(command: QueueCommand, global: &Global, out: Output) -> Result<
         QueueCommand::Alter { group, configs, unset } => {
             each_key_once(&configs, &unset)?;
             // Settings outlast their group, and must stay removable.
-            if !configs.is_empty() {
+            if !configs.is_empty() || own_settings(&admin, &group).await?.is_empty() {
                 existing(&admin, &group).await?;
             }
             let set = BTreeMap::from_iter(configs);

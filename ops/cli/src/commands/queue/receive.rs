@@ -3,7 +3,7 @@
 use super::existing;
 use crate::cli::parse_time;
 use crate::commands::consume::writer::{Writer, standard_output};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::record_format::{self, RecordFormat};
 use std::time::Duration;
@@ -70,7 +70,14 @@ pub async fn run(args: ReceiveArgs, client: &Client, out: Output) -> Result<(), 
     };
     let (topic, group) = (&args.topic, &args.group);
     let mut writer = Writer::with_format(args.format.as_ref(), "%v", out, standard_output()?)?;
-    existing(&client.admin(), group).await?;
+    // A wrong topic would stay in the group, and all its records would count as unfinished.
+    let read = existing(&client.admin(), group).await?.partitions;
+    if !read.is_empty() && read.iter().all(|it| *it.partition.topic != **topic) {
+        let hint = "`strandline queue list` shows its topics; `strandline queue create TOPIC GROUP` adds one";
+        return Err(
+            Failure::new(Exit::NotFound, format!("group {group} does not read topic {topic}")).hint(hint)
+        );
+    }
     // Records that go back are held until the end, or this run would get them again. It then waits only for
     // the first ones, so that their locks do not expire.
     let is_final = matches!(args.then, Decision::Accept | Decision::Reject);

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::queue::{LockedRecord, Outcome, Receipt, ReceiveOptions};
 use strandline_client::{
-    Client, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation, OffsetSpec, Producer,
-    ReadOptions, Reason, Record, TopicDescription, TopicPartition, shell,
+    Client, Compression, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation, OffsetSpec,
+    Producer, ReadOptions, Reason, Record, TopicDescription, TopicPartition, shell,
 };
 
 /// The beginning of the names of a letter's own headers.
@@ -51,6 +51,8 @@ struct Redrive<'a> {
     args: &'a RedriveArgs,
     client: &'a Client,
     producer: Producer,
+    /// For records that fit their topic only when compressed. Every client can read gzip.
+    compressing: Producer,
     /// The dead-letter topic.
     topic: &'a str,
     /// The share group that remembers the letters that were sent.
@@ -102,10 +104,23 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
     let waiting = begin(client, topic, memory, timeout).await?;
     let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await?;
     let topics = admin.list_topics().await?;
-    let producer = client.producer().auto_create_topics(false).delivery_timeout(timeout).build()?;
+    let builder = || client.producer().auto_create_topics(false).delivery_timeout(timeout);
+    let (producer, compressing) = (builder().build()?, builder().compression(Compression::Gzip).build()?);
     let (sent, foreign, not_sent, held) = Default::default();
-    let mut redrive =
-        Redrive { args: &args, client, producer, topic, memory, ends, topics, sent, foreign, not_sent, held };
+    let mut redrive = Redrive {
+        args: &args,
+        client,
+        producer,
+        compressing,
+        topic,
+        memory,
+        ends,
+        topics,
+        sent,
+        foreign,
+        not_sent,
+        held,
+    };
 
     let ended = redrive.send_all().await;
     let Redrive { sent, foreign, not_sent, held, .. } = redrive;
@@ -133,7 +148,12 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
             format!("`strandline queue receive {topic} {}` takes one off the list", shell::operand(memory));
         return Err(Failure::new(Exit::Warning, message).hint(hint));
     }
-    Ok(())
+    // The command itself needs no right to describe the group.
+    let partitions = admin.describe_queue(group).await.map(|queue| queue.partitions).unwrap_or_default();
+    match partitions.into_iter().find_map(|it| it.status?.letters_problem) {
+        Some(why) => Err(Failure::new(Exit::Warning, format!("some dead records have no letter yet: {why}"))),
+        None => Ok(()),
+    }
 }
 
 impl Redrive<'_> {
@@ -229,6 +249,9 @@ impl Redrive<'_> {
             Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
                 self.producer.send(sending.record).await?.await?
             }
+            Err(error) if is_too_large(&error) && !error.may_have_happened() => {
+                self.compressing.send(sending.record).await?.await?
+            }
             delivery => delivery?,
         };
         // A match after the dead record has brought the work back already, perhaps in a run that was killed.
@@ -263,6 +286,10 @@ struct Sending {
     record: Record,
     /// Offset of the record that it repeats.
     dead_offset: i64,
+}
+
+fn is_too_large(error: &Error) -> bool {
+    *error.kind() == ErrorKind::RecordTooLarge || error.code() == Some(ErrorCode::RecordTooLarge)
 }
 
 /// Returns the partition and the offset of a letter's dead record.
