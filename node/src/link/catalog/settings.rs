@@ -6,8 +6,9 @@ use crate::error::ServeError;
 use crate::link::remote::Target;
 use std::collections::BTreeSet;
 use strandline_core::link::catalog::PlaceThere;
+use strandline_metadata::configs::DELIVERY_DELAY_MAX_MS;
 use strandline_metadata::links::{LinkKind, LinkedTopic};
-use strandline_metadata::{Command, Topic};
+use strandline_metadata::{Command, Rejection, Topic};
 
 pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
     let (round, compares) = (&walk.round, walk.task == Task::Compare);
@@ -65,6 +66,15 @@ pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
             .propose(Command::AlterLinkedConfigs { topic: topic.id, set, unset, seen: image.index })
             .await
         {
+            Err(ServeError::Rejected(Rejection::InvalidConfig { key, .. }))
+                if key == DELIVERY_DELAY_MAX_MS =>
+            {
+                outcome = outcome.and(Err(Failure::Lasting(format!(
+                    "topic '{0}' was copied without its {key}, so delayed records may run early; run \
+                     `strandline mirror start --again {0}`",
+                    topic.name
+                ))));
+            }
             Err(error @ ServeError::Rejected(_)) => outcome = outcome.and(Err(error.into())),
             altered => altered?,
         }

@@ -20,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::link::catalog::settings::SettingsThere;
 use strandline_kafka::requests::{text, topic_name};
+use strandline_metadata::TopicConfigs;
+use strandline_metadata::configs::DELIVERY_DELAY_MAX_MS;
 use strandline_metadata::links::LinkKind;
 use strandline_metadata::machine::{MAX_GROUPS, check_group_id};
 use strandline_metadata::share::{GroupConfigs, SharePosition};
@@ -86,7 +88,10 @@ async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Que
                 && let Ok(positions) = there.progress.entry(group).or_insert(Ok(Positions::new()))
             {
                 position.check().map_err(invalid)?;
-                positions.insert(tp, position);
+                positions.insert(
+                    tp,
+                    for_copy(position, exchange.image.topics.get(&tp.topic).map(|it| &it.configs)),
+                );
             }
         }
         after = page.continues_after;
@@ -95,6 +100,16 @@ async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Que
         }
     }
     Err(invalid("their list does not end".to_owned()).into())
+}
+
+/// Returns the progress for a copy with these settings. One that an older release has created has no delays,
+/// and would never return to the delayed records that the cursor has passed. They run early instead.
+fn for_copy(position: SharePosition, configs: Option<&TopicConfigs>) -> SharePosition {
+    let has_delays = configs.and_then(|all| all.get(DELIVERY_DELAY_MAX_MS)).is_some_and(|ms| &**ms != "0");
+    match position.cursor.delayed_from {
+        Some(from) if !has_delays => position.cut(from),
+        _ => position,
+    }
 }
 
 async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
@@ -182,4 +197,18 @@ pub async fn set_key(remote: &Remote, group: &str, key: &str, value: &str) -> Re
         IncrementalAlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])]);
     let answer = remote.call(Target::Any, 1..=1, &request).await?;
     answer.responses.iter().try_for_each(|one| RemoteError::check(one.error_code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_without_delays_continues_at_the_first_delayed_record() {
+        let mut position = SharePosition::at(Offset(0));
+        (position.cursor.next, position.cursor.delayed_from) = (Offset(9), Some(Offset(4)));
+        let with_delays = TopicConfigs::from([(DELIVERY_DELAY_MAX_MS.into(), "1000".into())]);
+        assert_eq!(for_copy(position.clone(), Some(&with_delays)), position);
+        assert_eq!(for_copy(position, Some(&TopicConfigs::new())).cursor.next, Offset(4));
+    }
 }
