@@ -183,7 +183,7 @@ test("a reset shows what is skipped or read again, and commits that", async () =
 
 test("a user without rights sees why, and gets no errors", async () => {
   const page = await session(await addUser("reader", "read topic orders", "describe topic prices", "describe group *", "create topic mine"));
-  assert.deepEqual(await links(page), ["Topics", "Groups", "Schemas"]);
+  assert.deepEqual(await links(page), ["Topics", "Groups", "Queues", "Schemas"]);
   const dialog = await open(page, "New topic");
   await field(dialog, "Name").fill("theirs");
   await says(dialog, "You need the permission create on topic theirs");
