@@ -13,6 +13,9 @@ use std::time::Duration;
 use strandline_client::queue::{Outcome, Receipt};
 use utoipa::ToSchema;
 
+/// Longest delay of a release. Leaders check it too, but only for their own part of a request.
+const MAX_DELAY_MS: u64 = 7 * 86_400_000;
+
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct AcknowledgeRequest {
@@ -92,6 +95,9 @@ pub(super) async fn acknowledge(
 
 impl Acknowledgement {
     fn parse(self) -> Result<(Receipt, Outcome), Problem> {
+        if let Some(delay_ms) = self.delay_ms.filter(|delay_ms| *delay_ms > MAX_DELAY_MS) {
+            return Err(Problem::invalid(format!("delayMs is {delay_ms}; use at most 7 days")));
+        }
         let outcome = match (self.outcome, self.delay_ms.map(Duration::from_millis), self.reason) {
             (OutcomeName::Accept, None, None) => Outcome::Accept,
             (OutcomeName::Renew, None, None) => Outcome::Renew,
