@@ -140,6 +140,10 @@ fn a_clock_that_is_not_confirmed_dates_no_backoff() {
     let mut leader = Leader::new(RULES, keyed(&[1]));
     leader.now = Now { wall_ms: 1 << 40, is_confirmed: false, ..leader.now };
     let receipt = leader.fetch(1)[0];
+    leader.answer(receipt, Outcome::Release { delay_ms: Some(100) }).unwrap();
+    leader.save();
+    leader.pass(101);
+    let receipt = leader.fetch(1)[0];
     leader.answer(receipt, Outcome::Release { delay_ms: Some(500) }).unwrap();
     leader.now = Now { wall_ms: 0, is_confirmed: true, ..leader.now };
     leader.pass(400);

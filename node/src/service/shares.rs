@@ -13,11 +13,14 @@ use std::time::Duration;
 use strandline_core::share::Outcome;
 use strandline_metadata::AclOperation::Read;
 use strandline_metadata::Command;
-use strandline_metadata::share::{MAX_REASON_BYTES, SHARE_GROUPS_SINCE, queue_defaults};
+use strandline_metadata::share::{
+    MAX_LOCK_MS, MAX_REASON_BYTES, MIN_LOCK_MS, SHARE_GROUPS_SINCE, queue_defaults,
+};
 use strandline_record::TopicPartition;
 
 /// The range of `share.record.lock.duration.ms`.
-const LOCKS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(12 * 3600);
+const LOCKS: RangeInclusive<Duration> =
+    Duration::from_millis(MIN_LOCK_MS)..=Duration::from_millis(MAX_LOCK_MS);
 /// Longest delay that a release may name: 7 days. The record holds a place in the open list meanwhile.
 const MAX_RELEASE_DELAY_MS: u64 = 7 * 86_400_000;
 const MAX_WAIT: Duration = Duration::from_secs(60);

@@ -87,8 +87,9 @@ impl Queue {
         progress: &ShareProgress,
     ) -> Result<Arc<Self>, ServeError> {
         let cursor = progress.cursor;
+        let is_copy = image.check_writable(partition.tp().topic).is_err();
         // A copy may still get the records that its progress describes.
-        let cut = if cursor.next_epoch.is_none() && image.check_writable(partition.tp().topic).is_err() {
+        let cut = if cursor.next_epoch.is_none() && is_copy {
             cursor.next
         } else {
             let last = cursor.next_epoch.unwrap_or(epoch).clamp(LeaderEpoch(0), epoch);
@@ -103,7 +104,7 @@ impl Queue {
         }
         let (rules, _) = rules(image, &group, &partition);
         let mut core = SharePartition::new(rules, progress.revision, cursor, &mut progress.open(), cut);
-        if cursor.next_epoch.is_none() {
+        if cursor.next_epoch.is_none() && !is_copy {
             core.request_save();
         }
         Ok(Arc::new_cyclic(|this| Queue {

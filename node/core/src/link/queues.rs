@@ -1,8 +1,9 @@
 //! Decides on which side of a link the progress and the settings of a share group count.
 //!
 //! Workers with receipts are no members, so no event moves a share group from one side to the other. Each
-//! partition is judged by its progress alone: a copy follows the other side, and progress that workers have made
-//! here gives way only to progress that is further. Either way records may come again, but none is skipped.
+//! partition is judged by its progress alone: a copy follows the other side, and progress that workers have
+//! made here gives way only to progress that is further. Either way records may come again, but none is
+//! skipped.
 
 use super::catalog::settings::SettingsThere;
 use super::groups::common_end;
@@ -67,8 +68,8 @@ fn is_further(one: &SharePosition, other: &SharePosition) -> bool {
         || one.cursor == other.cursor && open(one) < open(other)
 }
 
-/// Returns the settings that make a group behave as in Kafka, whose brokers may have other defaults. Keys that
-/// Kafka lacks keep their values.
+/// Returns the settings that make a group behave as in Kafka, whose brokers may have other defaults. Keys
+/// that Kafka lacks keep their values.
 pub fn settings_from_kafka(here: &GroupConfigs, there: &SettingsThere) -> GroupConfigs {
     let mut wanted = here.clone();
     for key in GROUP_CONFIGS.iter().filter(|key| key.is_kafka) {

@@ -167,7 +167,7 @@ impl SharePartition {
             }
             Outcome::Return | Outcome::Renew => {
                 // A late renewal may have taken it out of its backoff.
-                let has_time = self.entries[&offset].not_before_ms.is_some();
+                let has_time = self.entries[&offset].not_before_ms.is_some_and(|ms| ms > now.wall_ms);
                 self.set_stage(offset, if has_time { Stage::Waiting } else { Stage::Idle }, None);
             }
         }

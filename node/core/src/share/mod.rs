@@ -338,6 +338,10 @@ impl SharePartition {
         {
             self.back_off(offset, end_ms.saturating_sub(now.monotonic_ms), now);
         }
+        let ended = self.undated.iter().filter(|(_, end_ms)| **end_ms < now.monotonic_ms);
+        for offset in ended.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            self.set_stage(offset, Stage::Idle, None);
+        }
         while let Some(&(time_ms, offset)) = self.waiting.first()
             && now.is_confirmed
             && time_ms <= now.wall_ms
@@ -391,7 +395,7 @@ impl SharePartition {
 
     /// Counts the records below `end`. Visits every entry.
     pub fn status(&self, end: Offset, now: Now) -> QueueStatus {
-        let overdue = self.delayed.due_by(now.wall_ms);
+        let overdue = if now.is_confirmed { self.delayed.due_by(now.wall_ms) } else { 0 };
         let mut status = QueueStatus {
             available: (end.0 - self.cursor.next.0).max(0).unsigned_abs() + overdue,
             delayed: self.delayed.count() - overdue,

@@ -30,7 +30,7 @@ pub struct Now {
     pub monotonic_ms: u64,
     /// Milliseconds since 1970.
     pub wall_ms: i64,
-    /// Whether the cluster confirms `wall_ms`. Otherwise no backoff or delay ends.
+    /// Whether the cluster confirms `wall_ms`. Otherwise no saved time counts as past.
     pub is_confirmed: bool,
 }
 
