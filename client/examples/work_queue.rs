@@ -1,5 +1,5 @@
-//! Sends four mails through a work queue: one succeeds, one needs a retry, one is rejected, and one is for later.
-//! Any number of such workers can share the topic, whatever its number of partitions.
+//! Sends four mails through a work queue: one succeeds, one needs a retry, one is rejected, and one is for
+//! later. Any number of such workers can share the topic, whatever its number of partitions.
 //!
 //! Run it against `strandline dev` with `cargo run -p strandline-client --example work_queue`.
 

@@ -56,6 +56,8 @@ pub(crate) struct Inner {
     pub(crate) health: Health,
     /// Time of the next lookup of each topic that is used as a queue.
     pub(crate) queue_lookups: Mutex<BTreeMap<Arc<str>, Instant>>,
+    /// Moving average of the time that leaders take for a request for jobs that does not wait.
+    pub(crate) queue_round_trip: Mutex<Duration>,
 }
 
 /// Lets concurrent callers share a refresh.
@@ -85,6 +87,7 @@ impl Inner {
             commits: Arc::default(),
             health: Health::default(),
             queue_lookups: Mutex::default(),
+            queue_round_trip: Mutex::default(),
         }
     }
 

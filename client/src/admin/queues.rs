@@ -203,8 +203,8 @@ impl Admin {
         self.call_queues(what, Effect::Idempotent, QueuesClient::alter_group_configs, request).await.map(drop)
     }
 
-    /// Makes a share group begin again at these offsets, which [`reset_targets`](Self::reset_targets) can find.
-    /// Delivery counts and receipts of the partitions become void. A missing group is created.
+    /// Makes a share group begin again at these offsets, which [`reset_targets`](Self::reset_targets) can
+    /// find. Delivery counts and receipts of the partitions become void. A missing group is created.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY` if the group has members; `UNKNOWN_TOPIC_OR_PARTITION`.

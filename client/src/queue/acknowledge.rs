@@ -26,7 +26,7 @@ pub enum Outcome {
     Accept,
     /// The record comes again after the group's backoff. After its last delivery it is dead instead.
     Release,
-    /// Like [`Release`](Self::Release), with this delay in place of the backoff.
+    /// Like [`Release`](Self::Release), with this delay of at most 7 days in place of the backoff.
     ReleaseAfter(Duration),
     /// The record is dead. Its dead letter, if the group writes them, has the first 256 bytes of this reason.
     Reject(String),

@@ -62,7 +62,7 @@ impl Job {
         self.end(Outcome::Release).await
     }
 
-    /// Like [`release`](Self::release), with `delay` in place of the backoff.
+    /// Like [`release`](Self::release), with a `delay` of at most 7 days in place of the backoff.
     pub async fn release_after(self, delay: Duration) -> Result<()> {
         self.end(Outcome::ReleaseAfter(delay)).await
     }

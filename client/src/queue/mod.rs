@@ -1,10 +1,11 @@
 //! Work queues: many workers share the records of a topic, and each record is acknowledged by itself.
 //!
 //! [`Client::queue`] is for workers. [`Client::receive`] and [`Client::acknowledge`] keep no state, for
-//! programs that pass records on. Both use share groups, as Kafka's share consumers do. Backoff, order per key
-//! and dead letters are [settings of the group](crate::Admin::alter_group_configs).
+//! programs that pass records on. Both use share groups, as Kafka's share consumers do. Backoff, order per
+//! key and dead letters are [settings of the group](crate::Admin::alter_group_configs).
 //!
-//! A record is delivered at least once: it comes again if its lock expires or its partition gets a new leader.
+//! A record is delivered at least once: it comes again if its lock expires or its partition gets a new
+//! leader.
 
 mod acknowledge;
 mod job;
@@ -30,8 +31,8 @@ use std::fmt;
 use std::time::Duration;
 
 impl Client {
-    /// Opens `topic` as a work queue of the share group `group`. A new group begins with the oldest record and
-    /// skips aborted transactions, unless it has settings that say otherwise.
+    /// Opens `topic` as a work queue of the share group `group`. A new group begins with the oldest record
+    /// and skips aborted transactions, unless it has settings that say otherwise.
     ///
     /// # Errors
     /// * `UNKNOWN_TOPIC_OR_PARTITION`: the topic does not exist.
@@ -45,9 +46,9 @@ impl Client {
         }
     }
 
-    /// Locks some records of a [queue](Self::queue) and returns them, or none if none became available in time.
-    /// They come from one broker, so others may have more. Nothing renews the locks: pass the receipts to
-    /// [`acknowledge`](Self::acknowledge) before they expire.
+    /// Locks some records of a [queue](Self::queue) and returns them, or none if none became available in
+    /// time. They come from one broker, so others may have more. Nothing renews the locks: pass the receipts
+    /// to [`acknowledge`](Self::acknowledge) before they expire.
     ///
     /// If the future is dropped, the records that it has locked are given back.
     ///
@@ -65,9 +66,9 @@ impl Client {
         Receiver::new(Source::new(self, topic, group)).receive(options, Some(options.max_wait)).await
     }
 
-    /// Stores the outcomes of deliveries, and returns a result for each in the same order. Any client can use a
-    /// receipt. An accept or a renewal counts even after the lock has expired, unless another worker holds the
-    /// record. Accepting twice succeeds.
+    /// Stores the outcomes of deliveries, and returns a result for each in the same order. Any client can use
+    /// a receipt. An accept or a renewal counts even after the lock has expired, unless another worker holds
+    /// the record. Accepting twice succeeds.
     ///
     /// # Errors
     /// * [`Reason::StaleReceipt`]: the delivery has ended, or the group was reset.
@@ -117,13 +118,14 @@ impl Queue {
     ///
     /// # Errors
     /// Only those that a retry does not mend, such as a deleted topic or a missing permission. While brokers
-    /// are unreachable or a partition is full, it keeps trying and logs warnings.
+    /// are unreachable or a partition is full, it keeps trying and logs warnings. After
+    /// [`ErrorKind::Corrupt`](crate::ErrorKind::Corrupt), call it again: the records were released.
     pub async fn next(&mut self) -> Result<Option<Job>> {
         Ok(self.next_batch(1).await?.pop())
     }
 
-    /// Like [`next`](Self::next), and takes up to `max` jobs in one round trip. It waits only for the first one.
-    /// The result is empty after [`close`](Self::close).
+    /// Like [`next`](Self::next), and takes up to `max` jobs in one round trip. It waits only for the first
+    /// one. The result is empty after [`close`](Self::close).
     pub async fn next_batch(&mut self, max: usize) -> Result<Vec<Job>> {
         if max == 0 {
             return Err(Error::invalid("a batch of jobs needs a maximum of at least 1"));
@@ -181,7 +183,8 @@ impl ReceiveOptions {
         ReceiveOptions { max_wait: bounded(max_wait), ..self }
     }
 
-    /// Sets the duration of the locks, from 1 s to 12 h. Default: the group's `share.record.lock.duration.ms`.
+    /// Sets the duration of the locks, from 1 s to 12 h. Default: the group's
+    /// `share.record.lock.duration.ms`.
     pub fn lock(self, lock: Duration) -> Self {
         ReceiveOptions { lock: Some(lock), ..self }
     }

@@ -12,8 +12,8 @@ use std::str::FromStr;
 use strandline_record::crc32c;
 use strandline_wire::v1;
 
-/// First byte of a receipt. Topic id, checksum of the names, partition, the broker's receipt and a checksum of
-/// all that follow.
+/// First byte of a receipt. Topic id, checksum of the names, partition, the broker's receipt and a checksum
+/// of all that follow.
 const VERSION: u8 = 1;
 const TEXT_BYTES_MAX: usize = 256;
 

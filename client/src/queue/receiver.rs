@@ -1,8 +1,8 @@
 //! Decides which leaders to ask for records.
 //!
-//! While a queue has a backlog, its leaders are asked in turn and without a wait, so that a job costs one round
-//! trip and no surplus is locked. When all are empty, a request waits at each of them, and a new record arrives
-//! without a further round trip. The first response with records withdraws the other requests.
+//! While a queue has a backlog, its leaders are asked in turn and without a wait, so that a job costs one
+//! round trip and no surplus is locked. When all are empty, a request waits at each of them, and a new record
+//! arrives without a further round trip. The first response with records withdraws the other requests.
 
 use super::request::{Request, Response, Target};
 use super::source::Source;
@@ -23,10 +23,13 @@ use tokio::time::{Instant, sleep_until};
 const WAIT_MAX: Duration = Duration::from_secs(4);
 /// Time for which a leader without records misses its turns.
 const EMPTY_FOR: Duration = Duration::from_millis(100);
-/// Time after which the next leader is asked although the last one has not responded.
-const TURN_TIMEOUT: Duration = Duration::from_millis(200);
-/// Time after the end of a wait for which a silent leader delays an empty result.
-const GRACE: Duration = Duration::from_secs(1);
+/// Usual round trips after which the next leader is asked although the last one has not responded, and the
+/// bounds of that time. With a fixed time, an overloaded cluster would get every request at each leader.
+const TURN_ROUND_TRIPS: u32 = 4;
+const TURN_MIN: Duration = Duration::from_millis(200);
+const TURN_MAX: Duration = Duration::from_secs(3);
+/// Turns after the end of a wait for which a silent leader delays an empty result.
+const GRACE_TURNS: u32 = 5;
 
 /// The state that outlasts a call, so that cancelling one loses nothing. Brokers are identified by address.
 pub(super) struct Receiver {
@@ -89,7 +92,8 @@ impl Receiver {
             if let Some(end) = end.filter(|_| left.is_zero()) {
                 let is_complete =
                     self.requests.is_empty() && findings.answered.len() >= topic.partitions.len();
-                if is_complete || now >= end + GRACE && !findings.answered.is_empty() {
+                if is_complete || now >= end + self.patience() * GRACE_TURNS && !findings.answered.is_empty()
+                {
                     return findings.full.into_values().next().map_or(Ok(Vec::new()), Err);
                 }
                 if now >= end + self.source.inner.options.operation_timeout {
@@ -153,8 +157,9 @@ impl Receiver {
         findings: &Findings,
         now: Instant,
     ) -> Option<Instant> {
+        let patience = self.patience();
         let turns = self.requests.values().filter(|request| !request.waits);
-        if let Some(ends) = turns.map(|request| request.began + TURN_TIMEOUT).find(|ends| *ends > now) {
+        if let Some(ends) = turns.map(|request| request.began + patience).find(|ends| *ends > now) {
             return Some(ends);
         }
         self.empty.retain(|_, until| *until > now);
@@ -170,7 +175,7 @@ impl Receiver {
                     let request = Request::start(&self.source, address.clone(), target.clone(), at_once);
                     self.requests.insert(address.clone(), request);
                     self.turn = index + 1;
-                    return Some(now + TURN_TIMEOUT);
+                    return Some(now + patience);
                 }
             }
         }
@@ -179,6 +184,11 @@ impl Receiver {
             entry.or_insert_with(|| Request::start(&self.source, address, target, options));
         }
         None
+    }
+
+    /// Returns the longest time of a turn.
+    fn patience(&self) -> Duration {
+        (*self.source.inner.queue_round_trip.lock() * TURN_ROUND_TRIPS).clamp(TURN_MIN, TURN_MAX)
     }
 
     fn poll_responses(&mut self, context: &mut Context<'_>) -> Poll<(Arc<str>, Response)> {

@@ -3,7 +3,7 @@
 use super::source::{Source, stub};
 use super::{LockedRecord, Outcome, Receipt, ReceiveOptions};
 use crate::connection::Connection;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::read::damaged;
 use crate::types::{ConsumerRecord, DECODE_LIMITS, TopicId, TopicPartition, id_bytes, millis};
 use futures::future::Shared;
@@ -82,8 +82,13 @@ async fn run(
     let limit = options.max_wait + source.inner.options.request_timeout;
     let call = |connection| exchange(connection, request, withdrawn.clone()).boxed();
     let (mut response, mut unused) = (Response::default(), Vec::new());
+    let began = Instant::now();
     match source.inner.call_connection(&address, limit, call).await {
         Ok(received) => {
+            if options.max_wait.is_zero() {
+                let mut average = source.inner.queue_round_trip.lock();
+                *average = (*average * 3 + began.elapsed()) / 4;
+            }
             let lock = Duration::from_millis(received.lock_ms.into());
             for part in received.partitions {
                 let receipt = |wire: &v1::Receipt| Receipt::new(&source, topic_id, part.partition, *wire);
@@ -94,7 +99,11 @@ async fn run(
                         response.records.lock().extend(records);
                     }
                     Err(error) => {
-                        unused.extend(receipts);
+                        // Another worker may have a codec that this one lacks. A damaged record must use up
+                        // its deliveries, or it would stay first in its partition.
+                        let lacks_codec = *error.kind() == ErrorKind::Invalid;
+                        let outcome = if lacks_codec { Outcome::Return } else { Outcome::Release };
+                        unused.extend(receipts.into_iter().map(|receipt| (receipt, outcome.clone())));
                         response.errors.push((part.partition, error));
                     }
                 }
@@ -106,10 +115,12 @@ async fn run(
     if respond.send(response).is_ok() {
         let _ = timeout(HOLD, withdrawn).await;
     }
-    unused.extend(std::mem::take(&mut *records.lock()).into_iter().map(|locked| locked.receipt));
+    unused.extend(
+        std::mem::take(&mut *records.lock()).into_iter().map(|locked| (locked.receipt, Outcome::Return)),
+    );
     if !unused.is_empty() {
         // If this fails, the locks expire.
-        source.acknowledge(unused.into_iter().map(|receipt| (receipt, Outcome::Return)).collect()).await;
+        source.acknowledge(unused).await;
     }
 }
 
