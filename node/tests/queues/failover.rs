@@ -1,0 +1,191 @@
+//! Queues while leaders die, freeze and lose records.
+
+use super::*;
+use futures::future::join_all;
+use std::cell::RefCell;
+
+#[test]
+fn a_new_leader_knows_outcomes_counts_keys_and_times_and_takes_old_receipts() {
+    let mut bed = Bed::new(3, 1, &[DELAYS], &[ORDERED]);
+    block_on(async {
+        let start = wall_clock_ms();
+        bed.send(["accepted", "released", "held", "late"].map(|value| record(value).key(value))).await;
+        bed.send([record("successor").key("released"), record("delayed").deliver_at_ms(start + 9000)]).await;
+        let old = bed.receive(10, SECOND).await;
+        bed.acknowledge(&old[0], Outcome::Accept).await.unwrap();
+        bed.acknowledge(&old[1], Outcome::ReleaseAfter(7 * SECOND)).await.unwrap();
+        bed.kill_leader().await;
+        bed.acknowledge_all(&[old[0].clone(), old[3].clone()], Outcome::Accept).await;
+        for (expected, deliveries, from) in
+            [("held", 1, 0), ("released", 2, 7000), ("successor", 1, 7000), ("delayed", 1, 9000)]
+        {
+            let records = bed.receive(10, 10 * SECOND).await;
+            assert_eq!((values(&records), records[0].deliveries), (vec![expected], deliveries));
+            let at = wall_clock_ms() - start;
+            assert!((from..from + 1000).contains(&at), "{expected} at {at}");
+            bed.acknowledge_all(&records, Outcome::Accept).await;
+        }
+        assert_eq!(bed.describe().await.start_offset, 6);
+    });
+}
+
+#[test]
+fn a_new_leader_accepts_a_record_that_no_save_has_mentioned() {
+    let mut bed = Bed::new(3, 1, &[], &[]);
+    block_on(async {
+        bed.send(["a", "b", "c"].map(record)).await;
+        let old = bed.receive(3, SECOND).await;
+        bed.kill_leader().await;
+        bed.acknowledge(&old[1], Outcome::Accept).await.unwrap();
+        assert_eq!(values(&bed.drain().await), ["a", "c"]);
+    });
+}
+
+#[test]
+fn a_waiting_worker_has_a_job_within_a_second_of_the_death_of_the_leader() {
+    for victim in 0..3 {
+        let mut bed = Bed::new(3, 3, &[], &[]);
+        block_on(async {
+            bed.send((0..3).map(|n| record(n).partition(n))).await;
+            let _held = [bed.one().await, bed.one().await, bed.one().await];
+            let mut queue = bed.queue().await;
+            assert!(timeout(SECOND, queue.next()).await.is_err());
+            bed.nodes[victim].kill();
+            let died = Instant::now();
+            next(&mut queue).await.accept().await.unwrap();
+            assert!(died.elapsed() < SECOND, "node {victim}: {:?}", died.elapsed());
+        });
+    }
+}
+
+#[test]
+fn waits_and_acknowledgements_leave_a_frozen_leader_within_a_second_of_the_election() {
+    use strandline_wire::v1::MetadataRequest;
+    for seed in 0..4 {
+        let bed = Bed::on(cluster(3, seed), 1, &[], &[]);
+        block_on(async {
+            bed.send(["held", "accepted"].map(record)).await;
+            let (old, leader) = (bed.receive(2, SECOND).await, bed.leader().await);
+            let mut queue = builder(&bed.nodes).seed(seed).build().unwrap().queue("t", "g").await.unwrap();
+            let mut witness = client(&bed.nodes[(leader + 1) % 3], 3).await;
+            bed.nodes[leader].hang(60 * SECOND);
+            let election = async {
+                loop {
+                    let request = MetadataRequest { all_topics: true, ..Default::default() };
+                    let topics = witness.metadata(request).await.unwrap().into_inner().topics;
+                    if topics[0].partitions[0].leader != Some(leader as u64 + 1) {
+                        return Instant::now();
+                    }
+                    sleep(20 * MS).await;
+                }
+            };
+            let (elected, job, accepted) =
+                tokio::join!(election, next(&mut queue), bed.acknowledge(&old[1], Outcome::Accept));
+            accepted.unwrap();
+            assert_eq!(value(job.record()), "held");
+            assert!(elected.elapsed() < SECOND, "seed {seed}: {:?}", elected.elapsed());
+        });
+    }
+}
+
+#[test]
+fn a_frozen_leader_does_not_hold_up_the_jobs_of_the_others() {
+    let bed = Bed::new(3, 3, &[], &[]);
+    block_on(async {
+        bed.send((0..90).map(|n| record(n).partition(n % 3))).await;
+        let (mut queue, mut jobs) = (bed.queue().await, Vec::new());
+        sleep(SECOND).await;
+        bed.nodes[bed.leader().await].hang(60 * SECOND);
+        let began = Instant::now();
+        for _ in 0..60 {
+            jobs.push(next(&mut queue).await);
+        }
+        assert!(began.elapsed() < 400 * MS, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn without_a_majority_an_accept_is_in_doubt_and_without_a_node_a_queue_does_not_look_empty() {
+    let mut bed = Bed::new(3, 1, &[], &[]);
+    let leader = block_on(bed.leader());
+    bed.client = builder(&bed.nodes).operation_timeout(7 * SECOND).build().unwrap();
+    let old = block_on(async {
+        bed.send(["accepted", "in doubt", "held"].map(record)).await;
+        let old = bed.receive(3, SECOND).await;
+        bed.acknowledge(&old[0], Outcome::Accept).await.unwrap();
+        (1..3).for_each(|n| bed.nodes[(leader + n) % 3].power_loss());
+        for _ in 0..2 {
+            let error = bed.acknowledge(&old[1], Outcome::Accept).await.unwrap_err();
+            assert!(error.may_have_happened() && error.is_retriable(), "{error:?}");
+        }
+        bed.nodes[leader].power_loss();
+        assert!(bed.client.receive("t", "g", ReceiveOptions::default()).await.unwrap_err().is_retriable());
+        old
+    });
+    bed.nodes.iter_mut().for_each(Node::start);
+    block_on(async {
+        bed.acknowledge(&old[1], Outcome::Accept).await.unwrap();
+        assert_eq!(values(&bed.drain().await), ["held"]);
+    });
+}
+
+#[test]
+fn keys_keep_their_order_while_workers_fail_and_leaders_move() {
+    let bed = Bed::new(3, 3, &[], &[ORDERED, ("share.retry.backoff.ms", "20")]);
+    block_on(async {
+        bed.send((0..400).map(|n| record(n / 10).key((n % 10).to_string()))).await;
+        let seen = RefCell::new(BTreeMap::<_, Vec<u32>>::new());
+        let workers = join_all((0..8).map(async |_| {
+            let mut queue = bed.queue().await;
+            while let Ok(job) = timeout(2 * SECOND, queue.next()).await {
+                let job = job.unwrap().unwrap();
+                let number = value(job.record()).parse().unwrap();
+                seen.borrow_mut().entry(job.record().key.clone()).or_default().push(number);
+                sleep(10 * MS).await;
+                if (number % 5 != 0 || job.deliveries() > 1)
+                    && let Err(error) = job.accept().await
+                {
+                    assert_eq!(error.reason(), Some(Reason::StaleReceipt), "{error}");
+                }
+            }
+        }));
+        let moves = async {
+            for _ in 0..8 {
+                sleep(100 * MS).await;
+                let to = (bed.leader().await as u64 + 1) % 3 + 1;
+                bed.client.admin().move_leadership(&first_partition(), Some(to)).await.unwrap();
+            }
+        };
+        tokio::join!(workers, moves);
+        assert_eq!(seen.borrow().len(), 10);
+        for mut numbers in seen.take().into_values() {
+            numbers.dedup();
+            assert_eq!(numbers, Vec::from_iter(0..40));
+        }
+    });
+}
+
+#[test]
+fn after_an_unclean_election_new_records_are_delivered_at_the_offsets_of_lost_ones() {
+    let mut bed =
+        Bed::new(3, 1, &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")], &[]);
+    let (leader, admin) = (block_on(bed.leader()), bed.client.admin());
+    let follower = (leader + 1) % 3;
+    let lost = block_on(async {
+        admin.reassign(&first_partition(), vec![leader as u64 + 1, follower as u64 + 1]).await.unwrap();
+        bed.send([record("kept")]).await;
+        assert_eq!(values(&bed.drain().await), ["kept"]);
+        bed.nodes[follower].kill();
+        bed.send(["lost1", "lost2"].map(record)).await;
+        let lost = bed.receive(2, SECOND).await;
+        bed.acknowledge(&lost[0], Outcome::Accept).await.unwrap();
+        bed.nodes[leader].kill();
+        lost
+    });
+    bed.nodes[follower].start();
+    block_on(async {
+        bed.send(["new1", "new2", "new3"].map(record)).await;
+        refused(bed.acknowledge(&lost[1], Outcome::Accept).await, Reason::StaleReceipt, "unclean");
+        assert_eq!(values(&bed.drain().await), ["new1", "new2", "new3"]);
+    });
+}
