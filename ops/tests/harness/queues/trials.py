@@ -107,22 +107,24 @@ def torment(bed: Bed, queue: Queue) -> None:
 
 def move(queue: Queue, target: Cluster, transfer: Callable[[], object]) -> Jobs:
     """Continues in `target`. The queue then has a job in backoff, delayed jobs, finished ones behind these, and untouched ones."""
-    route, pause = f"queues/{queue.name}/{queue.name}", 40
+    route, pause = f"queues/{queue.name}/{queue.name}", 60
     queue.send([queue.job("ra")])
-    [held] = queue.post(f"{route}/receive?wait_ms=30000&lock_ms=60000")["events"]
-    not_before = time.time() + pause
-    queue.post(f"{route}/acknowledge", {"acknowledgements": [{"receipt": held["receipt"], "outcome": "release", "delayMs": pause * 1000}]})
-    queue.send([queue.job(delay=pause) for _ in range(30)])
+    [held] = queue.post(f"{route}/receive?wait_ms=30000&lock_ms=600000")["events"]
     # No dead letters: one that is on its way during the move may be written twice.
     feed = Repeater(queue.bed, lambda number: queue.send([queue.job(plan, 20, f"key-{number % 5}") for plan in ("a", "ra")]))
     queue.restart_workers()
     await_progress(queue.workers, feed)
+    not_before = time.time() + pause
+    queue.post(f"{route}/acknowledge", {"acknowledgements": [{"receipt": held["receipt"], "outcome": "release", "delayMs": pause * 1000}]})
+    queue.send([queue.job(delay=pause) for _ in range(30)])
+    wait("the workers to pass the delayed jobs", lambda: (queue.describe()["total"] or {}).get("delayed") == 30, pause, every=0.5)
     queue.kill_workers()
     feed.stop()
     queue.send(queue.mixed(200))
     transfer()
     queue.cluster = target
-    queue.bed.say(f"  moved with {queue.describe()['total']}")
+    total = wait("the leaders of the queue", lambda: queue.describe()["total"], PATIENCE, every=0.5)
+    queue.bed.say(f"  moved {not_before - time.time():.0f} s before the delays end, with {total}")
     queue.restart_workers()
     queue.send(queue.mixed(100))
     jobs = queue.finish()
@@ -139,7 +141,12 @@ def faults(bed: Bed) -> str:
     bed.say(f"  after the faults: {verdict(queue.finish())}")
 
     backup, restored = str(bed.directory / "backup"), bed.second_cluster()
-    jobs = move(queue, restored, lambda: (bed.cluster.cli("cluster", "backup", backup), restored.cli("cluster", "restore", backup)))
+
+    def restore() -> None:
+        bed.cluster.cli("cluster", "backup", backup)
+        bed.cluster.__exit__()
+        restored.cli("cluster", "restore", backup)
+    jobs = move(queue, restored, restore)
     bed.say(f"  after a restore: {verdict(jobs)}")
 
     copy = bed.stack.enter_context(Cluster(restored.binary, bed.directory / "mirror", bed.port(0)))
