@@ -176,10 +176,10 @@ impl ShareMembers {
             };
             sessions.heard_ms.retain(|id, _| group.members.contains_key(id));
             let timeout_ms = u64::from(image.share_settings(name).session_timeout_ms);
-            let is_silent =
+            let mut is_silent =
                 |id: &Arc<str>| *sessions.heard_ms.entry(id.clone()).or_insert(now_ms) + timeout_ms < now_ms;
             let silent: Changes =
-                group.members.keys().cloned().filter(is_silent).map(|id| (id, None)).collect();
+                group.members.keys().filter(|id| is_silent(id)).map(|id| (id.clone(), None)).collect();
             if !silent.is_empty()
                 && let Ok(changing) = sessions.changing.clone().try_lock_owned()
             {

@@ -78,7 +78,7 @@ impl Caller {
                 bytes += delivery.batches.len();
             }
         }
-        received.throttle = self.count(Traffic::Consumed, bytes);
+        self.count(Traffic::Consumed, bytes);
         received.partitions.extend(denied.into_iter().map(|(tp, error)| (tp, Err(error))));
         Ok(received)
     }

@@ -86,7 +86,7 @@ impl Shares {
                 }
             }
             results.extend(fetch.deliveries.drain(..).map(|(queue, it)| (queue.partition.tp(), Ok(it))));
-            Received { partitions: results, lock, throttle: Duration::ZERO, memory }
+            Received { partitions: results, lock, memory }
         })
     }
 }

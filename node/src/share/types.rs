@@ -36,8 +36,6 @@ pub struct Received {
     pub partitions: Vec<(TopicPartition, Result<Delivery, ServeError>)>,
     /// Duration of the locks.
     pub lock: Duration,
-    /// Time for which the client's quota throttles it. The bytes are counted already.
-    pub throttle: Duration,
     /// The memory of the batches, to be kept until they are written.
     pub memory: Reservation,
 }

@@ -69,7 +69,7 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
     }
     let deliveries = match received {
         None => Vec::new(),
-        Some(Ok(Received { partitions, lock, memory, .. })) => {
+        Some(Ok(Received { partitions, lock, memory })) => {
             (answer.lock, answer.memory) = (lock, Some(memory));
             partitions
         }
