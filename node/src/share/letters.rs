@@ -1,6 +1,6 @@
 //! The writing of dead letters (KIP-1191), to a leader on this node or on another one.
 //!
-//! The caller finishes a dead record only after [`write`] has succeeded, and repeats a call that has failed.
+//! The caller finishes a dead record only after [`write()`] has succeeded, and repeats a call that has failed.
 //! So a letter may be written twice, but with the same id, by which its topic's `dedup.key` can drop it.
 
 use super::status::named;
