@@ -110,6 +110,9 @@ pub enum ServeError {
     Damaged(Offset),
     #[error("the log could not be read or written: {0}")]
     Storage(String),
+    /// An object is unreachable, missing or damaged. The replica is intact, and a retry may succeed.
+    #[error("cannot read records from the bucket: {0}")]
+    Bucket(String),
     #[error("the partition's log cannot be opened; the node keeps trying: {0}")]
     NotOpened(String),
     #[error("this node is shutting down")]

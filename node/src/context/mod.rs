@@ -23,6 +23,7 @@ use crate::error::{Claim, Place, ServeError, Twin};
 use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
 use crate::registry::Registry;
+use crate::remote::Remote;
 use disk::NodeDisk;
 use identity::Identity;
 use log_ends::DurableLogEnds;
@@ -33,6 +34,8 @@ use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use strandline_bucket::Bucket;
+use strandline_metadata::tier::TIERS_SINCE;
 use strandline_metadata::{Image, MetadataVersion, TopicConfigs};
 use strandline_raft::{MembershipError, RaftHandle};
 use strandline_record::{BrokerEpoch, BrokerId};
@@ -62,6 +65,8 @@ pub struct Context {
     pub access: Arc<Access>,
     /// Threads, cache and counters of the schema registry, whose state is in the image.
     pub registry: Registry,
+    /// The bucket of tiered storage, and its cache.
+    pub remote: Remote,
     /// Rates that clients may not exceed.
     pub quotas: Quotas,
     /// Memory for records on their way to consumers. Replication does not use it.
@@ -112,7 +117,7 @@ impl Context {
     pub fn new(
         config: NodeConfig,
         env: Arc<dyn Env>,
-        store: Arc<Store>,
+        (store, bucket): (Arc<Store>, Option<Arc<dyn Bucket>>),
         raft: RaftHandle,
         peers: Peers,
         tls: NodeTls,
@@ -130,6 +135,7 @@ impl Context {
             id: config.node_id,
             topic_defaults: [config.topic_defaults(), TopicConfigs::new()],
             registry: Registry::new(&config, &env, &access, &metadata, &clock, &stopping),
+            remote: Remote::new(&config, bucket, env.tier_sizes(), &stopping),
             copying: CopyLimits::new(config.replica_copy_bytes_per_second),
             responses: strandline_limits::Budget::new(config.node_response_bytes()),
             disk: NodeDisk::new(&config, &store),
@@ -154,6 +160,11 @@ impl Context {
             log_ends: DurableLogEnds::default(),
             rng,
         })
+    }
+
+    /// Whether a new topic could be tiered, as far as this node knows.
+    pub fn can_tier(&self, image: &Image) -> bool {
+        image.metadata_version >= TIERS_SINCE && self.remote.bucket().is_ok()
     }
 
     /// Address at which other nodes reach this one.

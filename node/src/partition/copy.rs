@@ -22,6 +22,7 @@ pub struct CopyEnds {
     pub leader_epoch: LeaderEpoch,
     /// The topic's state in the image that this leader has applied; `None` if it belongs to no link there.
     pub link_state: Option<LinkState>,
+    /// First offset that can be read, here or in the bucket.
     pub log_start: Offset,
     pub log_end: Offset,
     /// The records below are acknowledged.
@@ -137,6 +138,7 @@ impl Partition {
         deferred: &mut DeferredActions,
     ) -> Result<CopyEnds, CopyError> {
         self.check_pulls(state, epoch)?;
+        self.check_room_for_backlog(state)?;
         let (records, bytes) = (batches.count(), batches.bytes().len());
         let appended = self.log.append_copy(batches, epoch, self.context.clock.wall_ms());
         self.log_grew(state, self.log.log_end(), deferred);
@@ -156,9 +158,10 @@ impl Partition {
         let mut state = self.state.lock();
         self.check_pulls(&mut state, epoch)?;
         let leading = self.leading(&mut state, None)?;
-        match there.min(leading.core.high_watermark()) {
-            to if to > leading.core.log_start() => Ok(self.move_log_start(&mut state, to)?),
-            _ => Ok(leading.core.log_start()),
+        let (to, local_start) = (there.min(leading.core.high_watermark()), leading.core.log_start());
+        match state.log_start(local_start) {
+            log_start if log_start < to => Ok(self.move_log_start(&mut state, to)?),
+            log_start => Ok(log_start),
         }
     }
 
@@ -239,12 +242,13 @@ impl Partition {
 
     fn ends_in(&self, state: &mut State, epoch: Option<LeaderEpoch>) -> Result<CopyEnds, ServeError> {
         let (link_state, is_compacted) = (state.link.state, state.settings.log.compaction.is_some());
+        // Retention tells the core only afterwards.
+        let log_start = state.log_start(self.log.log_start());
         let core = &self.leading(state, epoch)?.core;
         Ok(CopyEnds {
             leader_epoch: core.epoch(),
             link_state,
-            // Retention tells the core only afterwards.
-            log_start: self.log.log_start(),
+            log_start,
             log_end: core.log_end(),
             high_watermark: core.high_watermark(),
             stable_end: self.log.stable_end_cached(core.high_watermark()),

@@ -27,9 +27,10 @@ impl Partition {
     ) -> Result<Fetched, ServeError> {
         let following = self.following(request.leader_epoch)?;
         let Following { leader, epoch, high_watermark, .. } = following;
-        let log_start = self.log.log_start();
+        let log_start = self.clients_start();
         let ask_leader = || ServeError::NotLeader { leader: Some(leader), epoch };
-        if request.from < log_start {
+        // Only the leader reads the bucket.
+        if request.from < log_start.max(self.log.log_start()) {
             return Err(ask_leader());
         }
         if request.from > high_watermark {

@@ -20,8 +20,10 @@ pub enum ReplicaRole {
 pub struct PartitionOffsets {
     pub tp: TopicPartition,
     pub role: ReplicaRole,
-    /// First offset kept.
+    /// First offset that clients can read, here or in the bucket.
     pub log_start: Offset,
+    /// First offset on this replica's disk.
+    pub local_start: Offset,
     /// Next offset to be written.
     pub log_end: Offset,
     /// Records below are durable on this replica, as far as the topic's flush mode promises.
@@ -50,10 +52,13 @@ impl Partition {
                 Vec::new(),
             ),
         };
+        let local_start = self.log.log_start();
         PartitionOffsets {
             tp: self.tp,
             role,
-            log_start: self.log.log_start(),
+            // The agreed start may be ahead of a replica that lags.
+            log_start: state.log_start(local_start).min(high_watermark.max(local_start)),
+            local_start,
             log_end: self.log.log_end(),
             flushed_end: self.log.flushed_end(),
             high_watermark,
@@ -79,7 +84,7 @@ impl Partition {
         Some((agreed.leader_epoch, LogEnd { last_epoch, end }))
     }
 
-    /// Reads stored batches from `from` on, whether visible or not.
+    /// Reads local batches from `from` on, whether visible or not.
     pub fn read_own_log(&self, from: Offset, max_bytes: usize) -> Result<Bytes, ServeError> {
         let end = self.log.log_end();
         let from = from.max(self.log.log_start());

@@ -1,21 +1,20 @@
-//! Reads from the leader: records, offsets by time, leader epochs and idempotent producers.
+//! Reads from the leader: records and idempotent producers.
 
 use super::{FetchWaiter, Partition, PartitionOffsets, ServeError};
+use crate::remote::{LOAD_WAIT, Load, Miss};
 use bytes::Bytes;
 use std::sync::Arc;
-use strandline_core::partition::{Leader, ReadCheck};
+use strandline_core::partition::ReadCheck;
 use strandline_limits::{Position, Reservation};
 use strandline_record::{AbortedTransaction, BatchIter, Isolation, LeaderEpoch, Offset};
 use strandline_storage::{KnownProducer, PartitionLog, ReadBatches, ReadError};
+use tokio::time::{Instant, timeout_at};
 
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const MAX_TIMESTAMP: i64 = -3;
 /// Up to this size, batches from a file are copied out of the buffer of their read, which may be much larger.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// Batches, and the aborted transactions that may have some of them.
-type Found = (ReadBatches, Vec<AbortedTransaction>);
+pub(super) type Found = (ReadBatches, Vec<AbortedTransaction>);
 
 /// A consumer's read request.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +59,16 @@ pub struct Fetched {
     /// Set if the client's log diverges from this one: the largest epoch at or below the one that the client
     /// named, and the end offset of that epoch.
     pub diverging: Option<(Option<LeaderEpoch>, Offset)>,
+    pub tier: Tier,
+}
+
+/// The place from which a read got its batches.
+#[derive(Clone, Debug)]
+pub enum Tier {
+    Local,
+    Remote,
+    /// They are in the bucket, and the read has none.
+    Missed(Miss),
 }
 
 impl Fetched {
@@ -74,7 +83,18 @@ impl Fetched {
             log_start,
             leader_epoch,
             diverging: None,
+            tier: Tier::Local,
         }
+    }
+
+    /// Whether it has batches from the bucket. Waiting for new records would not add to them.
+    pub fn is_remote(&self) -> bool {
+        matches!(self.tier, Tier::Remote) && !self.batches.is_empty()
+    }
+
+    /// The load from the bucket after which the read should be repeated. The result has no batches then.
+    pub fn load(&self) -> Option<Load> {
+        if let Tier::Missed(Miss::Loading(load)) = &self.tier { Some(load.clone()) } else { None }
     }
 
     fn fill(&mut self, (read, mut aborted): Found) {
@@ -90,7 +110,8 @@ impl Partition {
         self.state.lock().waiters.add(waiter);
     }
 
-    /// Reads visible records, as far as the `memory` of their response allows.
+    /// Reads visible records, as far as the `memory` of their response allows. Does not wait for the bucket:
+    /// see [`Fetched::load`].
     pub async fn read(&self, request: &ReadRequest, memory: &Reservation) -> Result<Fetched, ServeError> {
         let fetched = self.read_as_leader(request, memory).await?;
         let current = fetched.leader_epoch;
@@ -121,11 +142,17 @@ impl Partition {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, request.leader_epoch)?;
             let core = &leading.core;
-            let fetched = Fetched {
-                diverging: self.divergence(core, request),
-                ..Fetched::empty(request.from, core.log_start(), core.high_watermark(), core.epoch())
+            let (local_start, end, log_end) = (core.log_start(), core.high_watermark(), core.log_end());
+            let (local, is_current, epoch) =
+                (core.read_check(request.from), core.offsets_available(), core.epoch());
+            let log_start = state.log_start(local_start);
+            let check = match request.from {
+                from if from < log_start => ReadCheck::OutOfRange { log_start, log_end },
+                from if from < local_start => ReadCheck::Ready { end },
+                _ => local,
             };
-            (core.read_check(request.from), core.offsets_available(), fetched)
+            let diverging = self.divergence(&state, log_start, request);
+            (check, is_current, Fetched { diverging, ..Fetched::empty(request.from, log_start, end, epoch) })
         };
         let visible_end = if let ReadCheck::Ready { end } = check { end } else { fetched.high_watermark };
         fetched.stable_end = self.stable_end_for(request.isolation, visible_end).await?;
@@ -137,8 +164,9 @@ impl Partition {
             ReadCheck::Ready { .. } if !is_current => return Err(ServeError::OffsetNotAvailable),
             ReadCheck::Ready { .. } | ReadCheck::AtEnd => return Ok(fetched),
             ReadCheck::NotAvailable => return Err(ServeError::OffsetNotAvailable),
-            ReadCheck::OutOfRange { log_start, .. } => {
-                return Err(ServeError::OffsetOutOfRange { log_start, end: fetched.high_watermark });
+            ReadCheck::OutOfRange { .. } => {
+                let Fetched { log_start, high_watermark, .. } = fetched;
+                return Err(ServeError::OffsetOutOfRange { log_start, end: high_watermark.max(log_start) });
             }
         }
         if request.max_bytes == 0 && !request.min_one_batch {
@@ -149,11 +177,15 @@ impl Partition {
         // grown again.
         let read = self.read_within(request, upto, &mut fetched, memory).await;
         self.still_leads(fetched.leader_epoch)?;
-        read.map(|()| fetched).map_err(|error| self.read_error(error))
+        read.map_err(|error| self.read_error(error))?;
+        match fetched.tier {
+            Tier::Missed(Miss::Failed(why)) => Err(ServeError::Bucket(why)),
+            _ => Ok(fetched),
+        }
     }
 
     /// Returns the stable end at a high watermark. Only a reader of committed records gets an error if the log cannot
-    /// tell it; others are told the log start.
+    /// tell it; others are told the local start.
     pub(super) async fn stable_end_for(
         &self,
         isolation: Isolation,
@@ -173,7 +205,7 @@ impl Partition {
         end.map_err(|error| self.read_error(error))
     }
 
-    /// Returns the stable end without waiting for the disk, or the log start if the transactions are not loaded.
+    /// Returns the stable end without waiting for the disk, or the local start if the transactions are not loaded.
     fn stable_end_in_memory(&self, high_watermark: Offset) -> Offset {
         self.log.stable_end_cached(high_watermark).unwrap_or_else(|| self.log.log_start().min(high_watermark))
     }
@@ -211,7 +243,8 @@ impl Partition {
                     if taken.is_none() {
                         break;
                     }
-                    let (mut read, aborted) = self.read_disk(&limited, upto).await?;
+                    let ((mut read, aborted), tier) = self.read_stored(limited, upto).await?;
+                    fetched.tier = tier;
                     if read.bytes.len() <= COPIED_BYTES_MAX {
                         read.bytes = Bytes::copy_from_slice(&read.bytes);
                     }
@@ -247,22 +280,33 @@ impl Partition {
         Ok(())
     }
 
-    /// Adds the batches below `upto` to `fetched`: from memory if possible, otherwise on a thread that may wait for the disk.
+    /// Adds the batches below `upto` to `fetched`: from memory if possible, otherwise from the disk or the
+    /// bucket. Fails if the bucket takes longer than [`LOAD_WAIT`]; its load continues for the next call.
     pub(super) async fn read_log(
         &self,
         request: &ReadRequest,
         upto: Offset,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
-        let found = match self.read_cache(request, upto)? {
-            Some(found) => found,
-            None => self.read_disk(request, upto).await?,
-        };
-        fetched.fill(found);
-        Ok(())
+        if let Some(found) = self.read_cache(request, upto)? {
+            fetched.fill(found);
+            return Ok(());
+        }
+        let deadline = Instant::now() + LOAD_WAIT;
+        loop {
+            let (found, tier) = self.read_stored(*request, upto).await?;
+            let Tier::Missed(miss) = tier else {
+                fetched.fill(found);
+                return Ok(());
+            };
+            match &miss {
+                Miss::Loading(load) if timeout_at(deadline, load.ended()).await.is_ok() => {}
+                _ => return Err(ReadError::Failed(ServeError::Bucket(miss.to_string()).to_string())),
+            }
+        }
     }
 
-    /// Returns `None` if the read needs a file.
+    /// Returns `None` if the read needs a file or the bucket.
     fn read_cache(&self, request: &ReadRequest, upto: Offset) -> Result<Option<Found>, ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
         let read = || {
@@ -272,13 +316,17 @@ impl Partition {
                 self.log.read_cached(from, max_bytes, min_one_batch, upto)
             }
         };
-        match isolation {
-            Isolation::Uncommitted => Ok(read()?.map(|read| (read, Vec::new()))),
+        let found = match isolation {
+            Isolation::Uncommitted => read().map(|read| Some((read?, Vec::new()))),
             Isolation::Committed => self.log.read_cached_with_aborted(read),
+        };
+        match found {
+            Err(ReadError::OutOfRange { .. }) if self.is_remote(from) => Ok(None),
+            found => found,
         }
     }
 
-    async fn read_disk(&self, request: &ReadRequest, upto: Offset) -> Result<Found, ReadError> {
+    pub(super) async fn read_disk(&self, request: &ReadRequest, upto: Offset) -> Result<Found, ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
         self.on_reader(move |log| {
             let read = || {
@@ -306,96 +354,19 @@ impl Partition {
         read.unwrap_or_else(|| Err(ReadError::Failed("the read was cancelled".to_owned())))
     }
 
+    /// Converts an error of the local log. Locks the state.
     pub(super) fn read_error(&self, error: ReadError) -> ServeError {
         match error {
-            ReadError::OutOfRange { log_start, log_end } => {
-                ServeError::OffsetOutOfRange { log_start, end: log_end }
-            }
+            ReadError::OutOfRange { log_start, log_end } => ServeError::OffsetOutOfRange {
+                log_start: self.state.lock().log_start(log_start),
+                end: log_end,
+            },
             ReadError::Damaged { from } => {
                 self.check_for_damage();
                 ServeError::Damaged(from)
             }
             error => ServeError::Storage(error.to_string()),
         }
-    }
-
-    /// Returns where the client's log diverges from this one, if the record before the requested offset
-    /// differs (KIP-320).
-    fn divergence(&self, core: &Leader, request: &ReadRequest) -> Option<(Option<LeaderEpoch>, Offset)> {
-        let last = request.last_fetched_epoch?;
-        match self.log.end_of_epoch(last) {
-            Some((epoch, end)) if epoch != last || end < request.from => Some((Some(epoch), end)),
-            Some(_) => None,
-            // All records of that epoch have been deleted, so the log start offset decides.
-            None if request.from <= core.log_start() => None,
-            None => Some((None, core.log_start())),
-        }
-    }
-
-    /// Finds the first visible record at or after a timestamp; `-1` stands for the latest, `-2` for the
-    /// earliest offset, `-3` for the record with the largest timestamp. Returns offset, timestamp and leader
-    /// epoch. For committed records the log ends at the stable end; the record that is found may be an aborted one
-    /// or a marker, as in Kafka.
-    pub async fn list_offset(
-        &self,
-        timestamp_ms: i64,
-        leader_epoch: Option<LeaderEpoch>,
-        isolation: Isolation,
-    ) -> Result<(Option<Offset>, i64, LeaderEpoch), ServeError> {
-        let (epoch, mut end) = {
-            let mut state = self.state.lock();
-            let leading = self.leading(&mut state, leader_epoch)?;
-            let (epoch, end) = (leading.core.epoch(), leading.core.high_watermark());
-            if timestamp_ms == EARLIEST {
-                return Ok((Some(leading.core.log_start()), -1, epoch));
-            }
-            if !leading.core.offsets_available() {
-                return Err(ServeError::OffsetNotAvailable);
-            }
-            (epoch, end)
-        };
-        if isolation == Isolation::Committed && self.log.has_transactions() {
-            end = self.stable_end_for(isolation, end).await?;
-            self.still_leads(epoch)?;
-        }
-        if timestamp_ms == LATEST {
-            return Ok((Some(end), -1, epoch));
-        }
-        let find = move |log: &Arc<PartitionLog>| match timestamp_ms {
-            MAX_TIMESTAMP => log.max_timestamp(),
-            _ => log.offset_for_timestamp(timestamp_ms),
-        };
-        let found = self.on_reader(find).await;
-        self.still_leads(epoch)?;
-        match found.map_err(|error| self.read_error(error))? {
-            Some((offset, at)) if offset < end => Ok((Some(offset), at, epoch)),
-            _ => Ok((None, -1, epoch)),
-        }
-    }
-
-    /// Returns the leader epoch of the record at an offset or, at the log end, of the last record.
-    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.log.epoch_at(offset)
-    }
-
-    /// Returns the largest leader epoch that is at most `asked`, and its end offset (KIP-320). An epoch
-    /// without records ends where it began. If all records of an epoch were deleted, only the start of the
-    /// next epoch is known; that is the answer, as in Kafka, because a client that has read the epoch ended
-    /// there.
-    pub fn end_of_epoch(
-        &self,
-        asked: LeaderEpoch,
-        leader_epoch: Option<LeaderEpoch>,
-    ) -> Result<Option<(LeaderEpoch, Offset)>, ServeError> {
-        let mut state = self.state.lock();
-        let leading = self.leading(&mut state, leader_epoch)?;
-        let current = leading.core.epoch();
-        Ok(match self.log.end_of_epoch(asked) {
-            _ if asked > current || asked < LeaderEpoch(0) => None,
-            _ if asked == current => Some((current, self.log.log_end())),
-            None => Some((asked, self.log.epoch_start_above(asked).unwrap_or_else(|| self.log.log_end()))),
-            found => found,
-        })
     }
 
     /// Lists the idempotent producers that wrote to this replica. As in Kafka, followers answer too.

@@ -47,7 +47,9 @@ impl Partition {
         let leading = self.leading(state, leader_epoch)?;
         leading.core.check_produce(Acks::All).map_err(refused)?;
         let epoch = leading.core.epoch();
-        let log_start = leading.core.log_start();
+        let local_start = leading.core.log_start();
+        let log_start = state.log_start(local_start);
+        self.check_room_for_backlog(state)?;
         let now_ms = self.context.clock.wall_ms();
         let appended = checked
             .and_then(|checked| self.log.append_backup(checked, epoch, now_ms))

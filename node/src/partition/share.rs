@@ -31,7 +31,7 @@ impl Partition {
         if isolation == Isolation::Committed {
             end = self.stable_end_for(isolation, end).await?;
         }
-        let start = self.log.log_start();
+        let start = self.clients_start();
         self.still_leads(epoch).map(|()| start..end.max(start))
     }
 
@@ -52,7 +52,7 @@ impl Partition {
             only_records: false,
             isolation,
         };
-        let mut fetched = Fetched::empty(offsets.start, self.log.log_start(), offsets.end, epoch);
+        let mut fetched = Fetched::empty(offsets.start, self.clients_start(), offsets.end, epoch);
         let read = self.read_log(&request, offsets.end, &mut fetched).await;
         self.still_leads(epoch)?;
         read.map(|()| fetched).map_err(|error| self.read_error(error))

@@ -9,7 +9,9 @@ use crate::error::ServeError;
 use crate::partition::{
     Acks, Enlistment, FetchWaiter, Partition, ProduceCall, ProduceScope, TransactionFlow,
 };
+use crate::remote::{LOAD_WAIT, Load};
 use bytes::Bytes;
+use futures::future::select_all;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::AclOperation::{self, IdempotentWrite, Write};
@@ -21,6 +23,8 @@ use tokio::time::Instant;
 const MAX_JOURNAL_PENDING: usize = 48 << 20;
 const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(60);
+/// Partitions of one request that are searched at the same time, if searches may wait for a bucket.
+const REMOTE_LOOKUPS_AT_ONCE: usize = 16;
 
 impl Service {
     /// Waits until the node has room for the `bytes` of a produce request, and reserves it until the permit is
@@ -32,6 +36,11 @@ impl Service {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         budget
+    }
+
+    /// Number of partitions of one request whose offsets are looked up at the same time.
+    pub fn lookups_at_once(&self) -> usize {
+        if self.context().image().tiers.logs.is_empty() { 1 } else { REMOTE_LOOKUPS_AT_ONCE }
     }
 
     /// Returns the time at which a produce request that starts now times out.
@@ -100,6 +109,11 @@ pub struct FetchWait<'a> {
     waiter: Arc<FetchWaiter>,
     deadline: Instant,
     timed_out: bool,
+    /// The loads from the bucket that the last read has missed.
+    loads: Vec<Load>,
+    /// The deadline of a response that is empty because of such loads.
+    load_deadline: Option<Instant>,
+    is_extended: bool,
 }
 
 impl<'a> FetchWait<'a> {
@@ -110,7 +124,15 @@ impl<'a> FetchWait<'a> {
     /// Begins the wait of a caller that registers `waiter` itself, in place of [`FetchWait::watch`].
     pub fn with_waiter(service: &'a Service, max_wait: Duration, waiter: Arc<FetchWaiter>) -> Self {
         let deadline = service.context().clock.shared_deadline(max_wait.min(MAX_FETCH_WAIT));
-        FetchWait { service, waiter, deadline, timed_out: false }
+        FetchWait {
+            service,
+            waiter,
+            deadline,
+            timed_out: false,
+            loads: Vec::new(),
+            load_deadline: None,
+            is_extended: false,
+        }
     }
 
     /// Watches the partitions. Call this before each read, so that records that arrive in between are not missed.
@@ -120,6 +142,17 @@ impl<'a> FetchWait<'a> {
                 partition.wake_on_change(&self.waiter);
             }
         }
+    }
+
+    /// Takes the loads that the last read has missed. Returns whether the response must wait for them, even
+    /// beyond its time, because it `is_empty`: a client may take an empty one for the end of the log.
+    pub fn missed(&mut self, loads: Vec<Load>, is_empty: bool) -> bool {
+        (self.is_extended, self.loads) = (is_empty && !loads.is_empty(), loads);
+        if self.is_extended && self.load_deadline.is_none() {
+            self.load_deadline = Some(self.deadline.max(Instant::now() + LOAD_WAIT));
+            self.timed_out = false;
+        }
+        self.is_extended
     }
 
     /// Whether the result of the last read must be sent as it is.
@@ -135,7 +168,13 @@ impl<'a> FetchWait<'a> {
     /// Waits for a change or the deadline. One last read may follow the deadline. Drop the records of the previous
     /// read first, because they hold memory that others may wait for.
     pub async fn changed(&mut self) {
-        self.timed_out = tokio::time::timeout_at(self.deadline, self.waiter.woken()).await.is_err();
+        let deadline = self.load_deadline.filter(|_| self.is_extended).unwrap_or(self.deadline);
+        let ends: Vec<_> = self.loads.iter().map(|load| Box::pin(load.ended())).collect();
+        self.timed_out = tokio::select! {
+            biased;
+            woken = tokio::time::timeout_at(deadline, self.waiter.woken()) => woken.is_err(),
+            _ = async { select_all(ends).await }, if !self.loads.is_empty() => false,
+        };
     }
 }
 

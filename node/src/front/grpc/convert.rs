@@ -106,7 +106,10 @@ fn code(error: &ServeError) -> ErrorCode {
         }
         ServeError::StorageFull => ErrorCode::StorageFull,
         ServeError::KeysNotRead => ErrorCode::LeaderNotAvailable,
-        ServeError::Damaged(_) | ServeError::Storage(_) | ServeError::NotOpened(_) => ErrorCode::StorageError,
+        ServeError::Damaged(_)
+        | ServeError::Storage(_)
+        | ServeError::Bucket(_)
+        | ServeError::NotOpened(_) => ErrorCode::StorageError,
         ServeError::ShuttingDown => ErrorCode::ShuttingDown,
         ServeError::Throttled => ErrorCode::Throttled,
         ServeError::Denied { .. } => ErrorCode::AccessDenied,

@@ -11,6 +11,7 @@ use crate::error::ServeError;
 use crate::front::spans;
 use crate::partition::broker::Broker;
 use crate::partition::{Fetched, ReadRequest};
+use crate::remote::{Load, Miss};
 use crate::service::{Caller, FetchWait, Service};
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,7 +97,7 @@ pub fn serve(
                                 drop((response, memory));
                                 if let Ok(place) = tx.reserve().await {
                                     let memory = broker.context().responses.reservation(&recipient);
-                                    let (mut response, _) = read_all(broker, &request, &memory).await;
+                                    let mut response = read_all(broker, &request, &memory).await.finish(broker);
                                     response.partitions.extend(denied);
                                     place.send(Ok((counted(broker, &caller, response), memory.send())));
                                 }
@@ -183,26 +184,45 @@ async fn answer(
             request.partitions.iter().flat_map(|p| convert::topic_partition(&p.topic_id, p.partition)),
         );
         let memory = reservation();
-        let (response, enough) = read_all(&service.broker, request, &memory).await;
-        if enough || memory.is_short() || wait.is_over() {
-            return (response, memory);
+        let read = read_all(&service.broker, request, &memory).await;
+        wait.missed(read.loads.iter().map(|(_, load)| load.clone()).collect(), read.bytes == 0);
+        if read.is_enough || memory.is_short() || wait.is_over() {
+            return (read.finish(&service.broker), memory);
         }
-        drop((response, memory));
+        drop((read, memory));
         wait.changed().await;
     }
 }
 
-/// Reads all partitions. The second value says whether to send the response now.
-async fn read_all(
-    broker: &Broker,
-    request: &v1::FetchRequest,
-    memory: &Reservation,
-) -> (v1::FetchResponse, bool) {
+/// The result of reading all partitions once.
+struct Read {
+    response: v1::FetchResponse,
+    bytes: usize,
+    /// Whether to send the response now.
+    is_enough: bool,
+    /// The loads from the bucket that were missed, each with the index of its partition.
+    loads: Vec<(usize, Load)>,
+}
+
+impl Read {
+    /// Returns the response. If it would say nothing at all, the partitions that still load get an error.
+    fn finish(mut self, broker: &Broker) -> v1::FetchResponse {
+        if self.bytes == 0 && !self.is_enough {
+            for (index, load) in self.loads {
+                let error = ServeError::Bucket(Miss::Loading(load).to_string());
+                self.response.partitions[index].error = Some(convert::error(broker.context(), &error));
+            }
+        }
+        self.response
+    }
+}
+
+async fn read_all(broker: &Broker, request: &v1::FetchRequest, memory: &Reservation) -> Read {
     let limit = match request.max_bytes {
         0 => DEFAULT_MAX_BYTES,
         bytes => (bytes as usize).min(broker.context().config.fetch_max_bytes as usize).min(MAX_BYTES),
     };
-    let (mut total, mut enough) = (0, request.partitions.is_empty());
+    let (mut total, mut is_enough, mut loads) = (0, request.partitions.is_empty(), Vec::new());
     let mut partitions = Vec::with_capacity(request.partitions.len());
     // The SDK names its partitions in the same order each time. While memory is short, they take turns at being first.
     let is_short = memory.room() < limit && request.partitions.len() > 1;
@@ -210,15 +230,24 @@ async fn read_all(
     let (later, sooner) = request.partitions.split_at(first);
     for wanted in sooner.iter().chain(later) {
         let room = limit.saturating_sub(total);
-        let result =
-            read_one(broker, wanted, convert::isolation(request.isolation), room, total == 0, memory).await;
-        enough |= result.error.is_some() || result.diverging.is_some();
+        let isolation = convert::isolation(request.isolation);
+        let result = match read_one(broker, wanted, isolation, room, total == 0, memory).await {
+            Ok(fetched) => {
+                let index = (first + partitions.len()) % request.partitions.len();
+                loads.extend(fetched.load().map(|load| (index, load)));
+                is_enough |= fetched.is_remote();
+                filled(blank(wanted), fetched, isolation)
+            }
+            Err(error) => failed(broker, blank(wanted), &error),
+        };
+        is_enough |= result.error.is_some() || result.diverging.is_some();
         total += result.batches.len();
         partitions.push(result);
     }
     partitions.rotate_right(first);
-    enough |= total >= request.min_bytes.max(1) as usize;
-    (v1::FetchResponse { request_id: request.request_id, partitions }, enough)
+    is_enough |= total >= request.min_bytes.max(1) as usize;
+    let response = v1::FetchResponse { request_id: request.request_id, partitions };
+    Read { response, bytes: total, is_enough, loads }
 }
 
 async fn read_one(
@@ -228,8 +257,7 @@ async fn read_one(
     room: usize,
     first: bool,
     memory: &Reservation,
-) -> v1::FetchPartitionResult {
-    let answer = blank(wanted);
+) -> Result<Fetched, ServeError> {
     let asked = ReadRequest {
         from: Offset(wanted.offset),
         leader_epoch: convert::epoch_of(wanted.leader_epoch),
@@ -242,24 +270,22 @@ async fn read_one(
         only_records: false,
         isolation,
     };
-    let partition = convert::topic_partition(&wanted.topic_id, wanted.partition)
-        .and_then(|tp| broker.partition_or_error(tp));
-    let read = match partition {
-        Ok(partition) => partition.read(&asked, memory).await,
-        Err(error) => Err(error),
-    };
-    match read {
-        Ok(fetched) => filled(answer, fetched, isolation),
-        Err(error) => {
-            let mut answer = answer;
-            if let ServeError::OffsetOutOfRange { log_start, end } = &error {
-                answer.log_start_offset = log_start.0;
-                answer.high_watermark = end.0;
-            }
-            answer.error = Some(convert::error(broker.context(), &error));
-            answer
-        }
+    let partition =
+        broker.partition_or_error(convert::topic_partition(&wanted.topic_id, wanted.partition)?)?;
+    partition.read(&asked, memory).await
+}
+
+fn failed(
+    broker: &Broker,
+    mut answer: v1::FetchPartitionResult,
+    error: &ServeError,
+) -> v1::FetchPartitionResult {
+    if let ServeError::OffsetOutOfRange { log_start, end } = error {
+        answer.log_start_offset = log_start.0;
+        answer.high_watermark = end.0;
     }
+    answer.error = Some(convert::error(broker.context(), error));
+    answer
 }
 
 fn filled(

@@ -32,10 +32,11 @@ use crate::config::ValueSource;
 use crate::context::Context;
 use crate::controller::NewTopic;
 use crate::error::ServeError;
+use crate::health::tiers;
 use crate::net::Remote;
 use crate::service::{Service, TopicRef};
 use answer::{Answer, Answers};
-use futures::Stream;
+use futures::{Stream, StreamExt, stream};
 use login::{Login, split};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -133,8 +134,8 @@ impl Strandline for GrpcFront {
         check_listed(request.partitions.len(), "partitions").map_err(invalid)?;
         let isolation = convert::isolation(request.isolation);
         let with_sizes = request.with_sizes && caller.sees(AclOperation::Describe, Resource::Cluster);
-        let mut partitions = Vec::with_capacity(request.partitions.len());
-        for wanted in request.partitions {
+        let caller = &caller;
+        let lookups = stream::iter(request.partitions).map(|wanted| async move {
             let found = async {
                 let replicas =
                     caller.replicas(AclOperation::Describe, convert::topic_ref(&wanted.topic_id)?)?;
@@ -146,16 +147,16 @@ impl Strandline for GrpcFront {
                     timestamp_ms: found.timestamp_ms,
                     leader_epoch: found.leader_epoch.0,
                     size_bytes: with_sizes.then(|| found.partition.size_and_lag().0),
+                    tier: with_sizes
+                        .then(|| tiers::report(&found.partition, &caller.context().image()))
+                        .flatten(),
                     ..Default::default()
                 })
             };
             let result = self.reply(found.await);
-            partitions.push(ListOffsetsResult {
-                topic_id: wanted.topic_id,
-                partition: wanted.partition,
-                ..result
-            });
-        }
+            ListOffsetsResult { topic_id: wanted.topic_id, partition: wanted.partition, ..result }
+        });
+        let partitions = lookups.buffered(caller.service.lookups_at_once()).collect().await;
         Ok(Response::new(ListOffsetsResponse { partitions }))
     }
 

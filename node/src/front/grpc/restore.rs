@@ -12,12 +12,23 @@ use strandline_record::{Offset, ProducerId};
 use strandline_storage::BackupBatches;
 use strandline_wire::v1;
 use tokio::sync::oneshot;
+use tokio::time::{Duration, Instant, sleep};
+
+const UPLOADS_PAUSE: Duration = Duration::from_millis(50);
 
 /// Produces batches at offsets that the client chooses.
 pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Result<(), ServeError> {
     let partition = caller
         .replicas(AclOperation::Write, convert::topic_ref(&request.topic_id)?)?
         .get(request.partition)?;
+    // A topic may be larger than the disks, so its restore keeps the pace of the uploads.
+    let give_up_at = Instant::now() + timeout_of(request.timeout_ms) / 2;
+    while partition.uploads_are_behind() {
+        if Instant::now() >= give_up_at {
+            return Err(ServeError::Throttled);
+        }
+        sleep(UPLOADS_PAUSE).await;
+    }
     caller.paid(Traffic::Produced, MAX_THROTTLE).await;
     caller.count(Traffic::Produced, request.batches.len());
     let _budget = caller.service.admit_produce(request.batches.len()).await;

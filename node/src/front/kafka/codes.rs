@@ -40,7 +40,10 @@ fn response_error(error: &ServeError) -> ResponseError {
         // Retriable, and nothing was appended; another leader may have room.
         ServeError::StorageFull => KafkaStorageError,
         ServeError::KeysNotRead => LeaderNotAvailable,
-        ServeError::Damaged(_) | ServeError::Storage(_) | ServeError::NotOpened(_) => KafkaStorageError,
+        ServeError::Damaged(_)
+        | ServeError::Storage(_)
+        | ServeError::Bucket(_)
+        | ServeError::NotOpened(_) => KafkaStorageError,
         ServeError::ShuttingDown => NotLeaderOrFollower,
         ServeError::Throttled => ThrottlingQuotaExceeded,
         ServeError::Denied { resource, .. } => denied(*resource),

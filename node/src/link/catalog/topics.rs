@@ -234,7 +234,8 @@ async fn create(
 ) -> Result<(), Failure> {
     let context = round.context;
     let assignments = round.place(None, there.partitions.len(), there)?;
-    let wanted = settings.wanted(&context.topic_defaults(&round.image)).configs;
+    let defaults = context.topic_defaults(&round.image);
+    let wanted = settings.for_new_copy(&defaults, context.can_tier(&round.image)).configs;
     let config = Settings::of(&round.image, context.id).for_new_topics(&context.config);
     let mut configs = config.agreed_topic_defaults(assignments.first().map_or(1, Vec::len) as u32);
     configs.retain(|key, _| !wanted.contains_key(key));

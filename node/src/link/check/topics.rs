@@ -153,9 +153,11 @@ impl Survey<'_> {
                 }
             };
             let settings = &described.settings;
-            let wanted = settings.wanted(&self.context.topic_defaults(&self.context.image()));
+            let (context, image) = (&self.context, self.context.image());
+            let wanted = settings.for_new_copy(&context.topic_defaults(&image), context.can_tier(&image));
             is_strandline &= described.place.is_some();
-            tiered.extend(settings.is_tiered().then_some(name));
+            let is_tiered_here = strandline_metadata::configs::is_tiered(&wanted.configs);
+            tiered.extend((settings.is_tiered() && !is_tiered_here).then_some(name));
             // Twice the estimate, which knows nothing of the real network.
             let is_short = settings.delete_retention_ms().is_some_and(|ms| ms < pass_ms.saturating_mul(2));
             stale.extend((settings.is_compacted() && is_short && !self.link.hold_deletes).then_some(name));
@@ -173,8 +175,14 @@ impl Survey<'_> {
         self.lacks_right("DescribeConfigs", &denied);
         if !tiered.is_empty() {
             let message =
-                format!("these topics use tiered storage, which Strandline lacks: {}", some_of(&tiered));
-            let remedy = "exclude them, or allow for their remote segments, which the sizes leave out";
+                format!("these topics use tiered storage, but their copies would not: {}", some_of(&tiered));
+            let remedy = match self.context.can_tier(&self.context.image()) {
+                true => "exclude them, or allow for their remote segments, which the sizes leave out",
+                false => {
+                    "set remote.log.location here, exclude them, or allow for their remote segments, \
+                     which the sizes leave out"
+                }
+            };
             self.obstacle("tiered-storage", message, remedy);
         }
         if !stale.is_empty() {

@@ -152,6 +152,7 @@ impl Fetcher {
                 Want::Survey | Want::Acknowledgements => is_busy = true,
                 Want::Copy(_) if rejoins => drop(step.report(Pull::restart)),
                 Want::Copy(_) if lacks_disk => {}
+                Want::Copy(_) if step.copy.partition.uploads_are_behind() => is_busy = true,
                 Want::Probe(offset) | Want::Compare { from: offset, .. } | Want::Copy(offset) => {
                     fetches.push((step, offset))
                 }

@@ -134,7 +134,8 @@ impl PartitionCopy {
         {
             tracing::debug!(partition = %self.partition.tp(), %error, "cannot follow the log start of the other cluster");
         }
-        self.report(&state, rest);
+        let uploads = "the uploads to the bucket here are behind";
+        self.report(&state, rest.or(self.partition.uploads_are_behind().then_some(uploads)));
         true
     }
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::TopicConfigs;
 use strandline_metadata::configs::{
-    self, CLEANUP_POLICY, ConfigKind, MAX_COMPACTION_LAG_MS, MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS,
-    RETENTION_BYTES, RETENTION_MS,
+    self, CLEANUP_POLICY, ConfigKind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, MAX_COMPACTION_LAG_MS,
+    MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, RETENTION_BYTES,
+    RETENTION_MS,
 };
 
 pub const DELETE_RETENTION_MS: &str = "delete.retention.ms";
@@ -21,6 +22,10 @@ const ENDLESS_MS: &str = "3153600000000";
 /// Keys that name the other cluster's brokers.
 const OF_BROKERS: [&str; 2] =
     ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
+/// Prefix of the keys that each cluster changes for itself, because it has its own bucket or none.
+const OF_BUCKET: &str = "remote.";
+/// Keys that matter only for a tiered topic. Their defaults there are taken, or the copy could fill the disks.
+const LOCAL_RETENTION: [&str; 2] = [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS];
 
 /// The settings of a topic there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,11 +77,28 @@ impl SettingsThere {
         }
     }
 
-    /// Returns the settings for a copy. `defaults` are those of this node.
+    /// Returns the settings with which a copy is created. It is tiered like its original if this cluster
+    /// `can_tier`, but never with uploads turned off: its own bucket has nothing yet.
+    pub fn for_new_copy(&self, defaults: &TopicConfigs, can_tier: bool) -> Wanted {
+        let mut wanted = self.wanted(defaults);
+        if can_tier && self.get(REMOTE_STORAGE_ENABLE) == Some("true") {
+            let mut tiered = wanted.configs.clone();
+            let keys =
+                self.own.iter().filter(|key| key.starts_with(OF_BUCKET) && *key != REMOTE_COPY_DISABLE);
+            let keys = keys.map(String::as_str).chain([REMOTE_STORAGE_ENABLE]);
+            tiered.extend(keys.filter_map(|key| Some((Arc::<str>::from(key), usable(key, self.get(key)?)?))));
+            if configs::validate(&tiered).is_ok() {
+                wanted.configs = tiered;
+            }
+        }
+        wanted
+    }
+
+    /// Returns the settings that a copy follows. `defaults` are those of this node.
     pub fn wanted(&self, defaults: &TopicConfigs) -> Wanted {
         let mut wanted = Wanted::default();
         let limit = |value: &str| value.parse::<u64>().unwrap_or(u64::MAX);
-        for (key, value) in self.values.iter().filter(|(key, _)| !OF_BROKERS.contains(&key.as_str())) {
+        for (key, value) in self.values.iter().filter(|(key, _)| is_shared(key)) {
             let is_own = self.own.contains(key);
             let Some(value) = usable(key, value) else {
                 wanted.dropped.extend(is_own.then(|| key.clone()));
@@ -84,7 +106,9 @@ impl SettingsThere {
             };
             let default = configs::effective(defaults, key).unwrap_or_default();
             let keeps_more = KEEPING.contains(&key.as_str()) && limit(&value) > limit(default);
-            if is_own || keeps_more || EQUAL.contains(&key.as_str()) && *value != *default {
+            let is_equal =
+                EQUAL.contains(&key.as_str()) || LOCAL_RETENTION.contains(&key.as_str()) && self.is_tiered();
+            if is_own || keeps_more || is_equal && *value != *default {
                 wanted.configs.insert(key.as_str().into(), value);
             }
         }
@@ -103,7 +127,9 @@ impl SettingsThere {
     /// Returns the keys that are set on a topic here, and that its copy there lacks or has with another value.
     pub fn lacking(&self, own: &TopicConfigs, inherited: Option<&BTreeSet<Arc<str>>>) -> Vec<Arc<str>> {
         let differs = |key: &str, value: &str| {
-            let is_copied = !OF_BROKERS.contains(&key) && inherited.is_none_or(|keys| !keys.contains(key));
+            let is_copied = is_shared(key)
+                && !is_only_for_copy(key, self.is_tiered(), configs::is_tiered(own))
+                && inherited.is_none_or(|keys| !keys.contains(key));
             is_copied && usable(key, value) != self.get(key).and_then(|value| usable(key, value))
         };
         own.iter().filter(|(key, value)| differs(key, value)).map(|(key, _)| key.clone()).collect()
@@ -117,14 +143,28 @@ impl SettingsThere {
         own: &TopicConfigs,
         inherited: Option<&BTreeSet<Arc<str>>>,
     ) -> (TopicConfigs, BTreeSet<Arc<str>>) {
-        let wanted = self.wanted(defaults).configs;
+        let stays = |key: &str| {
+            key.starts_with(OF_BUCKET) || is_only_for_copy(key, configs::is_tiered(own), self.is_tiered())
+        };
+        let mut wanted = self.wanted(defaults).configs;
+        wanted.retain(|key, _| !stays(key));
         let is_obsolete = |key: &&Arc<str>| {
-            let is_followed = self.get(key).is_some_and(|value| usable(key, value).is_some());
+            let is_followed = !stays(key) && self.get(key).is_some_and(|value| usable(key, value).is_some());
             is_followed && !wanted.contains_key(*key) && inherited.is_none_or(|keys| !keys.contains(*key))
         };
         let unset = own.keys().filter(is_obsolete).cloned().collect();
         (wanted.into_iter().filter(|(key, value)| own.get(key) != Some(value)).collect(), unset)
     }
+}
+
+/// Whether a key means the same in both clusters.
+fn is_shared(key: &str) -> bool {
+    !OF_BROKERS.contains(&key) && !key.starts_with(OF_BUCKET)
+}
+
+/// Whether a key has an effect on the copy but none on its original, so that the copy keeps its own value.
+fn is_only_for_copy(key: &str, copy_is_tiered: bool, original_is_tiered: bool) -> bool {
+    copy_is_tiered && !original_is_tiered && LOCAL_RETENTION.contains(&key)
 }
 
 /// Returns the nearest value that this cluster accepts for a copy.

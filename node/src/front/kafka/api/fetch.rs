@@ -13,6 +13,7 @@ use crate::front::kafka::session::{Ask, NO_SESSION, SessionFetch};
 use crate::front::spans;
 use crate::link::catalog::tags;
 use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
+use crate::remote::Load;
 use crate::service::FetchWait;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -56,10 +57,19 @@ struct Read {
     is_news: bool,
     /// Whether another read would have the same result until the partition wakes its waiters.
     is_lasting: bool,
+    bucket: BucketUse,
+}
+
+/// The part of the bucket in the result of one partition.
+#[derive(Default)]
+struct BucketUse {
+    has_served: bool,
+    has_failed: bool,
+    load: Option<Load>,
 }
 
 impl Read {
-    fn new(entry: &Entry, answer: PartitionAnswer, request: &FetchRequest) -> Self {
+    fn new(entry: &Entry, answer: PartitionAnswer, bucket: BucketUse, request: &FetchRequest) -> Self {
         let is_urgent = answer.code != NONE || answer.diverging.is_some() || answer.preferred_replica >= 0;
         let has_batches = !answer.records.is_empty() || !answer.skipped.is_empty();
         let is_news = is_urgent || has_batches || entry.sent != Some(answer.offsets());
@@ -67,7 +77,9 @@ impl Read {
         // depends on the other brokers, and may be that of a follower.
         let is_at_end = [answer.high_watermark, answer.stable_end] == [entry.wanted.offset; 2];
         let is_lasting = is_at_end && !is_urgent && request.rack_id.is_empty();
-        Read { number: entry.number, key: entry.key.clone(), answer, is_urgent, is_news, is_lasting }
+        // Clients may ask again at once after a storage error, and no other leader would serve them better.
+        let is_urgent = is_urgent && !bucket.has_failed || bucket.has_served;
+        Read { number: entry.number, key: entry.key.clone(), answer, is_urgent, is_news, is_lasting, bucket }
     }
 }
 
@@ -210,7 +222,9 @@ async fn wait(call: &Call, request: &FetchRequest, begun: &mut SessionFetch) -> 
         };
         drop((due, image));
         let bytes: usize = read.iter().map(|read| read.answer.records.len()).sum();
-        let is_enough = partitions.is_empty() || bytes >= min_bytes || read.iter().any(|read| read.is_urgent);
+        let loads = read.iter().filter_map(|read| read.bucket.load.clone()).collect();
+        let has_bytes = !wait.missed(loads, bytes == 0) && bytes >= min_bytes;
+        let is_enough = partitions.is_empty() || has_bytes || read.iter().any(|read| read.is_urgent);
         if is_enough || memory.is_short() || wait.is_over() {
             return (read, memory);
         }
@@ -241,8 +255,9 @@ async fn read_all(
     let limit =
         usize::try_from(request.max_bytes).unwrap_or(0).min(call.context().config.fetch_max_bytes as usize);
     let read = |at: usize, room| async move {
-        let answer = read_one(call, image, request, due[at], room, memory).await;
-        Read::new(due[at], answer.unwrap_or_else(|failed| failed), request)
+        let mut bucket = BucketUse::default();
+        let answer = read_one(call, image, request, due[at], room, memory, &mut bucket).await;
+        Read::new(due[at], answer.unwrap_or_else(|failed| failed), bucket, request)
     };
     let most = |at: usize| usize::try_from(due[at].wanted.max_bytes).unwrap_or(0);
     let (mut total, mut all) = (0, Vec::with_capacity(due.len()));
@@ -298,6 +313,7 @@ async fn read_one(
     entry: &Entry,
     (room, first): (usize, bool),
     memory: &Reservation,
+    bucket: &mut BucketUse,
 ) -> Result<PartitionAnswer, PartitionAnswer> {
     let Entry { key, wanted, waiter, .. } = entry;
     let failed = |code| PartitionAnswer::error(key.partition, code);
@@ -322,13 +338,16 @@ async fn read_one(
     };
     let rack: &str = &request.rack_id;
     let redirects = &call.connection.redirects;
-    let near = near_replica(call, image, tp, rack).filter(|_| !redirects.has_returned(tp, whole.from));
+    let partition = call.service.broker.partition_or_error(tp);
+    // Only the leader reads the bucket.
+    let is_remote = || partition.as_ref().is_ok_and(|partition| partition.is_remote(whole.from));
+    let near = near_replica(call, image, tp, rack)
+        .filter(|_| !is_remote() && !redirects.has_returned(tp, whole.from));
     // If another replica serves the records, only errors and offsets are needed here.
     let asked = match near {
         Some(_) => ReadRequest { max_bytes: 0, min_one_batch: false, ..whole },
         None => whole,
     };
-    let partition = call.service.broker.partition_or_error(tp);
     // Before the read, so that a change in between is not missed.
     let read = match partition.inspect(|partition| partition.wake_on_change(waiter)) {
         Ok(partition) => match partition.read(&asked, memory).await {
@@ -341,6 +360,10 @@ async fn read_one(
     };
     if near.is_some() && read.is_ok() {
         redirects.note(tp, whole.from);
+    }
+    match &read {
+        Ok(fetched) => (bucket.has_served, bucket.load) = (fetched.is_remote(), fetched.load()),
+        Err(error) => bucket.has_failed = matches!(error, ServeError::Bucket(_)),
     }
     match read {
         Ok(fetched) if call.version < KNOWS_ZSTD && has_zstd(&fetched) => {
@@ -467,6 +490,7 @@ mod tests {
             tp: TopicPartition { topic: TopicId(Uuid::nil()), partition: PartitionId(0) },
             role: ReplicaRole::Leader { epoch: LeaderEpoch(2) },
             log_start: Offset(1),
+            local_start: Offset(1),
             log_end: Offset(9),
             flushed_end: Offset(9),
             high_watermark: Offset(5),

@@ -7,6 +7,7 @@ use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::link::pull::rewind::{CONFIRM_TAG, confirm};
 use crate::service::{Replicas, TopicRef};
+use futures::{StreamExt, stream};
 use kafka_protocol::error::ResponseError::{
     ClusterAuthorizationFailed, LeaderNotAvailable, PolicyViolation, UnsupportedVersion,
 };
@@ -28,9 +29,7 @@ use strandline_metadata::AclOperation::{Delete, Describe};
 use strandline_metadata::configs;
 use strandline_record::{Isolation, Offset};
 
-/// Kafka's special timestamps.
-const EARLIEST: i64 = -2;
-const EARLIEST_LOCAL: i64 = -4;
+/// The lowest special timestamp that is known.
 const LATEST_TIERED: i64 = -5;
 
 pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
@@ -40,27 +39,31 @@ pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffse
     let (tag, mut newest) = (request.unknown_tagged_fields.get(&CONFIRM_TAG), None);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
         let replicas = call.replicas(Describe, TopicRef::Name(&topic.name));
         let tag = tag.filter(|_| replicas.is_ok());
         if tag.is_some() && newest.is_none() {
             newest = Some(Box::pin(call.service.newest_image()).await);
         }
-        for asked in &topic.partitions {
-            let refusal = match tag.zip(newest.as_ref()) {
+        let (replicas, name, newest) = (&replicas, &topic.name, newest.as_ref());
+        let (all, isolation) = (&topic.partitions, isolation_of(request.isolation_level));
+        let look_up = |index: usize| async move {
+            let asked = &all[index];
+            let refusal = match tag.zip(newest) {
                 _ if follower => Some(ClusterAuthorizationFailed.code()),
                 None => None,
                 Some((_, Err(error))) => Some(code(error)),
                 Some((tag, Ok(image))) => {
                     let (number, epoch) = (asked.partition_index, asked.current_leader_epoch);
-                    confirm(image, tag, &topic.name, number, epoch).err().map(|error| error.code())
+                    confirm(image, tag, name, number, epoch).err().map(|error| error.code())
                 }
             };
-            partitions.push(match refusal {
+            match refusal {
                 Some(code) => unknown_offset(asked).with_error_code(code),
-                None => list_offset(call, &replicas, asked, isolation_of(request.isolation_level)).await,
-            });
-        }
+                None => list_offset(call, replicas, asked, isolation).await,
+            }
+        };
+        let lookups = stream::iter(0..all.len()).map(look_up);
+        let partitions = lookups.buffered(call.service.lookups_at_once()).collect().await;
         topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
     ListOffsetsResponse::default().with_topics(topics)
@@ -81,15 +84,9 @@ async fn list_offset(
     isolation: Isolation,
 ) -> ListOffsetsPartitionResponse {
     let blank = unknown_offset(asked);
-    let timestamp = match asked.timestamp {
-        // There is no remote tier, so all records are local.
-        EARLIEST_LOCAL => EARLIEST,
-        other => other,
-    };
-    if timestamp < EARLIEST_LOCAL && !matches!(replicas, Err(ServeError::Denied { .. })) {
-        // No records were ever moved to a remote tier. Other special timestamps are unknown.
-        let known = timestamp == LATEST_TIERED;
-        return blank.with_error_code(if known { NONE } else { UnsupportedVersion.code() });
+    let timestamp = asked.timestamp;
+    if timestamp < LATEST_TIERED && !matches!(replicas, Err(ServeError::Denied { .. })) {
+        return blank.with_error_code(UnsupportedVersion.code());
     }
     let replicas = match replicas {
         Ok(replicas) => replicas,

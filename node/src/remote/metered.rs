@@ -1,0 +1,67 @@
+//! Counts the calls to the bucket.
+
+use bytes::Bytes;
+use futures::TryFutureExt;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use strandline_bucket::{Bucket, BucketCall, Listed};
+use strandline_metrics::Counter;
+
+/// Names of the calls, in the order of their counters.
+pub const OPERATIONS: [&str; 4] = ["put", "get", "list", "delete"];
+const PUT: usize = 0;
+const GET: usize = 1;
+const LIST: usize = 2;
+const DELETE: usize = 3;
+
+/// Counters of tiered storage.
+#[derive(Debug, Default)]
+pub struct RemoteMeters {
+    pub requests: [Counter; OPERATIONS.len()],
+    pub errors: [Counter; OPERATIONS.len()],
+    pub put_bytes: Counter,
+    pub got_bytes: Counter,
+    /// Bytes of remote batches that readers got.
+    pub served_bytes: Counter,
+    /// Loads that found an object unreachable, missing or damaged.
+    pub failed_loads: Counter,
+}
+
+#[derive(Debug)]
+pub(super) struct Metered {
+    pub bucket: Arc<dyn Bucket>,
+    pub meters: Arc<RemoteMeters>,
+}
+
+impl Metered {
+    fn count<'a, T: 'a>(&'a self, operation: usize, call: BucketCall<'a, T>) -> BucketCall<'a, T> {
+        self.meters.requests[operation].inc();
+        Box::pin(call.inspect_err(move |_| self.meters.errors[operation].inc()))
+    }
+}
+
+impl Bucket for Metered {
+    fn put<'a>(&'a self, path: &'a str, content: Bytes) -> BucketCall<'a, ()> {
+        let bytes = content.len() as u64;
+        let put = self.count(PUT, self.bucket.put(path, content));
+        Box::pin(put.inspect_ok(move |()| self.meters.put_bytes.add(bytes)))
+    }
+
+    fn get_range<'a>(&'a self, path: &'a str, range: Range<u64>) -> BucketCall<'a, Bytes> {
+        let get = self.count(GET, self.bucket.get_range(path, range));
+        Box::pin(get.inspect_ok(move |content| self.meters.got_bytes.add(content.len() as u64)))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, Vec<Listed>> {
+        self.count(LIST, self.bucket.list(prefix))
+    }
+
+    fn delete<'a>(&'a self, path: &'a str) -> BucketCall<'a, ()> {
+        self.count(DELETE, self.bucket.delete(path))
+    }
+
+    fn directories<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, BTreeSet<String>> {
+        self.count(LIST, self.bucket.directories(prefix))
+    }
+}

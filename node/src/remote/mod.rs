@@ -1,0 +1,103 @@
+//! A node's access to the bucket of tiered storage.
+//!
+//! A read never waits: it returns records from the cache, or starts the load of what is missing and returns a
+//! [`Miss`]. A cold read misses three times: the listing of a run, the header of an object, and a block.
+
+mod ahead;
+mod cache;
+mod metered;
+mod objects;
+mod records;
+#[cfg(test)]
+mod tests;
+mod times;
+
+pub use cache::{LOAD_WAIT, Load, Miss, until_loaded};
+pub use metered::{OPERATIONS, RemoteMeters};
+pub use objects::RemotePart;
+pub use records::RemoteRead;
+
+use crate::config::NodeConfig;
+use crate::env::throttle::Throttle;
+use bytes::Bytes;
+use cache::Cache;
+use metered::Metered;
+use objects::{Listing, Pace};
+use std::sync::Arc;
+use strandline_bucket::{Bucket, BucketError, Header, PartitionDir, Sizes, id_path};
+use strandline_metadata::Image;
+use strandline_record::{Offset, RunName, TierId, TopicPartition};
+use tokio_util::sync::CancellationToken;
+
+/// The bucket, and the cache of what was read from it.
+pub struct Remote {
+    pub sizes: Sizes,
+    pub meters: Arc<RemoteMeters>,
+    bucket: Option<Arc<dyn Bucket>>,
+    /// Each kind has its own part of the memory, so that blocks never displace what leads a reader to them.
+    listings: Arc<Cache<Arc<Listing>>>,
+    headers: Arc<Cache<Arc<Header>>>,
+    blocks: Arc<Cache<Bytes>>,
+    streaks: ahead::Streaks,
+    pace: Arc<Pace>,
+}
+
+/// Names a listing, a header or a block by its run and its first offset.
+type Key = (PartitionDir, RunName, Offset);
+
+impl Remote {
+    pub fn new(
+        config: &NodeConfig,
+        bucket: Option<Arc<dyn Bucket>>,
+        sizes: Sizes,
+        stopping: &CancellationToken,
+    ) -> Self {
+        let (meters, sixteenth) = (Arc::<RemoteMeters>::default(), config.remote_log_cache_bytes / 16);
+        let rate = Throttle::new(config.remote_log_fetch_bytes_per_second.unwrap_or(0));
+        Remote {
+            sizes,
+            bucket: bucket
+                .map(|bucket| Arc::new(Metered { bucket, meters: meters.clone() }) as Arc<dyn Bucket>),
+            listings: Cache::new(sixteenth, &meters, stopping),
+            headers: Cache::new(sixteenth, &meters, stopping),
+            blocks: Cache::new(14 * sixteenth, &meters, stopping),
+            streaks: ahead::Streaks::default(),
+            pace: Arc::new(Pace::new(rate)),
+            meters,
+        }
+    }
+
+    /// Returns the bucket, whose calls are counted.
+    pub fn bucket(&self) -> Result<&Arc<dyn Bucket>, String> {
+        let missing = || "this node has no bucket; set remote.log.location and restart it".to_owned();
+        self.bucket.as_ref().ok_or_else(missing)
+    }
+
+    /// Checks with one request that this node reaches the bucket on which the cluster has agreed.
+    pub async fn verify_id(&self, image: &Image) -> Result<(), String> {
+        let bucket = self.bucket()?;
+        let Some((cluster, id)) = image.cluster_id.zip(image.tiers.bucket) else {
+            return Err("the cluster has not agreed on its bucket yet".to_owned());
+        };
+        let (path, expected) = (id_path(cluster, id), id.to_string());
+        match bucket.get_range(&path, 0..expected.len() as u64).await {
+            Ok(content) if content == expected => Ok(()),
+            Ok(_) => Err(format!("{path} in the bucket is damaged: it should contain {expected}")),
+            Err(BucketError::NotFound(_)) => Err(format!(
+                "the bucket lacks {path}, so it is not the one of this cluster; check remote.log.location, and \
+                 that a shared directory is mounted"
+            )),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Returns the directory of a partition that `image` has.
+    pub fn dir(&self, image: &Image, tp: TopicPartition, tier: TierId) -> PartitionDir {
+        PartitionDir { cluster: image.cluster_id.unwrap_or_default(), tp, tier }
+    }
+
+    /// Memory of the cache that is used, or reserved for loads.
+    pub fn cache_bytes(&self) -> u64 {
+        self.listings.bytes() + self.headers.bytes() + self.blocks.bytes()
+    }
+}

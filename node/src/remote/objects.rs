@@ -1,0 +1,153 @@
+//! The way from an offset to its block: run, listing, object, header.
+
+use super::cache::{Cache, Loader, Need, RETRY};
+use super::{Key, Miss, Remote};
+use crate::env::throttle::Throttle;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_bucket::{Block, BucketError, Entry, Header, Listed, ObjectName, PartitionDir};
+use strandline_metadata::tier::{RemoteLog, Run};
+use strandline_record::Offset;
+use tokio::sync::{Mutex, Semaphore};
+
+/// Most requests for readers at the same time. Each takes a connection.
+const REQUESTS_MAX: usize = 64;
+/// Memory for the cache's own record of a listing or a header.
+const ENTRY_BYTES: usize = 256;
+/// Memory that is reserved for a header of unknown size.
+const HEADER_BYTES: u64 = 1 << 10;
+
+/// The records of one partition that only the bucket has, at one moment.
+pub struct RemotePart<'a> {
+    pub remote: &'a Remote,
+    pub dir: PartitionDir,
+    /// At least as new as `local_start`. Otherwise uploaded records would be taken for a gap.
+    pub log: Arc<RemoteLog>,
+    pub local_start: Offset,
+}
+
+/// The objects of a run with their sizes, in the order of their offsets.
+pub(super) struct Listing {
+    /// The run's end before it was listed.
+    end: Offset,
+    objects: Vec<(ObjectName, u64)>,
+}
+
+/// The limits for requests of readers.
+pub(super) struct Pace {
+    pub rate: Throttle,
+    turn: Mutex<()>,
+    requests: Semaphore,
+}
+
+impl Pace {
+    pub fn new(rate: Throttle) -> Self {
+        Pace { rate, turn: Mutex::new(()), requests: Semaphore::new(REQUESTS_MAX) }
+    }
+
+    /// Charges `bytes` before the request, so that simultaneous ones cannot exceed the rate (KAFKA-19968).
+    fn limit<V>(
+        self: &Arc<Self>,
+        bytes: u64,
+        request: impl Future<Output = Result<(V, usize), BucketError>> + Send + 'static,
+    ) -> Loader<V> {
+        let pace = self.clone();
+        Box::pin(async move {
+            if bytes > 0 {
+                let _turn = pace.turn.lock().await;
+                while let Some(pause) = pace.rate.pause() {
+                    tokio::time::sleep(pause).await;
+                }
+                pace.rate.spend(bytes, 0);
+            }
+            let _permit = pace.requests.acquire().await;
+            request.await.map(|(value, bytes)| (value, bytes as u64)).map_err(|error| error.to_string())
+        })
+    }
+}
+
+impl RemotePart<'_> {
+    /// The first run that ends above `offset`.
+    pub(super) fn run_from(&self, offset: Offset) -> Option<&Run> {
+        self.log.runs.get(self.log.runs.partition_point(|run| run.end <= offset))
+    }
+
+    pub(super) fn key(&self, run: &Run, first: Offset) -> Key {
+        (self.dir, run.name, first)
+    }
+
+    /// Returns name and size of the object that has an offset of the run.
+    pub(super) fn object(&self, run: &Run, offset: Offset, need: Need) -> Result<(ObjectName, u64), Miss> {
+        let (cache, key) = (&self.remote.listings, self.key(run, run.name.base));
+        loop {
+            let Listing { end, objects } = &*self.listing(run, need)?;
+            let found = objects.get(objects.partition_point(|(name, _)| name.end <= offset));
+            if let Some(found) = found.filter(|(name, _)| name.base <= offset) {
+                return Ok(*found);
+            }
+            if *end <= offset {
+                // The run has grown.
+                cache.forget(key, Duration::ZERO);
+            } else if need == Need::Ahead || !cache.forget(key, RETRY) {
+                let why = format!("the object with offset {offset} is missing in {}", self.dir.run(run.name));
+                cache.report(&why);
+                return Err(Miss::Failed(why));
+            }
+        }
+    }
+
+    fn listing(&self, run: &Run, need: Need) -> Result<Arc<Listing>, Miss> {
+        let (bucket, dir, run) = (self.remote.bucket().map_err(Miss::Failed)?.clone(), self.dir, *run);
+        let size = |objects: usize| ENTRY_BYTES + objects * size_of::<(ObjectName, u64)>();
+        let list = async move {
+            let agreed = |listed: &Listed| match dir.parse(&listed.path)? {
+                Entry::Object(of, name) if of == run.name && name.base < run.end => {
+                    Some((name, listed.bytes))
+                }
+                _ => None,
+            };
+            let listed = bucket.list(&dir.run(run.name)).await?;
+            let mut objects: Vec<_> = listed.iter().filter_map(agreed).collect();
+            objects.sort_unstable_by_key(|(name, _)| (name.end, *name));
+            let bytes = size(objects.len());
+            Ok((Arc::new(Listing { end: run.end, objects }), bytes))
+        };
+        let (key, bytes) = (self.key(&run, run.name.base), size(run.objects as usize) as u64);
+        self.use_once(&self.remote.listings, key, need, bytes, list)
+    }
+
+    pub(super) fn header(&self, run: &Run, name: ObjectName, need: Need) -> Result<Arc<Header>, Miss> {
+        let (bucket, dir, of) = (self.remote.bucket().map_err(Miss::Failed)?.clone(), self.dir, run.name);
+        let read = async move {
+            let header = Header::read(&*bucket, &dir.object(of, &name), &name).await?;
+            let bytes = ENTRY_BYTES + size_of_val(&*header.blocks) + size_of_val(&*header.aborted);
+            Ok((Arc::new(Header { epochs: Vec::new(), topic: Default::default(), ..header }), bytes))
+        };
+        self.use_once(&self.remote.headers, self.key(run, name.base), need, HEADER_BYTES, read)
+    }
+
+    /// Returns a verified block, which the cache holds until it is released.
+    pub(super) fn block(&self, run: &Run, name: ObjectName, block: Block, need: Need) -> Result<Bytes, Miss> {
+        let (bucket, dir, of) = (self.remote.bucket().map_err(Miss::Failed)?.clone(), self.dir, run.name);
+        let read = async move {
+            let path = dir.object(of, &name);
+            let bytes = bucket.get_range(&path, block.range()).await?;
+            block.verify(&bytes).map_err(|damage| damage.at(&path))?;
+            Ok((bytes, block.bytes as usize))
+        };
+        let bytes = block.bytes.into();
+        self.remote.blocks.get(self.key(run, block.base), need, bytes, || self.remote.pace.limit(bytes, read))
+    }
+
+    fn use_once<V: Clone + Send + 'static>(
+        &self,
+        cache: &Arc<Cache<V>>,
+        key: Key,
+        need: Need,
+        bytes: u64,
+        request: impl Future<Output = Result<(V, usize), BucketError>> + Send + 'static,
+    ) -> Result<V, Miss> {
+        cache.get(key, need, bytes, || self.remote.pace.limit(0, request)).inspect(|_| cache.release(key))
+    }
+}
