@@ -34,7 +34,7 @@ impl Partition {
     /// Finds the first visible record at or after a timestamp; `-1` stands for the latest, `-2` for the
     /// earliest offset, `-3` for the record with the largest timestamp, `-4` for the local start and `-5` for
     /// the last uploaded offset (KIP-1005). Returns offset, timestamp and leader epoch. For committed records
-    /// the log ends at the stable end; the record that is found may be an aborted one or a marker, as in Kafka.
+    /// the log ends at the stable end; the result may be an aborted one or a marker, as in Kafka.
     pub async fn list_offset(
         &self,
         timestamp_ms: i64,

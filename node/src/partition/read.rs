@@ -205,7 +205,7 @@ impl Partition {
         end.map_err(|error| self.read_error(error))
     }
 
-    /// Returns the stable end without waiting for the disk, or the local start if the transactions are not loaded.
+    /// Returns the stable end without waiting for the disk, or the local start if it is not in memory.
     fn stable_end_in_memory(&self, high_watermark: Offset) -> Offset {
         self.log.stable_end_cached(high_watermark).unwrap_or_else(|| self.log.log_start().min(high_watermark))
     }

@@ -18,7 +18,7 @@ impl Partition {
         (part.log.log_start..part.local_start).contains(&offset).then_some(part)
     }
 
-    /// Returns the records between log start and local start, if there are any. A follower has none: its local
+    /// Returns the records between log start and local start, if any. A follower has none: its local
     /// start comes from the leader, and may be ahead of its image.
     pub(super) fn remote_part(&self, state: &State) -> Option<RemotePart<'_>> {
         let log = state.remote.as_ref().filter(|_| !matches!(state.role, RoleState::Follower(_)))?;

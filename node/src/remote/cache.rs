@@ -117,7 +117,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
         self.state.lock().bytes
     }
 
-    /// Returns the value, or starts its load with `bytes` reserved. Call [`Cache::release`] after its last use.
+    /// Returns the value, or starts its load with `bytes` reserved. Call [`Cache::release`] after use.
     pub fn get(
         self: &Arc<Self>,
         key: Key,
@@ -183,7 +183,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
         is_due
     }
 
-    /// Runs one load. The entry of `key` belongs to it until `own` has ended, which is checked under the lock.
+    /// Runs one load. The entry of `key` belongs to it until `own` has ended, as seen under the lock.
     async fn load(&self, key: Key, own: &Load, need: Need, expected: u64, loader: Loader<V>) {
         if need == Need::Now {
             self.reserve(key, own, expected).await;

@@ -84,7 +84,7 @@ impl Remote {
             Ok(content) if content == expected => Ok(()),
             Ok(_) => Err(format!("{path} in the bucket is damaged: it should contain {expected}")),
             Err(BucketError::NotFound(_)) => Err(format!(
-                "the bucket lacks {path}, so it is not the one of this cluster; check remote.log.location, and \
+                "the bucket lacks {path}, so it is not this cluster's; check remote.log.location, and \
                  that a shared directory is mounted"
             )),
             Err(error) => Err(error.to_string()),

@@ -67,7 +67,7 @@ impl RemotePart<'_> {
         self.log.runs.iter().copied().take_while(|run| run.name.base < self.local_start).collect()
     }
 
-    /// Returns the object at `at`, and moves past it. A missing one is an error, since it may have the answer.
+    /// Returns the object at `at`, and moves past it. A missing one is an error: it may have the answer.
     async fn next_object(&self, run: &Run, at: &mut Offset) -> Result<Option<ObjectName>, Miss> {
         if *at >= run.end.min(self.local_start) {
             return Ok(None);

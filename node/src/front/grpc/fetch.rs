@@ -97,7 +97,8 @@ pub fn serve(
                                 drop((response, memory));
                                 if let Ok(place) = tx.reserve().await {
                                     let memory = broker.context().responses.reservation(&recipient);
-                                    let mut response = read_all(broker, &request, &memory).await.finish(broker);
+                                    let read = read_all(broker, &request, &memory).await;
+                                    let mut response = read.finish(broker);
                                     response.partitions.extend(denied);
                                     place.send(Ok((counted(broker, &caller, response), memory.send())));
                                 }

@@ -24,7 +24,7 @@ const OF_BROKERS: [&str; 2] =
     ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 /// Prefix of the keys that each cluster changes for itself, because it has its own bucket or none.
 const OF_BUCKET: &str = "remote.";
-/// Keys that matter only for a tiered topic. Their defaults there are taken, or the copy could fill the disks.
+/// Keys for tiered topics only. Their defaults there are taken, or the copy could fill the disks.
 const LOCAL_RETENTION: [&str; 2] = [LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS];
 
 /// The settings of a topic there.
