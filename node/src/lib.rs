@@ -17,6 +17,7 @@ mod membership;
 mod net;
 mod partition;
 mod registry;
+mod remote;
 mod run;
 mod service;
 mod share;

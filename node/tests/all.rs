@@ -44,4 +44,6 @@ mod response_memory;
 mod schema_ids;
 mod secured;
 mod streams;
+mod tier_links;
+mod tier_reads;
 mod transaction_leaders;

@@ -40,6 +40,7 @@ mod lost;
 mod meta;
 mod meters;
 mod numbers;
+mod outline;
 mod page_cache;
 mod producers;
 mod reclaim;
@@ -65,11 +66,13 @@ pub use error::{AppendError, BindError, LogError, OpenError, ReadError};
 pub use high_watermarks::KnownHighWatermark;
 pub use log::{
     AppendOutcome, BackupBatches, BatchesAndAborted, CheckedBackup, CheckedBatches, FlushListener,
-    FlushedEnd, OpenTransaction, PartitionLog, ProducerTransaction, ReadBatches,
+    FlushedEnd, OpenTransaction, PartitionLog, ProducerTransaction, ReadBatches, first_at_least,
+    largest_from,
 };
-pub use lost::{LostBatches, LostRange};
+pub use lost::{LostBatches, LostCopy, LostRange};
 pub use meta::Meta;
 pub use meters::StoreMetrics;
+pub use outline::{KeptFrom, Uploadable};
 pub use producers::KnownProducer;
 pub use recovery::{DamagedLog, RecoveryReport};
 pub use scrub::{DamageReport, ScrubCursor};

@@ -16,13 +16,16 @@ use crate::disk::{Disk, OpenMode, TEMPORARY_SUFFIX};
 use crate::error::ReadError;
 use crate::log::PartitionLog;
 use crate::segment::{LOGS, ORPHANED, log_dir_name, parse_log_dir};
+use crate::shared::Shared;
 use crate::store::Store;
 use bytes::Bytes;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use strandline_record::{BatchHeader, BatchIter, LeaderEpoch, Offset, TopicPartition, committed_in_log};
+use strandline_record::{
+    AbortedTransaction, BatchHeader, BatchIter, LeaderEpoch, Offset, TopicPartition, committed_in_log,
+};
 
 /// Size of one file, unless a single batch is larger.
 const FILE_BYTES: usize = 2 << 20;
@@ -75,7 +78,7 @@ impl PartitionLog {
     /// when it returns. A second call for the same epoch keeps the first copy. Waits for the disk; the log must not change
     /// meanwhile.
     pub fn keep_lost(self: &Arc<Self>, from: Offset, epoch: LeaderEpoch) -> Result<(), ReadError> {
-        self.keep(self.cut_name(epoch), from..self.log_end())
+        self.keep(epoch, None, from..self.log_end())
     }
 
     /// Like [`keep_lost`](Self::keep_lost), for the records below `until` that a truncation to `to` removes. That takes
@@ -95,8 +98,7 @@ impl PartitionLog {
         if from >= until {
             return Ok(());
         }
-        let name = format!("{}{SPARE_INFIX}{}-{}", self.cut_name(epoch), from.get(), until.get());
-        self.keep(name, from..self.batch_at(until.plus(-1))?.next_offset())
+        self.keep(epoch, Some(until), from..self.batch_at(until.plus(-1))?.next_offset())
     }
 
     /// Deletes the spare records of the rewind that began `epoch` below `copied`, because the log has them again. `None`:
@@ -130,46 +132,63 @@ impl PartitionLog {
         Ok(())
     }
 
-    fn cut_name(&self, epoch: LeaderEpoch) -> String {
-        format!("{}{INFIX}{epoch}", log_dir_name(self.topic_partition()))
-    }
-
     fn batch_at(self: &Arc<Self>, offset: Offset) -> Result<BatchHeader, ReadError> {
         BatchHeader::parse(&self.read(offset, 1, true, self.log_end())?.bytes).map_err(failed)
     }
 
-    /// Writes the directory `name`, unless it exists. `offsets` ends where a batch ends.
-    fn keep(self: &Arc<Self>, name: String, offsets: Range<Offset>) -> Result<(), ReadError> {
+    /// Copies records of this log. `offsets` ends where a batch ends.
+    fn keep(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        spare_until: Option<Offset>,
+        offsets: Range<Offset>,
+    ) -> Result<(), ReadError> {
+        let Some(mut copy) = self.begin_lost(epoch, spare_until, &offsets, 0)? else { return Ok(()) };
+        let (mut next, end) = (offsets.start.max(self.log_start()), offsets.end);
+        while next < end {
+            let (read, aborted) = self.read_with_aborted(|| self.read(next, FILE_BYTES, true, end))?;
+            next = copy.add(next, &read.bytes, &aborted)?;
+        }
+        copy.finish()
+    }
+
+    /// Begins a copy of the records at `offsets`, of which about `remote_bytes` are not in this log. They are spare ones
+    /// if `spare_until` is given. `None`: the copy exists, and is durable. Waits for the disk.
+    pub fn begin_lost(
+        &self,
+        epoch: LeaderEpoch,
+        spare_until: Option<Offset>,
+        offsets: &Range<Offset>,
+        remote_bytes: u64,
+    ) -> Result<Option<LostCopy>, ReadError> {
+        let mut name = format!("{}{INFIX}{epoch}", log_dir_name(self.topic_partition()));
+        if let Some(until) = spare_until {
+            name = format!("{name}{SPARE_INFIX}{}-{}", offsets.start.get(), until.get());
+        }
         let disk = &*self.shared.disk;
         let orphaned = orphaned_root(&self.shared).map_err(failed)?;
         let (kept, temporary) = (orphaned.join(&name), orphaned.join(name + TEMPORARY_SUFFIX));
-        if !disk.exists(&kept).map_err(failed)? {
-            if disk.exists(&temporary).map_err(failed)? {
-                disk.remove_dir_all(&temporary).map_err(failed)?;
-            }
-            self.check_room_for_lost(&offsets)?;
-            disk.create_dir_all(&temporary).map_err(failed)?;
-            let written = self.write_lost(offsets, &temporary);
-            if !matches!(written, Ok(true)) {
-                // The next attempt removes it if this fails.
-                let _ = disk.remove_dir_all(&temporary);
-                return written.map(drop);
-            }
-            disk.sync_dir(&temporary).and_then(|()| disk.rename(&temporary, &kept)).map_err(failed)?;
+        if disk.exists(&kept).map_err(failed)? {
+            return disk.sync_dir(&orphaned).map(|()| None).map_err(failed);
         }
-        disk.sync_dir(&orphaned).map_err(failed)
+        if disk.exists(&temporary).map_err(failed)? {
+            disk.remove_dir_all(&temporary).map_err(failed)?;
+        }
+        self.check_room_for_lost(offsets, remote_bytes)?;
+        disk.create_dir_all(&temporary).map_err(failed)?;
+        let shared = self.shared.clone();
+        Ok(Some(LostCopy { shared, orphaned, kept, temporary, has_records: false, is_kept: false }))
     }
 
     /// Refuses a copy for whose whole segments the disk has no room. Each attempt would otherwise fill the disk, and stop
     /// the appends of all other logs.
-    fn check_room_for_lost(&self, offsets: &Range<Offset>) -> Result<(), ReadError> {
+    fn check_room_for_lost(&self, offsets: &Range<Offset>, remote_bytes: u64) -> Result<(), ReadError> {
         let needed: u64 = self
             .lock()
             .segments
             .iter()
             .filter(|segment| offsets.contains(&segment.base))
-            .map(|it| it.bytes)
-            .sum();
+            .fold(remote_bytes, |sum, segment| sum + segment.bytes);
         self.shared.measure_space();
         let space = self.shared.space();
         let room = space.free_bytes.saturating_sub(space.reserved_bytes);
@@ -181,33 +200,72 @@ impl PartitionLog {
         }
         Ok(())
     }
+}
 
-    /// Returns whether there was a record.
-    fn write_lost(self: &Arc<Self>, offsets: Range<Offset>, dir: &Path) -> Result<bool, ReadError> {
-        let (mut next, end, mut any) = (offsets.start.max(self.log_start()), offsets.end, false);
-        while next < end {
-            let (read, aborted) = self.read_with_aborted(|| self.read(next, FILE_BYTES, true, end))?;
-            let committed = committed_in_log(&read.bytes, next, &aborted).batches;
-            let (bytes, after, records) = match BatchIter::new(&read.bytes).next() {
-                _ if !committed.is_empty() => (committed.bytes().clone(), committed.end(), committed.count()),
-                // A batch with malformed records, which old releases accepted, is kept as it is.
-                Some(Ok((header, batch))) => {
-                    (read.bytes.slice_ref(batch), header.next_offset(), header.count().unsigned_abs().into())
-                }
-                _ => return Err(ReadError::Failed(format!("the log has no batch at offset {next}"))),
-            };
-            if records > 0 {
-                self.shared.admit(bytes.len()).map_err(failed)?;
-                let path = dir.join(file_name(next, after, records));
-                let file = self.shared.disk.open(&path, OpenMode::CreateNew).map_err(failed)?;
-                file.write_all_at(&[IoSlice::new(&bytes)], 0)
-                    .and_then(|()| file.sync_data())
-                    .map_err(failed)?;
-                any = true;
+/// A directory of cut records that is being written. Its methods wait for the disk, and so does dropping it, which
+/// removes an unfinished directory.
+pub struct LostCopy {
+    shared: Arc<Shared>,
+    orphaned: PathBuf,
+    kept: PathBuf,
+    temporary: PathBuf,
+    has_records: bool,
+    is_kept: bool,
+}
+
+impl std::fmt::Debug for LostCopy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "LostCopy({})", self.kept.display())
+    }
+}
+
+impl LostCopy {
+    /// Writes the committed records of `batches` from `from` on to one file. Returns the offset at which to continue.
+    pub fn add(
+        &mut self,
+        from: Offset,
+        batches: &Bytes,
+        aborted: &[AbortedTransaction],
+    ) -> Result<Offset, ReadError> {
+        let committed = committed_in_log(batches, from, aborted).batches;
+        let (bytes, after, records) = match BatchIter::new(batches).next() {
+            _ if !committed.is_empty() => (committed.bytes().clone(), committed.end(), committed.count()),
+            // A batch with malformed records, which old releases accepted, is kept as it is.
+            Some(Ok((header, batch))) => {
+                (batches.slice_ref(batch), header.next_offset(), header.count().unsigned_abs().into())
             }
-            next = after;
+            _ => return Err(ReadError::Failed(format!("the log has no batch at offset {from}"))),
+        };
+        if records > 0 {
+            self.shared.admit(bytes.len()).map_err(failed)?;
+            let path = self.temporary.join(file_name(from, after, records));
+            let file = self.shared.disk.open(&path, OpenMode::CreateNew).map_err(failed)?;
+            file.write_all_at(&[IoSlice::new(&bytes)], 0).and_then(|()| file.sync_data()).map_err(failed)?;
+            self.has_records = true;
         }
-        Ok(any)
+        Ok(after)
+    }
+
+    /// Gives the directory its name, durably. One without records is removed.
+    pub fn finish(mut self) -> Result<(), ReadError> {
+        if !self.has_records {
+            return Ok(());
+        }
+        let disk = &*self.shared.disk;
+        disk.sync_dir(&self.temporary)
+            .and_then(|()| disk.rename(&self.temporary, &self.kept))
+            .map_err(failed)?;
+        self.is_kept = true;
+        disk.sync_dir(&self.orphaned).map_err(failed)
+    }
+}
+
+impl Drop for LostCopy {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            // The next attempt removes it if this fails.
+            let _ = self.shared.disk.remove_dir_all(&self.temporary);
+        }
     }
 }
 

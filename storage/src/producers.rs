@@ -39,7 +39,7 @@ const PRODUCERS_WITH_MARKERS_MAX: usize = 2 * PRODUCERS_MAX;
 const EVICTION_TRIES: usize = 4;
 /// Time during which a producer may repeat a batch. Longer than clients try to deliver one
 /// (`delivery.timeout.ms`: 2 minutes in Java, 5 in librdkafka).
-const RETRY_MS: i64 = 10 * 60_000;
+pub(crate) const RETRY_MS: i64 = 10 * 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct RecentBatch {
@@ -188,6 +188,13 @@ impl Producers {
             self.by_use.insert(used, id);
             self.uses = used;
         }
+    }
+
+    /// Returns the offset of the first batch from `start` on that its producer may still repeat.
+    pub fn first_repeatable(&self, start: Offset) -> Option<Offset> {
+        let recent = self.known.values().filter(|producer| self.uptime_ms - producer.active_ms < RETRY_MS);
+        let offsets = recent.flat_map(|producer| &producer.batches).map(|batch| Offset(batch.base_offset));
+        offsets.filter(|offset| *offset >= start).min()
     }
 
     /// Checks that one more producer fits without forgetting one that may still repeat its last batch.

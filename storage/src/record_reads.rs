@@ -119,7 +119,7 @@ impl PartitionLog {
 
 impl ReadBatches {
     /// Leaves out batches without records at or after `from`.
-    fn only_records(self, from: Offset) -> ReadBatches {
+    pub fn only_records(self, from: Offset) -> ReadBatches {
         let (mut kept, mut base_offset, mut at) = (Vec::new(), None, 0);
         for (header, batch) in BatchIter::new(&self.bytes).flatten() {
             let begin = at;

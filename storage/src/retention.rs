@@ -37,8 +37,7 @@ impl PartitionLog {
         inner.usable().ok()?;
         let tp = self.topic_partition();
         inner.expire_producers(&self.shared);
-        let count_from_ms = self.shared.timestamps_count_from_ms.load(Ordering::Relaxed);
-        let ages = now_ms.filter(|_| leads).map(|now_ms| Ages { now_ms, count_from_ms });
+        let ages = now_ms.filter(|_| leads).map(|now_ms| Ages::at(now_ms, &self.shared));
         if let Some(now_ms) = now_ms {
             inner.date_from_future(now_ms);
             inner.roll_by_time(&self.shared, tp, now_ms, ages);
@@ -62,23 +61,30 @@ impl PartitionLog {
 
 /// Computes the ages of segments.
 #[derive(Clone, Copy, Debug)]
-struct Ages {
+pub(crate) struct Ages {
     now_ms: i64,
     /// See [`Shared::timestamps_count_from_ms`].
     count_from_ms: i64,
 }
 
 impl Ages {
-    /// Time since the newest record of a segment, by its timestamp, as in Kafka. The time of the append is
+    pub fn at(now_ms: i64, shared: &Shared) -> Self {
+        Ages { now_ms, count_from_ms: shared.timestamps_count_from_ms.load(Ordering::Relaxed) }
+    }
+
+    pub fn of(&self, segment: &Segment) -> i64 {
+        self.now_ms.saturating_sub(self.time_of(segment))
+    }
+
+    /// Time of the newest record of a segment, by its timestamp, as in Kafka. The time of the append is
     /// used for records without a timestamp and for those from the future, which would otherwise keep the
     /// segment until then (KIP-937).
-    fn of(&self, segment: &Segment) -> i64 {
+    pub fn time_of(&self, segment: &Segment) -> i64 {
         let counts = segment.first_append_ms >= self.count_from_ms;
-        let newest_ms = match segment.max_timestamp {
+        match segment.max_timestamp {
             timestamp if counts && (0..=self.now_ms).contains(&timestamp) => timestamp,
             _ => segment.newest_append_ms,
-        };
-        self.now_ms.saturating_sub(newest_ms)
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! * `partition`: one replica as leader or follower, and which of the two it should be;
 //! * `group`: consumer groups of both protocols, at their coordinator;
 //! * `share`: the records of a share group, at the leader of their partition;
+//! * `tier`: retention of a tiered partition, and whether its local log continues the remote one;
 //! * `controller`: sessions, fencing, placement, reassignment, voters (runs on the Raft leader);
 //! * `transaction_timeouts`: which open transactions to abort;
 //! * `link`: copying from and to another cluster;
@@ -22,4 +23,5 @@ pub mod group;
 pub mod link;
 pub mod partition;
 pub mod share;
+pub mod tier;
 pub mod transaction_timeouts;

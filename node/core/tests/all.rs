@@ -16,4 +16,5 @@ mod leader;
 mod replica;
 mod sessions;
 mod share;
+mod tier;
 mod transactions;

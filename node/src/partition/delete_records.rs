@@ -16,31 +16,44 @@ impl Partition {
         let high_watermark = self.leading(&mut self.state.lock(), None)?.core.high_watermark();
         let to = before.unwrap_or(high_watermark);
         let records = self.on_reader(move |log| Ok(log.records_before(to))).await;
-        let log_start = self.raise_log_start(to)?;
+        let Some(log_start) = self.raise_log_start(to)? else {
+            return Box::pin(self.delete_tiered_records(to)).await;
+        };
         if let Ok(Some(records)) = records {
             self.report_deletion(&records, "a client's request (DeleteRecords)", false);
         }
         Ok(log_start)
     }
 
-    fn raise_log_start(&self, to: Offset) -> Result<Offset, ServeError> {
+    /// Returns `None` for a tiered partition, whose log start must be agreed first.
+    fn raise_log_start(&self, to: Offset) -> Result<Option<Offset>, ServeError> {
         let mut state = self.state.lock();
         if state.link.pulls() {
             self.check_open(&mut state, None)?;
         }
-        let leading = self.leading(&mut state, None)?;
-        let high_watermark = leading.core.high_watermark();
+        let high_watermark = self.leading(&mut state, None)?.core.high_watermark();
         if to > high_watermark || to < Offset::ZERO {
             return Err(ServeError::OffsetOutOfRange {
-                log_start: leading.core.log_start(),
+                log_start: state.log_start(self.log.log_start()),
                 end: high_watermark,
             });
         }
-        self.move_log_start(&mut state, to)
+        state.remote.is_none().then(|| self.move_local_start(&mut state, to)).transpose()
     }
 
-    /// Raises the log start to `to`, which is at most the high watermark, and tells the followers and consumers.
+    /// Raises the log start to `to`, which is at most the high watermark, and returns it. That of a tiered partition
+    /// rises later, once it is agreed.
     pub(super) fn move_log_start(&self, state: &mut State, to: Offset) -> Result<Offset, ServeError> {
+        if state.remote.is_none() {
+            return self.move_local_start(state, to);
+        }
+        self.request_trim(state, to);
+        Ok(state.log_start(self.log.log_start()))
+    }
+
+    /// Raises the start of the local log to `to`, which is at most the high watermark, and tells the followers and
+    /// consumers.
+    pub(super) fn move_local_start(&self, state: &mut State, to: Offset) -> Result<Offset, ServeError> {
         self.leading(state, None)?;
         self.log.advance_log_start(to).map_err(|error| ServeError::Storage(error.to_string()))?;
         self.announce_log_start(state);
@@ -60,7 +73,7 @@ impl Partition {
         }
     }
 
-    fn report_deletion(&self, span: &RecordSpan, rule: &str, in_seconds: bool) {
+    pub(super) fn report_deletion(&self, span: &RecordSpan, rule: &str, in_seconds: bool) {
         let (topic, partition) = (&*self.topic, self.tp.partition.get());
         let (log_start, first, last) = (span.offsets.end.get(), time(span.first_ms), time(span.last_ms));
         let records = log_start - span.offsets.start.get();

@@ -3,6 +3,7 @@
 
 use super::feed::Feed;
 use super::schema_ids::Postponed;
+use super::tier::TierTask;
 use super::transactions::LeaderTransactions;
 use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, ServeError, State};
 use std::collections::{BTreeMap, VecDeque};
@@ -18,6 +19,7 @@ pub struct Leading {
     pub feeds: BTreeMap<BrokerId, Feed>,
     pub(super) postponed: Postponed,
     pub(super) transactions: LeaderTransactions,
+    pub(super) tier: Option<TierTask>,
 }
 
 /// An appended batch that is not acknowledged yet.
@@ -38,6 +40,7 @@ impl Leading {
             feeds: BTreeMap::new(),
             postponed: Postponed::default(),
             transactions: LeaderTransactions::default(),
+            tier: None,
         }
     }
 

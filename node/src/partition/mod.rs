@@ -23,11 +23,13 @@ mod flush;
 mod follower_reads;
 mod following;
 mod leading;
+mod lookup;
 mod metrics;
 mod offsets;
 pub mod orphans;
 mod produce;
 mod read;
+mod remote_reads;
 pub mod replica;
 mod replicate;
 mod restore;
@@ -35,6 +37,7 @@ mod rewind;
 mod schema_ids;
 mod share;
 mod ticks;
+mod tier;
 pub mod transactions;
 mod wait;
 
@@ -64,6 +67,7 @@ use std::time::Duration;
 use strandline_core::partition::transactions::Confirmation;
 use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role, RoleChange};
 use strandline_metadata::configs::TopicSettings;
+use strandline_metadata::tier::RemoteLog;
 use strandline_metadata::{Command, Image, Response, Topic};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 use strandline_storage::lock::Mutex;
@@ -108,6 +112,8 @@ struct State {
     retry_role_at_ms: Option<u64>,
     link: AppliedLink,
     rewind: RewindState,
+    /// The agreed part of the log that is in the bucket; `None` unless the topic is tiered.
+    remote: Option<Arc<RemoteLog>>,
     waiters: Waiters,
     stopped: bool,
 }
@@ -150,7 +156,7 @@ impl Partition {
         let settings = TopicSettings::with_defaults(&topic.configs, &context.topic_defaults(image), 1);
         let log = context
             .store
-            .open_log(tp, &settings.log)
+            .open_log(tp, &tier::log_config(&settings))
             .map_err(|error| ServeError::NotOpened(error.to_string()))?;
         let saved = context.store.saved_high_watermark(tp).map(|saved| (saved.offset, saved.epoch));
         let replica = Replica::new(context.id, tp, log.log_start(), saved, log.damaged().is_some());
@@ -172,6 +178,7 @@ impl Partition {
                 retry_role_at_ms: None,
                 link: AppliedLink::default(),
                 rewind: RewindState::default(),
+                remote: image.remote_log(tp).cloned(),
                 waiters: Waiters::default(),
                 stopped: false,
             }),
@@ -214,11 +221,13 @@ impl Partition {
             state.image_index = image.index;
             self.apply_rewind(&mut state, image, agreed.unclean_epoch);
             self.apply_link(&mut state, image);
+            self.apply_remote(&mut state, image);
             if let Some(topic) = image.topics.get(&self.tp.topic) {
                 self.apply_settings(&mut state, image, topic, agreed);
             }
             self.note_damage(&mut state, image);
             self.update_role(&mut state, image, agreed, now_ms, &mut deferred);
+            self.tend_tier(&mut state, image);
             self.report_damage(&mut state, agreed, now_ms, &mut deferred);
             if image.transactions.closing_count() > 0 || self.log.has_transactions() {
                 self.look_for_outcomes(&mut state, now_ms, &mut deferred);
@@ -324,7 +333,7 @@ impl Partition {
             (settings.log.retention_ms, settings.log.retention_bytes) = (None, None);
         }
         if settings != state.settings {
-            self.log.set_config(settings.log.clone());
+            self.log.set_config(tier::log_config(&settings));
             self.deduplicates.store(settings.log.dedup.is_some(), Ordering::Relaxed);
             state.settings = settings;
         }

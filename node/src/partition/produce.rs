@@ -133,7 +133,9 @@ impl Partition {
             error => error,
         })?;
         let epoch = leading.core.epoch();
-        let log_start = leading.core.log_start();
+        let local_start = leading.core.log_start();
+        let log_start = state.log_start(local_start);
+        self.check_room_for_backlog(state)?;
         if let Some(stamp) = checked.as_ref().ok().and_then(CheckedBatches::transactional)
             && let Err(refusal) = self.admit_to_transaction(state, stamp, transaction, deferred)
         {

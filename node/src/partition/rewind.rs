@@ -14,10 +14,12 @@
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
+use std::sync::Arc;
 use strandline_core::partition::{Rewinding, RewoundTopic};
 use strandline_metadata::links::Rewind;
 use strandline_metadata::{Command, Image};
 use strandline_record::{LeaderEpoch, Offset};
+use strandline_storage::{LogError, PartitionLog};
 
 /// Pause before `EndRewind` is proposed again.
 const END_RETRY_MS: u64 = 5_000;
@@ -40,6 +42,9 @@ pub(super) struct RewindState {
 impl Partition {
     /// Leads in `epoch`, at once or after the cut that the image asks for.
     pub(super) fn lead_or_rewind(&self, state: &mut State, image: &Image, epoch: LeaderEpoch, now_ms: u64) {
+        if self.begin_aligning(state, epoch) {
+            return;
+        }
         let pending = state.rewind.agreed.filter(|rewind| Some(rewind.leader_epoch) != state.rewind.done);
         let topic =
             RewoundTopic { pulls: state.link.pulls(), is_compacted: state.settings.log.compaction.is_some() };
@@ -54,7 +59,7 @@ impl Partition {
         state.rewind.is_running = true;
         crate::env::spawn(async move {
             let result = partition.cut_log(work).await;
-            partition.finish_rewind(work.rewind(), result);
+            partition.finish_cut(work.rewind().offset, Some(work.rewind().leader_epoch), result);
         });
     }
 
@@ -122,42 +127,59 @@ impl Partition {
             let oldest_open =
                 open.map_err(|error| self.read_error(error))?.first().map(|open| open.first_offset);
             let Some(to) = work.next_cut(self.log.log_end(), oldest_open) else { return Ok(()) };
+            // The objects below the remote end know the outcome of their transactions. An empty log has no open one.
+            let remote_end = self.state.lock().remote.as_ref().map_or(Offset::ZERO, |remote| remote.end());
+            let (to, empties) = (to.max(remote_end), to < remote_end);
             let kept = self.on_reader(move |log| log.keep_spare(to, offset, leader_epoch)).await;
             kept.map_err(|error| self.read_error(error))?;
-            self.truncate_idle(to)?;
+            self.truncate_idle(to, empties)?;
         }
     }
 
-    fn truncate_idle(&self, to: Offset) -> Result<(), ServeError> {
+    /// Truncates or resets the log of a replica without a role.
+    pub(super) fn change_idle_log(
+        &self,
+        change: impl FnOnce(&Arc<PartitionLog>) -> Result<(), LogError>,
+    ) -> Result<(), ServeError> {
         let mut state = self.state.lock();
         if state.stopped {
             return Err(ServeError::ShuttingDown);
         }
-        let from = self.log.log_end();
-        let cut = match to <= self.log.log_start() {
-            true => self.log.reset_to(to),
-            false => self.log.truncate_to(to).map(drop),
-        };
-        cut.map_err(|error| ServeError::Storage(error.to_string()))?;
+        change(&self.log).map_err(|error| ServeError::Storage(error.to_string()))?;
         state.replica.truncated(self.log.log_start(), self.log.log_end());
+        Ok(())
+    }
+
+    fn truncate_idle(&self, to: Offset, empties: bool) -> Result<(), ServeError> {
+        let from = self.log.log_end();
+        self.change_idle_log(|log| {
+            if empties || to <= log.log_start() { log.reset_to(to) } else { log.truncate_to(to).map(drop) }
+        })?;
         tracing::warn!(topic = %self.topic, partition = self.tp.partition.get(), %from, to = %self.log.log_end(),
             "cut the log to agree with the other cluster; `strandline migrate lost` prints the records that it lacks");
         Ok(())
     }
 
-    fn finish_rewind(&self, rewind: Rewind, result: Result<(), ServeError>) {
+    /// Takes a role again after a cut at `offset`. `completes` is the rewind that its success has carried out.
+    pub(super) fn finish_cut(
+        &self,
+        offset: Offset,
+        completes: Option<LeaderEpoch>,
+        result: Result<(), ServeError>,
+    ) {
         let now_ms = self.context.now_ms();
         {
             let mut state = self.state.lock();
             state.rewind.is_running = false;
             match result {
                 Ok(()) => {
-                    (state.rewind.done, state.retry_role_at_ms) = (Some(rewind.leader_epoch), Some(now_ms));
+                    state.rewind.done = completes.or(state.rewind.done);
+                    state.retry_role_at_ms = Some(now_ms);
                     self.clear_rewind_problem(&mut state);
                 }
                 Err(_) if state.stopped => {}
                 Err(error) => {
-                    let (topic, partition, offset) = (&self.topic, self.tp.partition, rewind.offset);
+                    let (topic, partition) = (&self.topic, self.tp.partition);
                     let text = format!(
                         "cannot cut topic {topic}, partition {partition} at offset {offset} and keep the cut records in \
                          orphaned/: {error}; the partition is unavailable until that succeeds"

@@ -11,6 +11,7 @@
 //! log knows of, and a disk that stalls, are no events of a partition: [`Broker::tick`] watches for those.
 
 use super::broker::Broker;
+use super::tier::TierLimits;
 use super::{DeferredActions, Partition, RoleState, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -34,6 +35,8 @@ pub struct Schedule {
     was_stalled: AtomicBool,
     /// Whether a high watermark may have moved since the last save.
     is_unsaved: AtomicBool,
+    /// The turns of tiered partitions at the bucket.
+    pub(super) tiers: TierLimits,
 }
 
 impl Schedule {

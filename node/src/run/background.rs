@@ -117,6 +117,7 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
             }
             for partition in broker.partitions() {
                 partition.log_start_may_have_moved();
+                partition.check_tiers();
             }
         }
         if now_ms.saturating_sub(saved_at) >= SAVE_HIGH_WATERMARKS_MS && broker.schedule().take_unsaved() {

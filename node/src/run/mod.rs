@@ -117,6 +117,7 @@ async fn run_node(
     {
         return Err(RunError::Config(lifecycle::NO_CLUSTER.to_owned()));
     }
+    let bucket = env.bucket(&config).map_err(RunError::Config)?;
     let tls = NodeTls::open(&config, &env).map_err(RunError::Config)?;
     let connect = tls.connector(env.connect());
     net::strangers::warn_if_open(&config);
@@ -129,7 +130,7 @@ async fn run_node(
 
     let stopping = CancellationToken::new();
     let peers = Peers::new(connect);
-    let context = Context::new(config, env, store, raft, peers, tls, stopping.clone());
+    let context = Context::new(config, env, (store, bucket), raft, peers, tls, stopping.clone());
     let broker = Broker::new(context.clone());
     let groups = Groups::new(context.clone());
     let shares = Shares::new(broker.clone());
@@ -212,6 +213,7 @@ async fn run_node(
             tasks.spawn("transactions", transactions::watch(context.clone()));
             tasks.spawn("limits", crate::health::limits::watch(context.clone()));
             tasks.spawn("queues", shares.clone().run());
+            tasks.spawn("deleted tiers", crate::controller::tombstones::run(context.clone()));
             tasks.spawn("links", links.clone().run());
             tasks.spawn("cluster log", cluster_log::run(context.clone()));
             tasks.spawn("log ends", background::read_log_ends(context.clone(), broker.clone()));

@@ -18,6 +18,7 @@ const ROOMS: &[(&str, &str)] = &[
     ("net", "Accepts and opens connections, with TLS and limits"),
     ("access", "Verifies logins, checks rights and quotas, writes the audit log"),
     ("registry", "Parses, compares and registers schemas"),
+    ("remote", "Reads objects from the bucket, through one cache"),
     ("context", "Holds the state that all later rooms share"),
     ("partition", "Runs this node's replicas: produce, fetch and replication"),
     ("group", "Coordinates consumer groups and their offsets"),

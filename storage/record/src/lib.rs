@@ -21,6 +21,7 @@ mod records;
 mod scan;
 mod schema_ids;
 mod settings;
+mod tier;
 mod varint;
 
 pub use batch::*;
@@ -37,3 +38,4 @@ pub use records::*;
 pub use scan::{RecordScan, ScannedRecord};
 pub use schema_ids::{RecordPart, SchemaId, SchemaIdJudge};
 pub use settings::*;
+pub use tier::{Extent, RunName, TierId};

@@ -52,6 +52,7 @@ pub(crate) use state::{
     LeftOver, StorageFault, closed_index, index_path, open_segment, read_fault, segment_path, store_index,
     unreadable_page,
 };
+pub use timestamps::{first_at_least, largest_from};
 use transactions::TransactionBounds;
 pub use transactions::{OpenTransaction, ProducerTransaction};
 

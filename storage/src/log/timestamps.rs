@@ -100,7 +100,7 @@ impl PartitionLog {
 }
 
 /// Returns the first record of a batch at or after `log_start` whose timestamp is at least `timestamp`.
-fn first_at_least(
+pub fn first_at_least(
     header: BatchHeader,
     batch: Bytes,
     timestamp: i64,
@@ -118,7 +118,7 @@ fn first_at_least(
 }
 
 /// Returns the largest timestamp of a batch's records at or after `log_start`; -1 if there are none.
-fn largest_from(header: BatchHeader, batch: Bytes, log_start: Offset) -> i64 {
+pub fn largest_from(header: BatchHeader, batch: Bytes, log_start: Offset) -> i64 {
     let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
     let Ok(decoded) = decode_verified_batch(batch, limits) else { return header.max_timestamp() };
     let left = decoded.iter().filter_map(Result::ok).filter(|record| record.offset >= log_start);

@@ -214,7 +214,7 @@ impl PartitionLog {
 
 impl Inner {
     /// The stable end; the log start while the state of the transactions is not loaded.
-    fn stable_end(&self, high_watermark: Offset) -> Offset {
+    pub(crate) fn stable_end(&self, high_watermark: Offset) -> Offset {
         let stable = match &self.loaded {
             _ if self.transactions.first.is_none() => high_watermark,
             Some(loaded) => loaded.producers.transactions.stable_end(high_watermark),

@@ -1,0 +1,130 @@
+//! Deletion of the objects below the log start, and the comparison of the others with the agreed runs.
+//!
+//! No object is deleted for being unknown. One that was never agreed goes when the log start has passed it.
+
+use super::TierLeader;
+use bytes::Bytes;
+use futures::future::try_join_all;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use strandline_bucket::{Entry, Listed, ObjectName};
+use strandline_metadata::tier::{RemoteLog, Run};
+use strandline_record::{Offset, RunName};
+
+/// Longest interval between listings of a partition.
+const DAY_MS: u64 = 24 * 3_600_000;
+/// Shortest interval between them, for each listed object. So a large partition costs no more requests than a
+/// small one.
+const PAUSE_MS_PER_OBJECT: u64 = 100;
+/// Pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// Deletions that one partition has under way.
+const DELETIONS_MAX: usize = 8;
+
+/// The listed objects of each run, with their sizes, by offset.
+pub(super) type ListedRuns = BTreeMap<RunName, BTreeMap<ObjectName, u64>>;
+
+/// The last pass over all objects of the partition.
+struct Pass {
+    log_start: Offset,
+    at_ms: u64,
+    objects: u64,
+}
+
+impl TierLeader {
+    /// Cleans up at the start of the leadership, after trims and daily, until the leadership ends.
+    pub(super) async fn clean_up(&self) {
+        let (mut written, mut last) = (None, None);
+        while let Some(view) = self.view() {
+            match Box::pin(self.clean_up_if_due(&view.remote, &mut written, &mut last)).await {
+                Ok(()) => self.cleanup_due.notified().await,
+                Err(error) => {
+                    tracing::debug!(partition = %self.dir.tp, %error, "cannot clean up the bucket yet");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// `written` is the log start in this leader's newest `.start` object.
+    async fn clean_up_if_due(
+        &self,
+        remote: &RemoteLog,
+        written: &mut Option<Offset>,
+        last: &mut Option<Pass>,
+    ) -> Result<(), String> {
+        let (context, log_start) = (&self.partition.context, remote.log_start);
+        let is_due = last.as_ref().is_none_or(|last| {
+            let pause_ms =
+                if last.log_start == log_start { DAY_MS } else { last.objects * PAUSE_MS_PER_OBJECT };
+            context.now_ms() >= last.at_ms + pause_ms.min(DAY_MS)
+        });
+        if !is_due && *written == Some(log_start) {
+            return Ok(());
+        }
+        let _turn = self.limits().cleanups.acquire().await;
+        self.verify_bucket().await?;
+        // First, so that a restore does not take the deleted objects for lost ones.
+        let (bucket, path) = (context.remote.bucket()?, self.dir.start(self.epoch, log_start));
+        bucket.put(&path, Bytes::new()).await.map_err(|error| error.to_string())?;
+        self.verify_bucket().await?;
+        *written = Some(log_start);
+        if is_due {
+            let objects = self.delete_and_compare(remote).await?;
+            *last = Some(Pass { log_start, at_ms: context.now_ms(), objects });
+        }
+        Ok(())
+    }
+
+    /// Returns the number of objects that remain. `remote` is from before the listing, which so has all its
+    /// objects.
+    async fn delete_and_compare(&self, remote: &RemoteLog) -> Result<u64, String> {
+        let (bucket, log_start) = (self.partition.context.remote.bucket()?, remote.log_start);
+        let listing = bucket.list(&self.dir.path()).await.map_err(|error| error.to_string())?;
+        self.verify_bucket().await?;
+        self.progress.lock().damage = self.find_damage(remote, &listing);
+        // A later leader may have lowered the log start in a rewind.
+        let is_obsolete = |listed: &&Listed| match self.dir.parse(&listed.path) {
+            Some(Entry::Object(run, name)) => run.epoch <= self.epoch && name.end <= log_start,
+            Some(Entry::Start(epoch, start)) => (epoch, start) < (self.epoch, log_start),
+            None => false,
+        };
+        let obsolete: Vec<&Listed> = listing.iter().filter(is_obsolete).collect();
+        for some in obsolete.chunks(DELETIONS_MAX) {
+            let deletions: Vec<_> = some.iter().map(|listed| bucket.delete(&listed.path)).collect();
+            try_join_all(deletions).await.map_err(|error| error.to_string())?;
+        }
+        Ok((listing.len() - obsolete.len()) as u64)
+    }
+
+    fn find_damage(&self, remote: &RemoteLog, listing: &[Listed]) -> Option<String> {
+        let (listed, log_start) = (self.entries(listing), remote.log_start);
+        remote.runs.iter().find_map(|run| {
+            let offset = first_missing(&objects_of(&listed, run, log_start), run, log_start)?;
+            Some(format!("the bucket lacks the object with offset {offset} in {}", self.dir.run(run.name)))
+        })
+    }
+
+    pub(super) fn entries(&self, listing: &[Listed]) -> ListedRuns {
+        let mut runs = ListedRuns::new();
+        for listed in listing {
+            if let Some(Entry::Object(run, name)) = self.dir.parse(&listed.path) {
+                runs.entry(run).or_default().insert(name, listed.bytes);
+            }
+        }
+        runs
+    }
+}
+
+/// Returns the listed objects that hold records of `run` from `log_start` on.
+pub(super) fn objects_of(listed: &ListedRuns, run: &Run, log_start: Offset) -> Vec<(ObjectName, u64)> {
+    let objects = listed.get(&run.name).into_iter().flatten().map(|(name, bytes)| (*name, *bytes));
+    objects.filter(|(name, _)| name.end > log_start && name.base < run.end).collect()
+}
+
+/// Returns the first offset of `run` from `log_start` on that none of its `objects` holds.
+pub(super) fn first_missing(objects: &[(ObjectName, u64)], run: &Run, log_start: Offset) -> Option<Offset> {
+    let cover =
+        |end: Offset, (name, _): &(ObjectName, u64)| if name.base <= end { name.end.max(end) } else { end };
+    Some(objects.iter().fold(run.name.base.max(log_start), cover)).filter(|end| *end < run.end)
+}

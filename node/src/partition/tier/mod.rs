@@ -1,0 +1,283 @@
+//! The leader of a tiered partition. One task for each leadership runs three loops, so that a bucket that
+//! does not respond holds up no retention:
+//!
+//! ```text
+//!   upload      local log ──► objects ──► AddRemote ──► local retention
+//!   retention   runs, objects, segments ──► TrimRemote ──► local start
+//!   cleanup     log start ──► .start object ──► deletion of objects below it
+//! ```
+//!
+//! Invariant: the leader raises its local start only to an *agreed* remote end, and deletes objects only
+//! below an
+//! *agreed* log start. Both stay safe however stale the leader is. `ops/docs/internals/design/tiering.md` has
+//! the rules.
+
+mod align;
+mod cleanup;
+mod retention;
+mod upload;
+
+use super::{FetchWaiter, Partition, RoleState, State};
+use crate::env::metadata::PROPOSE_DEADLINE;
+use crate::env::throttle::Throttle;
+use crate::error::ServeError;
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+use strandline_bucket::PartitionDir;
+use strandline_core::tier::Retention;
+use strandline_metadata::configs::TopicSettings;
+use strandline_metadata::tier::{RemoteLog, TierCommand, TierSettings};
+use strandline_metadata::{Command, Image};
+use strandline_record::{LeaderEpoch, LogConfig, Offset, TierId};
+use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Objects that a node has under way, from their read to their agreement.
+const UPLOADS_MAX: usize = 4;
+/// Partitions of a node that clean up at the same time, and likewise those that list a run for retention.
+const LISTINGS_MAX: usize = 4;
+/// Backlog at which pulls and restores wait for working uploads, in objects: 1 GiB.
+const BACKLOG_OBJECTS_MAX: u64 = 64;
+
+/// The limits that the tiered partitions of a node share. The semaphores are fair, so partitions take turns.
+#[derive(Debug)]
+pub(super) struct TierLimits {
+    uploads: Semaphore,
+    cleanups: Semaphore,
+    listings: Semaphore,
+    rate: Throttle,
+    /// The failure of the node's last attempt to put objects. It also concerns the partitions that wait for
+    /// their turn.
+    error: Mutex<Option<String>>,
+}
+
+impl Default for TierLimits {
+    fn default() -> Self {
+        TierLimits {
+            uploads: Semaphore::new(UPLOADS_MAX),
+            cleanups: Semaphore::new(LISTINGS_MAX),
+            listings: Semaphore::new(LISTINGS_MAX),
+            rate: Throttle::new(0),
+            error: Mutex::default(),
+        }
+    }
+}
+
+/// The state of a tiered partition at its leader, for operators.
+#[derive(Clone, Debug)]
+pub struct TierStatus {
+    pub local_start: Offset,
+    /// Local bytes above the remote end, estimated.
+    pub backlog_bytes: u64,
+    /// Time since this leader had last uploaded nearly everything; 0 without a backlog.
+    pub backlog_age_ms: u64,
+    /// The bound that keeps records on the disk although local retention has passed them.
+    pub held_by: Option<&'static str>,
+    pub upload_error: Option<String>,
+    /// Agreed objects that the last listing lacked.
+    pub damage: Option<String>,
+}
+
+/// The task of a leadership. Dropping this ends it.
+pub(super) struct TierTask {
+    tier: TierId,
+    leader: Weak<TierLeader>,
+    _stop: DropGuard,
+}
+
+/// The state that the three loops share.
+struct TierLeader {
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+    dir: PartitionDir,
+    progress: Mutex<Progress>,
+    upload_due: Arc<FetchWaiter>,
+    retention_due: Notify,
+    cleanup_due: Notify,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Monotonic time from which the backlog's age counts.
+    waiting_since_ms: Option<u64>,
+    /// Whether an upload is due or under way.
+    is_uploading: bool,
+    upload_error: Option<String>,
+    held_by: Option<&'static str>,
+    damage: Option<String>,
+    /// The log start that a link asks for.
+    wanted_start: Option<Offset>,
+}
+
+/// A leadership at one moment.
+struct View {
+    remote: Arc<RemoteLog>,
+    settings: TierSettings,
+    /// The limits for both tiers together.
+    retention: Retention,
+    /// No upload or trim passes this offset: the high watermark, or the offset of a rewind that has not
+    /// ended. So during a rewind, whatever the bucket has above its offset is of the old history.
+    bound: Offset,
+}
+
+/// The settings of the local log. A tiered one has no retention of its own, neither on leaders nor on
+/// followers.
+pub(super) fn log_config(settings: &TopicSettings) -> LogConfig {
+    match settings.tier {
+        Some(_) => LogConfig { retention_ms: None, retention_bytes: None, ..settings.log.clone() },
+        None => settings.log.clone(),
+    }
+}
+
+impl State {
+    /// The log start that clients see, given the start of the local log.
+    pub(super) fn log_start(&self, local_start: Offset) -> Offset {
+        match &self.remote {
+            Some(remote) if remote.runs.is_empty() => remote.log_start.max(local_start),
+            Some(remote) => remote.log_start,
+            None => local_start,
+        }
+    }
+
+    fn tier_leader(&self) -> Option<Arc<TierLeader>> {
+        let RoleState::Leader(leading) = &self.role else { return None };
+        leading.tier.as_ref()?.leader.upgrade()
+    }
+}
+
+impl Partition {
+    /// Takes the remote log from a new image, before the role changes.
+    pub(super) fn apply_remote(&self, state: &mut State, image: &Image) {
+        let start = |state: &State| state.remote.as_ref().map(|remote| remote.log_start);
+        let before = start(state);
+        state.remote = image.remote_log(self.tp).cloned();
+        if start(state) != before {
+            state.waiters.wake_all();
+            if let Some(leader) = state.tier_leader() {
+                leader.cleanup_due.notify_one();
+            }
+        }
+    }
+
+    /// Starts, wakes or ends the leader's task, after an image was applied.
+    pub(super) fn tend_tier(&self, state: &mut State, image: &Image) {
+        let tier = state.remote.as_ref().map(|remote| remote.tier);
+        let RoleState::Leader(leading) = &mut state.role else { return };
+        leading.tier.take_if(|task| Some(task.tier) != tier);
+        // A leadership has one task for each tier: a second one would use the names of runs again.
+        if let Some(task) = &leading.tier {
+            return task.leader.upgrade().map_or((), |leader| leader.upload_due.wake());
+        }
+        let (Some(tier), Some(partition)) = (tier, self.this.upgrade()) else { return };
+        let leader = Arc::new(TierLeader {
+            partition,
+            epoch: leading.core.epoch(),
+            dir: self.context.remote.dir(image, self.tp, tier),
+            progress: Mutex::default(),
+            upload_due: FetchWaiter::new(),
+            retention_due: Notify::new(),
+            cleanup_due: Notify::new(),
+        });
+        let stop = CancellationToken::new();
+        leading.tier =
+            Some(TierTask { tier, leader: Arc::downgrade(&leader), _stop: stop.clone().drop_guard() });
+        crate::env::spawn(async move {
+            // Each loop returns only when the leadership is over.
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = leader.upload() => {}
+                () = leader.retain() => {}
+                () = leader.clean_up() => {}
+            }
+        });
+    }
+
+    /// Lets the leader of a tiered partition apply its retention.
+    pub fn check_tiers(&self) {
+        if let Some(leader) = self.state.lock().tier_leader() {
+            leader.retention_due.notify_one();
+        }
+    }
+
+    /// Returns the state of uploads and local retention; `None` unless this replica leads a tiered partition.
+    pub fn tier_status(&self) -> Option<TierStatus> {
+        let leader = self.state.lock().tier_leader()?;
+        let backlog_bytes = self.log.bytes_from(leader.view()?.remote.end());
+        let (upload_error, now_ms) = (leader.upload_error(), self.context.now_ms());
+        let progress = leader.progress.lock();
+        Some(TierStatus {
+            local_start: self.log.log_start(),
+            backlog_bytes,
+            backlog_age_ms: progress.waiting_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
+            held_by: progress.held_by,
+            upload_error,
+            damage: progress.damage.clone(),
+        })
+    }
+
+    /// Whether uploads work, but are so far behind that a pull or a restore should wait for them.
+    pub fn uploads_are_behind(&self) -> bool {
+        let Some(leader) = self.state.lock().tier_leader() else { return false };
+        let max = BACKLOG_OBJECTS_MAX * self.context.remote.sizes.object_bytes as u64;
+        let is_uploading = leader.progress.lock().is_uploading;
+        is_uploading
+            && self.tier_status().is_some_and(|it| it.upload_error.is_none() && it.backlog_bytes > max)
+    }
+
+    /// Refuses an append while uploads fail and the disk is nearly full, so that other topics keep the
+    /// headroom.
+    pub(super) fn check_room_for_backlog(&self, state: &State) -> Result<(), ServeError> {
+        if state.tier_leader().is_some_and(|leader| leader.upload_error().is_some()) {
+            let disk = self.context.disk.observed.lock();
+            if disk.sample.free_bytes < disk.monitor.leads_above_bytes(&disk.sample) {
+                return Err(ServeError::StorageFull);
+            }
+        }
+        Ok(())
+    }
+
+    /// Proposes a command. After a success or a rejection, this replica has applied an image that shows the
+    /// outcome.
+    async fn agree(&self, command: TierCommand) -> Result<(), ServeError> {
+        let proposed = self.context.metadata.propose(Command::Tier(command), PROPOSE_DEADLINE).await;
+        if matches!(proposed, Ok(_) | Err(ServeError::Rejected(_))) {
+            self.context.metadata.linearize().await?;
+            let image = self.context.image();
+            self.apply(&image, image.partition(self.tp).ok_or(ServeError::UnknownPartition)?);
+        }
+        proposed.map(drop)
+    }
+}
+
+impl TierLeader {
+    /// `None` once the leadership or the tier has ended.
+    fn view(&self) -> Option<View> {
+        let now_ms = self.partition.context.clock.trusted_ms();
+        let mut state = self.partition.state.lock();
+        let high_watermark = self.partition.leading(&mut state, Some(self.epoch)).ok()?.core.high_watermark();
+        let log = &state.settings.log;
+        Some(View {
+            remote: state.remote.clone().filter(|remote| remote.tier == self.dir.tier)?,
+            settings: state.settings.tier?,
+            retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, now_ms },
+            bound: state.rewind.agreed.map_or(high_watermark, |rewind| rewind.offset.min(high_watermark)),
+        })
+    }
+
+    fn limits(&self) -> &TierLimits {
+        &self.partition.schedule.tiers
+    }
+
+    fn upload_error(&self) -> Option<String> {
+        let progress = self.progress.lock();
+        let error = || progress.upload_error.clone().or_else(|| self.limits().error.lock().clone());
+        progress.is_uploading.then(error).flatten()
+    }
+
+    /// Checks that the node's bucket is that of the cluster.
+    async fn verify_bucket(&self) -> Result<(), String> {
+        let context = &self.partition.context;
+        context.remote.verify_id(&context.image()).await
+    }
+}

@@ -1,0 +1,200 @@
+//! Retention of a tiered partition. The log start is agreed before any record goes, so that no failover
+//! undoes it. Local retention only moves the local start, which the followers adopt.
+
+use super::cleanup::{first_missing, objects_of};
+use super::{TierLeader, View};
+use crate::error::ServeError;
+use crate::partition::{Partition, State};
+use std::time::Duration;
+use strandline_bucket::ObjectName;
+use strandline_core::tier::Retention;
+use strandline_metadata::tier::{Run, TierCommand};
+use strandline_record::{Extent, Offset};
+use strandline_storage::RecordSpan;
+
+/// Longest time for which a listing delays the next pass, which may be able to delete whole runs without it.
+const LISTING_DEADLINE: Duration = Duration::from_secs(30);
+
+/// The object that holds a log start, and its size. Until it expires, retention needs no listing.
+#[derive(Clone, Copy)]
+struct FirstObject {
+    log_start: Offset,
+    object: (ObjectName, u64),
+}
+
+impl Partition {
+    /// Raises the log start of a tiered partition for a client, and returns it. `to` is at most the high
+    /// watermark.
+    pub(in crate::partition) async fn delete_tiered_records(&self, to: Offset) -> Result<Offset, ServeError> {
+        let leader = self.state.lock().tier_leader().ok_or(ServeError::OffsetNotAvailable)?;
+        let view = leader.view().filter(|view| to <= view.bound).ok_or(ServeError::OffsetNotAvailable)?;
+        if to > view.remote.log_start {
+            let trimmed = leader.trim_because(to, None, "a client's request (DeleteRecords)").await;
+            self.still_leads(leader.epoch)?;
+            trimmed?;
+            // It corrects the size of the first run.
+            leader.retention_due.notify_one();
+        }
+        Ok(self.state.lock().log_start(self.log.log_start()))
+    }
+
+    /// Asks the leader of a tiered partition to raise the log start to `to` soon.
+    pub(in crate::partition) fn request_trim(&self, state: &State, to: Offset) {
+        if let Some(leader) = state.tier_leader() {
+            leader.progress.lock().wanted_start = Some(to);
+            leader.retention_due.notify_one();
+        }
+    }
+}
+
+impl TierLeader {
+    /// Makes a pass of retention whenever one is due, until the leadership ends.
+    pub(super) async fn retain(&self) {
+        let mut first = None;
+        loop {
+            self.retention_due.notified().await;
+            if let Err(error) = Box::pin(self.trim_expired(&mut first)).await {
+                tracing::debug!(partition = %self.dir.tp, %error, "retention waits for its next pass");
+            }
+        }
+    }
+
+    async fn trim_expired(&self, first: &mut Option<FirstObject>) -> Result<(), ServeError> {
+        let (log, Some(view)) = (&self.partition.log, self.view()) else { return Ok(()) };
+        let Retention { ms, now_ms, .. } = view.retention;
+        if let Some((ms, now_ms)) = ms.into_iter().chain(view.settings.local_retention_ms).min().zip(now_ms) {
+            log.close_if_expired(ms, now_ms);
+        }
+        self.shorten_local_log();
+        self.upload_due.wake();
+        self.cleanup_due.notify_one();
+        let wanted = self.progress.lock().wanted_start.take().map(|wanted| wanted.min(view.bound));
+        if let Some(start) = wanted.filter(|start| *start > view.remote.log_start) {
+            self.trim(start, None).await?;
+        }
+        // Whole runs, and then segments, need no bucket.
+        let extent = |run: &Run| Extent {
+            end: run.end,
+            bytes: run.bytes,
+            age_time_ms: view.retention.age_time_ms(run.age_time_ms, run.max_timestamp_ms),
+        };
+        let segments = log.extents(view.remote.end(), now_ms.unwrap_or(0));
+        let extents: Vec<_> = view.remote.runs.iter().map(extent).chain(segments).collect();
+        if let Some(start) = self.expired(&view, &extents, view.remote.bytes()) {
+            self.trim_because(start, None, &rule(&view)).await?;
+        }
+        self.trim_first_run(first).await
+    }
+
+    /// Trims the expired objects of the first run, and keeps its agreed size exact.
+    async fn trim_first_run(&self, first: &mut Option<FirstObject>) -> Result<(), ServeError> {
+        let Some(view) = self.view() else { return Ok(()) };
+        let (Some(&run), log_start) = (view.remote.runs.first(), view.remote.log_start) else {
+            return Ok(());
+        };
+        if let Some(first) = first.filter(|first| first.log_start == log_start)
+            && self.expired(&view, &[extent(&view, &run, first.object)], view.remote.bytes()).is_none()
+        {
+            return Ok(());
+        }
+        let mut objects = self.list_run(&run, log_start).await.map_err(ServeError::Storage)?;
+        // The limits may have been raised during the listing.
+        let Some(now) = self.view().filter(|now| now.remote.log_start == log_start) else { return Ok(()) };
+        let view = View { remote: view.remote, ..now };
+        let size = |objects: &[(ObjectName, u64)]| objects.iter().fold(0, |sum, it| it.1.saturating_add(sum));
+        let extents: Vec<_> = objects.iter().map(|object| extent(&view, &run, *object)).collect();
+        let remote_bytes = (view.remote.bytes() - run.bytes).saturating_add(size(&objects));
+        let start = self.expired(&view, &extents, remote_bytes).unwrap_or(log_start);
+        objects.retain(|(name, _)| name.end > start);
+        let rest = Run { objects: objects.len() as u32, bytes: size(&objects), ..run };
+        if start > log_start || rest != run {
+            return self.trim_because(start, Some(rest), &rule(&view)).await;
+        }
+        *first = objects.first().map(|object| FirstObject { log_start, object: *object });
+        Ok(())
+    }
+
+    async fn list_run(&self, run: &Run, log_start: Offset) -> Result<Vec<(ObjectName, u64)>, String> {
+        let (bucket, path) = (self.partition.context.remote.bucket()?, self.dir.run(run.name));
+        let list = async {
+            let _turn = self.limits().listings.acquire().await;
+            bucket.list(&path).await.map_err(|error| error.to_string())
+        };
+        let listing =
+            tokio::time::timeout(LISTING_DEADLINE, list).await.map_err(|error| error.to_string())??;
+        let objects = objects_of(&self.entries(&listing), run, log_start);
+        // The age of a missing object is unknown, so its run can only expire as a whole.
+        first_missing(&objects, run, log_start)
+            .map_or(Ok(objects), |_| Err(format!("{path} lacks an object")))
+    }
+
+    /// Returns the log start that retention asks for, given the oldest `extents` of the log.
+    fn expired(&self, view: &View, extents: &[Extent], remote_bytes: u64) -> Option<Offset> {
+        let (log, wall_ms) = (&self.partition.log, self.partition.context.clock.wall_ms());
+        let total_bytes = remote_bytes.saturating_add(log.bytes_from(view.remote.end()));
+        view.retention.expired(extents, total_bytes, log.kept_from(wall_ms).removal.min(view.bound))
+    }
+
+    /// Agrees on a log start, and then moves the local start. `first` is the rest of the first run, if it is
+    /// known.
+    pub(super) async fn trim(&self, start: Offset, first: Option<Run>) -> Result<(), ServeError> {
+        let (tp, tier, leader_epoch) = (self.dir.tp, self.dir.tier, self.epoch);
+        self.partition.agree(TierCommand::TrimRemote { tp, tier, leader_epoch, start, first }).await?;
+        self.shorten_local_log();
+        Ok(())
+    }
+
+    /// Trims, and leaves a line in the node's log.
+    async fn trim_because(&self, start: Offset, first: Option<Run>, rule: &str) -> Result<(), ServeError> {
+        let before = self.partition.state.lock().log_start(self.partition.log.log_start());
+        self.trim(start, first).await?;
+        if before < start {
+            let records = RecordSpan { offsets: before..start, first_ms: None, last_ms: None };
+            self.partition.report_deletion(&records, rule, false);
+        }
+        Ok(())
+    }
+
+    /// Raises the local start to the log start, and as far as local retention may. Never waits.
+    pub(super) fn shorten_local_log(&self) {
+        let (partition, Some(view)) = (&self.partition, self.view()) else { return };
+        let (ms, bytes) = (view.settings.local_retention_ms, view.settings.local_retention_bytes);
+        let (log, wall_ms) = (&partition.log, partition.context.clock.wall_ms());
+        let (segments, total_bytes) = (log.extents(Offset::ZERO, wall_ms), log.size_bytes());
+        let expired =
+            |bound| Retention { ms, bytes, ..view.retention }.expired(&segments, total_bytes, bound);
+        let (mut start, mut held_by) = (expired(view.bound), None);
+        if start.is_some() {
+            let kept = log.kept_from(wall_ms);
+            for (bound, name) in [
+                (kept.removal, "an open transaction, or a link that has not copied them"),
+                (view.remote.end(), "uploads"),
+                (kept.keys, "dedup.window.ms"),
+                (kept.retries, "idempotent producers, which may repeat their last batches for 10 minutes"),
+            ] {
+                if expired(bound) < start {
+                    (start, held_by) = (expired(bound), Some(name));
+                }
+            }
+        }
+        self.progress.lock().held_by = held_by;
+        let start = start.unwrap_or(Offset::ZERO).max(view.remote.log_start.min(view.bound));
+        let mut state = partition.state.lock();
+        let is_current = state.tier_leader().is_some_and(|leader| std::ptr::eq(&*leader, self));
+        if is_current && let Err(error) = partition.move_local_start(&mut state, start) {
+            tracing::debug!(partition = %self.dir.tp, %error, "cannot raise the local start");
+        }
+    }
+}
+
+fn extent(view: &View, run: &Run, (name, bytes): (ObjectName, u64)) -> Extent {
+    let age_time_ms = view.retention.age_time_ms(name.age_time_ms, name.max_timestamp_ms);
+    Extent { end: name.end.min(run.end), bytes, age_time_ms }
+}
+
+/// The limits of retention, for the node's log.
+fn rule(view: &View) -> String {
+    let ms = view.retention.ms.map(|ms| format!("retention.ms={ms}"));
+    let bytes = view.retention.bytes.map(|bytes| format!("retention.bytes={bytes}"));
+    ms.into_iter().chain(bytes).collect::<Vec<_>>().join(" or ")
+}

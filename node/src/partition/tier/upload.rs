@@ -1,0 +1,280 @@
+//! Uploads: the leader reads objects from the remote end on, puts them, and proposes `AddRemote`.
+//!
+//! No name ever gets two contents: a retry sends the same bytes, and objects that were not agreed end their
+//! run.
+
+use super::{TierLeader, View};
+use crate::error::ServeError;
+use bytes::Bytes;
+use futures::future::try_join_all;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_bucket::{Contents, ObjectName, Sizes, TopicDescription, encode};
+use strandline_metadata::tier::{Run, TierCommand};
+use strandline_record::{BatchIter, LeaderEpoch, Offset, RunName};
+use strandline_storage::{PartitionLog, ReadError};
+use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// Shortest interval between checks of a partition that is being written.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// First and longest pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
+/// Time after which objects that cannot be put make way for those of other partitions.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
+
+/// An object in memory.
+struct Object {
+    name: ObjectName,
+    content: Bytes,
+    epochs: Vec<(LeaderEpoch, Offset)>,
+}
+
+/// The run into which this leadership has put objects last.
+#[derive(Clone, Copy)]
+struct OwnRun {
+    name: RunName,
+    /// End and number of all objects that may have been put.
+    end: Offset,
+    objects: u32,
+}
+
+impl TierLeader {
+    /// Uploads whatever is due, until the leadership ends.
+    pub(super) async fn upload(&self) {
+        let (partition, mut own_run) = (&self.partition, None);
+        loop {
+            partition.wake_on_change(&self.upload_due);
+            self.shorten_local_log();
+            let Some(view) = self.view() else { return };
+            let wait = self.time_until_due(&view);
+            self.progress.lock().is_uploading = wait == Some(Duration::ZERO);
+            match wait {
+                Some(Duration::ZERO) => {
+                    let result = Box::pin(self.upload_next(&mut own_run)).await;
+                    self.progress.lock().upload_error = result.clone().err();
+                    if result != Ok(true) {
+                        sleep(RETRY_PAUSE).await;
+                    }
+                    continue;
+                }
+                Some(wait) => drop(timeout(wait, self.upload_due.woken()).await),
+                None => self.upload_due.woken().await,
+            }
+            sleep_until(partition.context.clock.shared_deadline(CHECK_INTERVAL)).await;
+        }
+    }
+
+    /// The first offset to upload. A local start above the remote end leaves a gap.
+    fn next_offset(&self, view: &View) -> Offset {
+        view.remote.end().max(self.partition.log.log_start())
+    }
+
+    /// Returns the time after which an upload may be due without any event; `None`: never.
+    fn time_until_due(&self, view: &View) -> Option<Duration> {
+        let (context, next) = (&self.partition.context, self.next_offset(view));
+        let ready = self.partition.log.uploadable(next, view.bound);
+        let (now_ms, mut progress) = (context.now_ms(), self.progress.lock());
+        if next >= view.bound || view.settings.copy_disabled {
+            (progress.waiting_since_ms, progress.upload_error) = (None, None);
+            return None;
+        }
+        let waited = Duration::from_millis(now_ms - *progress.waiting_since_ms.get_or_insert(now_ms));
+        let rest = context.config.remote_log_upload_interval.saturating_sub(waited);
+        let is_full = ready.bytes >= context.remote.sizes.object_bytes as u64;
+        Some(if next < ready.end && (is_full || ready.ends_segment || rest.is_zero()) {
+            Duration::ZERO
+        } else if ready.end < view.bound {
+            // Neither the confirmation of a marker nor the load of the log's transactions is an event.
+            RETRY_PAUSE
+        } else {
+            rest
+        })
+    }
+
+    /// Uploads one object, and further full ones if no other partition waits. Returns whether the remote end
+    /// has risen.
+    async fn upload_next(&self, own_run: &mut Option<OwnRun>) -> Result<bool, String> {
+        let mut turns = self.limits().uploads.acquire().await.expect("the semaphore is never closed");
+        let Some(view) = self.view().filter(|view| !view.settings.copy_disabled) else { return Ok(false) };
+        let (after, base) = (view.remote.end(), self.next_offset(&view));
+        if view.remote.runs.is_empty() && after < base {
+            return self.trim(base, None).await.map(|()| true).map_err(|error| error.to_string());
+        }
+        let (context, last) = (&self.partition.context, view.remote.runs.last());
+        let (sizes, began_ms) = (context.remote.sizes, context.now_ms());
+        let is_agreed = |own: &OwnRun| last.is_some_and(|run| (run.name, run.end) == (own.name, own.end));
+        let own = match *own_run {
+            Some(own) if is_agreed(&own) && own.end == base && own.objects < sizes.run_objects => own,
+            earlier => {
+                let number = earlier.map_or(0, |own| own.name.number + 1);
+                OwnRun { name: RunName { epoch: self.epoch, number, base }, end: base, objects: 0 }
+            }
+        };
+        let objects =
+            self.read_objects(base..view.bound, sizes.run_objects - own.objects, &mut turns).await?;
+        // In another role, the log may have been truncated during the read.
+        let Some(run) = summary(own.name, &objects).filter(|_| self.view().is_some()) else {
+            return Ok(false);
+        };
+        *own_run = Some(OwnRun { end: run.end, objects: own.objects + run.objects, ..own });
+        if !self.put_with_retries(own.name, &objects, after).await? {
+            return Ok(false);
+        }
+        let epochs = objects.into_iter().flat_map(|object| object.epochs).collect();
+        let (tp, tier, leader_epoch) = (self.dir.tp, self.dir.tier, self.epoch);
+        let command = TierCommand::AddRemote { tp, tier, leader_epoch, after, run, epochs };
+        // The next run may begin only when this command can no longer take effect: a restore lets it replace
+        // this one.
+        while let Err(error) = self.partition.agree(command.clone()).await {
+            if matches!(error, ServeError::Rejected(_)) {
+                return Ok(false);
+            }
+            self.progress.lock().upload_error =
+                Some(format!("cannot record an upload in the metadata: {error}"));
+            sleep(RETRY_PAUSE).await;
+        }
+        if self.partition.log.uploadable(run.end, view.bound).bytes < sizes.object_bytes as u64 {
+            self.progress.lock().waiting_since_ms = Some(began_ms);
+        }
+        Ok(true)
+    }
+
+    /// Reads up to `max` consecutive objects within `offsets`, and takes a turn for each one after the first.
+    async fn read_objects<'a>(
+        &'a self,
+        mut offsets: Range<Offset>,
+        max: u32,
+        turns: &mut SemaphorePermit<'a>,
+    ) -> Result<Vec<Object>, String> {
+        let (partition, sizes) = (&self.partition, self.partition.context.remote.sizes);
+        let (topic, mut objects) = (self.describe_topic().ok_or("the topic was deleted")?, Vec::new());
+        for _ in 0..max {
+            let ready = partition.log.uploadable(offsets.start, offsets.end);
+            if !objects.is_empty() {
+                match self.limits().uploads.try_acquire() {
+                    Ok(turn) if ready.bytes >= sizes.object_bytes as u64 => turns.merge(turn),
+                    _ => break,
+                }
+            }
+            let (range, topic, now_ms) =
+                (offsets.start..ready.end, topic.clone(), partition.context.clock.wall_ms());
+            let object =
+                match partition.on_reader(move |log| read_object(log, range, topic, sizes, now_ms)).await {
+                    Ok(Some(object)) => object,
+                    // A trim has passed these records.
+                    Ok(None) | Err(ReadError::OutOfRange { .. }) => break,
+                    Err(error) => return Err(partition.read_error(error).to_string()),
+                };
+            offsets.start = object.name.end;
+            objects.push(object);
+        }
+        Ok(objects)
+    }
+
+    fn describe_topic(&self) -> Option<TopicDescription> {
+        let image = self.partition.context.image();
+        let topic = image.topics.get(&self.dir.tp.topic)?;
+        let configs = topic.configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        Some(TopicDescription { name: topic.name.to_string(), partitions: topic.partitions as u32, configs })
+    }
+
+    /// Returns `false` if the objects are no longer wanted, as when the remote end has moved from `after`.
+    async fn put_with_retries(
+        &self,
+        run: RunName,
+        objects: &[Object],
+        after: Offset,
+    ) -> Result<bool, String> {
+        let (deadline, mut pause) = (Instant::now() + GIVE_UP_AFTER, RETRY_PAUSE);
+        let problems = &self.partition.context.problems;
+        while self.view().is_some_and(|view| view.remote.end() == after && !view.settings.copy_disabled) {
+            let error = self.put(run, objects).await.err();
+            self.limits().error.lock().clone_from(&error);
+            self.progress.lock().upload_error.clone_from(&error);
+            let Some(error) = error else {
+                problems.clear("bucket:upload");
+                return Ok(true);
+            };
+            let text = format!("uploads to the bucket fail; their records stay on the disks: {error}");
+            problems.set_unlisted("bucket:upload", text);
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        }
+        Ok(false)
+    }
+
+    async fn put(&self, run: RunName, objects: &[Object]) -> Result<(), String> {
+        let (context, rate) = (&self.partition.context, &self.limits().rate);
+        let bucket = context.remote.bucket()?;
+        rate.limit(context.config.remote_log_copy_bytes_per_second.unwrap_or(0));
+        let put = |object: &Object| {
+            let (path, content) = (self.dir.object(run, &object.name), object.content.clone());
+            async move {
+                while let Some(pause) = rate.pause() {
+                    sleep(pause).await;
+                }
+                rate.spend(content.len() as u64, 0);
+                // Before and after, because a directory may be mounted or unmounted at any time.
+                self.verify_bucket().await?;
+                bucket.put(&path, content).await.map_err(|error| error.to_string())?;
+                self.verify_bucket().await
+            }
+        };
+        let puts: Vec<_> = objects.iter().map(put).collect();
+        try_join_all(puts).await.map(drop)
+    }
+}
+
+/// Describes consecutive objects of a run; `None` if there are none.
+fn summary(name: RunName, objects: &[Object]) -> Option<Run> {
+    Some(Run {
+        name,
+        end: objects.last()?.name.end,
+        objects: objects.len() as u32,
+        bytes: objects.iter().map(|object| object.content.len() as u64).sum(),
+        max_timestamp_ms: objects.iter().map(|object| object.name.max_timestamp_ms).max()?,
+        age_time_ms: objects.iter().map(|object| object.name.age_time_ms).max()?,
+    })
+}
+
+/// Reads the first object of `offsets`. `None`: they hold no whole batch, or the time of their append is
+/// needed and not known yet.
+fn read_object(
+    log: &Arc<PartitionLog>,
+    offsets: Range<Offset>,
+    topic: TopicDescription,
+    sizes: Sizes,
+    now_ms: i64,
+) -> Result<Option<Object>, ReadError> {
+    let (base, mut end, mut room) = (offsets.start, offsets.start, sizes.object_bytes);
+    let (mut batches, mut aborted) = (Vec::new(), Vec::new());
+    while end < offsets.end {
+        let (read, listed) = log.read_with_aborted(|| log.read(end, room, end == base, offsets.end))?;
+        if read.bytes.is_empty() {
+            break;
+        }
+        (end, room) = (read.next_offset, room.saturating_sub(read.bytes.len()));
+        batches.push(read.bytes);
+        aborted.extend(listed);
+    }
+    aborted.sort_by_key(|transaction| transaction.marker_offset);
+    aborted.dedup();
+    let headers = batches.iter().flat_map(|bytes| BatchIter::new(bytes)).flatten();
+    let Some(max_timestamp_ms) = headers.map(|(header, _)| header.max_timestamp()).max() else {
+        return Ok(None);
+    };
+    let (age_time_ms, epochs) =
+        (log.age_time_ms(base..end, max_timestamp_ms, now_ms), log.epochs_in(base..end));
+    // The log forgets both below its start.
+    let Some(age_time_ms) = age_time_ms.filter(|_| log.log_start() <= base) else { return Ok(None) };
+    let contents = Contents { base, end, batches: &batches, epochs: epochs.clone(), aborted, topic };
+    let content =
+        encode(contents, sizes.block_bytes).map_err(|damage| ReadError::Failed(damage.to_string()))?;
+    Ok(Some(Object { name: ObjectName { base, end, max_timestamp_ms, age_time_ms }, content, epochs }))
+}

@@ -1,0 +1,128 @@
+//! The sizes, times and bounds of a log, for tiered storage. The partition's leader decides by them which
+//! records it uploads and deletes; such a log has no retention of its own.
+
+use crate::log::{Inner, PartitionLog};
+use crate::producers::RETRY_MS;
+use crate::retention::Ages;
+use crate::segment::Segment;
+use crate::time::{TIME_UNKNOWN, age_ms};
+use std::ops::Range;
+use strandline_record::{Extent, LeaderEpoch, Offset};
+
+/// The records from some offset on that may be uploaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Uploadable {
+    /// Their end: the stable end, or an earlier marker that is not confirmed.
+    pub end: Offset,
+    /// Their size, estimated.
+    pub bytes: u64,
+    /// Whether they include the end of a closed segment.
+    pub ends_segment: bool,
+}
+
+/// The offsets from which the records of a log must stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptFrom {
+    /// In some tier: they are not acknowledged, not decided, or not copied to another cluster.
+    pub removal: Offset,
+    /// On the disk: their idempotency keys are within `dedup.window.ms`.
+    pub keys: Offset,
+    /// On the disk: an idempotent producer may repeat them.
+    pub retries: Offset,
+}
+
+impl PartitionLog {
+    /// Describes the records from `from` on that may be uploaded. Never waits for the disk.
+    pub fn uploadable(&self, from: Offset, high_watermark: Offset) -> Uploadable {
+        let inner = self.lock();
+        let end = inner.stable_end(high_watermark).min(inner.unconfirmed_marker.unwrap_or(high_watermark));
+        Uploadable {
+            end,
+            bytes: inner.bytes_from(from).saturating_sub(inner.bytes_from(end)),
+            ends_segment: inner.segments_from(from).next().is_some_and(|it| it.closed && it.end <= end),
+        }
+    }
+
+    /// Estimates the size of the batches from `from` on.
+    pub fn bytes_from(&self, from: Offset) -> u64 {
+        self.lock().bytes_from(from)
+    }
+
+    /// Returns the closed segments from `from` on. The first one counts only with its bytes from there on.
+    pub fn extents(&self, from: Offset, now_ms: i64) -> Vec<Extent> {
+        let (inner, ages) = (self.lock(), Ages::at(now_ms, &self.shared));
+        let extent = |segment: &Segment| Extent {
+            end: segment.end,
+            bytes: inner.rest_of(segment, from),
+            age_time_ms: ages.time_of(segment),
+        };
+        inner.segments_from(from).filter(|segment| segment.closed).map(extent).collect()
+    }
+
+    /// Closes the active segment if all its records are older than `retention_ms`.
+    pub fn close_if_expired(&self, retention_ms: i64, now_ms: i64) {
+        let (mut inner, ages) = (self.lock(), Ages::at(now_ms, &self.shared));
+        let has_expired = inner.active().is_some_and(|it| it.bytes > 0 && ages.of(it) > retention_ms);
+        if has_expired && inner.usable().is_ok() {
+            inner.close_active(&self.shared, self.topic_partition());
+        }
+    }
+
+    /// Returns the time from which retention counts the age of these records, whose largest timestamp is
+    /// given. `None`: it is that of an append which has not been dated yet.
+    pub fn age_time_ms(&self, offsets: Range<Offset>, max_timestamp: i64, now_ms: i64) -> Option<i64> {
+        let (inner, ages) = (self.lock(), Ages::at(now_ms, &self.shared));
+        let segments = inner.segments_from(offsets.start).take_while(|segment| segment.base < offsets.end);
+        let newest_ms = segments.map(|segment| ages.time_of(&Segment { max_timestamp, ..*segment })).max();
+        newest_ms.filter(|at_ms| *at_ms != TIME_UNKNOWN)
+    }
+
+    /// Returns the leader epochs of these records, each with its first offset among them.
+    pub fn epochs_in(&self, offsets: Range<Offset>) -> Vec<(LeaderEpoch, Offset)> {
+        let epochs = &self.lock().epochs;
+        let at = |offset| Some((epochs.at(offset).filter(|_| offset < offsets.end)?, offset));
+        std::iter::successors(at(offsets.start), |(epoch, _)| at(epochs.start_above(*epoch)?)).collect()
+    }
+
+    /// Returns the bounds for deletions. `now_ms` is the wall clock; while it is not known, every append is
+    /// recent.
+    pub fn kept_from(&self, now_ms: i64) -> KeptFrom {
+        let (inner, now_ms) = (self.lock(), self.shared.time(now_ms));
+        let within = |window_ms| {
+            let recent = inner.segments.iter().find(|it| age_ms(now_ms, it.newest_append_ms) <= window_ms);
+            recent.map_or(inner.end, |segment| segment.base)
+        };
+        let repeatable = match &inner.loaded {
+            Some(loaded) => loaded.producers.first_repeatable(inner.start).unwrap_or(inner.end),
+            None => inner.start,
+        };
+        KeptFrom {
+            removal: inner.removal_bound(),
+            keys: inner.config.dedup.as_ref().map_or(inner.end, |dedup| within(dedup.window_ms)),
+            retries: repeatable.max(within(RETRY_MS)),
+        }
+    }
+}
+
+impl Inner {
+    fn segments_from(&self, from: Offset) -> impl Iterator<Item = &Segment> {
+        self.segments.range(self.segments.partition_point(|segment| segment.end <= from)..)
+    }
+
+    fn bytes_from(&self, from: Offset) -> u64 {
+        self.segments_from(from).map(|segment| self.rest_of(segment, from)).sum()
+    }
+
+    /// Estimates a segment's bytes from `from` on, which is below its end: by its index if that is in memory,
+    /// otherwise by the offsets.
+    fn rest_of(&self, segment: &Segment, from: Offset) -> u64 {
+        let span = |start: Offset| u128::from(segment.end.get().abs_diff(start.get()));
+        match &self.loaded {
+            _ if from <= segment.base => segment.bytes,
+            Some(loaded) if !segment.closed => {
+                segment.bytes.saturating_sub(loaded.index.before_offset(from).0)
+            }
+            _ => (u128::from(segment.bytes) * span(from) / span(segment.base)) as u64,
+        }
+    }
+}
