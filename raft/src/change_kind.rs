@@ -40,7 +40,8 @@ impl ChangeKind {
     pub fn of_delta(delta: &Delta) -> Self {
         let (ids, closing) = (delta.transactions.ids.len(), delta.transactions.closing.len());
         let frequent = delta.offsets.len() + delta.offset_keys.len() + delta.progress.len() + ids + closing;
-        if delta.full || delta.quotas || delta.acls || delta.node_configs || delta.key_count() > frequent {
+        let has_flag = delta.full || delta.quotas || delta.acls || delta.node_configs || delta.tiers;
+        if has_flag || delta.key_count() > frequent {
             Self::Cluster
         } else if closing > 0 {
             Self::Markers

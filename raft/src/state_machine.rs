@@ -198,7 +198,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let bytes = self.image.group_bytes
             + self.image.offset_bytes
             + self.image.transactions.bytes()
-            + self.image.progress.bytes();
+            + self.image.progress.bytes()
+            + self.image.tiers.bytes();
         if !force && let Err(why) = check_size(bytes) {
             tracing::error!("skipped a snapshot: {why}");
             return None;

@@ -14,6 +14,7 @@ use crate::offset_clock::OffsetClock;
 use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::registry::{Registry, RegistryDelta};
 use crate::share::{GroupConfigs, ProgressTable, ShareGroup};
+use crate::tier::Tiers;
 use crate::transactions::{TransactionLimit, Transactions, TransactionsDelta};
 use crate::version::MetadataVersion;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
@@ -148,6 +149,9 @@ pub struct Image {
     /// The progress of share groups.
     #[serde(skip)]
     pub progress: ProgressTable,
+    /// From metadata version 11 on.
+    #[serde(skip)]
+    pub tiers: Tiers,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.
@@ -371,6 +375,7 @@ pub struct Delta {
     pub brokers: BTreeSet<BrokerId>,
     /// Topics that were created or deleted, or whose configuration or partition count changed.
     pub topics: BTreeSet<TopicId>,
+    /// Partitions whose state or remote log changed.
     pub partitions: BTreeSet<TopicPartition>,
     /// Changed groups of all types, and share groups that have gained or lost a partition with progress.
     pub groups: BTreeSet<Arc<str>>,
@@ -390,6 +395,8 @@ pub struct Delta {
     pub acls: bool,
     /// Some configuration of a running node changed.
     pub node_configs: bool,
+    /// The bucket's id or some tombstone changed.
+    pub tiers: bool,
     pub registry: RegistryDelta,
     pub transactions: TransactionsDelta,
     pub links: LinksDelta,
@@ -431,6 +438,7 @@ impl Delta {
         self.users.extend(other.users);
         self.acls |= other.acls;
         self.node_configs |= other.node_configs;
+        self.tiers |= other.tiers;
         self.registry.merge(other.registry);
         self.transactions.merge(other.transactions);
         self.links.merge(other.links);

@@ -118,6 +118,7 @@ impl Image {
         self.check_transactions()?;
         self.check_links()?;
         self.check_shares()?;
+        self.check_tiers()?;
         self.check_consumer_groups()
     }
 

@@ -63,6 +63,8 @@ inventory! {
         [index, cluster_id, formed_at_ms, metadata_version, recoveries, links],
     "another cluster has its own nodes, and places replicas by itself"
         [brokers, processes, listeners, cordoned, standby, partitions, former_members, new_replicas, given_up],
+    "each cluster has its own objects; the records of both tiers are copied as records"
+        [tiers],
     "members join again in the other cluster"
         [groups, consumer_groups, share_groups],
     "only the committed results of transactions are copied, as records and offsets; producers begin again"

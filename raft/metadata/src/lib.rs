@@ -13,6 +13,7 @@
 //! * `registry`: schemas, subjects and contexts of the schema registry;
 //! * `share`: settings, members and progress of share groups;
 //! * `snapshot`: the encoding of a whole image;
+//! * `tier`: the records of tiered topics that are in the bucket;
 //! * `transactions`: transactional ids, their open transactions and unconfirmed markers;
 //! * `version`: the metadata version that all nodes of a cluster support.
 
@@ -34,6 +35,7 @@ pub mod rejection;
 pub mod share;
 pub mod snapshot;
 pub mod subscription;
+pub mod tier;
 pub mod transactions;
 pub mod version;
 

@@ -128,6 +128,7 @@ part_table! {
         112 group_configs,
         113 share_groups,
         114 progress,
+        115 tiers,
     }
 }
 

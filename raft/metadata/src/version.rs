@@ -25,8 +25,10 @@ impl MetadataVersion {
     pub const V9: Self = Self(9);
     /// Share groups, settings of groups, and delayed records.
     pub const V10: Self = Self(10);
+    /// Tiered storage.
+    pub const V11: Self = Self(11);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V10;
+    pub const LATEST: Self = Self::V11;
 }
 
 impl Default for MetadataVersion {

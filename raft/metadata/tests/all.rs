@@ -14,5 +14,6 @@ mod registry;
 mod replication;
 mod share_groups;
 mod share_settings;
+mod tiers;
 mod topics;
 mod transactions;

@@ -172,7 +172,7 @@ fn configuration_values_are_checked() {
         ("compression.type", &["producer", "zstd", "uncompressed"], &["", "ZSTD"]),
         ("segment.jitter.ms", &["0", "1000"], &["-1", "soon"]),
         ("leader.replication.throttled.replicas", &["", "*", "0:1,1:2"], &[]),
-        ("remote.storage.enable", &["false"], &["true"]),
+        ("remote.storage.enable", &["false", "true"], &["yes"]),
         ("index.interval.bytes", &["512", "4096"], &["1"]),
     ] {
         let mut world = World::with_partition(&[]);
@@ -234,7 +234,8 @@ fn settings_combine_defaults_and_configured_values() {
             deletes: true,
             min_insync_replicas: 2,
             unclean_leader_election: false,
-            takes_dead_letters: false
+            takes_dead_letters: false,
+            tier: None,
         }
     );
     let set: BTreeMap<Arc<str>, Arc<str>> = [

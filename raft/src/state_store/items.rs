@@ -34,6 +34,8 @@
 //!   R │ topic id 16 │ partition BE   Rewind
 //!   N │ postcard of link and note    one byte
 //!   D                                Raft index of the last removal of or from a link
+//!   O │ topic id 16 │ partition BE   RemoteLog
+//!   B                                the bucket's id and all tombstones of tiers
 //!   x │ number u32 BE                a part of the snapshot (`strandline_metadata::snapshot`)
 //! ```
 
@@ -57,6 +59,8 @@ const ACLS: &[u8] = b"a";
 const ACCESS_CHANGES: &[u8] = b"c";
 /// Key of `Links::removed_at`.
 const LINK_REMOVAL: &[u8] = b"D";
+/// Key of the bucket's id and the tombstones of tiers.
+const BUCKET: &[u8] = b"B";
 
 /// New values by their keys. `None` removes an item.
 pub(super) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -73,6 +77,13 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
         put(batch, new_replicas_key(*tp), image.new_replicas.get(tp).map(encode));
         put(batch, former_members_key(*tp), image.former_members.get(tp).map(encode));
         put(batch, given_up_key(*tp), image.given_up.get(tp).map(encode));
+        // A remote log only ends with a tombstone.
+        if delta.tiers || image.remote_log(*tp).is_some() {
+            put(batch, remote_log_key(*tp), image.remote_log(*tp).map(encode));
+        }
+    }
+    if delta.tiers {
+        put(batch, BUCKET.to_vec(), encode_bucket(image));
     }
     for group in &delta.groups {
         put(batch, group_key(group), image.groups.get(group).map(|g| encode(&**g)));
@@ -199,6 +210,8 @@ pub(super) fn all_items(image: &Image) -> impl Iterator<Item = (Vec<u8>, Vec<u8>
         .chain(image.group_configs.iter().map(|(id, configs)| (group_configs_key(id), encode(configs))))
         .chain(image.share_groups.iter().map(|(id, group)| (share_group_key(id), encode(group))))
         .chain(image.progress.iter().map(|(id, tp, progress)| (progress_key(id, tp), encode(progress))))
+        .chain(image.tiers.logs.iter().map(|(tp, log)| (remote_log_key(*tp), encode(log))))
+        .chain(encode_bucket(image).map(|value| (BUCKET.to_vec(), value)))
         .chain(link_items(&image.links))
         .chain([
             (QUOTAS.to_vec(), encode(&image.quotas)),
@@ -246,6 +259,8 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
         b'G' => image.links.groups.insert_mut(decode(key)?, decode(value)?),
         b'R' => image.links.rewinds.insert_mut(decode_tp(key)?, decode(value)?),
         b'D' => image.links.removed_at = decode(value)?,
+        b'O' => image.tiers.logs.insert_mut(decode_tp(key)?, decode(value)?),
+        b'B' => (image.tiers.bucket, image.tiers.tombstones) = decode(value)?,
         b'N' => {
             let (link, note): (Arc<str>, LinkNote) = decode(key)?;
             image.links.set_note(&link, &note, true);
@@ -354,6 +369,10 @@ fn rewind_key(tp: TopicPartition) -> Vec<u8> {
     [b"R".as_slice(), tp.topic.0.as_bytes(), &tp.partition.0.to_be_bytes()].concat()
 }
 
+fn remote_log_key(tp: TopicPartition) -> Vec<u8> {
+    [b"O".as_slice(), tp.topic.0.as_bytes(), &tp.partition.0.to_be_bytes()].concat()
+}
+
 fn transactional_key(id: &str) -> Vec<u8> {
     [b"d".as_slice(), id.as_bytes()].concat()
 }
@@ -432,6 +451,12 @@ fn decode_with<T: DeserializeOwned, F: DeserializeOwned + Default>(bytes: &[u8])
 fn encode_closing(image: &Image, tp: TopicPartition) -> Option<Vec<u8>> {
     let closing: Vec<&ClosingTransaction> = image.transactions.closing(tp).collect();
     (!closing.is_empty()).then(|| encode(&closing))
+}
+
+/// `None` for a cluster that never tiered a topic, so that earlier releases can read its store.
+fn encode_bucket(image: &Image) -> Option<Vec<u8>> {
+    let (id, tombstones) = (image.tiers.bucket, &image.tiers.tombstones);
+    (id.is_some() || !tombstones.is_empty()).then(|| encode(&(id, tombstones)))
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

@@ -9,13 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 use strandline_metadata::links::{Link, LinkKind, LinkNote, LinkState, LinkTopicChange, LinkedTopic};
 use strandline_metadata::registry::{NewVersion, SchemaKind, ScopeChange, StoredSchema, Subject, Versions};
+use strandline_metadata::tier::TierCommand;
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_metadata::{
     BrokerEndpoints, Command, CommittedOffset, ConsumerGroupChange, ConsumerMember, Delta, Group, GroupEpoch,
     Image, MetadataVersion, ProposalOrder, Response, command::tp, machine,
 };
 use strandline_record::{
-    BrokerEpoch, BrokerId, Generation, LeaderEpoch, Offset, TopicId, TransactionOutcome,
+    BrokerEpoch, BrokerId, Generation, LeaderEpoch, Offset, TierId, TopicId, TransactionOutcome,
 };
 use uuid::Uuid;
 
@@ -317,6 +318,25 @@ fn links_are_restored_after_each_of_their_steps() {
         Command::DeleteTopic { id: topic },
         Command::DeleteLink { name: name(), seen },
     ]);
+    check_each_step(steps);
+}
+
+#[test]
+fn tiers_are_restored_after_each_of_their_steps() {
+    let (topic, tier, leader_epoch, start) = (TopicId(CLUSTER), TierId(6), LeaderEpoch(1), Offset(3));
+    let set = [("remote.storage.enable".into(), "true".into())].into();
+    check_each_step(topic_on_one_broker(2).into_iter().chain([
+        Command::SetMetadataVersion { version: MetadataVersion::V11 },
+        Command::AlterTopicConfigs { topic, set, unset: Default::default() },
+        Command::Tier(TierCommand::SetBucket { id: CLUSTER }),
+        Command::Tier(TierCommand::TrimRemote { tp: tp(topic, 1), tier, leader_epoch, start, first: None }),
+        Command::DeleteTopic { id: topic },
+        Command::Tier(TierCommand::ForgetTier { topic, tier }),
+    ]));
+}
+
+/// Checks that all commands are accepted, and that the store has the state after each.
+fn check_each_step(steps: impl Iterator<Item = Command>) {
     let runs: Vec<_> = steps.map(|command| vec![command]).collect();
     let (mut image, _) = formed();
     for (index, command) in (image.index + 1..).zip(runs.iter().flatten()) {

@@ -38,14 +38,13 @@
 
 use crate::access::{Acl, CredentialChange};
 use crate::consumer_group::ConsumerGroupChange;
-use crate::image::{
-    BrokerEndpoints, BrokerListener, BrokerProcess, CommittedOffset, Group, Partition, TopicConfigs,
-};
+use crate::image::{BrokerEndpoints, BrokerListener, BrokerProcess, CommittedOffset, Group, TopicConfigs};
 use crate::links::{Link, LinkChange, LinkNote, LinkTopicChange, LinkedTopic};
 use crate::quotas::QuotaEntity;
 use crate::registry::{NewVersion, ScopeChange, Subject, Versions};
 use crate::share::{GroupConfigs, ShareGroupChange, SharePosition, ShareSave};
-use crate::transactions::{EndReason, ProducerIdentity, TransactionFlow, TransactionReply, WrittenMarker};
+use crate::tier::TierCommand;
+use crate::transactions::{EndReason, ProducerIdentity, TransactionFlow, WrittenMarker};
 use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,10 +56,12 @@ use strandline_record::{
 use uuid::Uuid;
 
 mod encoding;
+mod types;
 mod versions;
 
 pub use crate::rejection::Rejection;
 pub use encoding::DecodeError;
+pub use types::{CommitMember, Election, ProposalOrder, Response};
 
 /// A change of the metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -546,55 +547,8 @@ pub enum Command {
         seen: u64,
         now_ms: i64,
     },
-}
-
-/// Position of a proposal relative to others. A proposal can stay in the queue or the log of an isolated
-/// node, and be agreed on after its client has given up and continued through another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProposalOrder {
-    /// Identifies one run of one node.
-    pub proposer: u64,
-    /// Number of the proposal within that run.
-    pub sequence: u64,
-    /// Raft index of the proposer's image.
-    pub seen: u64,
-}
-
-/// The member that commits offsets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommitMember {
-    /// The member epoch in a group of the consumer protocol.
-    pub generation: Generation,
-    pub member_id: Arc<str>,
-}
-
-/// Kind of leader election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Election {
-    /// Moves leadership to the first replica of the list, if it is in the ISR and unfenced.
-    Preferred,
-    /// Only if the topic sets `unclean.leader.election.enable` and no member of the ISR or the ELR is alive.
-    Unclean,
-    /// Moves leadership to this replica, if it is in the ISR and unfenced (used at shutdown and while
-    /// draining).
-    To(BrokerId),
-}
-
-/// Response of `apply` to one command. Equal commands on equal states give equal responses on every node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
-    Done,
-    Registered { epoch: BrokerEpoch },
-    Partition(Partition),
-    TopicCreated { id: TopicId },
-    ProducerIds { first: i64, count: u32 },
-    Generation(Generation),
-    Batch(Vec<Response>),
-    Rejected(Rejection),
-    SchemaRegistered { id: u32, version: u32 },
-    SchemasDeleted(Vec<u32>),
-    Transaction(TransactionReply),
-    SharesSaved(Vec<bool>),
+    /// Changes the state of tiered storage.
+    Tier(TierCommand),
 }
 
 /// Returns partition `number` of `topic`.

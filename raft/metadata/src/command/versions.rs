@@ -86,6 +86,7 @@ impl Command {
             | Command::AlterShareGroup { .. }
             | Command::SaveShareProgress { .. }
             | Command::ResetShareProgress { .. } => MetadataVersion::V10,
+            Command::Tier(_) => MetadataVersion::V11,
         }
     }
 

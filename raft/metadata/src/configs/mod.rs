@@ -9,9 +9,11 @@ mod cluster_defaults;
 mod queues;
 mod schema_ids;
 mod table;
+mod tiers;
 
 use crate::image::TopicConfigs;
 use crate::rejection::Rejection;
+use crate::tier::TIERS_SINCE;
 use crate::version::MetadataVersion;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +26,8 @@ pub(crate) use queues::check_delay_change;
 pub use schema_ids::{SubjectNameStrategy, checks_schema_ids};
 pub use strandline_record::FlushMode;
 pub use table::*;
+pub(crate) use tiers::is_set;
+pub use tiers::{TierSettings, is_tiered};
 
 /// Definition of one configuration key.
 #[derive(Clone, Copy, Debug)]
@@ -104,7 +108,10 @@ pub fn has_effect(key: &str, value: &str) -> bool {
 
 /// Whether a request succeeds without this setting while the cluster's metadata version is too old for it.
 pub fn is_optional(key: &str, value: &str) -> bool {
-    !has_effect(key, value) || row(key).is_some_and(|row| row.is_optional)
+    match key {
+        REMOTE_STORAGE_ENABLE => value != "true",
+        key => !has_effect(key, value) || row(key).is_some_and(|row| row.is_optional),
+    }
 }
 
 /// Returns the first metadata version whose `apply` accepts a change of `key` to `value`, or its removal. Every
@@ -115,6 +122,7 @@ pub fn since(key: &str, value: Option<&str>) -> MetadataVersion {
         Some(row) if row.name == COMPRESSION_TYPE && value.is_some_and(|value| !has_effect(key, value)) => {
             MetadataVersion::V2
         }
+        Some(row) if row.name == REMOTE_STORAGE_ENABLE && value == Some("true") => TIERS_SINCE,
         Some(row) => row.since,
         None => MetadataVersion::V1,
     }
@@ -164,6 +172,7 @@ pub fn validate(configs: &TopicConfigs) -> Result<(), Rejection> {
         );
         return Err(invalid(DEDUP_KEY, reason));
     }
+    tiers::check(configs)?;
     queues::check_delays(configs)
 }
 
@@ -253,6 +262,8 @@ pub struct TopicSettings {
     pub unclean_leader_election: bool,
     /// Whether `errors.deadletterqueue.group.enable` is set, and the topic is not compacted.
     pub takes_dead_letters: bool,
+    /// Set if the topic is tiered.
+    pub tier: Option<TierSettings>,
 }
 
 impl TopicSettings {
@@ -286,7 +297,7 @@ impl TopicSettings {
     /// # Panics
     /// If a value is invalid.
     pub fn with_defaults(configs: &TopicConfigs, defaults: &TopicConfigs, replication: usize) -> Self {
-        let mut settings = Self::default();
+        let mut settings = Self { tier: tiers::settings(configs), ..Self::default() };
         for row in TOPIC_CONFIGS {
             let value = configs.get(row.name).or_else(|| defaults.get(row.name));
             (row.fill)(&mut settings, value.map_or(row.default, |value| value));

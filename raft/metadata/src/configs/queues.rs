@@ -40,11 +40,11 @@ pub fn check_dead_letters(
     Ok(())
 }
 
-fn delay_max_ms(configs: &TopicConfigs) -> i64 {
+pub(super) fn delay_max_ms(configs: &TopicConfigs) -> i64 {
     configs.get(DELIVERY_DELAY_MAX_MS).and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
-fn is_compacted(configs: &TopicConfigs) -> bool {
+pub(super) fn is_compacted(configs: &TopicConfigs) -> bool {
     configs.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
 }
 

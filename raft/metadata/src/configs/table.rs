@@ -19,10 +19,15 @@ pub const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 pub const DEDUP_KEY: &str = "dedup.key";
 pub const DELIVERY_DELAY_MAX_MS: &str = "delivery.delay.max.ms";
 pub const FLUSH: &str = "flush";
+pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
+pub const LOCAL_RETENTION_MS: &str = "local.retention.ms";
 pub const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
 pub const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 pub const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+pub const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
+pub const REMOTE_DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+pub const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
 pub const RETENTION_BYTES: &str = "retention.bytes";
 pub const RETENTION_MS: &str = "retention.ms";
 pub const UNCLEAN_LEADER_ELECTION_ENABLE: &str = "unclean.leader.election.enable";
@@ -137,6 +142,20 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         .kafka_min(0)
         .synonym("log.index.interval.bytes")
         .fill(|s, v| s.log.index_interval_bytes = number(v) as u32),
+    key(LOCAL_RETENTION_BYTES, V::V2, at_least(-2), "-2")
+        .doc(
+            "With remote.storage.enable, the oldest uploaded segments are removed from the disks while a \
+            replica is larger than this many bytes; -2 or -1: only retention.bytes applies.",
+        )
+        .optional()
+        .synonym("log.local.retention.bytes"),
+    key(LOCAL_RETENTION_MS, V::V2, at_least(-2), "-2")
+        .doc(
+            "With remote.storage.enable, uploaded segments are removed from the disks when all their \
+            records are older than this many milliseconds; -2 or -1: only retention.ms applies.",
+        )
+        .optional()
+        .synonym("log.local.retention.ms"),
     key(MAX_COMPACTION_LAG_MS, V::V1, at_least(1), "9223372036854775807")
         .doc(
             "Longest time in milliseconds for which a record waits for compaction, even if there \
@@ -196,6 +215,23 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         )
         .node_default(Agreed, "min.insync.replicas")
         .fill(|s, v| s.min_insync_replicas = number(v) as usize),
+    key(REMOTE_COPY_DISABLE, V::V2, Boolean, "false")
+        .doc(
+            "Whether a tiered topic stops its uploads. Records in the bucket stay readable until they \
+            expire, and newer ones stay on the disks.",
+        )
+        .optional(),
+    key(REMOTE_DELETE_ON_DISABLE, V::V2, Boolean, "false")
+        .doc(
+            "Whether remote.storage.enable may be turned off while the topic has records in the bucket. \
+            That deletes the records which are no longer on the disks.",
+        )
+        .optional(),
+    key(REMOTE_STORAGE_ENABLE, V::V2, Boolean, "false").doc(
+        "Whether records are uploaded to the bucket at the nodes' remote.log.location, so that \
+            local.retention.ms and local.retention.bytes can remove them from the disks. Cannot be combined \
+            with compaction or delivery.delay.max.ms.",
+    ),
     key(RETENTION_BYTES, V::V1, at_least(-1), "-1")
         .doc(
             "The oldest segments are removed while the partition is larger than this many bytes; \
@@ -238,8 +274,6 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
 ];
 
 /// Keys that Kafka has (or had until version 4) and that have no effect here, in alphabetical order.
-///
-/// Tiered storage cannot be enabled; Kafka brokers without it refuse that too.
 pub const STORED_CONFIGS: &[ConfigKey] = &[
     key("compression.gzip.level", V::V2, between(-1, 9), "-1"),
     key("compression.lz4.level", V::V2, between(1, 17), "9"),
@@ -248,8 +282,6 @@ pub const STORED_CONFIGS: &[ConfigKey] = &[
     key("flush.messages", V::V2, at_least(1), "9223372036854775807").synonym("log.flush.interval.messages"),
     key("follower.replication.throttled.replicas", V::V2, Text, "").list(),
     key("leader.replication.throttled.replicas", V::V2, Text, "").list(),
-    key("local.retention.bytes", V::V2, at_least(-2), "-2").synonym("log.local.retention.bytes"),
-    key("local.retention.ms", V::V2, at_least(-2), "-2").synonym("log.local.retention.ms"),
     key("max.decompressed.message.bytes", V::V4, between(1, i32::MAX), "2147483639"),
     key("message.downconversion.enable", V::V2, Boolean, "true"),
     key("message.format.version", V::V2, Text, "3.0-IV1"),
@@ -263,9 +295,6 @@ pub const STORED_CONFIGS: &[ConfigKey] = &[
     key("preallocate", V::V2, Boolean, "false").synonym("log.preallocate"),
     key("remote.copy.lag.bytes", V::V4, at_least(-1), "-1").synonym("log.remote.copy.lag.bytes"),
     key("remote.copy.lag.ms", V::V4, at_least(-1), "0").synonym("log.remote.copy.lag.ms"),
-    key("remote.log.copy.disable", V::V2, Boolean, "false"),
-    key("remote.log.delete.on.disable", V::V2, Boolean, "false"),
-    key("remote.storage.enable", V::V2, Choice(&["false"]), "false"),
     key("segment.index.bytes", V::V2, between(4, i32::MAX), "10485760").synonym("log.index.size.max.bytes"),
 ];
 

@@ -21,6 +21,7 @@
 //!   links       PutLink  DeleteLink  SetLinkTopics  CreateLinkedTopic  AddLinkedPartitions  SetLinkGroups
 //!               CopyOffsets  AlterLinkNotes  RewindPartition  EndRewind  DeleteLinkedTopics  AlterLinkedConfigs
 //!               FollowLink
+//!   tiers       Tier
 //!   order, access_order  Ordered
 //!   here        FormCluster  AllocateProducerIds  SetMetadataVersion
 //! ```
@@ -29,7 +30,7 @@
 //! * a rejected command changes nothing but `Image::index`;
 //! * the response and the next image depend only on the image, the index and the command;
 //! * every accepted command that names or changes a partition raises its partition epoch by exactly one, even
-//!   if nothing else changes; a rejected one never does;
+//!   if nothing else changes; a rejected one never does, nor does a change of its remote log;
 //! * whenever the ISR reaches the effective `min.insync.replicas`, the ELR is empty (from then on the high
 //!   watermark may pass what the members of the ELR hold);
 //! * [`Image::check_partition`] holds for every partition that was written.
@@ -51,6 +52,7 @@ mod registry;
 mod replication;
 mod share;
 mod store;
+mod tiers;
 mod topics;
 mod transactions;
 
@@ -282,6 +284,7 @@ fn decide(
         Command::ResetShareProgress { group, changes, seen, now_ms } => {
             share::reset(image, group, changes, *seen, *now_ms, delta)
         }
+        Command::Tier(command) => tiers::decide(image, command, delta),
         Command::Batch(_) | Command::Ordered { .. } => {
             Err(Rejection::Invalid("commands are nested too deeply".to_owned()))
         }

@@ -1,7 +1,7 @@
 //! CreateTopic, DeleteTopic, AddPartitions, AlterTopicConfigs.
 
 use super::store::{Applied, put_partition};
-use super::{election, links, partitions, replication, share, transactions};
+use super::{election, links, partitions, replication, share, tiers, transactions};
 use crate::command::{Rejection, Response};
 use crate::configs;
 use crate::image::{Delta, Image, Partition, Topic, TopicConfigs};
@@ -44,6 +44,7 @@ pub(super) fn create(
     }
     configs::validate(configs)?;
     check_supported(image, configs, &BTreeSet::new())?;
+    tiers::check_change(image, id, configs)?;
     check_assignments(image, assignments, 0)?;
     if let [first, rest @ ..] = assignments
         && rest.iter().any(|a| a.len() != first.len())
@@ -85,6 +86,7 @@ pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Appli
     }
     transactions::remove_topic(image, id, delta);
     links::remove_topic(image, &topic, delta);
+    tiers::end_tier(image, &topic, delta);
     if image.metadata_version >= MetadataVersion::V2 {
         if image.deleted_topics.len() == DELETED_TOPICS {
             image.deleted_topics.remove(0);
@@ -132,6 +134,7 @@ pub(super) fn alter_configs(
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     let next = altered_configs(&topic.configs, set, unset)?;
     check_supported(image, set, unset)?;
+    tiers::check_change(image, id, &next)?;
     if !image.links.pulls(id) {
         configs::check_dead_letters(image.metadata_version, &topic.configs, &next)?;
     }
@@ -337,6 +340,7 @@ fn put_new_partitions(
 }
 
 fn put_topic(image: &mut Image, topic: Topic, delta: &mut Delta) {
+    tiers::follow_topic(image, &topic, delta);
     delta.topics.insert(topic.id);
     image.topics.insert_mut(topic.id, Arc::new(topic));
 }
