@@ -46,6 +46,8 @@ const AS_HERE: &[(&str, &str)] = &[
     ("log.cleaner.min.cleanable.ratio", "0.5"),
     ("log.cleaner.min.compaction.lag.ms", "0"),
     ("log.cleanup.policy", "delete"),
+    ("log.local.retention.bytes", "-2"),
+    ("log.local.retention.ms", "-2"),
     ("log.message.timestamp.after.max.ms", "9223372036854775807"),
     ("log.message.timestamp.before.max.ms", "9223372036854775807"),
     ("log.message.timestamp.difference.max.ms", "9223372036854775807"),
@@ -107,11 +109,13 @@ const TABLE: &[(&str, WithoutEquivalent)] = &[
     ),
     (
         "remote.log.storage.system.enable confluent.tier.feature confluent.tier.enable",
-        NotSupported("there is no tiered storage; give the nodes disks for all records"),
+        NotSupported("tiered storage needs no plugin; set remote.log.location"),
     ),
+    ("log.local.retention.*", NotSupported("set local.retention.ms or local.retention.bytes on each topic")),
     (
-        "remote.* log.local.* log.remote.* rsm.config.* rlmm.config.* confluent.tier.*",
-        NotNeeded("it tunes tiered storage"),
+        "remote.log.manager.* remote.log.metadata.* remote.log.storage.* remote.log.reader.* remote.log.index.* \
+         remote.fetch.* remote.list.* remote.copy.* log.remote.* rsm.config.* rlmm.config.* confluent.tier.*",
+        NotNeeded("it tunes Kafka's tiered storage"),
     ),
     ("group.share.enable", NotSupported("there are no share groups; use consumer groups")),
     (

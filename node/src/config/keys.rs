@@ -11,6 +11,7 @@ use super::value::{ConfigValue, FlushMode, LogFormat, TimestampType, Unit};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use strandline_bucket::Credentials;
 use strandline_core::access::SaslMechanism;
 use strandline_core::access::principal::MappingRules;
 use strandline_core::group::consumer::assignor::Assignor;
@@ -475,6 +476,38 @@ node_config! {
         /// Size at which a file of the metadata log is closed. A file is deleted once a snapshot covers all
         /// of it.
         raft_log_segment_bytes: u64 = 4 * MIB, "raft.log.segment.bytes", "4MiB" [4 * KIB, 1024 * MIB];
+    }
+    "Tiered storage" {
+        /// Bucket for the old records of topics with `remote.storage.enable=true`. It is `s3://BUCKET`,
+        /// `gs://BUCKET` or `az://CONTAINER` with an optional `/PREFIX`, or a directory that all nodes share.
+        remote_log_location: Option<String> = None, "remote.log.location", "s3://records/production" same_everywhere;
+        /// URL of the bucket's service, if it is not the cloud's own.
+        remote_log_endpoint: Option<String> = None, "remote.log.endpoint", "https://s3.example.com";
+        /// Region of an S3 bucket, if it is not `us-east-1`.
+        remote_log_region: Option<String> = None, "remote.log.region", "eu-central-1";
+        /// Source of the credentials for the bucket. `keys` takes the next two keys. `environment` takes
+        /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`; `GOOGLE_APPLICATION_CREDENTIALS`;
+        /// or `AZURE_STORAGE_ACCOUNT_NAME` and `AZURE_STORAGE_ACCOUNT_KEY`. `instance` takes the role of the
+        /// machine or container, in Azure with the account from that variable; only then is the cloud's metadata
+        /// service contacted.
+        remote_log_credentials: Credentials = Credentials::Keys, "remote.log.credentials", "instance";
+        /// Id of the bucket's access key. For Azure, it is the name of the storage account. Google needs none.
+        remote_log_access_key_id: Option<String> = None, "remote.log.access.key.id", "strandline";
+        /// Secret of the bucket's access key. For Google, it is the JSON key of a service account. Set it in the
+        /// file or the environment, because other users of the machine can see flags.
+        remote_log_secret_access_key: Option<String> = None, "remote.log.secret.access.key", "SECRET";
+        /// Memory for records that were read from the bucket.
+        remote_log_cache_bytes: u64 = 128 * MIB, "remote.log.cache.bytes", "512MiB" [16 * KIB];
+        /// Longest time for which a record waits for its upload. A partition uploads earlier when 16 MiB wait
+        /// or a segment closes.
+        remote_log_upload_interval: Duration = ms(3_600_000), "remote.log.upload.interval.ms", "5min" [10] same_everywhere;
+        /// Time for which the objects of a deleted topic stay in the bucket. The topic can be restored
+        /// meanwhile. It also applies when tiering is turned off.
+        remote_log_delete_delay: Duration = ms(86_400_000), "remote.log.delete.delay.ms", "7d" same_everywhere;
+        /// Bytes per second that this node may upload to the bucket.
+        remote_log_copy_bytes_per_second: Option<u64> = None, "remote.log.manager.copy.max.bytes.per.second", "50MiB" [1];
+        /// Bytes per second that this node may read from the bucket.
+        remote_log_fetch_bytes_per_second: Option<u64> = None, "remote.log.manager.fetch.max.bytes.per.second", "200MiB" [1];
     }
     "Consumer groups" {
         /// Shortest session timeout that a group member may ask for.

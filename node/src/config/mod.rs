@@ -26,6 +26,7 @@ mod docs;
 mod kafka_keys;
 mod keys;
 mod listeners;
+mod remote;
 mod security;
 mod source;
 mod tls;

@@ -13,7 +13,9 @@ pub(crate) mod metadata;
 pub(crate) mod pool;
 pub(crate) mod problems;
 mod slow_reader;
+pub(crate) mod throttle;
 
+use crate::config::NodeConfig;
 use futures::future::BoxFuture;
 use rustls_pki_types::CertificateDer;
 use std::fmt::Debug;
@@ -22,6 +24,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use strandline_bucket::{Bucket, Sizes, Store};
 use strandline_metadata::MetadataVersion;
 use strandline_raft::io::{BoxedIo, Connect, first_connected};
 use strandline_raft::{SledStore, StateStore};
@@ -82,6 +85,14 @@ pub trait Env: Send + Sync + Debug + 'static {
         let mut seed = [0; 32];
         seed[..8].copy_from_slice(&self.fork_seed("secrets").to_le_bytes());
         seed
+    }
+    /// Prepares the access to the bucket of tiered storage, without contacting it. `None` if there is none.
+    fn bucket(&self, _config: &NodeConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
+        Ok(None)
+    }
+    /// Sizes of the objects in the bucket. A simulation shrinks them.
+    fn tier_sizes(&self) -> Sizes {
+        Sizes::default()
     }
     /// Storage for Raft's applied state.
     fn state_store(&self, dir: &Path) -> Box<dyn StateStore>;
@@ -233,6 +244,13 @@ impl Env for RealEnv {
     #[allow(clippy::disallowed_methods, reason = "this is the real seam")]
     fn secret_seed(&self) -> [u8; 32] {
         rand::random()
+    }
+
+    fn bucket(&self, config: &NodeConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
+        let Some(bucket) = config.bucket() else { return Ok(None) };
+        let store =
+            Store::open(&bucket).map_err(|why| format!("remote.log.location cannot be used: {why}"))?;
+        Ok(Some(Arc::new(store)))
     }
 
     fn state_store(&self, dir: &Path) -> Box<dyn StateStore> {

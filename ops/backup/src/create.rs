@@ -8,6 +8,7 @@ use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, queu
 use crate::copy::{PAUSE, copy};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
+use crate::tiered::is_tiered;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,11 +73,17 @@ async fn run(
     let no_leader = Failure::new(Cause::Unreachable, "no replica with all records runs");
     ends.extend(leaderless.into_iter().map(|tp| (tp, Err(no_leader.clone()))));
     let ends = &ends;
+    let in_bucket = topics.iter().filter(|topic| options.no_remote && is_tiered(&topic.configs));
+    let in_bucket = &in_bucket.map(|topic| &*topic.name).collect::<BTreeSet<&str>>();
     progress(Progress::Began(Pass::Copy, all.len()));
     let copied: BTreeMap<TopicPartition, (PartitionBackup, Duration)> = stream::iter(all)
         .map(|tp| async move {
             let begun = Instant::now();
             let copied = match &ends[&tp] {
+                Ok(end) if in_bucket.contains(&*tp.topic) => {
+                    let empty = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
+                    empty.finish(end.stable, end.stable).await
+                }
                 Ok(end) => copy(admin, &tp, end.stable, directory, patience)
                     .await
                     .map(|copied| PartitionBackup { missing: end.lack(), ..copied }),
@@ -150,6 +157,7 @@ async fn run(
             configs: topic.configs.clone(),
             retention: configs.retention,
             partitions,
+            in_bucket: in_bucket.contains(&*topic.name),
         });
     }
     queues::select(&mut manifest.queues, &manifest.topics, options);

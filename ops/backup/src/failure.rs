@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::path::Path;
+use strandline_bucket::BucketError;
 use strandline_client::{Error, ErrorCode, ErrorKind};
 
 /// What failed and, where possible, what to do.
@@ -59,6 +60,12 @@ impl Failure {
             ErrorKind::Indeterminate | ErrorKind::Connection | ErrorKind::TimedOut => true,
             kind => matches!(kind, ErrorKind::OffsetOutOfRange { .. }),
         }
+    }
+}
+
+impl From<BucketError> for Failure {
+    fn from(error: BucketError) -> Self {
+        Failure::new(Cause::Unreachable, error).hint("check the bucket's location, endpoint and credentials")
     }
 }
 

@@ -86,9 +86,13 @@ pub struct TopicBackup {
     pub retention: BTreeMap<String, String>,
     /// Ordered by number from 0.
     pub partitions: Vec<PartitionBackup>,
+    /// Whether the records were left out because the topic is tiered. Older releases do not know this field, and
+    /// restore the topic without records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_bucket: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionBackup {
     /// Log start offset.
     pub start: i64,
@@ -470,6 +474,7 @@ mod tests {
         let directory = MemoryDirectory::default();
         let mut manifest = manifest();
         manifest.topics = vec![TopicBackup {
+            in_bucket: false,
             name: "../t".to_owned(),
             replication_factor: 1,
             awaited_replicas: None,

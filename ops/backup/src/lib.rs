@@ -3,7 +3,7 @@
 //! A backup is a [`Directory`] with a manifest and one file of record batches for each partition ([`mod@format`]).
 //! It is consistent because [`create()`] reads in this order: committed offsets, the progress of share
 //! groups, leaders, their high watermarks, and the records below them. [`restore()`] appends the records to new
-//! topics at the offsets that they had.
+//! topics at the offsets that they had. [`restore_from_bucket`] does so with the objects of tiered storage.
 
 mod access;
 mod compare;
@@ -13,16 +13,19 @@ mod directory;
 mod ends;
 mod failure;
 pub mod format;
+mod from_bucket;
 mod passwords;
 mod queues;
 mod restore;
 pub mod schemas;
 mod settings;
 mod state;
+mod tiered;
 
 pub use create::create;
 pub use directory::{Directory, MemoryDirectory, NewFile};
 pub use failure::{Cause, Failure};
+pub use from_bucket::{BucketOptions, BucketReport, MissingRange, restore_from_bucket};
 pub use restore::restore;
 
 use format::Manifest;
@@ -41,6 +44,8 @@ pub struct Options {
     pub topics: Vec<String>,
     /// Leaves out the hashes of the users' passwords.
     pub no_passwords: bool,
+    /// Leaves the records of tiered topics out of a backup.
+    pub no_remote: bool,
 }
 
 /// An event during a backup or a restore.

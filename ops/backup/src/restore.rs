@@ -2,24 +2,29 @@
 
 use super::format::{BatchReader, GroupBackup, Manifest, PartitionBackup, TopicBackup};
 use super::state::CheckedState;
-use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, queues, replicas};
+use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, queues, replicas, tiered};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use strandline_client::{
     Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, Restore,
     TopicDescription, TopicPartition,
 };
 use strandline_metadata::configs::{CLEANUP_POLICY, DEAD_LETTERS_ENABLE};
 use strandline_metadata::inventory::StateKind;
+use strandline_record::BatchHeader;
+use tokio::time::Instant;
 
 /// Bytes of batches in one request. A larger batch has its own request.
 const REQUEST_BYTES: usize = 1 << 20;
 /// Offsets that one request may cover.
 const REQUEST_SPAN: i64 = i32::MAX as i64;
+/// Time for a tiered topic that has filled the disks to make room: three retention checks, by default.
+const WAIT_FOR_ROOM: Duration = Duration::from_secs(15 * 60);
 /// Offsets that are committed with one request.
 const COMMITS_AT_ONCE: usize = 1000;
 /// Keys that a cluster sets on new topics if its nodes have other defaults.
@@ -63,32 +68,46 @@ async fn run(
         group.offsets.retain(|offset| manifest.topics.iter().any(|topic| topic.name == offset.topic));
     }
     manifest.groups.retain(|group| !group.offsets.is_empty());
-    queues::select(&mut manifest.queues, &manifest.topics, options);
     // Everything is checked before anything is changed.
     verify(&manifest, directory, progress).await?;
     admin.quotas().await.map_err(failed)?;
+    let losses = tiered::adopt_restored(admin, &mut manifest).await?;
+    queues::select(&mut manifest.queues, &manifest.topics, options);
     must_have_no_members(admin, &manifest.groups).await?;
     let state = CheckedState::new(client, directory, &manifest).await?;
     let warn = |warnings: &[String]| {
         warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     };
     let mut warnings = warn_of_missing(&manifest);
+    warnings.extend_from_slice(&losses);
+    warnings.extend(tiered::drop_tiering_without_bucket(admin, &mut manifest.topics).await);
     warnings.extend(queues::prepare(admin, &mut manifest, options).await?);
     warnings.extend(manifest.topics.iter_mut().filter_map(drop_dead_letter_key));
     warn(&warnings);
     let missing = missing_topics(admin, &manifest.topics).await?;
-    for topic in &missing {
-        admin.create_topic(new_topic(topic).validate_only()).await?;
-    }
-    progress(Progress::Changing);
-    for topic in &missing {
-        admin.create_topic(new_topic(topic)).await?;
-    }
+    create_topics(admin, &missing, progress).await?;
     let mut report = Report::new(manifest, warnings);
+    report.lacking.extend((!losses.is_empty()).then(|| StateKind::Records.name()));
     state.restore(client, directory, &mut report, progress).await.map_err(|failure| {
         failure.context("the restore is incomplete; delete the topics that it created before you repeat it")
     })?;
     Ok(report)
+}
+
+/// Creates the topics, after the cluster has validated all of them.
+pub(crate) async fn create_topics(
+    admin: &Admin,
+    topics: &[&TopicBackup],
+    progress: &dyn Fn(Progress<'_>),
+) -> Result<(), Failure> {
+    for topic in topics {
+        admin.create_topic(new_topic(topic).validate_only()).await?;
+    }
+    progress(Progress::Changing);
+    for topic in topics {
+        admin.create_topic(new_topic(topic)).await?;
+    }
+    Ok(())
 }
 
 /// Converts an error of a call that older nodes do not know.
@@ -225,7 +244,7 @@ pub(crate) fn keeps_less(value: &str, than: &str) -> bool {
     limit(value) < limit(than)
 }
 
-fn new_topic(topic: &TopicBackup) -> NewTopic {
+pub(crate) fn new_topic(topic: &TopicBackup) -> NewTopic {
     let new = NewTopic::new(&topic.name)
         .partitions(topic.partitions.len() as i32)
         .replication_factor(topic.most_replicas())
@@ -235,14 +254,14 @@ fn new_topic(topic: &TopicBackup) -> NewTopic {
 
 /// Returns the topics that do not exist. One that exists must be as an interrupted restore left it: equal,
 /// and without records.
-async fn missing_topics<'a>(
+pub(crate) async fn missing_topics<'a>(
     admin: &Admin,
     topics: &'a [TopicBackup],
 ) -> Result<Vec<&'a TopicBackup>, Failure> {
     let known: BTreeMap<_, _> =
         admin.list_topics().await?.into_iter().map(|topic| (topic.name.to_string(), topic)).collect();
     let mut missing = Vec::new();
-    for topic in topics {
+    for topic in topics.iter().filter(|topic| !topic.in_bucket) {
         match known.get(&topic.name) {
             None => missing.push(topic),
             Some(known) if is_untouched(admin, topic, known).await? => {}
@@ -293,23 +312,28 @@ pub(crate) async fn fill(
     progress: &dyn Fn(Progress<'_>),
 ) -> Result<(), Failure> {
     let restore = admin.begin_restore().await?;
-    let all: Vec<(&str, usize, &PartitionBackup)> = manifest
+    let all: Vec<(&TopicBackup, usize, &PartitionBackup)> = manifest
         .topics
         .iter()
-        .flat_map(|topic| topic.partitions.iter().enumerate().map(|(n, p)| (topic.name.as_str(), n, p)))
+        .filter(|topic| !topic.in_bucket)
+        .flat_map(|topic| topic.partitions.iter().enumerate().map(move |(n, p)| (topic, n, p)))
         .collect();
     progress(Progress::Began(Pass::Restore, all.len()));
     stream::iter(all)
         .map(|(topic, number, partition)| {
             let restore = &restore;
             async move {
-                let batches = BatchReader::open(directory, topic, number, partition)?;
-                let tp = TopicPartition::new(topic, number as i32);
-                append(restore, &tp, partition, batches).await?;
-                if partition.start > 0 {
-                    admin.delete_records(&tp, Some(partition.start)).await?;
+                let mut batches = BatchReader::open(directory, &topic.name, number, partition)?;
+                let mut log = Appender::new(restore, topic, number, progress);
+                while let Some((header, batch)) = batches.next_batch()? {
+                    let base = header.base_offset().get();
+                    if base < log.to || header.next_offset().get() > partition.end {
+                        return Err(batches.damaged(format_args!("offset {base} is out of order")));
+                    }
+                    log.push(&header, &batch).await?;
                 }
-                progress(Progress::Partition(Pass::Restore, &tp, partition.bytes));
+                log.finish(admin, partition).await?;
+                progress(Progress::Partition(Pass::Restore, &log.tp, partition.bytes));
                 Ok::<_, Failure>(())
             }
         })
@@ -338,47 +362,71 @@ pub(crate) async fn commit(admin: &Admin, manifest: &Manifest) -> Result<(), Fai
     Ok(())
 }
 
-/// Appends the batches of a partition at their offsets, from offset 0 to the end that the partition had.
-async fn append(
-    restore: &Restore,
-    tp: &TopicPartition,
-    partition: &PartitionBackup,
-    mut batches: BatchReader,
-) -> Result<(), Failure> {
-    // The log ends at `from`; `waiting` has the batches between `from` and `to`.
-    let (mut from, mut to) = (0, 0);
-    let mut waiting = BytesMut::new();
-    while let Some((header, batch)) = batches.next_batch()? {
-        let (base, next) = (header.base_offset().get(), header.next_offset().get());
-        if base < to || next > partition.end {
-            return Err(batches.damaged(format_args!("offset {base} is out of order")));
-        }
-        let full = waiting.len() + batch.len() > REQUEST_BYTES || next - from > REQUEST_SPAN;
-        if full && !waiting.is_empty() {
-            restore.append(tp, from, to, waiting.split().freeze()).await.map_err(failed)?;
-            from = to;
-        }
-        if next - from > REQUEST_SPAN {
-            skip(restore, tp, &mut from, base).await?;
-        }
-        waiting.extend_from_slice(&batch);
-        to = next;
-    }
-    if !waiting.is_empty() {
-        restore.append(tp, from, to, waiting.freeze()).await.map_err(failed)?;
-        from = to;
-    }
-    skip(restore, tp, &mut from, partition.end).await
+/// Appends batches to an empty partition at their offsets, in requests of a bounded size.
+pub(crate) struct Appender<'a> {
+    restore: &'a Restore,
+    progress: &'a dyn Fn(Progress<'_>),
+    pub(crate) tp: TopicPartition,
+    is_tiered: bool,
+    /// The log ends at `from`; `waiting` has the batches between `from` and `to`.
+    from: i64,
+    to: i64,
+    waiting: BytesMut,
 }
 
-/// Moves the end of the log to `to` without records.
-async fn skip(restore: &Restore, tp: &TopicPartition, from: &mut i64, to: i64) -> Result<(), Failure> {
-    while *from < to {
-        let next = to.min(*from + REQUEST_SPAN);
-        restore.append(tp, *from, next, Bytes::new()).await.map_err(failed)?;
-        *from = next;
+impl<'a> Appender<'a> {
+    pub(crate) fn new(
+        restore: &'a Restore,
+        topic: &TopicBackup,
+        partition: usize,
+        progress: &'a dyn Fn(Progress<'_>),
+    ) -> Self {
+        let tp = TopicPartition::new(topic.name.as_str(), partition as i32);
+        let is_tiered = tiered::is_tiered(&topic.configs);
+        Appender { restore, progress, tp, is_tiered, from: 0, to: 0, waiting: BytesMut::new() }
     }
-    Ok(())
+
+    /// Adds a batch with records that follows the previous ones.
+    pub(crate) async fn push(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), Failure> {
+        let next = header.next_offset().get();
+        if next - self.from > REQUEST_SPAN {
+            self.send(header.base_offset().get()).await?;
+        } else if self.waiting.len() + batch.len() > REQUEST_BYTES {
+            self.send(self.to).await?;
+        }
+        self.waiting.extend_from_slice(batch);
+        self.to = next;
+        Ok(())
+    }
+
+    /// Gives the log the start and the end that the partition had.
+    pub(crate) async fn finish(&mut self, admin: &Admin, partition: &PartitionBackup) -> Result<(), Failure> {
+        self.send(partition.end).await?;
+        if partition.start > 0 {
+            admin.delete_records(&self.tp, Some(partition.start)).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the waiting batches, and moves the end of the log to `end`.
+    async fn send(&mut self, end: i64) -> Result<(), Failure> {
+        while self.from < end {
+            let next = if self.waiting.is_empty() { end.min(self.from + REQUEST_SPAN) } else { self.to };
+            let (batches, began) = (self.waiting.split().freeze(), Instant::now());
+            while let Err(error) = self.restore.append(&self.tp, self.from, next, batches.clone()).await {
+                let may_pass = self.is_tiered && error.code().is_some() && error.is_retriable();
+                if !may_pass || began.elapsed() >= WAIT_FOR_ROOM {
+                    return Err(failed(error));
+                }
+                (self.progress)(Progress::Warning(&format!(
+                    "waiting for uploads and local retention: {error}"
+                )));
+                tokio::time::sleep(crate::copy::PAUSE).await;
+            }
+            self.from = next;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -400,6 +448,7 @@ mod tests {
             configs: configs(&[("segment.ms", "5")]),
             retention: configs(&[("retention.ms", "-1")]),
             partitions: vec![partition],
+            in_bucket: false,
         };
         let known = |replicas: &[u64], all: &[(&str, &str)]| TopicDescription {
             name: "t".into(),

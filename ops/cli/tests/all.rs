@@ -58,6 +58,8 @@ mod single_reads;
 mod skip;
 mod streams;
 mod supervisors;
+mod tiering;
 mod topic_defaults;
+mod topic_tiers;
 mod traces;
 mod transactions;

@@ -90,6 +90,17 @@ class Connection:
         assert answer.take("i") == self.correlation, "the answer belongs to another request"
         return answer
 
+    def fetch(self, topic: str, partition: int, offset: int, max_bytes: int) -> list[Batch]:
+        body = struct.pack(">iiiibiii", -1, 500, 1, max_bytes, 0, 0, -1, 1) + text(topic)
+        body += struct.pack(">iiiqqi", 1, partition, -1, offset, -1, max_bytes) + struct.pack(">i", 0)
+        answer = self.call(1, 10, body)
+        answer.take("ihi"), answer.take("i"), answer.text(), answer.take("i")
+        _partition, error, _high, _stable, _start = answer.take("ihqqq")
+        answer.skip_array("qq")
+        if error:
+            raise Refused(f"Fetch: error {error}")
+        return list(headers(partition, answer.take_bytes(answer.take("i"))))
+
     def _exactly(self, length: int) -> bytes:
         parts = []
         while length:
@@ -231,15 +242,7 @@ class Cluster:
             found: list[Batch] = []
             offset = (begin or {}).get(partition, 0)
             while offset < ends.get(partition, 0):
-                body = struct.pack(">iiiibiii", -1, 500, 1, 8 << 20, 0, 0, -1, 1) + text(topic)
-                body += struct.pack(">iiiqqi", 1, partition, -1, offset, -1, 8 << 20) + struct.pack(">i", 0)
-                answer = connection.call(1, 10, body)
-                answer.take("ihi"), answer.take("i"), answer.text(), answer.take("i")
-                _partition, error, _high, _stable, _start = answer.take("ihqqq")
-                answer.skip_array("qq")
-                if error:
-                    raise Refused(f"Fetch: error {error}")
-                here = list(headers(partition, answer.take_bytes(answer.take("i"))))
+                here = connection.fetch(topic, partition, offset, 8 << 20)
                 if not here:
                     raise Refused("a fetch below the high watermark returned nothing")
                 found += [batch for batch in here if batch.base_offset >= offset]

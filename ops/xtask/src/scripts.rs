@@ -13,6 +13,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/containers", "the container image and the Compose files, in network namespaces"),
     ("ops/tests/fuzz", "the decoders of untrusted input"),
     ("ops/tests/fuzz-http", "requests generated from the OpenAPI document"),
+    ("ops/tests/tiering", "tiered storage on MinIO: small disks under kills, a restore, and the aims"),
     ("ops/tests/host-faults", "five hosts under partitions, kills and pauses, with checked histories"),
     ("ops/tests/ingest-faults", "a million events while nodes, gateways and the store fail"),
     ("ops/tests/kafka-clients", "real Kafka clients, each through the same steps"),

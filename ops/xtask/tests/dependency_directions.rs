@@ -13,10 +13,11 @@ use std::process::Command;
 use strandline_xtask::root;
 
 /// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too. The tests
-/// of `node` and `raft` may also use `testbed`, and those of `node` the SDK.
+/// of `bucket`, `node` and `raft` may also use `testbed`, and those of `node` the SDK.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("record", &[]),
+    ("bucket", &["record"]),
     ("storage", &["metrics", "record"]),
     ("metadata", &["record"]),
     ("raft", &["metadata", "record", "storage"]),
@@ -29,26 +30,32 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("gateway", &["client", "limits", "metrics", "schema"]),
     (
         "node",
-        &["core", "kafka", "limits", "metadata", "metrics", "raft", "record", "schema", "storage", "wire"],
+        &[
+            "bucket", "core", "kafka", "limits", "metadata", "metrics", "raft", "record", "schema",
+            "storage", "wire",
+        ],
     ),
-    ("ingest", &["client", "gateway", "metrics", "schema"]),
+    ("ingest", &["bucket", "client", "gateway", "metrics", "schema"]),
     ("demo", &["client", "gateway"]),
-    ("backup", &["client", "metadata", "record", "schema"]),
+    ("backup", &["bucket", "client", "metadata", "record", "schema"]),
     (
         "cli",
-        &["backup", "client", "demo", "gateway", "ingest", "kafka", "metrics", "node", "record", "schema"],
+        &[
+            "backup", "bucket", "client", "demo", "gateway", "ingest", "kafka", "metrics", "node", "record",
+            "schema",
+        ],
     ),
     ("bench", &["client", "ingest", "metadata", "raft", "record"]),
     ("walks", &["core", "metadata", "record"]),
     (
         "sim",
         &[
-            "backup", "client", "gateway", "kafka", "metadata", "node", "raft", "record", "storage",
-            "testbed", "walks",
+            "backup", "bucket", "client", "gateway", "kafka", "metadata", "node", "raft", "record",
+            "storage", "testbed", "walks",
         ],
     ),
     ("sim-runner", &["sim"]),
-    ("testbed", &["storage"]),
+    ("testbed", &["bucket", "storage"]),
     ("model", &[]),
     ("xtask", &[]),
 ];
@@ -69,6 +76,7 @@ const ONLY: &[(&str, &str)] = &[
     ("openraft", "raft"),
     ("openraft-rt", "raft"),
     ("sled", "raft"),
+    ("object_store", "bucket"),
     ("rusqlite", "ingest"),
     // The tests of `cli` look into the database.
     ("tokio-postgres", "ingest cli"),
@@ -81,6 +89,7 @@ const ONLY: &[(&str, &str)] = &[
 /// Source directories of the product, in which only the files of [`SEAMS`] touch the outside world.
 const PRODUCT: &[&str] = &[
     "storage/record/src",
+    "storage/bucket/src",
     "storage/src",
     "raft/metadata/src",
     "raft/src",
@@ -208,7 +217,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
         };
         for (dependency, only_tests) in &package.dependencies {
             match ours(dependency) {
-                Some("testbed") if *only_tests && ["node", "raft"].contains(&name) => {}
+                Some("testbed") if *only_tests && ["bucket", "node", "raft"].contains(&name) => {}
                 Some("client") if *only_tests && name == "node" => {}
                 Some(inner) if !may.contains(&inner) => {
                     found.push(format!("{name} must not depend on {inner}"))

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use strandline_bucket::BucketConfig;
+
+pub use strandline_bucket::Credentials;
 
 /// Format of the files of an archive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,19 +25,6 @@ impl Format {
             Format::Parquet => "parquet",
         }
     }
-}
-
-/// Source of the credentials for a bucket.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Credentials {
-    /// The keys `access_key_id` and `secret_access_key`.
-    #[default]
-    Keys,
-    /// The variables `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
-    Environment,
-    /// The role of the machine or container. Only this choice contacts the cloud's metadata service.
-    Instance,
 }
 
 /// Keys of the table `[ingest.archive]`.
@@ -65,10 +55,12 @@ impl fmt::Debug for ArchiveConfig {
 }
 
 impl ArchiveConfig {
-    /// Name of the bucket and the prefix in it; `None` for a directory.
-    pub(super) fn bucket(&self) -> Option<(&str, &str)> {
-        let rest = self.location.strip_prefix("s3://")?;
-        Some(rest.split_once('/').unwrap_or((rest, "")))
+    /// The way to the directory or bucket.
+    pub(super) fn bucket(&self) -> BucketConfig {
+        let ArchiveConfig {
+            location, endpoint, region, credentials, access_key_id, secret_access_key, ..
+        } = self.clone();
+        BucketConfig { location, endpoint, region, credentials, access_key_id, secret_access_key }
     }
 
     /// Checks that the keys fit together. Contacts nothing.
@@ -76,46 +68,10 @@ impl ArchiveConfig {
     /// # Errors
     /// The first invalid key, and why it is invalid.
     pub fn check(&self) -> Result<(), String> {
-        self.fault().map_or(Ok(()), |why| Err(format!("ingest.archive: {why}")))
-    }
-
-    fn fault(&self) -> Option<&'static str> {
-        let keys = [&self.access_key_id, &self.secret_access_key];
-        let Some((bucket, _)) = self.bucket() else {
-            if self.location.is_empty() || self.location.contains("://") {
-                return Some("location must be a directory or s3://BUCKET/PREFIX");
-            }
-            if self.location.split('/').any(|part| part == "..") {
-                return Some("location must not contain ..; give the absolute path");
-            }
-            let has_more = keys.iter().chain(&[&self.endpoint, &self.region]).any(|key| key.is_some());
-            return (has_more || self.credentials != Credentials::Keys)
-                .then_some("endpoint, region and credentials are only for a location s3://BUCKET");
-        };
-        let is_name = |text: &str| {
-            !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b))
-        };
-        let is_url = |text: &str| {
-            reqwest::Url::parse(text).is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
-                && text.bytes().all(|b| b.is_ascii_graphic() && !b"@?#".contains(&b))
-        };
-        let is_key = |key: &Option<String>| {
-            key.as_ref().is_some_and(|key| !key.is_empty() && key.bytes().all(|b| b.is_ascii_graphic()))
-        };
-        if !is_name(bucket) || !self.region.as_deref().is_none_or(is_name) {
-            Some("the names of bucket and region have only letters, digits, '.', '-' and '_'")
-        } else if !self.endpoint.as_deref().is_none_or(is_url) {
-            Some("endpoint must be a URL such as https://s3.example.com, without user or query")
-        } else if self.credentials == Credentials::Keys && !keys.into_iter().all(is_key) {
-            Some(
-                "a bucket needs access_key_id and secret_access_key, or credentials = \"environment\" or \
-                 \"instance\"",
-            )
-        } else if self.credentials != Credentials::Keys && keys.iter().any(|key| key.is_some()) {
-            Some("access_key_id and secret_access_key are only for credentials = \"keys\"")
-        } else {
-            None
+        if self.location.is_empty() || self.location.contains("://") && !self.location.starts_with("s3://") {
+            return Err("ingest.archive: location must be a directory or s3://BUCKET/PREFIX".to_owned());
         }
+        self.bucket().check().map_err(|why| format!("ingest.archive: {why}"))
     }
 }
 
@@ -128,7 +84,7 @@ mod tests {
         let keys = "access_key_id = 'id'\nsecret_access_key = 'hidden'";
         let read = |text: &str| toml::from_str::<ArchiveConfig>(text).unwrap();
         let good = read(&format!("location = 's3://b/p/q'\nendpoint = 'http://127.0.0.1:9'\n{keys}"));
-        assert_eq!((good.check(), good.bucket()), (Ok(()), Some(("b", "p/q"))));
+        assert_eq!(good.check(), Ok(()));
         assert!(!format!("{good:?}").contains("hidden"));
         for (text, says) in [
             ("format = 'parquet'".to_owned(), "location must be"),

@@ -19,7 +19,6 @@ use super::config::{ArchiveConfig, Format};
 use super::manifest::{
     Chunk, FileEntry, Manifest, Span, Times, VERSION, check_version, checksum, directory_of,
 };
-use super::objects::Objects;
 use super::row::Row;
 use crate::normalise::format_time;
 use crate::store::Source;
@@ -28,6 +27,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use strandline_bucket::{Bucket, Store};
 use strandline_client::ConsumerRecord;
 
 const MARKER: &str = "archive.json";
@@ -97,18 +97,22 @@ impl Attempt {
 /// The files of one archive.
 #[derive(Debug)]
 pub(super) struct Files {
-    objects: Objects,
+    objects: Store,
+    location: String,
     /// Format of new files.
     pub(super) format: Format,
 }
 
 impl Files {
     pub(super) fn new(config: &ArchiveConfig) -> Result<Files, String> {
-        Ok(Files { objects: Objects::new(config)?, format: config.format })
+        config.check()?;
+        let objects =
+            Store::open_archive(&config.bucket()).map_err(|why| format!("ingest.archive: {why}"))?;
+        Ok(Files { objects, location: config.location.clone(), format: config.format })
     }
 
     pub(super) fn location(&self) -> &str {
-        &self.objects.location
+        &self.location
     }
 
     /// The id of the archive; `None` if there is no archive at the location.
@@ -185,12 +189,13 @@ impl Files {
                 }
             }
         }
-        self.objects.delete(&format!("{PENDING}/{name}.json")).await
+        Ok(self.objects.delete(&format!("{PENDING}/{name}.json")).await?)
     }
 
     /// Removes the files that interrupted attempts have left, once another attempt has committed their chunk.
     pub(super) async fn sweep(&self) -> Result<(), ArchiveError> {
-        for file in self.objects.names(PENDING, MAX_SWEPT).await? {
+        for listed in self.objects.list_some(PENDING, MAX_SWEPT).await? {
+            let file = listed.path.rsplit('/').next().unwrap_or_default();
             let Some(name) = file.strip_suffix(".json") else { continue };
             let content = self.objects.read(&format!("{PENDING}/{file}"), MAX_MANIFEST_BYTES).await?;
             let Some(Ok(attempt)) = content.as_deref().map(Manifest::parse) else { continue };
@@ -231,13 +236,13 @@ impl Files {
     pub(super) async fn probe(&self, nonce: u64) -> Result<(), ArchiveError> {
         let path = format!("probe-{nonce:016x}");
         self.objects.create(&path, Bytes::new()).await?;
-        self.objects.delete(&path).await
+        Ok(self.objects.delete(&path).await?)
     }
 
     /// Deletes a file for good. Its chunk stays valid without its records.
     pub(super) async fn erase(&self, file: &FileEntry) -> Result<(), ArchiveError> {
         self.objects.create(&format!("{ERASED}/{}", file.sha256), Bytes::new()).await?;
-        self.objects.delete(&file.path).await
+        Ok(self.objects.delete(&file.path).await?)
     }
 
     pub(super) async fn is_erased(&self, file: &FileEntry) -> Result<bool, ArchiveError> {

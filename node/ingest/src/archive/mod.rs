@@ -23,7 +23,6 @@ mod files;
 mod ledger;
 mod manifest;
 pub(crate) mod metrics;
-mod objects;
 pub(crate) mod rebuild;
 mod retention;
 mod row;
@@ -47,8 +46,18 @@ use files::Files;
 use ledger::Ledger;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use strandline_bucket::BucketError;
 use strandline_client::Client;
 use tokio::sync::watch;
+
+impl From<BucketError> for ArchiveError {
+    fn from(error: BucketError) -> Self {
+        match error {
+            BucketError::Damaged(why) => ArchiveError::Damaged(why),
+            other => ArchiveError::Unavailable(other.to_string()),
+        }
+    }
+}
 
 /// Error of the archive. Every operation may be repeated.
 #[derive(Debug, thiserror::Error)]

@@ -10,9 +10,9 @@ use crate::normalise::{Amount, Event, EventId};
 use crate::store::{Status, StoredEvent, Verdict, Write};
 use crate::tenant::Tenant;
 use bytes::Bytes;
-use object_store::ObjectStore;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use strandline_bucket::{Bucket, BucketConfig, Store};
 use strandline_client::{ConsumerRecord, Header};
 use tempfile::TempDir;
 
@@ -83,17 +83,17 @@ fn attempt(offsets: Range<i64>, format: Format, nonce: u64) -> Attempt {
 }
 
 /// An archive in a directory that does not exist yet, and direct access to its files.
-fn archive() -> (TempDir, Files, objects::Objects) {
+fn archive() -> (TempDir, Files, Store) {
     let directory = tempfile::tempdir().unwrap();
     let location = directory.path().join("an archive/%41").display().to_string();
     let config = ArchiveConfig { location, ..ArchiveConfig::default() };
-    (directory, Files::new(&config).unwrap(), objects::Objects::new(&config).unwrap())
+    (directory, Files::new(&config).unwrap(), Store::open_archive(&config.bucket()).unwrap())
 }
 
 /// Number of files below a directory.
 async fn count(directory: &TempDir) -> usize {
-    let files = object_store::local::LocalFileSystem::new_with_prefix(directory.path()).unwrap();
-    futures::StreamExt::count(files.list(None)).await
+    let config = BucketConfig { location: directory.path().display().to_string(), ..BucketConfig::default() };
+    Store::open_archive(&config).unwrap().list("").await.unwrap().len()
 }
 
 #[tokio::test]

@@ -45,6 +45,8 @@ const SHARES: &[Share] = &[
     share("fetch.inflight.max.bytes", 16, 1, |_| MIB),
     share("http.max.inflight.bytes", 32, 1, |config| config.http_max_body_bytes),
     share("log.cleaner.dedupe.buffer.size", 64, 1, |_| MIB),
+    // Only a node with a bucket fills it.
+    share("remote.log.cache.bytes", 32, 0, |config| config.bucket().map_or(u64::MAX, |_| 8 * MIB)),
     share("http.max.consumers", 8 * MIB, 0, |_| 16),
     share(CONNECTIONS, 64 << 10, 0, |_| 256),
 ];

@@ -1,38 +1,67 @@
 //! `strandline cluster backup` and `strandline cluster restore`. The crate `strandline-backup` does the work.
 
+mod bucket;
 mod directory;
 
+pub use bucket::BucketAccess;
 pub use directory::LocalDirectory;
 
 use crate::commands::cluster::names;
+use crate::commands::link::parse_since;
 use crate::commands::watch::{Watch, count};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use std::cell::RefCell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
-use strandline_backup::{Options, Pass, Progress, Report};
+use strandline_backup::{BucketOptions, Options, Pass, Progress, Report};
 use strandline_client::{Client, TopicPartition};
 
-// Arguments of both commands. Not a doc comment, which would replace their descriptions in `--help`.
+// No doc comments on these types: they would replace the commands' descriptions in `--help`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupArgs {
     /// Directory of the backup
-    pub directory: PathBuf,
+    directory: PathBuf,
+    #[command(flatten)]
+    parts: Parts,
+    /// Leave out the records of topics with tiered storage; `restore --from-bucket` restores the uploaded ones
+    #[arg(long)]
+    no_remote: bool,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct RestoreArgs {
+    /// Directory of the backup
+    #[arg(required_unless_present = "from_bucket")]
+    directory: Option<PathBuf>,
+    #[command(flatten)]
+    parts: Parts,
+    /// Restore topics with tiered storage from the old cluster's remote.log.location, instead of a backup
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["directory", "no_passwords"])]
+    from_bucket: Option<String>,
+    /// Leave out older records of the bucket: an age such as 7d, or a time such as 2026-01-31T12:00:00Z
+    #[arg(long, value_name = "AGE|TIME", value_parser = parse_since, conflicts_with = "directory")]
+    since: Option<i64>,
+    #[command(flatten)]
+    access: BucketAccess,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct Parts {
     /// Only this topic, with the offsets that groups have committed for it; may be repeated. Schemas, quotas,
     /// users, ACLs and settings are left out then
     #[arg(long = "topic", value_name = "NAME")]
-    pub topics: Vec<String>,
+    topics: Vec<String>,
     /// Leave out the hashes of the users' passwords
     #[arg(long)]
-    pub no_passwords: bool,
+    no_passwords: bool,
 }
 
-impl BackupArgs {
-    fn options(&self) -> Options {
-        Options { topics: self.topics.clone(), no_passwords: self.no_passwords }
+impl Parts {
+    fn options(&self, no_remote: bool) -> Options {
+        Options { topics: self.topics.clone(), no_passwords: self.no_passwords, no_remote }
     }
 }
 
@@ -43,11 +72,11 @@ pub async fn create(
     patience: Duration,
     out: Output,
 ) -> Result<(), Failure> {
-    let (directory, options) = (LocalDirectory(&args.directory), args.options());
+    let (directory, options) = (LocalDirectory(&args.directory), args.parts.options(args.no_remote));
     let report =
         strandline_backup::create(client, &directory, &options, patience, &display(out, || {})).await?;
     report.warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
-    let (document, text) = summary(&report, args);
+    let (document, text) = summary(&report, &args.directory);
     out.show(&document, || format!("backed up {text}"))?;
     let missing: Vec<TopicPartition> = report.manifest.missing().map(|(partition, _)| partition).collect();
     if missing.is_empty() {
@@ -67,13 +96,25 @@ pub async fn create(
     ))
 }
 
-pub async fn restore(args: &BackupArgs, client: &Client, out: Output, watch: &Watch) -> Result<(), Failure> {
+/// `patience`: how long a failed call to a bucket is repeated.
+pub async fn restore(
+    args: &RestoreArgs,
+    client: &Client,
+    patience: Duration,
+    out: Output,
+    watch: &Watch,
+) -> Result<(), Failure> {
     watch.changes_nothing();
-    let (directory, options) = (LocalDirectory(&args.directory), args.options());
+    if let Some(location) = &args.from_bucket {
+        let options = BucketOptions { topics: args.parts.topics.clone(), since_ms: args.since, patience };
+        return bucket::restore(&args.access.open(location)?, &options, client, out, watch).await;
+    }
+    let path = args.directory.as_deref().expect("clap requires it without --from-bucket");
+    let (directory, options) = (LocalDirectory(path), args.parts.options(false));
     let report =
         strandline_backup::restore(client, &directory, &options, &display(out, || watch.may_change()))
             .await?;
-    let (document, text) = summary(&report, args);
+    let (document, text) = summary(&report, path);
     out.show(&document, || format!("restored {text}"))?;
     if report.refused == 0 {
         return check_complete(&report, "restore");
@@ -84,7 +125,7 @@ pub async fn restore(args: &BackupArgs, client: &Client, out: Output, watch: &Wa
     );
     Err(Failure::new(Exit::Warning, message).hint(format_args!(
         "everything else is restored; remove the causes in the warnings, then run `strandline schema import {}`",
-        strandline_client::shell::option("--from", &args.directory.to_string_lossy())
+        strandline_client::shell::option("--from", &path.to_string_lossy())
     )))
 }
 
@@ -126,7 +167,7 @@ fn display(out: Output, changing: impl Fn()) -> impl Fn(Progress<'_>) {
 }
 
 /// Summary of a backup or a restore, as JSON and as text.
-fn summary(Report { manifest, warnings, .. }: &Report, args: &BackupArgs) -> (Value, String) {
+fn summary(Report { manifest, warnings, .. }: &Report, directory: &Path) -> (Value, String) {
     let partitions = || manifest.topics.iter().flat_map(|topic| &topic.partitions);
     let records: u64 = partitions().map(|partition| partition.records).sum();
     let bytes: u64 = partitions().map(|partition| partition.bytes).sum();
@@ -139,7 +180,7 @@ fn summary(Report { manifest, warnings, .. }: &Report, args: &BackupArgs) -> (Va
     let schemas = manifest.schemas.as_ref().map_or(0, |schemas| schemas.versions);
     let queues = manifest.queues.len();
     let document = json!({
-        "directory": args.directory.display().to_string(), "topics": topics, "partitions": partitions().count(),
+        "directory": directory.display().to_string(), "topics": topics, "partitions": partitions().count(),
         "records": records, "bytes": bytes, "groups": groups, "quotas": quotas, "users": users, "access_rules": rules,
         "passwords": manifest.access.passwords_sha256.is_some(), "settings": settings, "schema_versions": schemas,
         "queues": queues, "warnings": warnings,

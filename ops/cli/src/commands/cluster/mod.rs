@@ -14,7 +14,7 @@ mod status;
 pub use drain::names;
 pub use moves::show_cancelled;
 
-use super::backup::{self, BackupArgs};
+use super::backup::{self, BackupArgs, RestoreArgs};
 use super::watch::{Watch, until_signal};
 use super::{client, connect};
 use crate::cli::Global;
@@ -79,10 +79,11 @@ Exits with 8 if it lacks partitions that could not be read; the rest is complete
 Examples:
     strandline cluster restore /backups/monday
     strandline cluster restore /backups/monday --topic orders
+    strandline cluster restore --from-bucket /mnt/records --topic orders --since 30d
 
 Exits with 6 if one of the topics exists, one of the groups has members, or a schema's id belongs to another schema.
 Exits with 8 if records, offsets, schemas, users, rules or settings are lacking; the rest is restored.")]
-    Restore(BackupArgs),
+    Restore(RestoreArgs),
 }
 
 pub async fn run(command: ClusterCommand, global: &Global, out: Output) -> Result<(), Failure> {
@@ -122,7 +123,7 @@ async fn execute(
     match command {
         ClusterCommand::Recover(_) => unreachable!("handled above"),
         ClusterCommand::Backup(args) => backup::create(&args, &client, global.timeout, out).await,
-        ClusterCommand::Restore(args) => backup::restore(&args, &client, out, watch).await,
+        ClusterCommand::Restore(args) => backup::restore(&args, &client, global.timeout, out, watch).await,
         ClusterCommand::Status(args) => status::run(&args, &admin, out).await,
         ClusterCommand::Doctor(args) => doctor::run(&args, &admin, out).await,
         ClusterCommand::CanStop(args) => can_stop::run(&args, &admin, out).await,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DATA_DIR/dev.lock         locked while `dev` runs, with its pid; the lock ends with the process
+//! DATA_DIR/bucket           the objects of tiered topics, unless remote.log.location is set
 //! DATA_DIR/node-ID/meta     written by the node; names the cluster that it belongs to
 //! DATA_DIR/node-ID/joins    written before the start of a node that joins an existing cluster
 //! DATA_DIR/node-ID/removed  written when the node has reported that it was removed from the cluster

@@ -223,9 +223,12 @@ impl Plan {
         };
         own.push((flag.to_owned(), others.join(",")));
         let defaults = DEVELOPMENT_DEFAULTS.map(|(flag, value)| (flag, value.to_owned()));
+        // A location must not contain `..`.
+        let bucket = self.data_dir.canonicalize().unwrap_or_else(|_| self.data_dir.clone()).join("bucket");
+        let defaults = [("--remote-log-location", bucket.display().to_string())].into_iter().chain(defaults);
         let security = self.security.iter().flat_map(|security| security.flags(node.id));
         // As flags, they would override the user's variables and file.
-        let unset = defaults.into_iter().chain(security).filter(|(flag, _)| self.given.get(flag).is_none());
+        let unset = defaults.chain(security).filter(|(flag, _)| self.given.get(flag).is_none());
         own.extend(unset.map(|(flag, value)| (flag.to_owned(), value)));
         let of_user = self.given.arguments_without(|flag| own.iter().any(|(own, _)| own == flag));
         let own = own.into_iter().flat_map(|(flag, value)| [flag, value]);
@@ -322,8 +325,8 @@ mod tests {
             plan.arguments(&plan.nodes[1]).join(" "),
             "serve --node-id 2 --data-dir d/node-2 --listen-grpc 127.0.0.1:7071 --listen-peer 127.0.0.1:7171 \
              --listen-kafka 127.0.0.1:9093 --listen-http 127.0.0.1:8081 \
-             --form-cluster 1=127.0.0.1:7170,2=127.0.0.1:7171,3=127.0.0.1:7172 --ingest-development true --auto-create-topics-enable true \
-             --upgrade-automatic true --log-level debug"
+             --form-cluster 1=127.0.0.1:7170,2=127.0.0.1:7171,3=127.0.0.1:7172 --remote-log-location d/bucket \
+             --ingest-development true --auto-create-topics-enable true --upgrade-automatic true --log-level debug"
         );
     }
 
@@ -335,7 +338,7 @@ mod tests {
         ));
         let off =
             arguments("-- --ingest-development=false", &[("STRANDLINE_AUTO_CREATE_TOPICS_ENABLE", "false")]);
-        assert!(off.ends_with(":7172 --upgrade-automatic true --ingest-development=false"), "{off}");
+        assert!(off.ends_with("d/bucket --upgrade-automatic true --ingest-development=false"), "{off}");
     }
 
     #[test]

@@ -15,6 +15,8 @@ mod users;
 mod verify;
 mod wait;
 
+pub use settings::parse_since;
+
 use crate::cli::{Global, parse_size};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};

@@ -115,7 +115,7 @@ pub(super) fn parse_address(text: &str) -> Result<String, String> {
 }
 
 /// Parses an age or a time, and returns milliseconds since 1970. A number without a unit is neither.
-fn parse_since(text: &str) -> Result<i64, String> {
+pub fn parse_since(text: &str) -> Result<i64, String> {
     let age = parse_time(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
     match (age, text.parse()) {
         (Some(age), _) => {

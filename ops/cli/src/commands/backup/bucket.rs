@@ -1,0 +1,92 @@
+//! `strandline cluster restore --from-bucket`, and the flags that lead to a bucket.
+
+use super::display;
+use crate::commands::watch::{Watch, count};
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, grouped, human_bytes};
+use serde_json::{Value, json};
+use strandline_backup::{BucketOptions, MissingRange, restore_from_bucket};
+use strandline_bucket::{BucketConfig, Credentials, Store};
+use strandline_client::Client;
+
+const KEY_ID: &str = "STRANDLINE_REMOTE_LOG_ACCESS_KEY_ID";
+const SECRET: &str = "STRANDLINE_REMOTE_LOG_SECRET_ACCESS_KEY";
+
+// The flags and variables of a node. Not a doc comment, which would replace the command's description.
+#[derive(Clone, Debug, clap::Args)]
+pub struct BucketAccess {
+    /// URL of the bucket's service, if it is not the cloud's own
+    #[arg(long, value_name = "URL", env = "STRANDLINE_REMOTE_LOG_ENDPOINT")]
+    remote_log_endpoint: Option<String>,
+    /// Region of an S3 bucket
+    #[arg(long, value_name = "NAME", env = "STRANDLINE_REMOTE_LOG_REGION")]
+    remote_log_region: Option<String>,
+    /// Source of the credentials, as for a node. The default, `keys`, reads STRANDLINE_REMOTE_LOG_ACCESS_KEY_ID
+    /// and STRANDLINE_REMOTE_LOG_SECRET_ACCESS_KEY
+    #[arg(long, value_name = "SOURCE", env = "STRANDLINE_REMOTE_LOG_CREDENTIALS")]
+    #[arg(value_parser = ["keys", "environment", "instance"])]
+    remote_log_credentials: Option<String>,
+}
+
+impl BucketAccess {
+    /// Prepares the access to `location`. Contacts nothing.
+    pub fn open(&self, location: &str) -> Result<Store, Failure> {
+        let mut config = BucketConfig { location: location.to_owned(), ..BucketConfig::default() };
+        if location.contains("://") {
+            (config.endpoint, config.region) =
+                (self.remote_log_endpoint.clone(), self.remote_log_region.clone());
+            let variable = |name| Some(std::env::var(name).ok()?.trim().to_owned());
+            match self.remote_log_credentials.as_deref() {
+                Some("environment") => config.credentials = Credentials::Environment,
+                Some("instance") => config.credentials = Credentials::Instance,
+                _ => (config.access_key_id, config.secret_access_key) = (variable(KEY_ID), variable(SECRET)),
+            }
+        } else if let Ok(directory) = std::fs::canonicalize(location) {
+            config.location = directory.display().to_string();
+        }
+        Store::open(&config).map_err(|why| {
+            let why = why.replace("access_key_id", KEY_ID).replace("secret_access_key", SECRET);
+            let why = why.replace("credentials =", "--remote-log-credentials");
+            Failure::usage(format_args!("cannot use the bucket: {why}"))
+        })
+    }
+}
+
+pub(super) async fn restore(
+    bucket: &Store,
+    options: &BucketOptions,
+    client: &Client,
+    out: Output,
+    watch: &Watch,
+) -> Result<(), Failure> {
+    let report = restore_from_bucket(client, bucket, options, &display(out, || watch.may_change())).await?;
+    let mut missing: Vec<Value> = Vec::new();
+    for MissingRange { partition: tp, offsets, why } in &report.missing {
+        let (start, end) = (offsets.start, offsets.end);
+        out.remark(&format!("warning: {tp} lacks the offsets {start} to {}: {why}", end - 1));
+        missing.push(json!({
+            "topic": &*tp.topic, "partition": tp.partition, "start": start, "end": end, "reason": why,
+        }));
+    }
+    for path in &report.unreadable {
+        out.remark(&format!("warning: the topic in {path} is left out: none of its objects is readable"));
+    }
+    let partitions = || report.topics.iter().flat_map(|topic| &topic.partitions);
+    let records: u64 = partitions().map(|partition| partition.records).sum();
+    let bytes: u64 = partitions().map(|partition| partition.bytes).sum();
+    let topics = report.topics.len();
+    let document = json!({
+        "topics": topics, "partitions": partitions().count(), "records": records, "bytes": bytes,
+        "missing": missing, "unreadable": report.unreadable, "warnings": report.warnings,
+    });
+    out.show(&document, || {
+        format!("restored {} records ({}); topics: {topics}", grouped(records), human_bytes(bytes as f64))
+    })?;
+    match missing.len() + report.unreadable.len() {
+        0 => Ok(()),
+        gaps => {
+            Err(Failure::new(Exit::Warning, format!("the restore is incomplete: {}", count(gaps, "gap")))
+                .hint("the warnings name them; all other records of the bucket are restored"))
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Tiered topics on real nodes with a directory as their bucket: settings, backups and restores.
+
+use crate::common::{Cli, Dev, GUARD, NodeFlags, Single, assert_says, wait_for};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use strandline_bucket::{Bucket, BucketConfig, PartitionDir, Store, Survey};
+use strandline_client::{Client, NewTopic, OffsetAndMetadata, Record, TopicPartition};
+
+const QUICK: [&str; 3] = ["--", "--remote-log-upload-interval-ms=10", "--log-retention-check-interval-ms=50"];
+
+/// `strandline dev` with its own bucket, and the tiered topic `t`, whose second partition stays empty.
+struct Source {
+    dev: Dev,
+    client: Client,
+    bucket: String,
+}
+
+fn client(cli: &Cli) -> Client {
+    Client::builder().bootstrap(&cli.bootstrap).build().unwrap()
+}
+
+fn tp() -> TopicPartition {
+    TopicPartition::new("t", 0)
+}
+
+fn records(cli: &Cli, format: &str) -> String {
+    cli.ok(&["consume", "t", "--exit-at-end", "--format", format]).replace('\n', " ")
+}
+
+impl Source {
+    async fn start() -> Source {
+        let dev = Dev::start_with(1, &QUICK);
+        let bucket = dev.data_dir().join("bucket").display().to_string();
+        let source = Source { client: client(&dev.cli()), dev, bucket };
+        source.create().await;
+        source
+    }
+
+    async fn create(&self) {
+        let topic = NewTopic::new("t").partitions(2).config("remote.storage.enable", "true");
+        let topic = topic.config("local.retention.ms", "1").config("retention.ms", "-1");
+        self.client.admin().create_topic(topic).await.unwrap();
+    }
+
+    /// Waits until the newest directory of the partition satisfies `done`, and returns the file of its last object.
+    async fn wait(&self, done: impl Fn(&Survey) -> bool) -> PathBuf {
+        let store =
+            Store::open(&BucketConfig { location: self.bucket.clone(), ..Default::default() }).unwrap();
+        let reached = async {
+            loop {
+                let listing = store.list("").await.unwrap();
+                let dirs = listing.iter().filter_map(|object| PartitionDir::of(&object.path));
+                if let Some(dir) = dirs.filter(|dir| dir.tp.partition.get() == 0).max_by_key(|dir| dir.tier)
+                    && let Some(last) =
+                        Some(Survey::of(&dir, &listing)).filter(&done).and_then(|mut it| it.pieces.pop())
+                {
+                    return Path::new(&self.bucket).join(dir.object(last.run, &last.name));
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(GUARD, reached).await.expect("the upload")
+    }
+
+    /// Writes a record, and returns the file of its object.
+    async fn upload(&self, value: &str, timestamp_ms: i64) -> PathBuf {
+        let record = Record::to("t").partition(0).key("k").value(value.to_owned()).header("h", "v");
+        let producer = self.client.producer().build().unwrap();
+        let offset = producer.send_and_wait(record.timestamp_ms(timestamp_ms)).await.unwrap().offset;
+        self.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == offset + 1)).await
+    }
+
+    fn restore<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
+        [&["cluster", "restore", "--from-bucket", self.bucket.as_str()][..], more].concat()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_bucket_alone_restores_the_committed_records_from_the_log_start_on() {
+    let source = Source::start().await;
+    source.upload("deleted", 1).await;
+    source.upload("old", 2).await;
+    let producer = source.client.producer().transactional_id("x").build().unwrap();
+    for value in ["aborted", "committed"] {
+        let transaction = producer.begin().await.unwrap();
+        for timestamp_ms in [3, 4] {
+            let record = Record::to("t").partition(0).value(value).timestamp_ms(timestamp_ms);
+            transaction.send_with_handle(record).await.unwrap().await.unwrap();
+        }
+        if value == "aborted" {
+            transaction.abort().await.unwrap()
+        } else {
+            transaction.commit().await.unwrap()
+        }
+    }
+    source.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == 8)).await;
+    source.upload("late", 1).await;
+    source.client.admin().delete_records(&tp(), Some(1)).await.unwrap();
+    source.wait(|survey| survey.start.is_some_and(|(_, start)| start.get() == 1)).await;
+
+    let target = Single::start(&["--log-retention-bytes=1GiB"]);
+    let report = target.cli.json(&source.restore(&[]));
+    assert_eq!((&report["records"], &report["partitions"]), (&json!(4), &json!(2)));
+    assert_says(&report["warnings"].to_string(), &["without remote.storage.enable", "retention.bytes=-1"]);
+    assert_eq!(records(&target.cli, "%o %T %k %h %v"), records(&source.dev.cli(), "%o %T %k %h %v"));
+    target.cli.refuses(&source.restore(&[]), "", 6, &["topic t exists"]);
+    target.cli.refuses(&source.restore(&["--topic", "u"]), "", 3, &["no readable records of topic u"]);
+
+    for (since, expected) in [("@4", "6:committed 8:late "), ("2200-01-01", "")] {
+        client(&target.cli).admin().delete_topic("t").await.unwrap();
+        target.cli.ok(&source.restore(&["--since", since]));
+        assert_eq!(records(&target.cli, "%o:%v"), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_and_damaged_objects_are_listed_and_the_rest_is_restored() {
+    let (source, mut files) = (Source::start().await, Vec::new());
+    for value in ["lost", "a", "flipped", "cut", "b", "emptied"] {
+        files.push(source.upload(value, 1).await);
+    }
+    let change = |file: &Path, change: fn(&mut Vec<u8>)| {
+        let mut bytes = std::fs::read(file).unwrap();
+        change(&mut bytes);
+        std::fs::write(file, bytes).unwrap();
+    };
+    std::fs::remove_file(&files[0]).unwrap();
+    change(&files[2], |bytes| *bytes.last_mut().unwrap() ^= 1);
+    change(&files[3], |bytes| bytes.truncate(bytes.len() - 1));
+    change(&files[5], Vec::clear);
+
+    let target = Single::start(&[]);
+    let output = target.cli.run(&source.restore(&["--json"]));
+    assert_eq!(output.status.code(), Some(8), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let missing = report["missing"].as_array().unwrap().iter().map(|gap| json!([gap["start"], gap["end"]]));
+    assert_eq!(missing.collect::<Value>(), json!([[0, 1], [2, 4], [5, 6]]));
+    assert_eq!(records(&target.cli, "%o:%v"), "1:a 4:b ");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_topic_comes_back_and_a_name_with_two_directories_needs_a_choice() {
+    let source = Source::start().await;
+    source.upload("a", 1).await;
+    let file = source.upload("b", 1).await;
+    let first = file.strip_prefix(&source.bucket).unwrap().ancestors().nth(3).unwrap().to_str().unwrap();
+    source.client.admin().delete_topic("t").await.unwrap();
+    source.create().await;
+    source.upload("other", 1).await;
+    source.client.admin().delete_topic("t").await.unwrap();
+
+    let cli = source.dev.cli();
+    cli.refuses(&source.restore(&["--topic", "t"]), "", 2, &["several topics t", first]);
+    cli.ok(&source.restore(&["--topic", first]));
+    assert_eq!(records(&cli, "%v"), "a b ");
+    let copy = source.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == 2)).await;
+    assert!(copy != file && file.exists(), "the new topic has its own objects");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
+    let source = Source::start().await;
+    let (cli, admin) = (source.dev.cli(), source.client.admin());
+    // Without idempotence, which would keep the batches on the disk.
+    cli.produce_ok(&["t", "--partition", "0", "--acks", "leader"], "a\nb\n");
+    wait_for("local retention", || {
+        crate::common::partitions(&cli, "t")[0]["tier"]["local_start_offset"] == 2
+    });
+    let tail = source.upload("c", 1).await;
+    admin.set_group_offsets("g", [(tp(), OffsetAndMetadata::new(3))].into()).await.unwrap();
+    let [whole, rest] = ["whole", "rest"].map(|name| source.dev.dir.path().join(name).display().to_string());
+    assert_eq!(cli.json(&["cluster", "backup", &whole, "--topic", "t"])["records"], 3);
+    assert_eq!(cli.json(&["cluster", "backup", &rest, "--topic", "t", "--no-remote"])["records"], 0);
+
+    let target = Single::start(&[]);
+    let (cli, admin) = (&target.cli, client(&target.cli).admin());
+    assert_says(&cli.json(&["cluster", "restore", &whole]).to_string(), &["without remote.storage.enable"]);
+    assert_eq!(records(cli, "%v"), "a b c ");
+    admin.delete_topic("t").await.unwrap();
+    cli.refuses(&["cluster", "restore", &rest], "", 8, &["without records", "--from-bucket"]);
+    admin.delete_topic("t").await.unwrap();
+
+    std::fs::remove_file(tail).unwrap();
+    cli.ok(&source.restore(&[]));
+    cli.refuses(&["cluster", "restore", &rest], "", 8, &["lacks the offsets 2 to 2"]);
+    assert_eq!(records(cli, "%v"), "a b ");
+    assert_eq!(
+        admin.group_offsets("g").await.unwrap()[&tp()].position.offset,
+        2,
+        "or it skips the next record"
+    );
+}
+
+#[test]
+fn wrong_settings_stop_a_node_and_the_secret_is_never_shown() {
+    let directory = tempfile::tempdir().unwrap();
+    let [node] = NodeFlags::cluster(directory.path(), &["--remote-log-endpoint=http://127.0.0.1:0"]);
+    node.refused(2, &["remote.log.location", "must be given"]);
+    node.with(&["--remote-log-location=ftp://b"]).refused(2, &["must be a directory, s3://"]);
+    node.with(&["--remote-log-location=s3://b"]).refused(2, &["needs remote.log.access.key.id"]);
+    let line = "config check --node-id=1 --data-dir=d --remote-log-location=s3://b --remote-log-access-key-id=i \
+                --remote-log-endpoint=http://127.0.0.1:0 --remote-log-secret-access-key=sesame";
+    let shown = Cli::of(&[node]).ok(&line.split(' ').collect::<Vec<_>>());
+    assert!(shown.contains("remote.log.secret.access.key") && !shown.contains("sesame"), "{shown}");
+}

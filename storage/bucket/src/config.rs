@@ -1,0 +1,199 @@
+//! The location of a bucket, its credentials, and the clients that they lead to.
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Deadline of a call, with its retries.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+/// Time after which a failed request is not repeated. The callers try again later.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Built<T> = Result<T, Box<dyn std::error::Error>>;
+
+/// Source of the credentials for a bucket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Credentials {
+    /// The access key in the configuration.
+    #[default]
+    Keys,
+    /// The access key in the cloud's usual environment variables.
+    Environment,
+    /// The role of the machine or container. Only this choice contacts the cloud's metadata service.
+    Instance,
+}
+
+/// The way to a bucket.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct BucketConfig {
+    /// A directory, or `s3://BUCKET`, `gs://BUCKET` or `az://CONTAINER` with an optional `/PREFIX`.
+    pub location: String,
+    /// URL of a service other than the cloud's own.
+    pub endpoint: Option<String>,
+    /// Region of an S3 bucket.
+    pub region: Option<String>,
+    /// Source of the credentials.
+    pub credentials: Credentials,
+    /// Id of the access key; for Azure, the name of the storage account.
+    pub access_key_id: Option<String>,
+    /// Secret of the access key; for Google, the JSON key of a service account.
+    pub secret_access_key: Option<String>,
+}
+
+impl fmt::Debug for BucketConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BucketConfig").field("location", &self.location).finish_non_exhaustive()
+    }
+}
+
+impl BucketConfig {
+    /// Scheme, name of the bucket and prefix in it; `None` for a directory.
+    fn parts(&self) -> Option<(&str, &str, &str)> {
+        let (scheme, rest) = self.location.split_once("://")?;
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        ["s3", "gs", "az"].contains(&scheme).then_some((scheme, name, prefix))
+    }
+
+    /// Checks that the fields fit together. Contacts nothing. The error names fields, never their values.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let keys = [&self.access_key_id, &self.secret_access_key];
+        let has_keys = self.credentials == Credentials::Keys;
+        let Some((scheme, name, prefix)) = self.parts() else {
+            let has_more = keys.iter().chain(&[&self.endpoint, &self.region]).any(|key| key.is_some());
+            return if self.location.is_empty() || self.location.contains("://") {
+                Err(
+                    "location must be a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+                )
+            } else if self.location.split('/').any(|part| part == "..") {
+                Err("location must not contain ..; give the absolute path")
+            } else if has_more || !has_keys {
+                Err("endpoint, region and credentials are only for a location such as s3://BUCKET")
+            } else {
+                Ok(())
+            };
+        };
+        let is_name = |text: &str| {
+            !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b))
+        };
+        let is_url = |text: &str| {
+            reqwest::Url::parse(text).is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
+                && text.bytes().all(|b| b.is_ascii_graphic() && !b"@?#".contains(&b))
+        };
+        if !is_name(name) || !self.region.as_deref().is_none_or(is_name) {
+            Err("the names of bucket and region have only letters, digits, '.', '-' and '_'")
+        } else if Path::parse(prefix).is_err() {
+            Err("the prefix must not have an empty part, . or ..")
+        } else if scheme != "s3" && self.region.is_some() {
+            Err("region is only for a location s3://BUCKET")
+        } else if !self.endpoint.as_deref().is_none_or(is_url) {
+            Err("endpoint must be a URL such as https://s3.example.com, without user or query")
+        } else if has_keys && scheme == "gs" && keys.map(Option::is_some) != [false, true] {
+            Err("gs:// needs a service account's JSON key as secret_access_key and no access_key_id, or \
+                 credentials = \"environment\" or \"instance\"")
+        } else if has_keys
+            && scheme != "gs"
+            && !keys.into_iter().all(|key| key.as_deref().is_some_and(is_key))
+        {
+            Err("a bucket needs access_key_id and secret_access_key, or credentials = \"environment\" or \
+                 \"instance\"")
+        } else if !has_keys && keys.iter().any(|key| key.is_some()) {
+            Err("access_key_id and secret_access_key are only for credentials = \"keys\"")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the client, and the location's path in it. `prunes`: whether empty directories are removed.
+    ///
+    /// Without a key, each client would ask its cloud's metadata service for one. So a missing key is an error
+    /// unless the credentials are [`Credentials::Instance`].
+    pub(crate) fn client(&self, prunes: bool) -> Built<(Arc<dyn ObjectStore>, Path)> {
+        self.check()?;
+        let Some((scheme, name, prefix)) = self.parts() else {
+            // Syncs each file and the directories above it before a write returns.
+            let files = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(prunes);
+            return Ok((Arc::new(files), Path::from_absolute_path(std::path::absolute(&self.location)?)?));
+        };
+        let is_plain = self.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+        let http = ClientOptions::new().with_allow_http(is_plain).with_timeout(TIMEOUT);
+        let retry = RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let client: Arc<dyn ObjectStore> = match scheme {
+            "s3" => Arc::new(self.amazon(name)?.with_client_options(http).with_retry(retry).build()?),
+            "az" => Arc::new(self.azure(name)?.with_client_options(http).with_retry(retry).build()?),
+            _ => {
+                let built = self.google(name)?.with_client_options(http).with_retry(retry).build();
+                // The parser of the key puts a text that it does not expect into quotes.
+                Arc::new(built.map_err(|why| why.to_string().split('"').take(1).collect::<String>())?)
+            }
+        };
+        Ok((client, Path::parse(prefix)?))
+    }
+
+    /// Returns id and secret of the key, from the fields or from the values of these variables.
+    fn key(&self, variables: &str, values: [Option<String>; 2]) -> Built<[String; 2]> {
+        let own = [self.access_key_id.clone(), self.secret_access_key.clone()];
+        match if self.credentials == Credentials::Keys { own } else { values } {
+            [Some(id), Some(secret)] if is_key(&id) && is_key(&secret) => Ok([id, secret]),
+            _ => Err(format!("{variables} must both be set, without spaces or line ends").into()),
+        }
+    }
+
+    fn amazon(&self, name: &str) -> Built<AmazonS3Builder> {
+        use AmazonS3ConfigKey::{AccessKeyId, Region, S3Endpoint, SecretAccessKey, Token};
+        let mut builder = AmazonS3Builder::from_env();
+        let variable = |key| builder.get_config_value(&key).filter(|_| self.credentials != Credentials::Keys);
+        let region = self.region.clone().or(variable(Region));
+        let settings = [(Region, region), (Token, variable(Token)), (S3Endpoint, self.endpoint.clone())];
+        if self.credentials != Credentials::Instance {
+            let values = [AccessKeyId, SecretAccessKey].map(variable);
+            let [id, secret] = self.key("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", values)?;
+            builder = AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(secret);
+        }
+        for (key, value) in settings.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+            builder = builder.with_config(key, value);
+        }
+        // Not all servers have the bulk request, and objects are deleted one by one anyway.
+        Ok(builder.with_bucket_name(name).with_disable_bulk_delete(true))
+    }
+
+    fn azure(&self, name: &str) -> Built<MicrosoftAzureBuilder> {
+        use AzureConfigKey::{AccessKey, AccountName};
+        let mut builder = MicrosoftAzureBuilder::from_env();
+        if self.credentials != Credentials::Instance {
+            let values = [AccountName, AccessKey].map(|key| builder.get_config_value(&key));
+            let [account, key] =
+                self.key("AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY", values)?;
+            builder = MicrosoftAzureBuilder::new().with_account(account).with_access_key(key);
+        }
+        if let Some(endpoint) = &self.endpoint {
+            builder = builder.with_endpoint(endpoint.clone());
+        }
+        Ok(builder.with_container_name(name))
+    }
+
+    fn google(&self, name: &str) -> Built<GoogleCloudStorageBuilder> {
+        let mut builder = GoogleCloudStorageBuilder::from_env();
+        if let Some(key) = &self.secret_access_key {
+            builder = GoogleCloudStorageBuilder::new().with_service_account_key(key);
+        } else if self.credentials != Credentials::Instance {
+            let file = builder.get_config_value(&GoogleConfigKey::ApplicationCredentials);
+            let file = file.ok_or("GOOGLE_APPLICATION_CREDENTIALS must name a service account's key file")?;
+            builder = GoogleCloudStorageBuilder::new().with_service_account_path(file);
+        }
+        if let Some(endpoint) = &self.endpoint {
+            builder = builder.with_base_url(endpoint.trim_end_matches('/'));
+        }
+        Ok(builder.with_bucket_name(name))
+    }
+}
+
+fn is_key(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_graphic())
+}
