@@ -13,12 +13,15 @@ use futures::future::BoxFuture;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use strandline_bucket::{Bucket, Sizes};
 use strandline_metadata::MetadataVersion;
+use strandline_node::config::NodeConfig;
 use strandline_node::env::{Env, Listener};
 use strandline_raft::io::{BoxedIo, Connect};
 use strandline_raft::{MemoryStateStore, StateStore};
 use strandline_storage::disk::{Disk, SimDisk};
 use strandline_storage::worker::WorkerHost;
+use strandline_testbed::bucket::{SMALL_SIZES, SimBucket};
 
 pub struct SimEnv {
     host: Arc<str>,
@@ -26,6 +29,7 @@ pub struct SimEnv {
     device: Device,
     workers: Arc<SimWorkers>,
     clock: WallClock,
+    bucket: Option<SimBucket>,
     life: Life,
     release: MetadataVersion,
     seed: Seed,
@@ -42,12 +46,13 @@ pub struct Machine {
     pub device: Device,
     pub clock: WallClock,
     pub connections: Connections,
+    pub bucket: Option<SimBucket>,
 }
 
 impl SimEnv {
     /// `seed` must differ between lives.
     pub fn new(machine: &Machine, life: Life, seed: Seed, trace: Trace) -> SimEnv {
-        let Machine { host, interface, disk, pace, device, clock, connections } = machine.clone();
+        let Machine { host, interface, disk, pace, device, clock, connections, bucket } = machine.clone();
         let (dying, told, name) = (life.clone(), trace.clone(), host.clone());
         let on_fatal = move |what: &str, error: &io::Error| {
             told.note(&name, format_args!("ends itself: {what}: {error}"));
@@ -62,6 +67,7 @@ impl SimEnv {
             device,
             workers: Arc::new(workers),
             clock,
+            bucket,
             life,
             release: MetadataVersion::LATEST,
             seed,
@@ -117,6 +123,14 @@ impl Env for SimEnv {
     fn state_store(&self, _: &Path) -> Box<dyn StateStore> {
         // Derived state, lost at every crash: each start rebuilds it from the snapshot and the log.
         Box::new(MemoryStateStore::default())
+    }
+
+    fn bucket(&self, _: &NodeConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
+        Ok(self.bucket.clone().map(|bucket| Arc::new(bucket) as Arc<dyn Bucket>))
+    }
+
+    fn tier_sizes(&self) -> Sizes {
+        SMALL_SIZES
     }
 
     fn die(&self, what: &str, error: &io::Error) {

@@ -154,6 +154,11 @@ pub struct WorkCounters {
     pub locks_renewed: u64,
     pub decisions_refused: u64,
     pub decisions_unknown: u64,
+    /// Requests of the nodes to the bucket, and answered lookups by time in tiered topics.
+    pub bucket_puts: u64,
+    pub bucket_gets: u64,
+    pub bucket_deletes: u64,
+    pub lookups: u64,
 }
 
 impl WorkCounters {
@@ -182,6 +187,7 @@ impl WorkCounters {
             EventKind::Read { .. } => self.read += 1,
             EventKind::Committed { outcome: Outcome::Acknowledged(()), .. } => self.commits += 1,
             EventKind::Assigned { .. } => self.rebalances += 1,
+            EventKind::Probed { .. } => self.lookups += 1,
             EventKind::AccessChanged { outcome: Outcome::Acknowledged(()), .. } => self.access_changes += 1,
             EventKind::AccessAnswer { answer, .. } => match answer {
                 Admission::Served => self.access_served += 1,
@@ -260,11 +266,17 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
         }
         options.trace.note("run", format_args!("{failure}"));
     }
+    let calls = harness.world.bucket().map(|bucket| bucket.counts()).unwrap_or_default();
     RunReport {
         failure,
         ended_us: harness.world.now_us(),
         faults: harness.injector.counters().clone(),
-        work: harness.work,
+        work: WorkCounters {
+            bucket_puts: calls.puts,
+            bucket_gets: calls.gets,
+            bucket_deletes: calls.deletes,
+            ..harness.work
+        },
         recovery: harness.recovery,
         trace: options.trace.hash(),
     }

@@ -13,6 +13,7 @@ use crate::workload::kafka::client_mix::{self as kafka, KafkaClientMix};
 use crate::workload::offsets::WatcherPlan;
 use crate::workload::produce::{ATTEMPT, ProducerPlan, TopicKind};
 use crate::workload::registry::{self, RegistryPlan};
+use crate::workload::tiers::TierPlan;
 use crate::workload::transactions::{self, SecondTopic, TransactionPlan};
 use crate::world::{KAFKA_PORT, PEER_PORT};
 use rand::RngExt;
@@ -49,6 +50,8 @@ pub struct RunPlan {
     pub has_applications: bool,
     /// These applications are the clients of a [work queue](crate::workload::queues).
     pub has_queues: bool,
+    /// The nodes have a bucket, and the topics are tiered.
+    pub tiering: Option<TierPlan>,
     pub pace: Pace,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
     pub releases: BTreeMap<u64, u32>,
@@ -162,6 +165,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         linked: None,
         has_applications: false,
         has_queues: false,
+        tiering: None,
         pace: Pace::draw(seed.fork("pace")),
         releases: BTreeMap::new(),
         overrides: Overrides::default(),
@@ -250,7 +254,11 @@ impl RunPlan {
     /// [`RunPlan::all_topics`], and the topics of transactions, where an acknowledged record may be aborted.
     pub fn created_topics(&self) -> Vec<TopicPlan> {
         let of_transactions = self.transactions.iter().flat_map(|plan| plan.topics(self.topics[0].settings));
-        self.all_topics().into_iter().chain(of_transactions).collect()
+        let mut topics: Vec<TopicPlan> = self.all_topics().into_iter().chain(of_transactions).collect();
+        if let Some(tiering) = self.tiering {
+            topics.iter_mut().for_each(|topic| tiering.tier(topic));
+        }
+        topics
     }
 
     /// The topics that all clients share, and that of the registry's clients.
@@ -306,6 +314,9 @@ impl RunPlan {
         }
         if self.access.is_some() {
             AccessPlan::configure(&mut config);
+        }
+        if let Some(tiering) = self.tiering {
+            tiering.configure(&mut config);
         }
         self.pace.configure(&mut config);
         self.configure_replicas(&mut config);
@@ -367,14 +378,17 @@ impl RunPlan {
                 topic: topic.name.clone(),
                 partitions: topic.settings.partitions,
                 acks: Acks::All,
-                idempotent: kind != TopicKind::Keyed || rng.random_bool(0.5),
+                idempotent: match kind {
+                    TopicKind::Keyed => rng.random_bool(0.5),
+                    _ => kind != TopicKind::Tiered,
+                },
                 compression: *[Compression::None, Compression::Lz4]
                     .choose(&mut rng)
                     .expect("it is not empty"),
                 pause: self.pace.pause(Duration::from_millis(rng.random_range(10..60))),
                 burst: self.pace.burst,
-                value_bytes: 400,
-                clock_off_ms: None,
+                value_bytes: if kind == TopicKind::Tiered { 1_000 } else { 400 },
+                clock_off_ms: (kind == TopicKind::Tiered).then_some((-2_000, 2_000)),
                 kind,
             };
             producers.push((format!("producer-{}", topic.name), plan));

@@ -136,6 +136,11 @@ impl Inspect {
         self.broker.partitions().iter().map(|partition| partition.offsets()).collect()
     }
 
+    /// Bytes that are used or reserved in the cache of the bucket.
+    pub fn remote_cache_bytes(&self) -> u64 {
+        self.context.remote.cache_bytes()
+    }
+
     /// Number of replicas that are checked for time-outs. The others cost no processor time.
     pub fn active_partitions(&self) -> usize {
         self.broker.schedule().due()

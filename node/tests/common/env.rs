@@ -4,12 +4,15 @@ use futures::future::{BoxFuture, ready};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use strandline_bucket::{Bucket, Sizes};
 use strandline_metadata::MetadataVersion;
+use strandline_node::config::NodeConfig;
 use strandline_node::env::{Env, Listener};
 use strandline_raft::io::{BoxedIo, Connect};
 use strandline_raft::{MemoryStateStore, StateStore};
 use strandline_storage::disk::{Disk, SimDisk};
 use strandline_storage::worker::WorkerHost;
+use strandline_testbed::bucket::SimBucket;
 use strandline_testbed::net;
 
 #[derive(Debug)]
@@ -18,6 +21,8 @@ pub struct TestEnv {
     pub workers: Arc<dyn WorkerHost>,
     pub seed: u64,
     pub metadata_version_max: MetadataVersion,
+    pub bucket: Option<SimBucket>,
+    pub tier_sizes: Sizes,
 }
 
 impl Env for TestEnv {
@@ -51,6 +56,12 @@ impl Env for TestEnv {
     }
     fn metadata_version_max(&self) -> MetadataVersion {
         self.metadata_version_max
+    }
+    fn bucket(&self, _: &NodeConfig) -> Result<Option<Arc<dyn Bucket>>, String> {
+        Ok(self.bucket.clone().map(|bucket| Arc::new(bucket) as Arc<dyn Bucket>))
+    }
+    fn tier_sizes(&self) -> Sizes {
+        self.tier_sizes
     }
     fn die(&self, what: &str, error: &io::Error) {
         panic!("{what}: {error}");

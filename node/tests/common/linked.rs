@@ -74,7 +74,7 @@ pub fn topic_in<'a>(status: &'a v1::LinkInfo, name: &str) -> Option<&'a v1::Link
 }
 
 impl Side {
-    fn running(&self) -> impl Iterator<Item = &Node> {
+    pub fn running(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.running.is_some())
     }
 

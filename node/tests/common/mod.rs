@@ -5,6 +5,7 @@
 mod env;
 pub mod linked;
 pub mod strangers;
+pub mod tiered;
 pub mod transactional;
 pub mod wire;
 
@@ -13,11 +14,13 @@ use hyper_util::rt::TokioIo;
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use strandline_bucket::Sizes;
 use strandline_metadata::MetadataVersion;
 use strandline_node::config::{FormCluster, HostPort, NodeConfig};
 use strandline_node::inspect::Inspect;
 use strandline_record::BrokerId;
 use strandline_storage::disk::SimDisk;
+use strandline_testbed::bucket::SimBucket;
 use strandline_testbed::{Process, block_on, net};
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
@@ -29,6 +32,8 @@ pub struct Node {
     pub disk: SimDisk,
     /// Lower for a node that stands for an earlier release.
     pub metadata_version_max: MetadataVersion,
+    pub bucket: Option<SimBucket>,
+    pub tier_sizes: Sizes,
     /// Changes with each start.
     seed: u64,
     running: Option<(Process, tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<()>)>,
@@ -55,6 +60,8 @@ impl Node {
             workers: process.workers(),
             seed: self.seed,
             metadata_version_max: self.metadata_version_max,
+            bucket: self.bucket.clone(),
+            tier_sizes: self.tier_sizes,
         });
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let config = self.config.clone();
@@ -127,6 +134,8 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
                 config,
                 disk: SimDisk::new(seed),
                 metadata_version_max: MetadataVersion::LATEST,
+                bucket: None,
+                tier_sizes: Sizes::default(),
                 seed,
                 running: None,
             }

@@ -24,7 +24,8 @@
 //! at any time), sequence numbers of producers, and groups.
 //!
 //! [`transactions`] is a separate, small model of the leaders' rules for transactions, and [`connections`] one of the
-//! rule against late requests of older clients. [`delays`] models the two cursors of a share group.
+//! rule against late requests of older clients. [`delays`] models the two cursors of a share group, and [`tiers`] a
+//! tiered partition.
 
 mod actions;
 pub mod connections;
@@ -42,6 +43,7 @@ mod rules;
 pub mod scenarios;
 pub mod search;
 mod state;
+pub mod tiers;
 pub mod transactions;
 
 pub use properties::to_reach;

@@ -82,3 +82,21 @@ fn a_delayed_record_is_admitted_exactly_once_only_with_all_three_rules() {
         assert!(failure.is_some_and(|name| name.contains(property)), "{rule:?}: {failure:?}");
     }
 }
+
+#[test]
+fn both_tiers_hold_the_promised_log_only_with_all_seven_rules() {
+    use strandline_model::tiers::{Rule, Tiers};
+    assert_eq!(Tiers { without: None }.failure(), None);
+    for rule in [
+        Rule::CurrentEpoch,
+        Rule::AgreedEnd,
+        Rule::AgreedStart,
+        Rule::ReachesRemoteEnd,
+        Rule::MatchesRemoteEpoch,
+        Rule::RewindLowersEnd,
+        Rule::RewindHoldsUploads,
+    ] {
+        let failure = Tiers { without: Some(rule) }.failure();
+        assert!(failure.is_some_and(|(_, actions)| !actions.is_empty()), "{rule:?} is not missed");
+    }
+}

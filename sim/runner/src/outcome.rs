@@ -163,6 +163,10 @@ counters! {
     locks_renewed: "locks renewed",
     decisions_refused: "decisions refused",
     decisions_unknown: "decisions unknown",
+    bucket_puts: "bucket puts",
+    bucket_gets: "bucket gets",
+    bucket_deletes: "bucket deletes",
+    lookups: "lookups by time",
 }
 
 #[cfg(test)]

@@ -82,6 +82,7 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
         | EventKind::OutOfRange { tp: of, .. }
         | EventKind::Truncated { tp: of, .. }
         | EventKind::Corrupt { tp: of, .. }
+        | EventKind::Probed { tp: of, .. }
         | EventKind::EndRead { tp: of, .. } => vec![tp(of)],
         EventKind::Assigned { group: of, partitions, .. }
         | EventKind::Revoked { group: of, partitions, .. }
@@ -191,6 +192,7 @@ fn did(kind: &EventKind) -> String {
             let offset = offset.map_or("nothing".to_owned(), |offset| offset.to_string());
             format!("is told that group {group} has committed {offset} of {tp}")
         }
+        EventKind::Probed { tp, probe, .. } => format!("probes {tp}: {probe:?}"),
         EventKind::EndRead { tp, latest, offset, .. } => {
             let which = if *latest { "latest" } else { "earliest" };
             format!("is told that {offset} is the {which} offset of {tp}")

@@ -23,6 +23,7 @@ mod restored_application;
 pub(crate) mod shell;
 mod slow_disks;
 mod small_disks;
+mod tiering;
 mod topics_while_away;
 mod unreadable;
 mod version_skew;
@@ -44,6 +45,8 @@ const SHARES: usize = 25;
 const FURTHER_SHARES: usize = 13;
 /// The seeds that are still free are divided a third time.
 const LAST_SHARES: usize = 7;
+/// One in this many of the remaining seeds has tiered topics.
+const TIER_SHARES: usize = 5;
 
 #[derive(Debug)]
 pub struct Condition {
@@ -87,6 +90,7 @@ pub const ALL: &[(usize, Condition)] = &[
     (SHARES + 5, linked::MIRRORED_APPLICATION),
     (SHARES + 8, restored_application::RESTORED_APPLICATION),
     (SHARES + FURTHER_SHARES + 2, queues::QUEUES),
+    (SHARES + FURTHER_SHARES + LAST_SHARES + 4, tiering::TIERING),
 ];
 
 /// The condition of the exploration with this seed.
@@ -96,6 +100,7 @@ pub fn of(seed: u64) -> Option<&'static Condition> {
     find(draw("condition", SHARES))
         .or_else(|| find(SHARES + draw("applications", FURTHER_SHARES)))
         .or_else(|| find(SHARES + FURTHER_SHARES + draw("queues", LAST_SHARES)))
+        .or_else(|| find(SHARES + FURTHER_SHARES + LAST_SHARES + draw("tier", TIER_SHARES)))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! and only while every partition has all its replicas in sync, because no broker survives the loss of all
 //! copies.
 
+pub mod bucket;
 pub mod fault_log;
 pub mod inject;
 pub mod links;
@@ -111,6 +112,14 @@ kinds! {
     ClientCrash = "client crash",
     /// A client and the nodes cannot reach each other for a while.
     ClientCut = "client cut off",
+    /// The bucket does not respond to one node, or to any.
+    BucketOutage = "bucket outage",
+    /// Requests to the bucket are slow or fail. A write that has failed may still take effect.
+    FlakyBucket = "flaky bucket",
+    /// The bucket returns flipped bits, or does not find some objects.
+    DamagedObjects = "damaged objects",
+    /// A node has another bucket than the rest of the cluster.
+    WrongBucket = "wrong bucket",
 }
 
 impl FaultKind {
@@ -127,6 +136,10 @@ impl FaultKind {
         FaultKind::OtherRelease,
         FaultKind::Backup,
         FaultKind::Restore,
+        FaultKind::BucketOutage,
+        FaultKind::FlakyBucket,
+        FaultKind::DamagedObjects,
+        FaultKind::WrongBucket,
     ];
 
     /// Whether the fault destroys durable data.

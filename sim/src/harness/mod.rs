@@ -10,6 +10,7 @@ pub mod schedule;
 pub mod serving;
 mod transactions;
 
+use crate::faults::bucket::BucketFaults;
 use crate::faults::fault_log::FaultEvent;
 use crate::faults::inject::Injector;
 use crate::faults::plan::PlannedFault;
@@ -39,6 +40,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use strandline_testbed::bucket::SimBucket;
 use transactions::TransactionProgress;
 
 /// Time limit for forming the cluster and for creating its topics.
@@ -52,6 +54,7 @@ pub struct Harness<'a> {
     pub injector: Injector,
     /// Faults that are still to come.
     pub schedule: Schedule,
+    pub bucket_faults: Option<BucketFaults>,
     pub commands: AdminCommands,
     /// Set when the clients are to stop.
     pub stop: Signal,
@@ -94,10 +97,17 @@ impl Harness<'_> {
     ) -> Harness<'a> {
         let commands = AdminCommands::default();
         let victim = 1 + seed.fork("victim").value() % plan.nodes as u64;
+        let mut world = World::with_step(seed.value(), trace, invariants::all(), plan.pace.step);
+        if plan.tiering.is_some() {
+            let bucket = SimBucket::new(seed.fork("bucket").value());
+            world.replace_oracle(invariants::with_bucket(&bucket));
+            world.provide_bucket(bucket);
+        }
         Harness {
-            world: World::with_step(seed.value(), trace, invariants::all(), plan.pace.step),
+            world,
             injector: Injector::new(seed, victim, commands.clone()),
             schedule: Schedule::default(),
+            bucket_faults: None,
             commands,
             stop: Signal::default(),
             plan,
@@ -124,6 +134,9 @@ impl Harness<'_> {
     /// Ends all faults and starts every node that is down.
     pub fn heal(&mut self) {
         self.schedule = Schedule::default();
+        if let Some(faults) = self.bucket_faults.take() {
+            faults.heal(&mut self.injector, &mut self.world);
+        }
         self.injector.heal(&mut self.world);
     }
 
@@ -137,6 +150,9 @@ impl Harness<'_> {
 
     pub fn step(&mut self) -> Result<(), Failure> {
         self.schedule.inject_due(&mut self.injector, &mut self.world);
+        if let Some(faults) = &mut self.bucket_faults {
+            faults.tick(&mut self.injector, &mut self.world);
+        }
         self.injector.tick(&mut self.world);
         let stepped = self.world.step();
         self.injector.record_triggered(&mut self.world);
@@ -157,6 +173,8 @@ impl Harness<'_> {
                 }
                 // These write records without the right to do so, or with wrong schema ids.
                 _ if is(&[access::NAME, registry::NAME]) => {}
+                // A prober must not stand in for a reader that is not served.
+                _ if is(&[workload::tiers::PROBER]) => {}
                 (None, Some(serving), _) => serving.follow(&event),
                 (Some(client), _, Some((serving, progress))) => {
                     if !client.starts_with(kafka::INVALID_PRODUCER) {
@@ -198,12 +216,13 @@ impl Harness<'_> {
     /// Name of the client that this event belongs to. `None` in runs in which all clients use the SDK and are
     /// treated alike.
     fn client_of(&self, event: &Event) -> Option<Arc<str>> {
-        let RunPlan { kafka, http, access, registry, transactions, .. } = &self.plan;
+        let RunPlan { kafka, http, access, registry, transactions, tiering, .. } = &self.plan;
         if kafka.is_none()
             && http.is_none()
             && access.is_none()
             && registry.is_none()
             && transactions.is_none()
+            && tiering.is_none()
         {
             return None;
         }

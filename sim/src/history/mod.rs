@@ -8,6 +8,7 @@
 pub mod commands;
 pub mod queues;
 pub mod registry;
+pub mod tiers;
 pub mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -289,6 +290,12 @@ pub enum EventKind {
         session: Session,
         step: queues::QueueStep,
     },
+    /// An answer about old records of a tiered partition.
+    Probed {
+        session: Session,
+        tp: Tp,
+        probe: tiers::Probe,
+    },
     /// The session has ended; no further event comes from it.
     Gone {
         session: Session,
@@ -327,6 +334,7 @@ impl EventKind {
             | EventKind::CommandEnded { session, .. }
             | EventKind::Transactional { session, .. }
             | EventKind::Queue { session, .. }
+            | EventKind::Probed { session, .. }
             | EventKind::Gone { session } => Some(*session),
         }
     }

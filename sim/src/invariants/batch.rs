@@ -34,6 +34,7 @@ pub struct Batch {
     /// Last offset, inclusive.
     pub last: i64,
     pub leader_epoch: i32,
+    pub max_timestamp_ms: i64,
     pub producer_id: i64,
     pub producer_epoch: i16,
     /// -1 if there is none.
@@ -118,6 +119,7 @@ fn parse_one(bytes: &[u8], at: usize) -> Result<Batch, String> {
         base,
         last: base + delta,
         leader_epoch: int(12, 4) as i32,
+        max_timestamp_ms: int(35, 8),
         producer_id: int(43, 8),
         producer_epoch: int(51, 2) as i16,
         base_sequence: int(53, 4) as i32,

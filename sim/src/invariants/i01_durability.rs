@@ -238,7 +238,10 @@ impl Invariant for Durability {
         let ledger = self.ledger.borrow();
         for tp in &ledger.touched {
             let partition = &ledger.partitions[tp];
-            if partition.settings.is_some() {
+            if let Some(tiered) = ledger.tiers.partitions.get(tp) {
+                // I49 checks the local starts.
+                raised(tp, partition, tiered.view.log_start, "the metadata says")?;
+            } else if partition.settings.is_some() {
                 for (node, seen) in partition.live() {
                     raised(tp, partition, seen.view.log_start, &format!("node {node} says"))?;
                 }

@@ -94,6 +94,10 @@ impl Invariant for ExactlyOnce {
     fn finish(&mut self, _: &Observation<'_>) -> Check {
         let ledger = self.ledger.borrow();
         for (tp, final_logs) in &ledger.final_logs {
+            // A leader that begins again at the remote end knows no producer.
+            if ledger.tiers.partitions.contains_key(tp) && !ledger.is_clean(tp) {
+                continue;
+            }
             for (node, log) in final_logs {
                 if let Ok((_, batches)) = log {
                     check_log(tp, *node, batches, ledger.is_compacted(tp))?;

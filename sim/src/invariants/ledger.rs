@@ -11,6 +11,7 @@
 //! and for a while some nodes still have the old topic. The partitions of such a name are not checked.
 
 use super::batch::{self, Batch};
+use super::tier_ledger::TierLedger;
 use super::transaction_ledger::TransactionLedger;
 use super::{Check, Invariant, Observation};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, TopicSettings, Tp};
@@ -63,7 +64,7 @@ pub struct SkippedRecord {
     pub may_be_followed: bool,
 }
 
-/// Logs of a partition's replicas at the end of the run, by node.
+/// Logs of a partition's replicas at the end of the run, by node. Each begins with the batches that are only remote.
 pub type FinalLogs = BTreeMap<u64, Result<(Vec<u8>, Vec<Batch>), LogReadError>>;
 
 #[derive(Debug, Default)]
@@ -79,13 +80,14 @@ pub struct Ledger {
     pub newer: bool,
     lives: BTreeMap<u64, (u64, Option<u64>)>,
     last: BTreeMap<u64, Arc<Replicas>>,
-    deletes: BTreeMap<u64, Tp>,
+    pub deletes: BTreeMap<u64, Tp>,
     /// Each topic's last id, and all settings that it has had.
     topics: BTreeMap<Arc<str>, TopicView>,
     /// Names that more than one topic has had.
     reused: BTreeSet<Arc<str>>,
     pub final_logs: BTreeMap<Tp, FinalLogs>,
     pub transactions: TransactionLedger,
+    pub tiers: TierLedger,
     /// Logs may have come through a link, which leaves out markers and aborted records.
     pub has_copies: bool,
 }
@@ -131,6 +133,8 @@ impl Ledger {
         self.now.us = seen.now_us;
         self.touched.clear();
         self.see_agreed(seen);
+        self.tiers.observe(self.newer.then_some(&self.newest));
+        self.touched.extend(self.tiers.changed.iter().cloned());
         let gone: Vec<u64> = self.lives.keys().filter(|id| !seen.nodes.contains_key(id)).copied().collect();
         for node in gone {
             self.lose_node(node);
@@ -156,7 +160,13 @@ impl Ledger {
         for tp in self.touched.clone() {
             let partition = self.partitions.get_mut(&tp).expect("what is touched is known");
             partition.update(self.now);
-            partition.permit_retention(&tp, seen);
+            if let Some(dropped) = self.tiers.dropped_below.get(&tp) {
+                partition.deletable_below = partition.deletable_below.max(*dropped);
+            }
+            match self.tiers.partitions.get(&tp) {
+                Some(tiered) => partition.permit_remote_retention(&tp, tiered, seen),
+                None => partition.permit_retention(&tp, seen),
+            }
         }
     }
 
@@ -240,7 +250,9 @@ impl Ledger {
             let partition = self.partitions.entry(tp.clone()).or_default();
             let known = partition.replicas.get(&node);
             if view.log_start > known.map_or(0, |seen| seen.view.log_end) {
-                partition.begun_at.insert(node, view.log_start);
+                // Local retention must not cost a new replica its knowledge of producers.
+                let deleted = self.tiers.partitions.get(tp).map_or(i64::MAX, |tiered| tiered.kept_from);
+                partition.begun_at.insert(node, view.log_start.min(deleted));
             }
             if let (Role::Leader { .. }, Some(start)) = (view.role, partition.begun_at.get(&node)) {
                 partition.skipped_below = partition.skipped_below.max(*start);
@@ -399,7 +411,11 @@ impl Ledger {
             let final_logs = self.final_logs.entry(tp.clone()).or_default();
             for node in &agreed.replicas {
                 let Some(view) = seen.nodes.get(node) else { continue };
-                let parsed = view.logs.read(tp).and_then(|bytes| {
+                let parsed = view.logs.read(tp).and_then(|mut bytes| {
+                    if let Some((tiered, replica)) = self.tiers.partitions.get(tp).zip(view.replicas.get(tp))
+                    {
+                        bytes = tiered.whole_log(replica.log_start, &bytes);
+                    }
                     let batches = batch::parse(&bytes).map_err(LogReadError::Failed)?;
                     Ok((bytes, batches))
                 });

@@ -54,6 +54,11 @@ mod i45_no_lost_job;
 mod i46_deliveries;
 mod i47_key_order;
 pub(crate) mod i48_timely_jobs;
+mod i49_two_tiers;
+mod i50_objects;
+mod i51_remote_answers;
+mod i52_restorable;
+pub(crate) mod i53_tier_bounds;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;
@@ -63,12 +68,16 @@ mod queue_ledger;
 pub mod queue_oracle;
 #[cfg(test)]
 mod testkit;
+mod tier_ledger;
+#[cfg(test)]
+mod tier_tests;
 mod transaction_ledger;
 
 use crate::history::Event;
 use crate::observe::NodeView;
 use std::collections::BTreeMap;
 use std::fmt;
+use strandline_testbed::bucket::SimBucket;
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,7 +126,27 @@ pub trait Invariant {
 
 /// All invariants checked during a run with one cluster; `README.md` in this directory lists them.
 pub fn all() -> Vec<Box<dyn Invariant>> {
+    all_on(&ledger::Shared::default())
+}
+
+/// [`all`], and the invariants of tiered storage.
+pub fn with_bucket(bucket: &SimBucket) -> Vec<Box<dyn Invariant>> {
     let ledger = ledger::Shared::default();
+    ledger.borrow_mut().tiers.bucket = Some(bucket.clone());
+    let of_tiers: [Box<dyn Invariant>; 5] = [
+        Box::new(i49_two_tiers::TwoTiers(ledger.clone())),
+        Box::new(i50_objects::Objects(ledger.clone())),
+        Box::new(i51_remote_answers::RemoteAnswers(ledger.clone())),
+        Box::new(i52_restorable::Restorable(ledger.clone())),
+        Box::new(i53_tier_bounds::TierBounds(ledger.clone())),
+    ];
+    let mut all = all_on(&ledger);
+    // They follow the ledger at once, because they name a cause more exactly than the others.
+    all.splice(1..1, of_tiers);
+    all
+}
+
+fn all_on(ledger: &ledger::Shared) -> Vec<Box<dyn Invariant>> {
     let shared = || ledger.clone();
     vec![
         Box::new(ledger::LedgerKeeper(shared())),

@@ -15,12 +15,14 @@
 //! leaders of older epochs have stopped ([`PartitionLedger::unclean`]).
 //!
 //! Retention may raise the log start of a replica only if it still has as many bytes as the topic must keep.
-//! Followers adopt that log start.
+//! Followers adopt that log start. In a tiered partition, both tiers count and the log start is the agreed one.
 
-use super::Observation;
 use super::ledger::Moment;
+use super::tier_ledger::TieredPartition;
+use super::{Observation, batch};
 use crate::history::{Attempt, Session, TopicSettings, Tp};
 use crate::observe::{PartitionView, ReplicaView, Role};
+use crate::workload::tiers::SEGMENT_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -211,6 +213,33 @@ impl PartitionLedger {
         };
         let permitted = risen.filter(|(node, _)| has_enough(node)).map(|(_, seen)| seen.view.log_start);
         self.deletable_below = permitted.fold(self.deletable_below, i64::max);
+    }
+
+    pub(super) fn permit_remote_retention(
+        &mut self,
+        tp: &Tp,
+        tiered: &TieredPartition,
+        observed: &Observation<'_>,
+    ) {
+        let keeps = self.settings.and_then(|settings| settings.retention_bytes);
+        let Some(keeps) = keeps.filter(|_| tiered.view.log_start > self.deletable_below) else { return };
+        let local = |node: &u64| {
+            let batches = batch::parse(&observed.nodes.get(node)?.logs.read(tp).ok()?).ok()?;
+            let all = batches.last().map_or(0, |last| last.bytes.end);
+            let uploaded =
+                batches.iter().find(|it| it.last >= tiered.view.end()).map_or(all, |it| it.bytes.start);
+            // The leader estimates how much of one segment is uploaded.
+            Some(all - uploaded.saturating_sub(SEGMENT_BYTES_MAX))
+        };
+        // Only the leader that has decided has all the bytes that it counted.
+        let leader = self.agreed.as_ref().and_then(|agreed| {
+            let leading = Role::Leader { epoch: agreed.leader_epoch };
+            self.live().find(|(_, seen)| seen.view.role == leading).map(|(node, _)| node)
+        });
+        let remote: usize = tiered.objects.iter().map(|object| object.content.len()).sum();
+        if leader.as_ref().and_then(local).is_none_or(|local| (remote + local) as u64 >= keeps) {
+            self.deletable_below = tiered.view.log_start;
+        }
     }
 
     /// Called once the offset of an attempt is known, or that it has none.

@@ -6,12 +6,14 @@ mod features;
 mod links;
 mod queues;
 mod registry;
+mod tiers;
 mod transactions;
 
 pub use facts::Facts;
 pub use links::{Direction, LinksView};
 pub use queues::ProgressView;
 pub use registry::{RegistryView, SchemaView, VersionView};
+pub use tiers::RemoteView;
 pub use transactions::TransactionsView;
 
 use crate::history::Tp;
@@ -139,6 +141,7 @@ pub struct RaftView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaView {
     pub role: Role,
+    /// In a tiered partition, the local start.
     pub log_start: i64,
     pub log_end: i64,
     pub flushed_end: i64,
@@ -187,6 +190,8 @@ pub struct ImageView {
     pub links: LinksView,
     /// The progress of share groups by (group, partition).
     pub queues: BTreeMap<(Arc<str>, Tp), ProgressView>,
+    /// The partitions of tiered topics.
+    pub remote: BTreeMap<Tp, Arc<RemoteView>>,
 }
 
 /// A topic's id, and the settings that change what its log may look like.
@@ -350,7 +355,7 @@ fn replica(marks: &PartitionOffsets) -> ReplicaView {
             ReplicaRole::Leader { epoch } => Role::Leader { epoch: epoch.0 },
             ReplicaRole::Follower { leader, epoch } => Role::Follower { leader: leader.0, epoch: epoch.0 },
         },
-        log_start: marks.log_start.0,
+        log_start: marks.local_start.0,
         log_end: marks.log_end.0,
         flushed_end: marks.flushed_end.0,
         high_watermark: marks.high_watermark.0,
@@ -472,6 +477,7 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         access: access_of(image, before),
         transactions: transactions::view_of(image),
         links: links::view_of(image),
+        remote: tiers::view_of(image, before),
         queues: queues::view_of(image),
         registry: registry::view_of(
             &image.registry,

@@ -159,6 +159,7 @@ pub fn not_yet() -> &'static [NotYet] {
         NotYet { name, hazard, why }
     }
     const IN_QUEUES: &str = "explorations cover it, with the condition `queues`";
+    const IN_TIERING: &str = "explorations cover it, with the condition `tiering`";
     static LIST: &[NotYet] = &[
         it(
             16,
@@ -185,6 +186,11 @@ pub fn not_yet() -> &'static [NotYet] {
         it(63, "endless-job", IN_QUEUES),
         it(64, "overtaken-job", IN_QUEUES),
         it(65, "early-job", IN_QUEUES),
+        it(66, "lost-between-tiers", IN_TIERING),
+        it(67, "replaced-object", IN_TIERING),
+        it(68, "wrong-remote-answer", IN_TIERING),
+        it(69, "incomplete-bucket", IN_TIERING),
+        it(70, "endless-backlog", IN_TIERING),
     ];
     LIST
 }
@@ -195,7 +201,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/internals/hazards.md`.
-    const HAZARDS: u8 = 65;
+    const HAZARDS: u8 = 70;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

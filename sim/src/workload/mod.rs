@@ -13,6 +13,7 @@ pub mod produce;
 pub(crate) mod queues;
 pub mod read;
 pub mod registry;
+pub mod tiers;
 pub mod transactions;
 
 use crate::history::{Outcome, Tp};

@@ -75,7 +75,7 @@ pub async fn watch(world: ClientWorld, plan: WatcherPlan, stop: Signal) {
     world.recorder.record(&world.name, EventKind::Gone { session });
 }
 
-async fn delete_some(
+pub(super) async fn delete_some(
     world: &ClientWorld,
     session: crate::history::Session,
     client: &strandline_client::Client,

@@ -37,6 +37,8 @@ pub enum TopicKind {
     /// The topic recognizes repeated records by a header (`dedup.key`), so the producer repeats every record
     /// without an answer, and some that were acknowledged.
     Keyed,
+    /// The producer is not idempotent, and its timestamps are out of order.
+    Tiered,
 }
 
 /// Header with the attempt's value, for tombstones and for topics that deduplicate by it.

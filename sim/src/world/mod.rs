@@ -34,6 +34,7 @@ use std::time::Duration;
 use strandline_node::config::NodeConfig;
 use strandline_storage::disk::Disk;
 use strandline_storage::disk::sim::UnsyncedData;
+use strandline_testbed::bucket::SimBucket;
 
 /// Shortest step. Hosts cannot distinguish shorter times.
 pub const STEP: Duration = Duration::from_millis(1);
@@ -82,6 +83,7 @@ pub struct World {
     reported: RangeInclusive<u64>,
     /// Files that every machine has from its start on.
     files: Vec<(PathBuf, Vec<u8>)>,
+    bucket: Option<SimBucket>,
     /// Login of the clients that are added next.
     login: Option<Login>,
     /// Machines that will lose power during a later disk operation, and the fate of their unsynced data.
@@ -126,6 +128,7 @@ impl World {
             views: BTreeMap::new(),
             reported: 0..=u64::MAX,
             files: Vec::new(),
+            bucket: None,
             login: None,
             failing_power: BTreeMap::new(),
             paused: BTreeSet::new(),
@@ -353,6 +356,15 @@ impl World {
         self.files.push((path.to_owned(), content.to_vec()));
     }
 
+    /// Gives a bucket to every machine that is added from now on.
+    pub fn provide_bucket(&mut self, bucket: SimBucket) {
+        self.bucket = Some(bucket);
+    }
+
+    pub fn bucket(&self) -> Option<&SimBucket> {
+        self.bucket.as_ref()
+    }
+
     fn provide_files(&self, id: u64) {
         let disk = &self.node(id).machine().disk;
         for (path, content) in &self.files {
@@ -369,7 +381,9 @@ impl World {
     /// cluster to form or join; addresses and the data directory are set here.
     pub fn add_node(&mut self, config: NodeConfig) {
         let id = config.node_id.0;
-        let node = NodeHost::new(config, &self.network, self.seed.fork("node").nth(id), self.trace.clone());
+        let bucket = self.bucket.as_ref().map(SimBucket::connect);
+        let node =
+            NodeHost::new(config, &self.network, bucket, self.seed.fork("node").nth(id), self.trace.clone());
         let (name, software) = (node.name().to_owned(), node.software());
         self.hosts.add(&name, software);
         self.trace.note(&name, format_args!("starts for the first time"));

@@ -19,6 +19,7 @@ use strandline_metadata::MetadataVersion;
 use strandline_node::config::{HostPort, NodeConfig};
 use strandline_node::inspect::Inspect;
 use strandline_storage::disk::SimDisk;
+use strandline_testbed::bucket::SimBucket;
 use tokio::sync::oneshot;
 
 use super::{GRPC_PORT, KAFKA_PORT, PEER_PORT};
@@ -69,7 +70,13 @@ struct Current {
 }
 
 impl NodeHost {
-    pub(super) fn new(mut config: NodeConfig, network: &Network, seed: Seed, trace: Trace) -> NodeHost {
+    pub(super) fn new(
+        mut config: NodeConfig,
+        network: &Network,
+        bucket: Option<SimBucket>,
+        seed: Seed,
+        trace: Trace,
+    ) -> NodeHost {
         let id = config.node_id.0;
         let host: Arc<str> = Arc::from(format!("node-{id}"));
         config.data_dir = PathBuf::from(DATA_DIR);
@@ -87,6 +94,7 @@ impl NodeHost {
             pace,
             clock: WallClock::default(),
             connections: Connections::default(),
+            bucket,
         };
         let current = Current {
             config,

@@ -8,6 +8,7 @@
 //! From the first call on, the thread stays in the context of the test's runtime: `tokio::time::Instant` shows
 //! simulated time in synchronous code too.
 
+pub mod bucket;
 pub mod life;
 pub mod net;
 mod process;

@@ -1,0 +1,85 @@
+//! The topics are [tiered](crate::workload::tiers), the [bucket has faults](crate::faults::bucket), and I49 to
+//! I53 judge beside the usual invariants. One partition gets a leader whose log ends below the remote end.
+
+use super::Condition;
+use super::common::{Ending, before_faults, draw_ms, take_down};
+use super::shell::SETTLING;
+use crate::faults::bucket::BucketFaults;
+use crate::harness::Harness;
+use crate::history::Tp;
+use crate::invariants::i19_liveness::identical;
+use crate::invariants::{Violation, i53_tier_bounds};
+use crate::run_plan::RunPlan;
+use crate::seeds::Seed;
+use crate::workload::admin::AdminCommand;
+use crate::workload::tiers::{self, ARCHIVE, COPY_DISABLE, FRAGILE, PROBER, SWITCHED, TierPlan};
+use crate::world::{Failure, software};
+use rand::RngExt;
+use rand::rngs::StdRng;
+use std::time::Duration;
+
+pub const TIERING: Condition = Condition {
+    name: "tiering",
+    about: "old records live in a bucket that is slow, away, wrong or damaged",
+    setup,
+    script,
+    check,
+};
+
+fn setup(plan: &mut RunPlan, seed: Seed) {
+    // Ordinary clients may not change the settings of a topic.
+    plan.access = None;
+    plan.tiering = Some(TierPlan(seed));
+    plan.topics.extend(TierPlan(seed).topics());
+}
+
+fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
+    let (world, mut rng) = (&mut harness.world, seed.rng());
+    for topic in [ARCHIVE, FRAGILE, SWITCHED] {
+        let (bootstrap, stop) = (world.bootstrap(), harness.stop.clone());
+        let code = async move |world| tiers::probe(world, &bootstrap, topic, &stop).await;
+        world.add_client(&format!("{PROBER}{topic}"), software(code));
+    }
+    let (bootstrap, stop) = (world.bootstrap(), harness.stop.clone());
+    world.add_client("switcher", software(async move |world| tiers::switch(world, &bootstrap, &stop).await));
+    let bucket = world.bucket().expect("the plan has tiering").clone();
+    harness.bucket_faults = Some(BucketFaults::new(bucket, seed.fork("faults"), world.now_us()));
+    // Under heavy faults few records become remote, so the first ones do before.
+    before_faults(harness, |harness| {
+        harness.run_for(draw_ms(&mut rng, 2_000..8_000))?;
+        for _ in 0..rng.random_range(0..3) {
+            swap_replicas(harness, &mut rng)?;
+        }
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Lets the leader of [`FRAGILE`] go on alone, and then only the other replica.
+fn swap_replicas(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
+    let tp = Tp::new(FRAGILE, 0);
+    let Some(leader) = harness.leader_of(&tp) else { return Ok(()) };
+    let follower = harness.partition(&tp).replicas.iter().copied().find(|id| *id != leader);
+    for id in follower.into_iter().chain([leader]) {
+        take_down(harness, &[id], Ending::Crash)?;
+        harness.run_for(draw_ms(rng, 2_000..5_000))?;
+        harness.start(id);
+    }
+    Ok(())
+}
+
+fn check(harness: &mut Harness<'_>, _: Seed) -> Result<(), Failure> {
+    let set = vec![(COPY_DISABLE.to_owned(), "false".to_owned())];
+    harness.carry_out(AdminCommand::AlterTopic { name: SWITCHED.to_owned(), set })?;
+    let bucket = harness.world.bucket().expect("the plan has tiering").clone();
+    let until_us = harness.world.now_us() + SETTLING.as_micros() as u64;
+    while let Err(left) = i53_tier_bounds::drained(harness.world.views(), &bucket) {
+        if harness.world.now_us() >= until_us {
+            harness.describe();
+            let what = format!("{SETTLING:?} after the clients' end, {left}");
+            return Err(Failure::Liveness(Violation { invariant: i53_tier_bounds::NAME, what }));
+        }
+        harness.run_for(Duration::from_millis(500))?;
+    }
+    harness.until(SETTLING, "the replicas are not identical", |harness| identical(harness.world.views()))
+}

@@ -1,0 +1,98 @@
+//! The faults of the bucket. They come one after another, beside the planned faults of the run.
+
+use super::FaultKind;
+use super::inject::Injector;
+use super::links::FaultId;
+use crate::seeds::Seed;
+use crate::world::World;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use std::time::Duration;
+use strandline_testbed::bucket::{Faults, SimBucket};
+
+const TICK_US: u64 = 100_000;
+/// Share of the late writes that land in a tick.
+const LANDING: f64 = 0.04;
+
+#[derive(Debug)]
+pub struct BucketFaults {
+    bucket: SimBucket,
+    rng: StdRng,
+    /// The latency between faults.
+    calm: Faults,
+    /// The fault in effect, with its node unless it hits all.
+    current: Option<(FaultId, FaultKind, Option<u64>)>,
+    tick_at_us: u64,
+    change_at_us: u64,
+}
+
+impl BucketFaults {
+    pub fn new(bucket: SimBucket, seed: Seed, now_us: u64) -> BucketFaults {
+        let mut rng = seed.rng();
+        let calm = Faults { jitter: Duration::from_millis(rng.random_range(0..120)), ..Faults::default() };
+        bucket.set_faults(calm);
+        let change_at_us = now_us + rng.random_range(0..4_000_000);
+        BucketFaults { bucket, rng, calm, current: None, tick_at_us: now_us, change_at_us }
+    }
+
+    /// Begins or ends a fault if that is due.
+    pub fn tick(&mut self, injector: &mut Injector, world: &mut World) {
+        let now_us = world.now_us();
+        if now_us < self.tick_at_us {
+            return;
+        }
+        self.tick_at_us = now_us + TICK_US;
+        self.bucket.land_late_writes(LANDING);
+        if now_us >= self.change_at_us {
+            match self.current {
+                Some(_) => self.end(injector, world),
+                None => self.begin(injector, world),
+            }
+            self.change_at_us = now_us + self.rng.random_range(300_000..4_000_000);
+        }
+    }
+
+    /// Ends the faults for good.
+    pub fn heal(mut self, injector: &mut Injector, world: &mut World) {
+        self.end(injector, world);
+        self.bucket.land_late_writes(1.0);
+    }
+
+    fn begin(&mut self, injector: &mut Injector, world: &World) {
+        let (rng, calm) = (&mut self.rng, self.calm);
+        let (slow, share) = (Duration::from_millis(rng.random_range(0..3_000)), rng.random_range(0.2..0.8));
+        let (kind, how, faults) = match rng.random_range(0..8) {
+            0 | 1 => (FaultKind::BucketOutage, "no response", Faults { outage: true, jitter: slow, ..calm }),
+            2 => (FaultKind::FlakyBucket, "delays", Faults { jitter: slow, ..calm }),
+            3 | 4 => (FaultKind::FlakyBucket, "errors", Faults { errors: share, ..calm }),
+            5 => (FaultKind::DamagedObjects, "flipped bits", Faults { flips: share, ..calm }),
+            6 => (FaultKind::DamagedObjects, "lost objects", Faults { losses: share, ..calm }),
+            _ => (FaultKind::WrongBucket, "an empty bucket", calm),
+        };
+        let is_wrong = kind == FaultKind::WrongBucket;
+        let node = world.node_ids().choose(rng).copied().filter(|_| is_wrong || rng.random_bool(0.3));
+        let handle = self.handle(world, node);
+        handle.set_faults(faults);
+        handle.redirect(is_wrong.then(SimBucket::default).as_ref());
+        let details = format!("{how} for {}", node.map_or("all nodes", |id| world.node(id).name()));
+        self.current = Some((injector.record_scripted(world, kind, &details), kind, node));
+    }
+
+    fn end(&mut self, injector: &mut Injector, world: &mut World) {
+        let Some((fault, kind, node)) = self.current.take() else { return };
+        // The operator corrects the node's configuration, which takes a restart.
+        if let Some(id) = node.filter(|id| kind == FaultKind::WrongBucket && world.node(*id).is_up()) {
+            injector.crash(world, id);
+            injector.bring_back(world, id, Duration::ZERO);
+        }
+        let handle = self.handle(world, node);
+        handle.set_faults(if node.is_some() { Faults::default() } else { self.calm });
+        handle.redirect(None);
+        injector.repair(world, fault);
+    }
+
+    fn handle(&self, world: &World, node: Option<u64>) -> SimBucket {
+        node.and_then(|id| world.node(id).machine().bucket.clone()).unwrap_or_else(|| self.bucket.clone())
+    }
+}

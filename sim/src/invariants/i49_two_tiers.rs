@@ -1,0 +1,84 @@
+//! I49: every acknowledged offset from the log start on is in an agreed object or on every in-sync replica, and
+//! both tiers hold the same log. Source: hazard 66 in hazards.md, KIP-405.
+//!
+//! I8 checks the ends of the replicas. This checks that:
+//! * the agreed objects have all offsets from the log start to the remote end, and only committed ones;
+//! * no replica starts above the remote end;
+//! * the leader's log reaches the remote end, also after an unclean election;
+//! * at the end, a batch that is in both tiers has the same bytes there.
+//!
+//! The records that were remote when tiering was disabled may be missing.
+
+use super::ledger::Shared;
+use super::{Check, Invariant, Observation, named};
+use crate::observe::Role;
+use std::collections::BTreeMap;
+
+named!("I49-two-tiers");
+
+pub struct TwoTiers(pub Shared);
+
+impl Invariant for TwoTiers {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn observe(&mut self, _: &Observation<'_>) -> Check {
+        let ledger = self.0.borrow();
+        for tp in &ledger.touched {
+            let Some(tiered) = ledger.tiers.partitions.get(tp) else { continue };
+            let (partition, end) = (&ledger.partitions[tp], tiered.view.end());
+            if ledger.tiers.changed.contains(tp) {
+                let intact = tiered.batches().map(|(batch, _)| batch).filter(|batch| batch.is_intact());
+                let next = intact
+                    .fold(tiered.kept_from, |next, it| if it.base <= next { it.last + 1 } else { next });
+                if next < end {
+                    return violated(format!(
+                        "{tp} has the remote end {end}, but no agreed object has offset {next}"
+                    ));
+                }
+            }
+            if end > partition.ceiling {
+                return violated(format!(
+                    "{tp} has the remote end {end}, but its high watermark was never above {}",
+                    partition.ceiling
+                ));
+            }
+            let leading = partition.agreed.as_ref().map(|agreed| Role::Leader { epoch: agreed.leader_epoch });
+            for (node, seen) in partition.live().filter(|(_, seen)| !seen.view.damaged) {
+                let local = seen.view.log_start..seen.view.log_end;
+                if local.start > end.max(tiered.kept_from) {
+                    return violated(format!(
+                        "{tp} on node {node} has {local:?}, above the remote end {end}"
+                    ));
+                }
+                if Some(seen.view.role) == leading && local.end < end {
+                    return violated(format!(
+                        "node {node} leads {tp} with {local:?}, below the remote end {end}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, _: &Observation<'_>) -> Check {
+        let ledger = self.0.borrow();
+        for (tp, tiered) in &ledger.tiers.partitions {
+            for (node, log) in ledger.final_logs.get(tp).into_iter().flatten() {
+                let Ok((bytes, batches)) = log else { continue };
+                let stored: BTreeMap<i64, &[u8]> =
+                    batches.iter().map(|batch| (batch.base, &bytes[batch.bytes.clone()])).collect();
+                if let Some((batch, _)) =
+                    tiered.batches().find(|(it, bytes)| stored.get(&it.base) != Some(bytes))
+                {
+                    return violated(format!(
+                        "{tp} on node {node} differs from the bucket at offset {}",
+                        batch.base
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,40 @@
+//! I50: no name gets two contents, the objects of a run do not overlap, and no delete hits an agreed object that
+//! ends above the log start. Source: hazard 67 in hazards.md.
+//!
+//! A write counts when it takes effect, which may be long after its node has died.
+
+use super::ledger::Shared;
+use super::{Check, Invariant, Observation, named};
+use strandline_testbed::bucket::Write;
+
+named!("I50-objects");
+
+pub struct Objects(pub Shared);
+
+impl Invariant for Objects {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn observe(&mut self, _: &Observation<'_>) -> Check {
+        let tiers = &self.0.borrow().tiers;
+        for Write { path, content } in &tiers.writes {
+            let (Some(object), Some(content)) = (tiers.objects.get(path), content) else { continue };
+            if object.content != *content {
+                return violated(format!("{path} was written again with other bytes"));
+            }
+            let (run, _) = path.rsplit_once('/').expect("an object is in a run");
+            let (mut others, own) = (tiers.below(run).filter(|it| it.path != *path), &object.offsets);
+            if let Some(other) = others.find(|it| it.offsets.start < own.end && own.start < it.offsets.end) {
+                return violated(format!("{path} overlaps {}", other.path));
+            }
+        }
+        for (tp, tiered) in tiers.touched() {
+            if let Some(object) = tiered.objects.iter().find(|object| !tiers.exists(object)) {
+                let (start, path) = (tiered.view.log_start, &object.path);
+                return violated(format!("{tp} starts at {start}, but its agreed object {path} was deleted"));
+            }
+        }
+        Ok(())
+    }
+}

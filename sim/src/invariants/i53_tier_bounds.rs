@@ -1,0 +1,71 @@
+//! I53: no node exceeds the bounds of its cache and its uploads. After the faults, the backlog is uploaded, and
+//! expired objects and local segments go. Source: hazard 70 in hazards.md.
+//!
+//! The run polls [`drained`] after the clients have stopped. A single large batch may exceed the bounds
+//! of the cache and of the local log.
+
+use super::i34_nothing_hangs::batches_of;
+use super::ledger::Shared;
+use super::{Check, Invariant, Observation, named};
+use crate::observe::NodeView;
+use crate::workload::tiers::{ARCHIVE, CACHE_BYTES, LOCAL_RETENTION_BYTES_MAX, SEGMENT_BYTES_MAX};
+use std::collections::BTreeMap;
+use strandline_testbed::bucket::SimBucket;
+
+named!("I53-tier-bounds");
+
+/// Objects that a node may have under way.
+const UPLOADS_MAX: usize = 4;
+
+pub struct TierBounds(pub Shared);
+
+impl Invariant for TierBounds {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn observe(&mut self, seen: &Observation<'_>) -> Check {
+        let tiers = &self.0.borrow().tiers;
+        let largest = || tiers.objects.values().map(|object| object.content.len() as u64).max().unwrap_or(0);
+        // Listings and headers have an eighth of the cache.
+        let exceeds = |bytes| bytes > CACHE_BYTES && bytes > CACHE_BYTES / 8 + largest();
+        if let Some(view) = seen.nodes.values().find(|view| exceeds(view.remote_cache_bytes())) {
+            let (node, bytes) = (view.node, view.remote_cache_bytes());
+            return violated(format!("node {node} has {bytes} bytes in a cache of {CACHE_BYTES}"));
+        }
+        match tiers.bucket.as_ref().map_or(0, SimBucket::uploads_max) {
+            0..=UPLOADS_MAX => Ok(()),
+            uploads => violated(format!("a node uploads {uploads} objects at once")),
+        }
+    }
+}
+
+/// Checks that all records are uploaded, that little of [`ARCHIVE`] is local, and that the bucket has no expired
+/// objects. Those that a listing has missed may wait for the daily pass.
+///
+/// # Errors
+/// Describes the first thing that is left.
+pub fn drained(views: &BTreeMap<u64, NodeView>, bucket: &SimBucket) -> Result<(), String> {
+    let newest = &views.values().max_by_key(|view| view.image.index).ok_or("no node runs")?.image;
+    for (tp, remote) in &newest.remote {
+        for (view, replica) in views.values().filter_map(|view| Some((view, view.replicas.get(tp)?))) {
+            let (node, local, end) = (view.node, replica.log_start..replica.log_end, remote.end());
+            let is_large = || {
+                let bytes: usize = batches_of(view, tp).iter().skip(1).map(|batch| batch.bytes.len()).sum();
+                bytes > LOCAL_RETENTION_BYTES_MAX + SEGMENT_BYTES_MAX
+            };
+            if end < local.end || *tp.topic == *ARCHIVE && is_large() {
+                return Err(format!("{tp} on node {node} has {local:?}, and the remote end is {end}"));
+            }
+        }
+    }
+    for path in bucket.record_paths().iter().filter(|path| !bucket.may_be_overlooked(path)) {
+        let parts: Vec<&str> = path.rsplitn(3, '/').collect();
+        let end = parts[0].split('-').nth(1).and_then(|end| end.parse::<i64>().ok());
+        let start = newest.remote.values().find(|it| it.dir == parts[2]).map(|it| it.log_start);
+        if start.is_none() || end <= start {
+            return Err(format!("{path} has expired and still exists; the log start is {start:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! The knowledge about tiered storage: every object that the bucket has had, and which of them are agreed.
+//!
+//! The faults of the bucket change what nodes get from it, never what it stores. Of an object's header the
+//! oracle reads only the size, at byte 12.
+
+use super::batch::{self, Batch};
+use crate::history::Tp;
+use crate::observe::{ImageView, RemoteView};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use strandline_testbed::bucket::{SimBucket, Write, has_records};
+
+/// An object with records, as it was first written.
+#[derive(Debug)]
+pub struct Object {
+    pub path: String,
+    /// The offsets in its name.
+    pub offsets: Range<i64>,
+    pub content: Bytes,
+    /// The content after the header.
+    body: Bytes,
+    /// Empty if the body cannot be parsed.
+    batches: Vec<Batch>,
+}
+
+impl Object {
+    fn new(path: &str, content: &Bytes) -> Object {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        let number = |n| name.split('-').nth(n).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let size = content.iter().skip(12).take(4).fold(0, |size, byte| size << 8 | usize::from(*byte));
+        let body = content.slice(size.min(content.len())..);
+        let batches = batch::parse(&body).unwrap_or_default();
+        Object {
+            path: path.to_owned(),
+            offsets: number(0)..number(1),
+            content: content.clone(),
+            body,
+            batches,
+        }
+    }
+
+    /// The batches, each with its bytes.
+    pub fn batches(&self) -> impl Iterator<Item = (&Batch, &[u8])> {
+        self.batches.iter().map(|batch| (batch, &self.body[batch.bytes.clone()]))
+    }
+}
+
+/// A partition that is tiered in the newest metadata.
+#[derive(Debug)]
+pub struct TieredPartition {
+    pub view: Arc<RemoteView>,
+    /// The log start, or more if records went when tiering was last disabled.
+    pub kept_from: i64,
+    /// The agreed objects that end above the log start, by offset.
+    pub objects: Vec<Rc<Object>>,
+}
+
+impl TieredPartition {
+    /// The batches from [`Self::kept_from`] to the remote end.
+    pub fn batches(&self) -> impl Iterator<Item = (&Batch, &[u8])> {
+        let all = self.objects.iter().flat_map(|object| object.batches());
+        all.filter(|(batch, _)| batch.last >= self.kept_from)
+    }
+
+    /// Puts the remote batches before the bytes of a replica that starts at `local_start`.
+    pub fn whole_log(&self, local_start: i64, local: &[u8]) -> Vec<u8> {
+        let first = local.first_chunk().map_or(local_start, |base| i64::from_be_bytes(*base));
+        let remote = self.batches().filter(|(batch, _)| batch.base < first).map(|(_, bytes)| bytes);
+        remote.chain([local]).collect::<Vec<_>>().concat()
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct TierLedger {
+    /// `None` in a run without tiering.
+    pub bucket: Option<SimBucket>,
+    /// By path, deleted ones too.
+    pub objects: BTreeMap<String, Rc<Object>>,
+    /// The writes of this step.
+    pub writes: Vec<Write>,
+    pub partitions: BTreeMap<Tp, TieredPartition>,
+    /// Partitions whose remote log changed, began or ended in this step.
+    pub changed: BTreeSet<Tp>,
+    /// The remote end of each partition when its tiering was last disabled.
+    pub dropped_below: BTreeMap<Tp, i64>,
+}
+
+impl TierLedger {
+    /// Takes in the writes of a step, and the newest metadata if it has changed.
+    pub(super) fn observe(&mut self, newer: Option<&ImageView>) {
+        let Some(bucket) = &self.bucket else { return };
+        self.writes = bucket.take_writes();
+        self.changed.clear();
+        for Write { path, content } in self.writes.iter().filter(|write| has_records(&write.path)) {
+            if let Some(content) = content {
+                self.objects.entry(path.clone()).or_insert_with(|| Rc::new(Object::new(path, content)));
+            }
+        }
+        let Some(image) = newer else { return };
+        for (tp, known) in std::mem::take(&mut self.partitions) {
+            if image.remote.get(&tp).is_some_and(|view| view.dir == known.view.dir) {
+                self.partitions.insert(tp, known);
+                continue;
+            }
+            // The last agreement may have come in the same step, so all uploads count.
+            let ends = self.below(&known.view.dir).map(|object| object.offsets.end);
+            let end = ends.fold(known.kept_from, i64::max);
+            self.dropped_below.insert(tp.clone(), end);
+            self.changed.insert(tp);
+        }
+        for (tp, view) in &image.remote {
+            if self.partitions.get(tp).is_none_or(|known| known.view != *view) {
+                let kept_from = view.log_start.max(self.dropped_below.get(tp).copied().unwrap_or(0));
+                let partition = TieredPartition { view: view.clone(), kept_from, objects: self.agreed(view) };
+                self.partitions.insert(tp.clone(), partition);
+                self.changed.insert(tp.clone());
+            }
+        }
+    }
+
+    fn agreed(&self, view: &RemoteView) -> Vec<Rc<Object>> {
+        let mut objects = Vec::new();
+        for (run, end) in &view.runs {
+            let counts = |it: &&Rc<Object>| it.offsets.start < *end && it.offsets.end > view.log_start;
+            objects.extend(self.below(run).filter(counts).cloned());
+        }
+        objects.sort_by_key(|object| object.offsets.start);
+        objects
+    }
+
+    /// The objects that a directory has had.
+    pub fn below(&self, dir: &str) -> impl Iterator<Item = &Rc<Object>> {
+        // `0` is the character after `/`.
+        self.objects.range(format!("{dir}/")..format!("{dir}0")).map(|(_, object)| object)
+    }
+
+    /// The partitions whose remote log or directory changed in this step.
+    pub fn touched(&self) -> impl Iterator<Item = (&Tp, &TieredPartition)> {
+        self.partitions.iter().filter(|(tp, partition)| {
+            self.changed.contains(tp) || self.writes.iter().any(|it| it.path.starts_with(&partition.view.dir))
+        })
+    }
+
+    pub fn exists(&self, object: &Object) -> bool {
+        self.bucket.as_ref().is_some_and(|bucket| bucket.object(&object.path).is_some())
+    }
+}
