@@ -52,6 +52,7 @@ pub use admin::nodes::{
 pub use admin::observe::NodeView;
 pub use admin::replicas::{MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};
 pub use admin::stop::StopCheck;
+pub use admin::tiers::TierDescription;
 pub use admin::topics::{CreatedTopic, NewTopic, TopicConfig};
 pub use admin::transactions::{PendingOffset, TransactionDescription};
 pub use admin::users::{StoredCredential, StoredUser};

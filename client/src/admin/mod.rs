@@ -1,6 +1,6 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
 //! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`], [`access`],
-//! [`queues`] and [`backup`].
+//! [`queues`], [`tiers`] and [`backup`].
 
 pub mod access;
 pub mod backup;
@@ -13,6 +13,7 @@ mod operate;
 pub mod queues;
 pub mod replicas;
 pub mod stop;
+pub mod tiers;
 pub mod topics;
 pub mod transactions;
 pub mod users;

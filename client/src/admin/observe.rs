@@ -92,7 +92,7 @@ impl Admin {
         self.ask_leaders(brokers, topics, within, true, |found| found.size_bytes).await
     }
 
-    async fn ask_leaders<T>(
+    pub(super) async fn ask_leaders<T>(
         &self,
         brokers: &[Broker],
         topics: &[TopicDescription],

@@ -487,7 +487,10 @@ fn describe(code: ErrorCode, message: &str) -> String {
         RequestTimedOut => ("the broker did not finish in time", "the outcome is unknown"),
         OutcomeUnknown => ("the leader stopped before it could confirm the write", "the outcome is unknown"),
         StorageFull => ("the broker's disk is full", "nothing was written; free space or lower retention"),
-        StorageError => ("the broker's replica is damaged or offline", "another replica will take over"),
+        StorageError => (
+            "the broker's replica or bucket is damaged or offline",
+            "try again; if it lasts, run `strandline cluster doctor`",
+        ),
         ShuttingDown => ("the broker is shutting down", ""),
         TopicExists => ("the topic exists already", ""),
         InvalidTopic => {

@@ -530,6 +530,17 @@ pub struct LedQueue {
     #[prost(bytes = "bytes", tag = "4")]
     pub status: ::prost::bytes::Bytes,
 }
+/// A request to read the object of a bucket id, before a topic is tiered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckBucketRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckBucketReply {
+    #[prost(string, optional, tag = "1")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
+}
 crate::rpc::stubs::message!(ProbeRequest);
 crate::rpc::stubs::message!(ProbeReply);
 crate::rpc::stubs::message!(Introduction);
@@ -547,6 +558,8 @@ crate::rpc::stubs::message!(WriteLettersRequest);
 crate::rpc::stubs::message!(WriteLettersReply);
 crate::rpc::stubs::message!(QueuesRequest);
 crate::rpc::stubs::message!(QueuesReply);
+crate::rpc::stubs::message!(CheckBucketRequest);
+crate::rpc::stubs::message!(CheckBucketReply);
 crate::rpc::stubs::service! {
     #[doc = "Replication streams use separate connections."] Peer,
     peer_client::PeerClient, peer_server::PeerServer, "strandline.peer.v1.Peer";
@@ -562,5 +575,7 @@ crate::rpc::stubs::service! {
     LinkReply, LinkStream, "/strandline.peer.v1.Peer/Link"; unary
     write_letters(WriteLettersRequest) -> WriteLettersReply, WriteLettersStream,
     "/strandline.peer.v1.Peer/WriteLetters"; unary queues(QueuesRequest) -> QueuesReply,
-    QueuesStream, "/strandline.peer.v1.Peer/Queues";
+    QueuesStream, "/strandline.peer.v1.Peer/Queues"; unary
+    check_bucket(CheckBucketRequest) -> CheckBucketReply, CheckBucketStream,
+    "/strandline.peer.v1.Peer/CheckBucket";
 }

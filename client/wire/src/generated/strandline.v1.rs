@@ -227,7 +227,7 @@ pub struct EpochEnd {
 pub struct ListOffsetsRequest {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<ListOffsetsPartition>,
-    /// asks for size_bytes
+    /// asks for size_bytes and tier
     #[prost(bool, tag = "2")]
     pub with_sizes: bool,
     /// READ_COMMITTED: "latest" is the stable end, and no later record is found
@@ -243,7 +243,7 @@ pub struct ListOffsetsPartition {
     /// -1: unknown
     #[prost(int32, tag = "3")]
     pub leader_epoch: i32,
-    /// -1: latest, -2: earliest, -3: maximum timestamp
+    /// -1: latest, -2: earliest, -3: maximum timestamp, -4: local start, -5: last uploaded
     #[prost(int64, tag = "4")]
     pub timestamp_ms: i64,
 }
@@ -270,6 +270,36 @@ pub struct ListOffsetsResult {
     /// of the leader's log; needs Describe on the cluster, as DescribeLogDirs does
     #[prost(uint64, optional, tag = "7")]
     pub size_bytes: ::core::option::Option<u64>,
+    /// with size_bytes, if the topic is tiered
+    #[prost(message, optional, tag = "8")]
+    pub tier: ::core::option::Option<TierReport>,
+}
+/// Where the records of a tiered partition are.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TierReport {
+    #[prost(int64, tag = "1")]
+    pub log_start: i64,
+    /// first offset on the leader's disk
+    #[prost(int64, tag = "2")]
+    pub local_start: i64,
+    /// offset after the last uploaded record
+    #[prost(int64, tag = "3")]
+    pub remote_end: i64,
+    #[prost(uint64, tag = "4")]
+    pub remote_bytes: u64,
+    /// size of the records that are not uploaded yet
+    #[prost(uint64, tag = "5")]
+    pub backlog_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub backlog_age_ms: u64,
+    /// the bound that stops local retention, in words
+    #[prost(string, optional, tag = "7")]
+    pub held_by: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "8")]
+    pub upload_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// records that the bucket should have and lacks, in words
+    #[prost(string, optional, tag = "9")]
+    pub damage: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitProducerIdRequest {
