@@ -1,7 +1,7 @@
 //! Administrative requests, which any node accepts: decided with the current image, and proposed to Raft.
 
 use super::settings::Settings;
-use super::{Controller, operations, switching};
+use super::{Controller, bucket, operations, switching};
 use crate::config::{NodeConfig, TopicValue, topic_value, topic_values};
 use crate::error::ServeError;
 use crate::membership::removal;
@@ -121,6 +121,9 @@ impl Controller {
             configs: settings.clone(),
             now_ms: self.context.env.wall_clock_ms(),
         };
+        if configs::is_tiered(&settings) {
+            bucket::check_change(&self.context, &image, &command, new.validate_only).await?;
+        }
         if new.validate_only {
             operations::try_out(&image, &command)?;
         } else {
@@ -244,6 +247,10 @@ impl Controller {
         switching::check_topic(&image, topic)?;
         check_alteration(image.metadata_version, known, &set, &unset)?;
         check_own_minimum(&image, &set, replication)?;
+        if configs::is_tiered(&set) || configs::is_tiered(&known.configs) {
+            let alter = Command::AlterTopicConfigs { topic, set: set.clone(), unset: unset.clone() };
+            bucket::check_change(&self.context, &image, &alter, validate_only).await?;
+        }
         if validate_only {
             return Ok(());
         }

@@ -2,6 +2,7 @@
 //! the deciding `core::controller`. On other nodes it only refuses session streams.
 
 mod admin;
+pub mod bucket;
 mod leadership;
 pub mod log_ends;
 mod operations;
@@ -9,6 +10,7 @@ mod replace;
 pub mod settings;
 mod space;
 pub(crate) mod switching;
+pub mod tombstones;
 
 pub(crate) use admin::removal_cancelled;
 pub use admin::{Created, NewTopic};

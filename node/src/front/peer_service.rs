@@ -1,7 +1,7 @@
 //! The gRPC service between nodes: probes, joining and broker sessions.
 
 use crate::context::Context;
-use crate::controller::{Controller, SessionEvent, log_ends};
+use crate::controller::{Controller, SessionEvent, bucket, log_ends};
 use crate::error::{Place, RunError};
 use crate::link::{Links, steer};
 use crate::partition::broker::Broker;
@@ -14,9 +14,9 @@ use std::time::Duration;
 use strandline_record::BrokerId;
 use strandline_wire::peer::peer_server::Peer;
 use strandline_wire::peer::{
-    ForgetReply, ForgetRequest, Introduction, JoinReply, JoinRequest, LinkCall, LinkReply, LogEndsReply,
-    LogEndsRequest, ProbeReply, ProbeRequest, QueuesReply, QueuesRequest, ReportReply, ReportRequest,
-    SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
+    CheckBucketReply, CheckBucketRequest, ForgetReply, ForgetRequest, Introduction, JoinReply, JoinRequest,
+    LinkCall, LinkReply, LogEndsReply, LogEndsRequest, ProbeReply, ProbeRequest, QueuesReply, QueuesRequest,
+    ReportReply, ReportRequest, SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
@@ -266,6 +266,13 @@ impl Peer for PeerService {
             crate::health::report::own(&self.broker, request.get_ref().figures).encode_to_vec().into();
         let disk_room_bytes = Some(self.context().disk.room_bytes());
         Ok(Response::new(ReportReply { report, disk_room_bytes }))
+    }
+
+    async fn check_bucket(
+        &self,
+        request: Request<CheckBucketRequest>,
+    ) -> Result<Response<CheckBucketReply>, Status> {
+        Ok(Response::new(bucket::answer(self.context(), request.get_ref()).await))
     }
 
     async fn link(&self, request: Request<LinkCall>) -> Result<Response<LinkReply>, Status> {

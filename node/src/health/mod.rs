@@ -6,3 +6,4 @@ pub mod inspect;
 pub mod limits;
 pub mod metrics;
 pub mod report;
+pub mod tiers;

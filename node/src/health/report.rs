@@ -29,7 +29,7 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
             .map(|key| key.name.to_owned())
             .collect(),
         certificates: context.tls.reports(),
-        problems: context.problems.texts(),
+        problems: [context.problems.texts(), super::tiers::problems(broker)].concat(),
         open_to_strangers: strangers::is_open(&context.config),
         metadata_members: metadata_members(context),
         figures: if with_figures { super::metrics::figures(broker) } else { BTreeMap::new() },

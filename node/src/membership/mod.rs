@@ -4,5 +4,6 @@
 pub mod lifecycle;
 pub mod majority;
 pub mod recover;
+mod recover_tiers;
 pub mod removal;
 pub mod session;

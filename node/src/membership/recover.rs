@@ -17,6 +17,7 @@ use strandline_storage::Meta;
 use strandline_storage::disk::{Disk, DiskLock};
 use uuid::Uuid;
 
+pub use super::recover_tiers::add_uploads;
 pub use strandline_raft::recover::Position;
 
 /// Time for another node to confirm that a majority works.
@@ -155,6 +156,17 @@ impl StoppedNode {
             }
         }
         found
+    }
+
+    /// Brings the copy's tiered topics, if there are any, up to date with the bucket that `config` names.
+    /// Returns the number of objects that the copy did not know.
+    pub async fn read_bucket(&mut self, config: Option<&NodeConfig>) -> Result<usize, String> {
+        if self.copy.image.tiers.logs.is_empty() {
+            return Ok(0);
+        }
+        let bucket = config.map(|config| RealEnv::new().bucket(config)).transpose()?.flatten();
+        let bucket = bucket.ok_or("remote.log.location is not known")?;
+        add_uploads(&mut self.copy.image, &*bucket).await
     }
 
     /// Makes this node the only voter of its cluster. Returns the directory with the state from before.

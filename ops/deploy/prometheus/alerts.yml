@@ -361,6 +361,38 @@ groups:
           summary: "a producer writes to the old cluster of link {{ $labels.link }} after the cutover"
           description: "Consumers here do not get these records. Point the producer here, then run `strandline migrate strays --add`."
 
+      - alert: StrandlineUploadsFail
+        expr: strandline_tier_backlog_bytes and strandline_tier_failing_partitions > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot upload to the bucket; {{ $value | humanize1024 }}B wait"
+          description: "The disks fill until uploads work again. `strandline cluster doctor` shows the cause."
+
+      - alert: StrandlineUploadsBehind
+        expr: strandline_tier_backlog_age_seconds > 3 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "uploads of {{ $labels.instance }} have been behind for {{ $value | humanizeDuration }}"
+          description: "Look for an open transaction or a low upload rate. Keep this threshold above remote.log.upload.interval.ms."
+
+      - alert: StrandlineRemoteReadsFail
+        expr: increase(strandline_tier_failed_loads_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read records from the bucket"
+          description: "Readers of old records wait and retry. The node's log names the object and the cause."
+
+      - alert: StrandlineRemoteRecordsMissing
+        expr: strandline_tier_damaged_partitions > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "the bucket lacks records of {{ $value }} partitions that {{ $labels.instance }} leads"
+          description: "`strandline cluster doctor` names them. Put the objects back, and remove lifecycle rules from the bucket."
+
       - alert: StrandlineKeysForgotten
         expr: increase(strandline_dedup_keys_forgotten_total[1h]) > 0
         labels: {severity: warning}

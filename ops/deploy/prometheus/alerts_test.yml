@@ -504,3 +504,45 @@ tests:
       - expr: ALERTS{alertname="StrandlineQueueRecordsRemoved",alertstate="firing"}
         eval_time: 4m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineQueueRecordsRemoved",alertstate="firing",group="g",severity="warning"}', value: 1}]
+
+  - name: StrandlineUploadsFail
+    interval: 15s
+    input_series:
+      - {series: 'strandline_tier_backlog_bytes{instance="a"}', values: "9x80"}
+      - {series: 'strandline_tier_backlog_bytes{instance="b"}', values: "9x80"}
+      - {series: 'strandline_tier_failing_partitions{instance="a"}', values: "1x80"}
+      - {series: 'strandline_tier_failing_partitions{instance="b"}', values: "0x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineUploadsFail",alertstate="firing"}
+        eval_time: 11m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineUploadsFail",alertstate="firing",instance="a",severity="critical"}', value: 1}]
+
+  - name: StrandlineUploadsBehind
+    interval: 15s
+    input_series:
+      - {series: 'strandline_tier_backlog_age_seconds{instance="a"}', values: "11000x80"}
+      - {series: 'strandline_tier_backlog_age_seconds{instance="b"}', values: "3600x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineUploadsBehind",alertstate="firing"}
+        eval_time: 16m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineUploadsBehind",alertstate="firing",instance="a",severity="warning"}', value: 1}]
+
+  - name: StrandlineRemoteReadsFail
+    interval: 15s
+    input_series:
+      - {series: 'strandline_tier_failed_loads_total{instance="a"}', values: "0+1x80"}
+      - {series: 'strandline_tier_failed_loads_total{instance="b"}', values: "3x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineRemoteReadsFail",alertstate="firing"}
+        eval_time: 12m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineRemoteReadsFail",alertstate="firing",instance="a",severity="warning"}', value: 1}]
+
+  - name: StrandlineRemoteRecordsMissing
+    interval: 15s
+    input_series:
+      - {series: 'strandline_tier_damaged_partitions{instance="a"}', values: "1x80"}
+      - {series: 'strandline_tier_damaged_partitions{instance="b"}', values: "0x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineRemoteRecordsMissing",alertstate="firing"}
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineRemoteRecordsMissing",alertstate="firing",instance="a",severity="critical"}', value: 1}]

@@ -18,6 +18,7 @@ mod registry;
 mod requests;
 mod storage;
 mod table;
+mod tiers;
 mod transactions;
 
 pub use table::METRICS;
@@ -84,5 +85,6 @@ fn gather(broker: &Broker, limit: usize, page: &mut Page) -> Vec<PartitionMetric
     transactions::gather(context, page);
     registry::gather(context, page);
     storage::gather(context, page);
+    tiers::gather(broker, limit, page);
     partitions
 }

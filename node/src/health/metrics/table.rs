@@ -254,6 +254,30 @@ table! {
     COMPACTION_LAST_PASS = gauge("strandline_compaction_last_pass_timestamp_seconds", &[],
         "Time at which the last compaction pass ended");
 
+    // Tiered storage.
+    TIER_BYTES = gauge("strandline_tier_remote_bytes", &[],
+        "Size in the bucket of the partitions that this node leads");
+    TIER_TOPIC_BYTES = gauge("strandline_tier_topic_remote_bytes", &["topic"],
+        "Size in the bucket of the topic's partitions that this node leads");
+    TIER_BACKLOG = gauge("strandline_tier_backlog_bytes", &[], "Bytes that this node has yet to upload");
+    TIER_BACKLOG_AGE = gauge("strandline_tier_backlog_age_seconds", &[],
+        "Longest time for which a partition has been behind with its uploads under this leader");
+    TIER_FAILING = gauge("strandline_tier_failing_partitions", &[], "Partitions whose uploads fail");
+    TIER_DAMAGED = gauge("strandline_tier_damaged_partitions", &[],
+        "Partitions that this node leads and of which the bucket lacks records");
+    TIER_TOMBSTONES = gauge("strandline_tier_pending_deletions", &[],
+        "Formerly tiered topics whose objects are not deleted yet, according to the metadata of this node");
+    TIER_CACHE = gauge("strandline_tier_cache_bytes", &[],
+        "Memory used for reads from the bucket (remote.log.cache.bytes)");
+    TIER_SERVED = counter("strandline_tier_served_bytes_total", &[], "Bytes of remote records given to readers");
+    TIER_FAILED_LOADS = counter("strandline_tier_failed_loads_total", &[],
+        "Loads for readers that failed because an object was unreachable, missing or damaged");
+    BUCKET_REQUESTS = counter("strandline_bucket_requests_total", &["operation"],
+        "Requests to the bucket, by operation: put, get, list or delete");
+    BUCKET_ERRORS = counter("strandline_bucket_errors_total", &["operation"], "Failed requests to the bucket");
+    BUCKET_WRITTEN = counter("strandline_bucket_written_bytes_total", &[], "Bytes written to the bucket");
+    BUCKET_READ = counter("strandline_bucket_read_bytes_total", &[], "Bytes read from the bucket");
+
     // The metrics themselves.
     OMITTED = gauge("strandline_metrics_omitted", &["kind"],
         "Topics, partitions, groups and partitions of queues without their own series, because there are more than http.metrics.max.partitions");

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{
-    AclOperation, AclResource, Admin, GroupListing, Isolation, OffsetSpec, TopicDescription, TopicPartition,
+    AclOperation, AclResource, Admin, GroupListing, Isolation, OffsetSpec, TierDescription, TopicDescription,
+    TopicPartition,
 };
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::{IntoParams, ToSchema};
@@ -48,10 +49,24 @@ pub(super) struct TopicUsage {
     records_before: Option<i64>,
     /// Size of one replica of each partition. Needs the right to describe the cluster.
     bytes: Option<u64>,
+    /// Present with `bytes` if the topic is tiered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tier: Option<TierUsage>,
     /// Groups with an offset in the topic or a member that reads it, as far as the caller may see them.
     groups: Vec<TopicReader>,
     /// False if there may be other such groups.
     groups_complete: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct TierUsage {
+    /// Size in the bucket. Some of these records are on the disks too.
+    remote_bytes: u64,
+    /// Size of the records that are not uploaded yet.
+    backlog_bytes: u64,
+    /// The part of `records` that only the bucket has.
+    remote_only_records: u64,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -95,7 +110,7 @@ pub(super) async fn show(
     );
     let size = async { if sees_cluster { size(&admin, &topic).await } else { None } };
     let readers = readers(&app, &name, starts.as_ref().zip(ends.as_ref()));
-    let (bytes, readers, (queues, has_all_queues)) = tokio::join!(size, readers, queues(&app, &name));
+    let (size, readers, (queues, has_all_queues)) = tokio::join!(size, readers, queues(&app, &name));
     let (mut groups, complete) = readers?;
     groups.extend(queues);
     groups.sort_by(|a, b| a.group.cmp(&b.group));
@@ -104,7 +119,8 @@ pub(super) async fn show(
         partitions: topic.partitions.len(),
         records: from_start(&ends),
         records_before: from_start(&before),
-        bytes,
+        bytes: size.as_ref().map(|(bytes, _)| *bytes),
+        tier: size.and_then(|(_, tier)| tier),
         groups,
         // Whether groups were hidden from the caller is not for it to know.
         groups_complete: complete && has_all_queues && sees_cluster,
@@ -125,10 +141,20 @@ fn distance(from: &Offsets, to: &Offsets) -> i64 {
     from.iter().filter_map(|(tp, from)| Some(to.get(tp)?.saturating_sub(*from).max(0))).sum()
 }
 
-async fn size(admin: &Admin, topic: &TopicDescription) -> Option<u64> {
+async fn size(admin: &Admin, topic: &TopicDescription) -> Option<(u64, Option<TierUsage>)> {
     let brokers = timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers;
+    if topic.is_tiered() {
+        let tiers = admin.describe_tiers(&brokers, std::slice::from_ref(topic), WITHIN).await;
+        let sum = |count: fn(&TierDescription) -> u64| tiers.values().map(count).sum::<u64>();
+        let usage = TierUsage {
+            remote_bytes: sum(|tier| tier.remote_bytes),
+            backlog_bytes: sum(|tier| tier.backlog_bytes),
+            remote_only_records: sum(TierDescription::remote_only_records),
+        };
+        return (tiers.len() == topic.partitions.len()).then(|| (sum(|tier| tier.local_bytes), Some(usage)));
+    }
     let sizes = admin.log_sizes(&brokers, std::slice::from_ref(topic), WITHIN).await;
-    (sizes.len() == topic.partitions.len()).then(|| sizes.values().sum())
+    (sizes.len() == topic.partitions.len()).then(|| (sizes.values().sum(), None))
 }
 
 /// The share groups that read a topic, and whether these are all.

@@ -98,7 +98,6 @@ fn type_of(kind: ConfigKind) -> i8 {
         ConfigKind::Number { max, .. } if max <= i64::from(i32::MAX) => INT,
         ConfigKind::Number { .. } => LONG,
         ConfigKind::Ratio => DOUBLE,
-        ConfigKind::Choice(["false"]) => BOOLEAN,
         ConfigKind::Choice(_) | ConfigKind::DedupKey | ConfigKind::Text => STRING,
     }
 }

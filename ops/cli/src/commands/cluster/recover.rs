@@ -30,19 +30,23 @@ Examples:
     strandline cluster recover --data-dir /var/lib/strandline --compare /mnt/node-5
     strandline cluster recover --config /etc/strandline/node.toml --yes
 
-Exits with 6 if a majority of the voters still works, if a voter may run and cannot be asked, or if a compared copy is
-newer.")]
+Exits with 6 if a majority of the voters still works, if a voter may run and cannot be asked, if a compared copy is
+newer, or if the bucket of tiered topics cannot be read.")]
 pub struct RecoverArgs {
     /// Data directory of the stopped node
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
     pub data_dir: Option<PathBuf>,
-    /// Configuration file of the node: names its data directory, and the certificates if nodes use TLS among
-    /// themselves
+    /// Configuration file of the node: names its data directory, its bucket, and the certificates if nodes use
+    /// TLS among themselves
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Data directory of another node, or a copy of it, to find the newest one; may be repeated
     #[arg(long, value_name = "DIR")]
     pub compare: Vec<PathBuf>,
+    /// Do not read the bucket; tiered topics lose the records that were uploaded after this copy was written
+    /// and are on no disk
+    #[arg(long)]
+    pub ignore_bucket: bool,
     /// Make the node the only voter
     #[arg(long)]
     pub yes: bool,
@@ -56,7 +60,7 @@ pub async fn run(args: &RecoverArgs, out: Output) -> Result<(), Failure> {
         (None, None) => return Err(Failure::usage("--data-dir is missing")),
     };
     let scratch = Scratch::new(&std::env::temp_dir())?;
-    let own = Copy::open(&data_dir, &scratch.part(0)).await?;
+    let mut own = Copy::open(&data_dir, &scratch.part(0)).await?;
     let mut compared = Vec::new();
     for dir in &args.compare {
         compared.push(Copy::open(dir, &scratch.part(compared.len() + 1)).await?);
@@ -141,6 +145,19 @@ pub async fn run(args: &RecoverArgs, out: Output) -> Result<(), Failure> {
                      stop that process",
             Some(_) => "stop that process if it is not needed; if it is the node, the cluster may work",
         }));
+    }
+    if !args.ignore_bucket {
+        let added = own.node.read_bucket(config.as_ref()).await.map_err(|why| {
+            let what = format!("cannot read the bucket of the tiered topics: {why}; nothing was changed");
+            Failure::new(Exit::Refused, what).hint(
+                "name a file with the node's remote.log settings with --config, or give up the uploads that this \
+                 copy does not know with --ignore-bucket",
+            )
+        })?;
+        document["objects_added"] = json!(added);
+        if added > 0 {
+            out.remark(&format!("added {added} objects from the bucket that this copy did not know"));
+        }
     }
     let backup = own.node.become_only_voter().await.map_err(failure)?;
     keep_owner(&data_dir)?;
@@ -317,6 +334,9 @@ fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String
         if let Some(more) = partitions.missing.len().checked_sub(TOPICS_SHOWN).filter(|more| *more > 0) {
             text += &format!("- {more} more topics\n");
         }
+    }
+    if !own.node.copy.image.tiers.logs.is_empty() {
+        text += "Tiered topics keep the records that were uploaded later, if --config names the bucket.\n";
     }
     text
 }

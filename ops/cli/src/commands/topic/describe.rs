@@ -1,5 +1,6 @@
 //! `strandline topic list` and `strandline topic describe`.
 
+use super::tiers::Tiers;
 use crate::exit::Failure;
 use crate::output::{Output, grouped};
 use crate::table::{facts, list, or_dash, table};
@@ -24,7 +25,13 @@ pub async fn show(name: &str, no_offsets: bool, admin: &Admin, out: Output) -> R
     let configs = admin.topic_configs(name).await?;
     let intended = Intended::ask(admin, &[name]).await;
     let offsets = if no_offsets { Offsets::default() } else { Offsets::ask(admin, &topic).await };
-    out.show(&document(&topic, &configs, &offsets, &intended), || page(&topic, &configs, &offsets, &intended))
+    let mut document = document(&topic, &configs, &offsets, &intended);
+    let mut page = page(&topic, &configs, &offsets, &intended);
+    if !no_offsets && let Some(tiers) = Tiers::ask(admin, &topic).await {
+        tiers.add_to(&mut document);
+        page += &format!("\n\n{}", tiers.page());
+    }
+    out.show(&document, || page)
 }
 
 /// How many replicas each partition should have, by topic.

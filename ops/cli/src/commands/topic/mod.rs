@@ -3,6 +3,7 @@
 mod describe;
 mod elect;
 mod reassign;
+mod tiers;
 
 use super::connect;
 use super::watch::{Watch, until_signal};
@@ -10,7 +11,7 @@ use crate::cli::{Global, parse_pair};
 use crate::exit::Failure;
 use crate::output::Output;
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use strandline_client::{Admin, ErrorCode, NewTopic, PartitionDescription, TopicPartition};
 
 /// Create, show, change and delete topics
@@ -199,9 +200,7 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
             reassign::set_replication(&name, replicas, [dry_run, no_wait], &admin, out, watch).await
         }
         TopicCommand::Alter { name, configs, unset, .. } => {
-            admin.alter_topic(&name, configs.clone(), unset.clone()).await?;
-            let set: BTreeMap<_, _> = configs.into_iter().collect();
-            out.show(&json!({ "name": name, "set": set, "unset": unset }), || format!("altered topic {name}"))
+            tiers::alter(&name, configs.into_iter().collect(), unset, &admin, out).await
         }
         TopicCommand::AddPartitions { name, partitions } => {
             if let Err(error) = admin.add_partitions(&name, partitions).await {

@@ -1,0 +1,121 @@
+//! The work of Raft's leader in the bucket. It deletes the objects of ended tiers after
+//! `remote.log.delete.delay.ms`, and writes the bucket's id if a link has created the first tiered topic.
+
+use super::{PROPOSE_DEADLINE, bucket};
+use crate::context::Context;
+use futures::future::try_join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_bucket::{Bucket, BucketError, topic_path};
+use strandline_metadata::tier::TierCommand;
+use strandline_metadata::{Command, Image};
+use strandline_record::{TierId, TopicId};
+use tokio::time::Instant;
+
+const PROBLEM: &str = "bucket:controller";
+/// Times during the delay that a tombstone's age is stored. A change of the leader loses at most one step.
+const AGE_STEPS: u32 = 24;
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+const MAX_AGES_PER_COMMAND: usize = 10_000;
+const CONCURRENT_DELETES: usize = 16;
+
+/// For each tombstone, when this leader first saw it, and its age in milliseconds then.
+type FirstSeen = BTreeMap<(TopicId, TierId), (Instant, u64)>;
+
+/// Runs until the node stops.
+pub async fn run(context: Arc<Context>) {
+    let mut leadership = context.raft.leadership();
+    loop {
+        let is_leader = leadership.borrow_and_update().is_leader;
+        tokio::select! {
+            biased;
+            () = context.stopping.cancelled() => return,
+            Ok(()) = leadership.changed() => context.problems.clear(PROBLEM),
+            () = lead(&context), if is_leader => {}
+        }
+    }
+}
+
+async fn lead(context: &Context) {
+    let (mut images, mut seen) = (context.raft.images(), FirstSeen::new());
+    let step = (context.config.remote_log_delete_delay / AGE_STEPS).max(MIN_PAUSE);
+    loop {
+        let image = context.image();
+        let outcome = if image.tiers.bucket.is_none() && !image.tiers.logs.is_empty() {
+            bucket::establish(context, &image, false).await.map_err(|error| error.to_string())
+        } else if !image.tiers.tombstones.is_empty() {
+            expire(context, &image, step, &mut seen).await
+        } else {
+            drop(image);
+            context.problems.clear(PROBLEM);
+            images.changed().await;
+            continue;
+        };
+        match outcome {
+            Ok(()) => context.problems.clear(PROBLEM),
+            Err(why) => context.problems.set(PROBLEM, why),
+        }
+        tokio::time::sleep(step.min(MAX_PAUSE)).await;
+    }
+}
+
+/// Stores the ages that have grown by `step`, and deletes the tiers that are old enough.
+async fn expire(
+    context: &Context,
+    image: &Image,
+    step: Duration,
+    seen: &mut FirstSeen,
+) -> Result<(), String> {
+    let delay_ms = context.config.remote_log_delete_delay.as_millis() as u64;
+    seen.retain(|key, _| image.tiers.tombstones.contains_key(key));
+    let (mut ages, mut due) = (Vec::new(), Vec::new());
+    for (&(topic, tier), tombstone) in &image.tiers.tombstones {
+        let (since, before_ms) = *seen.entry((topic, tier)).or_insert((Instant::now(), tombstone.age_ms));
+        let age_ms = before_ms.saturating_add(since.elapsed().as_millis() as u64);
+        if age_ms >= delay_ms {
+            due.push((topic, tier, &tombstone.name));
+        } else if age_ms.saturating_sub(tombstone.age_ms) >= step.as_millis() as u64 {
+            ages.push((topic, tier, age_ms));
+        }
+    }
+    for ages in ages.chunks(MAX_AGES_PER_COMMAND) {
+        propose(context, TierCommand::AgeTombstones { ages: ages.to_vec() }).await;
+    }
+    let mut outcome = Ok(());
+    for (topic, tier, name) in due {
+        let failed =
+            |why: String| format!("cannot delete the old objects of topic {name} in the bucket: {why}");
+        if let Some(cluster) = image.cluster_id.filter(|_| image.tiers.bucket.is_some()) {
+            // In a wrong bucket the directory would look empty.
+            context.remote.verify_id(image).await.map_err(failed)?;
+            let bucket = context.remote.bucket().map_err(failed)?;
+            if let Err(error) = empty(&**bucket, &topic_path(cluster, topic, tier)).await {
+                outcome = Err(failed(error.to_string()));
+                continue;
+            }
+            context.remote.verify_id(image).await.map_err(failed)?;
+            tracing::info!("deleted the old objects of topic {name} in the bucket");
+        }
+        propose(context, TierCommand::ForgetTier { topic, tier }).await;
+    }
+    outcome
+}
+
+/// Deletes a topic's directory, with one listing for each partition.
+async fn empty(bucket: &dyn Bucket, topic: &str) -> Result<(), BucketError> {
+    for partition in bucket.directories(topic).await? {
+        for objects in bucket.list(&format!("{topic}/{partition}")).await?.chunks(CONCURRENT_DELETES) {
+            let deletes: Vec<_> = objects.iter().map(|object| bucket.delete(&object.path)).collect();
+            try_join_all(deletes).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn propose(context: &Context, command: TierCommand) {
+    if let Err(error) = context.metadata.propose(Command::Tier(command), PROPOSE_DEADLINE).await {
+        tracing::debug!(%error, "cannot change a tombstone; the next pass repeats it");
+    }
+}
