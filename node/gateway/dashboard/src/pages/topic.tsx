@@ -86,6 +86,7 @@ export function Topic({ name }: { name: string }) {
   const { data, problem } = useLoad<Described>(topicPath(name), RELOAD_MS, changes);
   const usage = useLoad<Usage>(data === undefined ? null : `${topicPath(name)}/usage`, RELOAD_MS, changes);
   const settings = useLoad<{ configs: Setting[] }>(data !== undefined && rights.may("describe-configs") ? `${topicPath(name)}/configs` : null, RELOAD_MS, changes);
+  const tier = usage.data?.tier;
   const tab = TABS.find(([id]) => id === parameter("tab"))?.[0] ?? "records";
   const open = (row: { partition: number }) => go(`${link("topics", name)}?partition=${row.partition}`);
   const isMissing = problem?.status === 404;
@@ -128,7 +129,8 @@ export function Topic({ name }: { name: string }) {
         <>
           <div className="stats small">
             <Stat label="Records" value={count(usage.data?.records)} note={data?.configs["cleanup.policy"]?.includes("compact") ? "with those compacted away" : ""} />
-            <Stat label="Size" value={bytes(usage.data?.bytes)} note="of one replica" />
+            <Stat label={tier === undefined ? "Size" : "Local size"} value={bytes(usage.data?.bytes)} note="of one replica" />
+            {tier !== undefined && <Stat label="Remote size" value={bytes(tier.remoteBytes)} note={`${bytes(tier.backlogBytes)} to upload`} />}
             <Stat label="Partitions" value={count(data?.partitions.length)} note={data === undefined ? "" : `replication factor ${data.partitions[0]?.replicas.length}`} />
             <Retention settings={settings.data?.configs} />
             <Stat label="Groups" value={count(usage.data?.groups.length)} note={usage.data?.groupsComplete === false ? "or more" : ""} />

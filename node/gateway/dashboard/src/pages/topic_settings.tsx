@@ -6,7 +6,7 @@ import { change } from "../change";
 import { bytes, count, plural } from "../format";
 import { Dialog, SelectField, TextField } from "../forms";
 import { ProblemMessage } from "../ui";
-import { Counting, contents, ingestWarning, readers, topicPath, useUsage, type Usage } from "./topic_usage";
+import { Counting, contents, ingestWarning, readers, topicPath, totalBytes, useUsage, type Usage } from "./topic_usage";
 
 export interface Setting {
   name: string;
@@ -33,6 +33,7 @@ interface Cleanup {
   /// Limits that return to a default, which only the nodes know.
   defaults: string[];
   compacts: boolean;
+  endsTiering: boolean;
 }
 
 function cleanup(settings: Setting[], edits: Edits): Cleanup {
@@ -45,17 +46,20 @@ function cleanup(settings: Setting[], edits: Edits): Cleanup {
     return policy.includes("delete") && next < (begins("delete") ? Infinity : limit(old(name))) ? next : undefined;
   };
   const defaults = ["retention.ms", "retention.bytes"].filter((name) => policy.includes("delete") && edits.get(name) === null);
-  return { ms: lowered("retention.ms"), bytes: lowered("retention.bytes"), defaults, compacts: begins("compact") };
+  const tiering = "remote.storage.enable";
+  const endsTiering = old(tiering) === "true" && edits.has(tiering) && edits.get(tiering)?.toLowerCase() !== "true";
+  return { ms: lowered("retention.ms"), bytes: lowered("retention.bytes"), defaults, compacts: begins("compact"), endsTiering };
 }
 
 function lostRecords(effect: Cleanup, usage: Usage | undefined): ReactNode[] {
   const all = contents(usage);
   const older = usage?.recordsBefore ?? null;
-  const excess = usage === undefined || usage.bytes === null || effect.bytes === undefined ? null : Math.max(0, usage.bytes - effect.bytes * usage.partitions);
+  const excess = usage === undefined || usage.bytes === null || effect.bytes === undefined ? null : Math.max(0, (totalBytes(usage) ?? 0) - effect.bytes * usage.partitions);
   return [
     effect.ms !== undefined && <>Records older than {duration(effect.ms)} will be deleted{older === null ? `, out of ${all}` : <>: now <strong>{count(older)} of {all}</strong></>}.</>,
     effect.bytes !== undefined && <>Each partition loses its oldest records beyond {bytes(effect.bytes)}{excess === null ? `, out of ${all}` : <>: now about <strong>{bytes(excess)} of {all}</strong></>}.</>,
     ...effect.defaults.map((name) => <>The cluster's default of <code>{name}</code> may be lower, and may delete some of <strong>{all}</strong>.</>),
+    effect.endsTiering && <>Records that only the bucket has will be deleted{usage?.tier === undefined ? `, out of ${all}` : <>: now <strong>{count(usage.tier.remoteOnlyRecords)} of {all}</strong></>}.</>,
     effect.compacts && <>Compaction keeps only the newest record of each key, out of <strong>{all}</strong>. New records without a key are refused.</>,
   ];
 }

@@ -9,6 +9,7 @@ export interface Usage {
   records: number | null;
   recordsBefore: number | null;
   bytes: number | null;
+  tier?: { remoteBytes: number; backlogBytes: number; remoteOnlyRecords: number };
   groups: { group: string; state: string; lag: number | null }[];
   groupsComplete: boolean;
 }
@@ -42,10 +43,15 @@ export function Counting() {
   return <p className="muted" role="status">Counting records…</p>;
 }
 
+/// The size of all records, each counted once, whichever tier has it.
+export function totalBytes(usage: Usage): number | null {
+  return usage.tier === undefined ? usage.bytes : usage.tier.remoteBytes + usage.tier.backlogBytes;
+}
+
 /// Such as "1,200 records (3.4 MB)".
 export function contents(usage: Usage | undefined): string {
   if (usage === undefined || usage.records === null) return "all records (they could not be counted)";
-  return `${plural(usage.records, "record")}${usage.bytes === null ? "" : ` (${bytes(usage.bytes)})`}`;
+  return `${plural(usage.records, "record")}${usage.bytes === null ? "" : ` (${bytes(totalBytes(usage))})`}`;
 }
 
 /// Names the groups that read the topic, followed by the `consequence` for them.
