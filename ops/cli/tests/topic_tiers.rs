@@ -15,7 +15,7 @@ fn commands_gateway_and_metrics_show_both_tiers_and_what_a_change_does() {
     let cli = dev.cli();
     cli.ok(&words("topic create t --partitions 1 --config local.retention.ms=1"));
     // Without idempotence, so that the records leave the disk at once.
-    cli.produce_ok(&["t", "--acks", "1"], "a\nb\nc\n");
+    cli.produce_ok(&["t", "--acks", "leader"], "a\nb\nc\n");
     assert_eq!(partitions(&cli, "t")[0].get("tier"), None);
     let enabled = cli.ok(&words("topic alter t --config remote.storage.enable=true"));
     assert_says(&enabled, &["now in effect: local.retention.ms=1"]);
