@@ -1,9 +1,9 @@
 //! A model of a tiered partition: local retention, trims, elections and a link's rewind, by the rules in
 //! `ops/docs/internals/design/tiering.md`.
 //!
-//! There are two replicas. A record is its leader epoch, an object has one record, and replication is one step,
-//! because the main model covers it. Commands take effect at any time after their proposal, and an election may
-//! interrupt each step that comes before leading.
+//! There are two replicas. A record is its leader epoch, an object has one record, and replication is one
+//! step, because the main model covers it. Commands take effect at any time after their proposal, and an
+//! election may interrupt each step that comes before leading.
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 

@@ -1,5 +1,5 @@
-//! The topics are [tiered](crate::workload::tiers), the [bucket has faults](crate::faults::bucket), and I49 to
-//! I53 judge beside the usual invariants. One partition gets a leader whose log ends below the remote end.
+//! The topics are [tiered](crate::workload::tiers), the [bucket has faults](crate::faults::bucket), and I49
+//! to I53 judge beside the usual invariants. One partition gets a leader whose log ends below the remote end.
 
 use super::Condition;
 use super::common::{Ending, before_faults, draw_ms, take_down};

@@ -1,5 +1,5 @@
-//! I49: every acknowledged offset from the log start on is in an agreed object or on every in-sync replica, and
-//! both tiers hold the same log. Source: hazard 66 in hazards.md, KIP-405.
+//! I49: every acknowledged offset from the log start on is in an agreed object or on every in-sync replica,
+//! and both tiers hold the same log. Source: hazard 66 in hazards.md, KIP-405.
 //!
 //! I8 checks the ends of the replicas. This checks that:
 //! * the agreed objects have all offsets from the log start to the remote end, and only committed ones;

@@ -1,5 +1,5 @@
-//! I50: no name gets two contents, the objects of a run do not overlap, and no delete hits an agreed object that
-//! ends above the log start. Source: hazard 67 in hazards.md.
+//! I50: no name gets two contents, the objects of a run do not overlap, and no delete hits an agreed object
+//! that ends above the log start. Source: hazard 67 in hazards.md.
 //!
 //! A write counts when it takes effect, which may be long after its node has died.
 

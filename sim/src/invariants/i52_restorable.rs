@@ -2,8 +2,8 @@
 //! end. Source: hazard 69 in hazards.md.
 //!
 //! After each change, the restore's own [`Survey`] chooses objects from the listing, and their batches are
-//! compared with the agreed ones. It may choose more: records below the log start that are not deleted yet, and
-//! uploads that are not agreed.
+//! compared with the agreed ones. It may choose more: records below the log start that are not deleted yet,
+//! and uploads that are not agreed.
 
 use super::ledger::Shared;
 use super::{Check, Invariant, Observation, named};

@@ -1,5 +1,5 @@
-//! I53: no node exceeds the bounds of its cache and its uploads. After the faults, the backlog is uploaded, and
-//! expired objects and local segments go. Source: hazard 70 in hazards.md.
+//! I53: no node exceeds the bounds of its cache and its uploads. After the faults, the backlog is uploaded,
+//! and expired objects and local segments go. Source: hazard 70 in hazards.md.
 //!
 //! The run polls [`drained`] after the clients have stopped. A single large batch may exceed the bounds
 //! of the cache and of the local log.
@@ -40,8 +40,8 @@ impl Invariant for TierBounds {
     }
 }
 
-/// Checks that all records are uploaded, that little of [`ARCHIVE`] is local, and that the bucket has no expired
-/// objects. Those that a listing has missed may wait for the daily pass.
+/// Checks that all records are uploaded, that little of [`ARCHIVE`] is local, and that the bucket has no
+/// expired objects. Those that a listing has missed may wait for the daily pass.
 ///
 /// # Errors
 /// Describes the first thing that is left.

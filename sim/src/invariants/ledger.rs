@@ -64,7 +64,8 @@ pub struct SkippedRecord {
     pub may_be_followed: bool,
 }
 
-/// Logs of a partition's replicas at the end of the run, by node. Each begins with the batches that are only remote.
+/// Logs of a partition's replicas at the end of the run, by node. Each begins with the batches that are only
+/// remote.
 pub type FinalLogs = BTreeMap<u64, Result<(Vec<u8>, Vec<Batch>), LogReadError>>;
 
 #[derive(Debug, Default)]

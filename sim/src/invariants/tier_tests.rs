@@ -1,4 +1,5 @@
-//! Tests of I49 to I53. Each begins with a good history: six records, of which four are in two agreed objects.
+//! Tests of I49 to I53. Each begins with a good history: six records, of which four are in two agreed
+//! objects.
 
 use super::batch::made;
 use super::i49_two_tiers::TwoTiers;

@@ -1,8 +1,9 @@
-//! Tiered topics. All topics of the run that are not compacted are tiered, so the usual clients read both tiers.
+//! Tiered topics. All topics of the run that are not compacted are tiered, so the usual clients read both
+//! tiers.
 //!
 //! An idempotent producer that has died keeps its last batches local for longer than a run lasts. So three
-//! further topics have producers without idempotence, and with timestamps out of order. A *prober* reads them at
-//! random offsets, looks up times and deletes records. A *switcher* turns uploads and tiering off and on.
+//! further topics have producers without idempotence, and with timestamps out of order. A *prober* reads them
+//! at random offsets, looks up times and deletes records. A *switcher* turns uploads and tiering off and on.
 
 use super::offsets::delete_some;
 use super::produce::TopicKind;
