@@ -44,6 +44,8 @@ mod response_memory;
 mod schema_ids;
 mod secured;
 mod streams;
+mod tier_admin;
 mod tier_links;
 mod tier_reads;
+mod tier_leader;
 mod transaction_leaders;

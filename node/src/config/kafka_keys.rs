@@ -113,8 +113,8 @@ const TABLE: &[(&str, WithoutEquivalent)] = &[
     ),
     ("log.local.retention.*", NotSupported("set local.retention.ms or local.retention.bytes on each topic")),
     (
-        "remote.log.manager.* remote.log.metadata.* remote.log.storage.* remote.log.reader.* remote.log.index.* \
-         remote.fetch.* remote.list.* remote.copy.* log.remote.* rsm.config.* rlmm.config.* confluent.tier.*",
+        "remote.log.manager.* remote.log.metadata.* remote.log.storage.* remote.log.reader.* \
+         remote.log.index.* remote.fetch.* remote.list.* remote.copy.* log.remote.* rsm.config.* rlmm.config.* confluent.tier.*",
         NotNeeded("it tunes Kafka's tiered storage"),
     ),
     ("group.share.enable", NotSupported("there are no share groups; use consumer groups")),

@@ -86,7 +86,7 @@ pub struct TopicBackup {
     pub retention: BTreeMap<String, String>,
     /// Ordered by number from 0.
     pub partitions: Vec<PartitionBackup>,
-    /// Whether the records were left out because the topic is tiered. Older releases do not know this field, and
+    /// Whether the records were left out because the topic is tiered. Older releases ignore this field, and
     /// restore the topic without records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_bucket: bool,

@@ -210,8 +210,8 @@ impl Source<'_> {
                 message += &format!("\n  {}  {} bytes, until {time:.0}", topic.path, topic.bytes());
             }
             return Err(Failure::new(Cause::Usage, message).hint(
-                "nothing was restored; give --topic one of these directories, or its first part for all topics \
-                 of that cluster",
+                "nothing was restored; give --topic one of these directories, or its first part for all \
+                 topics of that cluster",
             ));
         }
         Ok(found)
@@ -281,7 +281,7 @@ impl Source<'_> {
     }
 }
 
-/// A store answers a range beyond the end with an error that looks like an outage, so the listed size decides.
+/// The error for a range beyond the end looks like an outage, so the listed size decides.
 fn cut_off(path: &str) -> BucketError {
     BucketError::Damaged(format!("{path} in the bucket is cut off"))
 }

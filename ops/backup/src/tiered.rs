@@ -25,7 +25,7 @@ pub(crate) async fn drop_tiering_without_bucket(admin: &Admin, topics: &mut [Top
         if trial.is_err_and(|error| error.to_string().contains(NO_BUCKET)) {
             topic.configs.remove(ENABLE);
             warnings.push(format!(
-                "topic {} is restored without {ENABLE}, because {NO_BUCKET}; all its records stay on the disks",
+                "topic {} is restored without {ENABLE}, because {NO_BUCKET}; its records stay local",
                 topic.name
             ));
         }
@@ -33,7 +33,7 @@ pub(crate) async fn drop_tiering_without_bucket(admin: &Admin, topics: &mut [Top
     warnings
 }
 
-/// Lifts the limits that the topics inherit, because a bucket does not have the old defaults. Returns warnings.
+/// Lifts the limits that the topics inherit, because a bucket lacks the old defaults. Returns warnings.
 pub(crate) async fn lift_default_retention(
     admin: &Admin,
     topics: &[TopicBackup],
@@ -54,7 +54,7 @@ pub(crate) async fn lift_default_retention(
     Ok(warnings)
 }
 
-/// Fits a backup without remote records to the topics that a restore from the bucket has created: they stay as
+/// Fits a backup without remote records to the topics that were restored from the bucket: they stay as
 /// they are, and no committed offset lies beyond their ends. The others lose `in_bucket`, and are created
 /// without records. Returns a warning for each loss of records.
 pub(crate) async fn adopt_restored(admin: &Admin, manifest: &mut Manifest) -> Result<Vec<String>, Failure> {
@@ -70,8 +70,8 @@ pub(crate) async fn adopt_restored(admin: &Admin, manifest: &mut Manifest) -> Re
             *in_bucket = false;
             warnings.extend(partitions.iter().any(|partition| partition.end > 0).then(|| {
                 format!(
-                    "topic {name} is restored without records, because the backup was taken with --no-remote; to \
-                     get them, delete it, restore it with --from-bucket, and then from this backup with --topic"
+                    "topic {name} is restored without records, since the backup used --no-remote; to \
+                     get them, delete it, restore it with --from-bucket, then from this backup with --topic"
                 )
             }));
             continue;

@@ -43,7 +43,7 @@ impl Source {
         self.client.admin().create_topic(topic).await.unwrap();
     }
 
-    /// Waits until the newest directory of the partition satisfies `done`, and returns the file of its last object.
+    /// Waits until the partition's newest directory is `done`. Returns the file of its last object.
     async fn wait(&self, done: impl Fn(&Survey) -> bool) -> PathBuf {
         let store =
             Store::open(&BucketConfig { location: self.bucket.clone(), ..Default::default() }).unwrap();
@@ -199,8 +199,9 @@ fn wrong_settings_stop_a_node_and_the_secret_is_never_shown() {
     node.refused(2, &["remote.log.location", "must be given"]);
     node.with(&["--remote-log-location=ftp://b"]).refused(2, &["must be a directory, s3://"]);
     node.with(&["--remote-log-location=s3://b"]).refused(2, &["needs remote.log.access.key.id"]);
-    let line = "config check --node-id=1 --data-dir=d --remote-log-location=s3://b --remote-log-access-key-id=i \
-                --remote-log-endpoint=http://127.0.0.1:0 --remote-log-secret-access-key=sesame";
+    let line = "config check --node-id=1 --data-dir=d --remote-log-location=s3://b \
+                --remote-log-endpoint=http://127.0.0.1:0 --remote-log-access-key-id=i \
+                --remote-log-secret-access-key=sesame";
     let shown = Cli::of(&[node]).ok(&line.split(' ').collect::<Vec<_>>());
     assert!(shown.contains("remote.log.secret.access.key") && !shown.contains("sesame"), "{shown}");
 }

@@ -68,9 +68,7 @@ impl BucketConfig {
         let Some((scheme, name, prefix)) = self.parts() else {
             let has_more = keys.iter().chain(&[&self.endpoint, &self.region]).any(|key| key.is_some());
             return if self.location.is_empty() || self.location.contains("://") {
-                Err(
-                    "location must be a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
-                )
+                Err("location must be a directory, s3://BUCKET, gs://BUCKET or az://CONTAINER")
             } else if self.location.split('/').any(|part| part == "..") {
                 Err("location must not contain ..; give the absolute path")
             } else if has_more || !has_keys {
@@ -112,7 +110,7 @@ impl BucketConfig {
 
     /// Returns the client, and the location's path in it. `prunes`: whether empty directories are removed.
     ///
-    /// Without a key, each client would ask its cloud's metadata service for one. So a missing key is an error
+    /// Without a key, each client would ask its cloud's metadata service. So a missing key is an error
     /// unless the credentials are [`Credentials::Instance`].
     pub(crate) fn client(&self, prunes: bool) -> Built<(Arc<dyn ObjectStore>, Path)> {
         self.check()?;

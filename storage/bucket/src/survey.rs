@@ -28,8 +28,8 @@ pub struct Survey {
 impl Survey {
     /// Evaluates a listing of `dir`, and ignores foreign paths in it.
     ///
-    /// A run begins at the agreed remote end. So whatever earlier runs have beyond its base was never agreed, or
-    /// was removed by a rewind.
+    /// A run begins at the agreed remote end. So whatever earlier runs have beyond its base was never
+    /// agreed, or was removed by a rewind.
     pub fn of(dir: &PartitionDir, listing: &[Listed]) -> Survey {
         let (mut start, mut pieces) = (None, Vec::new());
         for Listed { path, bytes } in listing {

@@ -178,7 +178,8 @@ impl TierLeader {
         let image = self.partition.context.image();
         let topic = image.topics.get(&self.dir.tp.topic)?;
         let configs = topic.configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        Some(TopicDescription { name: topic.name.to_string(), partitions: topic.partitions as u32, configs })
+        let (name, replicas) = (topic.name.to_string(), image.partition(self.dir.tp)?.target_replication() as u32);
+        Some(TopicDescription { name, partitions: topic.partitions as u32, replicas, configs })
     }
 
     /// Returns `false` if the objects are no longer wanted, as when the remote end has moved from `after`.

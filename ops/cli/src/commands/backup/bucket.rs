@@ -21,7 +21,7 @@ pub struct BucketAccess {
     /// Region of an S3 bucket
     #[arg(long, value_name = "NAME", env = "STRANDLINE_REMOTE_LOG_REGION")]
     remote_log_region: Option<String>,
-    /// Source of the credentials, as for a node. The default, `keys`, reads STRANDLINE_REMOTE_LOG_ACCESS_KEY_ID
+    /// Source of the credentials. The default, `keys`, reads STRANDLINE_REMOTE_LOG_ACCESS_KEY_ID
     /// and STRANDLINE_REMOTE_LOG_SECRET_ACCESS_KEY
     #[arg(long, value_name = "SOURCE", env = "STRANDLINE_REMOTE_LOG_CREDENTIALS")]
     #[arg(value_parser = ["keys", "environment", "instance"])]

@@ -26,7 +26,7 @@ pub struct BackupArgs {
     directory: PathBuf,
     #[command(flatten)]
     parts: Parts,
-    /// Leave out the records of topics with tiered storage; `restore --from-bucket` restores the uploaded ones
+    /// Leave out the records of tiered topics; `restore --from-bucket` restores the uploaded ones
     #[arg(long)]
     no_remote: bool,
 }

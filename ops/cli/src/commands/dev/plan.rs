@@ -325,8 +325,9 @@ mod tests {
             plan.arguments(&plan.nodes[1]).join(" "),
             "serve --node-id 2 --data-dir d/node-2 --listen-grpc 127.0.0.1:7071 --listen-peer 127.0.0.1:7171 \
              --listen-kafka 127.0.0.1:9093 --listen-http 127.0.0.1:8081 \
-             --form-cluster 1=127.0.0.1:7170,2=127.0.0.1:7171,3=127.0.0.1:7172 --remote-log-location d/bucket \
-             --ingest-development true --auto-create-topics-enable true --upgrade-automatic true --log-level debug"
+             --form-cluster 1=127.0.0.1:7170,2=127.0.0.1:7171,3=127.0.0.1:7172 \
+             --remote-log-location d/bucket --ingest-development true --auto-create-topics-enable true \
+             --upgrade-automatic true --log-level debug"
         );
     }
 
