@@ -2,15 +2,19 @@
 //! metadata has, which partitions it could serve, and the recovery itself (`strandline_raft::recover`).
 
 use crate::config::NodeConfig;
+use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::env::{Env, RealEnv};
+use crate::error::ServeError;
 use crate::net::peers::{Peers, ProbeError};
 use crate::net::tls::NodeTls;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_metadata::Partition;
+use strandline_raft::io::Connect;
 use strandline_raft::recover::{self, MetadataCopy};
 use strandline_record::BrokerId;
 use strandline_storage::Meta;
@@ -19,9 +23,10 @@ use uuid::Uuid;
 
 pub use strandline_raft::recover::Position;
 
-/// Time for another node to confirm that a majority works.
-const CONFIRM_DEADLINE: Duration = Duration::from_secs(3);
-const PROBE_DEADLINE: Duration = Duration::from_secs(1);
+/// Time for another node to respond. It is long, because a slow node must not be taken for a lost one.
+const PROBE_DEADLINE: Duration = Duration::from_secs(10);
+/// Time for another node to wait for a majority, and to respond.
+const CONFIRM_DEADLINE: Duration = PROPOSE_DEADLINE.saturating_add(PROBE_DEADLINE);
 
 /// Reason why a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +76,7 @@ pub struct OtherNode {
     pub state: String,
     /// The node confirmed that a majority of the voters works.
     pub has_majority: bool,
-    /// A process listens at its address, and did not answer the question who it is: it may be this voter.
+    /// A process listens at its address, and did not say who it is or whether it reaches a majority.
     pub is_unidentified: bool,
     /// Index up to which the running node has applied the metadata; 0 if it does not run.
     pub applied: u64,
@@ -124,11 +129,7 @@ impl StoppedNode {
     /// The certificates in `config` cannot be used.
     pub async fn ask_others(&self, config: Option<&NodeConfig>) -> Result<Vec<OtherNode>, String> {
         let env: Arc<dyn Env> = Arc::new(RealEnv::new());
-        let connect = match config {
-            Some(config) => NodeTls::open(config, &env)?.connector(env.connect()),
-            None => env.connect(),
-        };
-        let peers = Peers::new(connect);
+        let tls = config.map(|config| NodeTls::open(config, &env)).transpose()?;
         let copy = &self.copy;
         let registered = copy.image.brokers.values().map(|b| (b.id.0, b.endpoints.peer.to_string()));
         let members = copy.learners.iter().chain(&copy.voters).map(|(id, address)| (*id, address.clone()));
@@ -136,7 +137,8 @@ impl StoppedNode {
         let mut others: BTreeMap<u64, String> = registered.chain(members).collect();
         others.remove(&self.id.0);
         let asked = others.iter().map(|(id, address)| async {
-            OtherNode { votes: copy.voters.contains_key(id), ..ask(&peers, *id, address, self.id.0).await }
+            let other = ask(env.connect(), tls.as_ref(), *id, address, self.id.0).await;
+            OtherNode { votes: copy.voters.contains_key(id), ..other }
         });
         Ok(futures::future::join_all(asked).await)
     }
@@ -169,21 +171,34 @@ impl StoppedNode {
     }
 }
 
-async fn ask(peers: &Peers, id: u64, address: &str, asker: u64) -> OtherNode {
-    let (mut applied, mut is_unidentified) = (0, false);
-    let (state, has_majority) = match peers.probe(address, asker, PROBE_DEADLINE).await {
-        Ok(reply) if reply.broker_id != id => (format!("node {} responds there", reply.broker_id), false),
+async fn ask(plain: Connect, tls: Option<&NodeTls>, id: u64, address: &str, asker: u64) -> OtherNode {
+    // A probe cannot tell a slow TLS handshake from a machine that is gone.
+    let accepted = Arc::new(AtomicBool::new(false));
+    let noted = accepted.clone();
+    let mut connect: Connect = Arc::new(move |address| {
+        let (opening, noted) = (plain(address), noted.clone());
+        Box::pin(async move { opening.await.inspect(|_| noted.store(true, Ordering::Relaxed)) })
+    });
+    if let Some(tls) = tls {
+        connect = tls.connector(connect);
+    }
+    let peers = Peers::new(connect);
+    let no_majority = ServeError::ClusterNotReady(String::new()).to_string();
+    let mut applied = 0;
+    let found = match peers.probe(address, asker, PROBE_DEADLINE).await {
+        Ok(reply) if reply.broker_id != id => Ok((format!("node {} responds there", reply.broker_id), false)),
         Ok(reply) => match peers.probe_confirmed(address, asker, CONFIRM_DEADLINE).await {
-            Ok(_) => ("runs, and reaches a majority".to_owned(), true),
-            Err(_) => {
+            Ok(_) => Ok(("runs, and reaches a majority".to_owned(), true)),
+            // Only the node's own response counts: a silent one may just be slow.
+            Err(ProbeError::Failed(why)) if why.starts_with(&no_majority) => {
                 applied = reply.metadata_index;
-                (format!("runs without a majority, has index {applied}"), false)
+                Ok((format!("runs without a majority, has index {applied}"), false))
             }
+            Err(error) => Err(error),
         },
-        Err(error) => {
-            is_unidentified = matches!(error, ProbeError::Failed(_));
-            (error.to_string(), false)
-        }
+        Err(error) => Err(error),
     };
+    let is_unidentified = found.is_err() && accepted.load(Ordering::Relaxed);
+    let (state, has_majority) = found.unwrap_or_else(|error| (error.to_string(), false));
     OtherNode { id, address: address.to_owned(), votes: false, state, has_majority, is_unidentified, applied }
 }

@@ -1,6 +1,6 @@
 //! `strandline cluster recover`: two of three disks are lost, and one copy is left.
 
-use crate::common::{Cli, Node, NodeFlags, sorted, wait_for};
+use crate::common::{Cli, Node, NodeFlags, assert_says, signal, sorted, wait_for};
 use crate::identity::{Cluster, copy};
 use crate::secure::certificate_flags;
 use serde_json::Value;
@@ -101,8 +101,10 @@ fn lost_nodes_are_replaced_one_after_the_other_and_no_record_is_acknowledged_by_
     cli.ok(&["cluster", "replace-node", &second]);
     assert!(waits.wait().unwrap().success());
 
-    let (_, said) = cli.fails(&["produce", "t", "--delivery-timeout", "3s"], "alone\n");
-    assert!(said.contains("min.insync.replicas is 2"), "{said}");
+    wait_for("a refusal that names the minimum", || {
+        let (_, said) = cli.fails(&["produce", "t", "--delivery-timeout", "3s"], "alone\n");
+        said.contains("min.insync.replicas is 2")
+    });
 }
 
 #[test]
@@ -153,6 +155,13 @@ fn a_working_cluster_with_tls_between_its_nodes_is_not_recovered() {
     std::fs::write(file("node.toml"), config).unwrap();
     let recover = ["cluster", "recover", "--config", &file("node.toml"), "--yes"];
     cli.refuses(&recover, "", 6, &["reaches a majority", "nothing was changed"]);
+
+    signal(nodes[1].pid(), libc::SIGSTOP);
+    let page = String::from_utf8(cli.run(&recover[..4]).stdout).unwrap();
+    assert_says(&page, &["runs without a majority"]);
+    // Nodes that are too slow for the handshake are not lost.
+    signal(nodes[0].pid(), libc::SIGSTOP);
+    cli.refuses(&recover, "", 6, &["may still run", "nothing was changed"]);
     nodes.into_iter().for_each(Node::kill);
     assert!(cli.ok(&recover).contains("is the only voter"));
 }
