@@ -363,12 +363,14 @@ fn without_a_majority_a_read_fails_definitely_and_names_the_last_error() {
     dev.kill(2);
     dev.kill(3);
     let produce = ["produce", "t", "--delivery-timeout", "3s"];
-    let (code, message) = cli.fails(&produce, "lost\n");
-    assert!(code == 4 || code == 6, "{code}: {message}");
-    assert!(message.contains("last error:") && !message.contains("strandline dev"), "{message}");
-    cli.refuses(&["group", "list", "--timeout", "2s"], "", 4, &["list groups"]);
+    wait_for("a timeout that names the last error", || {
+        let (code, message) = cli.fails(&produce, "lost\n");
+        assert!(code == 4 || code == 6, "{code}: {message}");
+        message.contains("last error:") && !message.contains("strandline dev")
+    });
+    cli.refuses_in_time(&["group", "list", "--timeout", "2s"], "", 4, &["list groups"]);
     let consume = ["consume", "t", "--group", "g", "--timeout", "5s"];
-    cli.refuses(&consume, "", 4, &["waiting for the coordinator of group g", "describe group g"]);
+    cli.refuses_in_time(&consume, "", 4, &["waiting for the coordinator of group g", "describe group g"]);
 }
 
 #[tokio::test]

@@ -293,7 +293,8 @@ fn a_command_leaves_another_cluster_at_the_advertised_address_alone() {
     near.produce_ok(&["orders"], "kept\n");
 
     wait_for("an error that names the key", || {
-        far.fails(&["produce", "orders", "--timeout", "2s"], "stray\n").1.contains("advertise.grpc")
+        let produce = ["produce", "orders", "--timeout", "2s", "--delivery-timeout", "3s"];
+        far.fails(&produce, "stray\n").1.contains("advertise.grpc")
     });
     far.ok(&["topic", "delete", "orders"]);
     assert_eq!(near.read("orders"), "kept\n");

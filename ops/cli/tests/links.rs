@@ -101,7 +101,7 @@ fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
     here.ok(&["migrate", "start", "--from", &kafka(&old), "--link", "old"]);
     here.refuses(&["mirror", "finish", "--force"], "", 6, &["a move from Kafka"]);
     here.ok(&["migrate", "pause"]);
-    here.refuses(&["migrate", "status", "--wait=2s"], "", 4, &["paused"]);
+    here.refuses_in_time(&["migrate", "status", "--wait=2s"], "", 4, &["paused"]);
     there.ok(&["topic", "delete", "orders"]);
     there.produce_ok(&["orders", "--partition", "0"], "anew\n");
     assert_eq!(here.json(&["migrate", "resume", "--rate", "1MB"])["bytes_per_second"], 1_000_000);

@@ -65,9 +65,10 @@ fn every_acknowledged_record_is_in_the_log_once() {
     }
     let mut taken = 0;
     for path in ["ingest", "register"] {
-        let report = load(&dev, &["--path", path, "--url", &urls, "--rate", "100", "--warmup", "1s"]);
+        // The warm-up has fewer requests than connections, so that slow responses cannot occupy them all.
+        let report = load(&dev, &["--path", path, "--url", &urls, "--rate", "40", "--warmup", "1s"]);
         let requests = &report["requests"];
-        assert_eq!((&requests["scheduled"], &requests["failed"]), (&200.into(), &0.into()), "{report}");
+        assert_eq!((&requests["scheduled"], &requests["failed"]), (&80.into(), &0.into()), "{report}");
         assert!(requests["warmup_acknowledged"].as_u64().is_some_and(|count| count > 0), "{requests}");
         taken +=
             requests["acknowledged"].as_u64().unwrap() + requests["warmup_acknowledged"].as_u64().unwrap();
@@ -82,16 +83,17 @@ fn every_acknowledged_record_is_in_the_log_once() {
 #[test]
 fn refusals_are_counted_and_a_limit_is_found_below_them() {
     let dev = Dev::start(1);
-    let limits = ["--http-client-rate", "200", "--http-client-burst", "20"];
+    // The first requests of the 64 connections exceed this limit, without waiting for any response.
+    let limits = ["--http-client-rate", "5", "--http-client-burst", "5"];
     let gateway = Gateway::start_with(&dev.bootstrap(), &limits);
     let url = format!("http://{}", gateway.address);
-    let report = load(&dev, &["--url", &url, "--rate", "1000"]);
+    let report = load(&dev, &["--url", &url, "--rate", "200"]);
     let requests = &report["requests"];
     let (acknowledged, refused) =
         (requests["acknowledged"].as_u64().unwrap(), requests["refused"].as_u64().unwrap());
     // How many requests are sent depends on the machine; how many pass depends on the token bucket.
-    let allowed = 20.0 + 200.0 * (report["seconds"].as_f64().unwrap() + 0.1);
-    assert!(acknowledged >= 20 && acknowledged as f64 <= allowed && refused > 0, "{report}");
+    let allowed = 5.0 + 5.0 * (report["seconds"].as_f64().unwrap() + 0.1);
+    assert!(acknowledged >= 5 && acknowledged as f64 <= allowed && refused > 0, "{report}");
     assert_eq!(report["refused_service_ms"]["samples"], refused);
     assert_eq!(report["retry_after_seconds"]["1"], refused);
     // Refused requests have written nothing.
@@ -99,7 +101,7 @@ fn refusals_are_counted_and_a_limit_is_found_below_them() {
     let ends = read["partitions"].as_array().unwrap().iter().map(|p| p["highWatermark"].as_u64().unwrap());
     assert_eq!(ends.sum::<u64>(), acknowledged);
 
-    let found = ["--url", &url, "--rate", "100", "--duration", "1s", "--find-limit"];
+    let found = ["--url", &url, "--rate", "4", "--duration", "1s", "--find-limit", "--limit-p99", "1m"];
     let found: Value =
         serde_json::from_str(&dev.ok(&[&["--json", "bench", "load"], &found[..]].concat())).unwrap();
     let limit = found["limit"]["requests_per_second"].as_f64().expect("a limit");
@@ -107,8 +109,8 @@ fn refusals_are_counted_and_a_limit_is_found_below_them() {
     let asked = |holds: bool| {
         steps.iter().filter(move |step| step["holds"] == holds).map(|step| step["asked"].as_f64().unwrap())
     };
-    // The token bucket lets in its rate and its burst. If the machine stalls, the limit is lower without any refusal.
-    assert!(limit <= 250.0, "{}", found["limit"]);
+    // The token bucket lets in its rate and its burst. If the machine stalls, the limit is lower.
+    assert!(limit <= 12.0, "{}", found["limit"]);
     assert!(asked(true).all(|rate| rate <= limit), "{}", found["limit"]);
     assert!(asked(false).any(|rate| rate > limit), "{}", found["limit"]);
     assert_eq!(found["rate_asked"], limit);

@@ -444,7 +444,8 @@ fn a_minimal_source_is_read_with_a_token_and_a_broken_one_is_refused() {
     refuses(&format!("http://{address}/html"), "60s", 1, "not that of a schema registry");
     refuses(&format!("http://{address}/moved"), "60s", 1, "redirects are not followed");
     refuses(&format!("http://{address}/large"), "60s", 1, "exceeds");
-    refuses(&format!("http://{address}/busy"), "3s", 4, "503");
+    let busy = format!("http://{address}/busy");
+    cli.refuses_in_time(&["--timeout", "3s", "schema", "import", "--from", &busy], "", 4, &["503"]);
     refuses(&format!("http://me:secret@{address}"), "60s", 2, "--from-password-file");
     refuses(&format!("http://{address}x"), "60s", 2, "is not a URL");
     refuses(&format!("ftp://{address}"), "60s", 2, "is not a URL");

@@ -114,6 +114,9 @@ class Run:
             again = until_consumed(left, members, found)
             while members:
                 members.pop().leave()
+                if members and protocol == "cooperative":
+                    # The last member commits when it leaves. Kafka, too, refuses that between join and assignment.
+                    shares(members, [6])
             lag = check.left(self.cluster, self.topic, group)
             check.require(lag == 0, f"{lag} records were read but not committed")
             return f"{again} read again" if again else None
