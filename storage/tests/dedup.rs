@@ -345,7 +345,8 @@ fn the_keys_of_records_that_a_power_loss_took_are_new() {
 #[test]
 fn a_change_of_the_setting_refuses_no_record() {
     let node = Node::open(&SimDisk::new(1));
-    let log = open(&node, 0);
+    let large = |config| LogConfig { segment_bytes: 1 << 16, ..config };
+    let log = node.store.open_log(tp(0), &large(config(DedupKey::Key))).unwrap();
     append_long(&log, &node, 0..3000);
     log.set_config(LogConfig {
         dedup: Some(DedupConfig { key: DedupKey::Key, window_ms: 2 * WINDOW }),
@@ -372,7 +373,7 @@ fn a_change_of_the_setting_refuses_no_record() {
         "the new key counts"
     );
     // A topic that gets its first key accepts records as before until the keys are known.
-    let log = node.log(1);
+    let log = node.store.open_log(tp(1), &large(log_config())).unwrap();
     append_long(&log, &node, 0..3000);
     log.set_config(config(DedupKey::Key));
     assert_eq!(repeats(&append(&log, &["key 5"], NOW)), []);

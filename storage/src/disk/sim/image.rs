@@ -16,6 +16,9 @@ const SECTOR: usize = 512;
 /// Unsynced truncations that are tracked; beyond that the oldest counts as written back.
 const SEALED_MAX: usize = 16;
 
+/// Copies of slices and comparisons with them are fast in debug builds too, unlike loops over bytes.
+static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
+
 type Page = Arc<[u8; PAGE as usize]>;
 
 /// Bytes and length of a file. A missing page is all zeros; there is no data at or after `len`.
@@ -37,7 +40,7 @@ impl Image {
             let out = &mut buf[part];
             match self.pages.get(&page) {
                 Some(bytes) => out.copy_from_slice(&bytes[at..at + out.len()]),
-                None => out.fill(0),
+                None => out.copy_from_slice(&ZEROS[..out.len()]),
             }
         }
         len
@@ -47,7 +50,7 @@ impl Image {
         for (page, at, part) in parts(offset, data.len()) {
             let data = &data[part];
             // Pages that hold only zeros take no memory.
-            if self.pages.contains_key(&page) || data.iter().any(|byte| *byte != 0) {
+            if self.pages.contains_key(&page) || !is_zero(data) {
                 Arc::make_mut(self.pages.entry(page).or_insert_with(zeros))[at..at + data.len()]
                     .copy_from_slice(data);
             }
@@ -62,7 +65,7 @@ impl Image {
         let used = (len % PAGE) as usize;
         if used != 0
             && let Some(last) = self.pages.get_mut(&(len / PAGE))
-            && last[used..].iter().any(|byte| *byte != 0)
+            && !is_zero(&last[used..])
         {
             Arc::make_mut(last)[used..].fill(0);
         }
@@ -85,6 +88,10 @@ impl Image {
             Arc::make_mut(page)[(offset % PAGE) as usize] ^= 1 << bit;
         }
     }
+}
+
+fn is_zero(part_of_page: &[u8]) -> bool {
+    part_of_page == &ZEROS[..part_of_page.len()]
 }
 
 fn zeros() -> Page {
