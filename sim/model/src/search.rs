@@ -4,8 +4,10 @@ use crate::model::Replication;
 use crate::rules::Rules;
 use crate::scenarios;
 use crate::state::{Action, State};
-use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 pub struct Report {
     pub unique: usize,
@@ -27,33 +29,73 @@ pub struct Failure {
 /// Searches all states, or the first `limit` that are generated.
 pub fn exhaust(rules: Rules, scenario: &str, limit: usize) -> Report {
     let model = Replication { rules, bounds: scenarios::bounds(scenario) };
-    let checker = model
+    let properties = model.properties().into_iter().map(|each| (each, AtomicBool::new(false))).collect();
+    let checker = Combined { model, properties }
         .checker()
         .threads(1)
         .finish_when(HasDiscoveries::AnyFailures)
         .target_state_count(limit)
         .spawn_bfs()
         .join();
-    let mut report = Report {
+    let failure = checker.discoveries().into_values().next().map(|path| {
+        let state = path.last_state().clone();
+        let property = checker.model().check(&state).expect("a property fails in this state");
+        Failure { property, actions: path.into_actions(), state }
+    });
+    let reached = checker.model().properties.iter().filter(|(_, reached)| reached.load(Relaxed));
+    Report {
         unique: checker.unique_state_count(),
         generated: checker.state_count(),
         depth: checker.max_depth(),
         complete: checker.state_count() < limit,
-        failure: None,
-        reached: BTreeSet::new(),
-    };
-    let properties = checker.model().properties();
-    for (name, path) in checker.discoveries() {
-        let property = properties.iter().find(|p| p.name == name).expect("a property of the model");
-        match property.expectation {
-            Expectation::Always => {
-                let (state, actions) = (path.last_state().clone(), path.into_actions());
-                report.failure = Some(Failure { property: name, actions, state });
-            }
-            _ => drop(report.reached.insert(name)),
-        }
+        failure,
+        reached: reached.map(|(property, _)| property.name).collect(),
     }
-    report
+}
+
+/// The model with all its properties as one. In each state, stateright looks up the name of each property in
+/// a concurrent map, which would take a third of the time.
+struct Combined {
+    model: Replication,
+    /// Each property, and whether it is an event that was reached.
+    properties: Vec<(Property<Replication>, AtomicBool)>,
+}
+
+impl Combined {
+    /// Notes the events that this state reaches, and returns the first property that fails in it.
+    fn check(&self, state: &State) -> Option<&'static str> {
+        for (property, reached) in self.properties.iter().filter(|(_, reached)| !reached.load(Relaxed)) {
+            let holds = (property.condition)(&self.model, state);
+            match property.expectation {
+                Expectation::Always if holds => {}
+                Expectation::Always => return Some(property.name),
+                Expectation::Sometimes => reached.store(holds, Relaxed),
+                Expectation::Eventually => unreachable!("the model has no liveness properties"),
+            }
+        }
+        None
+    }
+}
+
+impl Model for Combined {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        self.model.init_states()
+    }
+
+    fn actions(&self, state: &State, out: &mut Vec<Action>) {
+        self.model.actions(state, out);
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        self.model.next_state(state, action)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![Property::<Self>::always("all", |model, state| model.check(state).is_none())]
+    }
 }
 
 pub struct Walks {
