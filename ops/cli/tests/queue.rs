@@ -154,3 +154,30 @@ fn administration_needs_the_rights_of_kafka_and_changes_are_audited() {
         wait_for(change, || cluster.log().lines().any(is_it));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_fails_if_the_group_cannot_be_described() {
+    let single = Single::start(&[]);
+    single.cli.ok(&words("queue create mail g --partitions 1"));
+    let client = strandline_client::Client::builder().bootstrap(&single.cli.bootstrap).build().unwrap();
+    let letters = ("errors.deadletterqueue.topic.name".to_owned(), "dlq.g".to_owned());
+    client.admin().alter_group_configs("missing", [letters].into(), Vec::new()).await.unwrap();
+    let output = single.cli.run(&words("queue redrive missing"));
+    assert_eq!(output.status.code(), Some(8), "{output:?}");
+    assert_says(&String::from_utf8_lossy(&output.stderr), &["cannot check whether dead records wait"]);
+}
+
+#[test]
+fn redrive_succeeds_without_the_permission_to_describe_the_group_and_says_so() {
+    let cluster = Secured::start();
+    cluster.add_user("alice", "x");
+    cluster.admin(&words("queue create mail g --partitions 1"));
+    for rule in [
+        "--group g --allow describe-configs",
+        "--group g.redrive --allow read,alter-configs",
+        "--topic dlq.g --allow read",
+    ] {
+        cluster.admin(&words(&format!("acl add --user alice {rule}")));
+    }
+    cluster.refuses("alice", "x", &words("queue redrive g --json"), 0, &["cannot check whether", "alice"]);
+}

@@ -148,12 +148,26 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
             format!("`strandline queue receive {topic} {}` takes one off the list", shell::operand(memory));
         return Err(Failure::new(Exit::Warning, message).hint(hint));
     }
-    // The command itself needs no right to describe the group.
-    let partitions = admin.describe_queue(group).await.map(|queue| queue.partitions).unwrap_or_default();
-    match partitions.into_iter().find_map(|it| it.status?.letters_problem) {
-        Some(why) => Err(Failure::new(Exit::Warning, format!("some dead records have no letter yet: {why}"))),
-        None => Ok(()),
-    }
+    check_letters(client, group).await
+}
+
+/// Fails unless the leaders confirm that they can write the group's letters.
+async fn check_letters(client: &Client, group: &str) -> Result<(), Failure> {
+    const UNKNOWN: &str = "cannot check whether dead records wait for their letters";
+    let partitions = match client.admin().describe_queue(group).await {
+        Ok(queue) => queue.partitions,
+        // Sending needs no permission to describe the group. The note is for runs with --json too.
+        Err(error) if error.is_access_denied() => {
+            Output { json: false }.remark(&format!("{UNKNOWN}: {error}"));
+            return Ok(());
+        }
+        Err(error) => return Err(Failure::new(Exit::Warning, format!("{UNKNOWN}: {error}"))),
+    };
+    let problem = partitions.into_iter().find_map(|it| match it.status {
+        Some(status) => Some(format!("some dead records have no letter yet: {}", status.letters_problem?)),
+        None => Some(format!("{UNKNOWN}: no leader of {} responds", it.partition)),
+    });
+    problem.map_or(Ok(()), |message| Err(Failure::new(Exit::Warning, message)))
 }
 
 impl Redrive<'_> {
