@@ -10,6 +10,7 @@
 
 pub mod life;
 pub mod net;
+mod panics;
 mod process;
 mod step;
 #[cfg(test)]
@@ -35,7 +36,7 @@ const CLOCK_LEAD: Duration = Duration::from_secs(86_400);
 /// Runs the future, the test's tasks and all processes until the future is ready.
 ///
 /// # Panics
-/// After ten simulated minutes, or if a task keeps time from passing.
+/// After ten simulated minutes, if a task keeps time from passing, or if a task of a process panics.
 #[track_caller]
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let (future, mut output) = (Box::pin(future), None);

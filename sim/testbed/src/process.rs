@@ -2,7 +2,7 @@
 
 use crate::life::Life;
 use crate::workers::{DiskPace, SimWorkers};
-use crate::{elapsed, step, world};
+use crate::{elapsed, panics, step, world};
 use std::cell::Cell;
 use std::io;
 use std::pin::pin;
@@ -89,7 +89,7 @@ impl State {
         if now < self.hangs_until.get() {
             step::skip(self.runtime(), step::LENGTH);
         } else {
-            let _ = step::run(self.runtime(), pin!(std::future::pending::<()>()));
+            let _ = panics::forbid(|| step::run(self.runtime(), pin!(std::future::pending::<()>())));
         }
     }
 
@@ -138,8 +138,7 @@ impl Worker for OwnStack {
     fn run(&mut self) -> io::Result<()> {
         let thread = std::thread::Builder::new().stack_size(self.0.stack_bytes());
         std::thread::scope(|scope| {
-            let ended = thread.spawn_scoped(scope, || self.0.run())?.join();
-            ended.unwrap_or_else(|_| Err(io::Error::other("the worker panicked")))
+            thread.spawn_scoped(scope, || self.0.run())?.join().expect("the worker does not panic")
         })
     }
 

@@ -57,3 +57,11 @@ fn a_task_that_never_waits_fails() {
     });
     run_for(SECOND);
 }
+
+#[test]
+#[should_panic(expected = "a task of a process has panicked")]
+fn a_panic_in_a_process_fails_even_if_it_is_caught() {
+    let process = Process::new();
+    process.spawn(async { std::panic::catch_unwind(|| assert_eq!(elapsed(), SECOND)).is_err() });
+    run_for(SECOND);
+}
