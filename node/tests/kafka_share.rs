@@ -16,6 +16,7 @@ use std::time::Duration;
 use strandline_kafka::acl::{ALLOW, DENY, GROUP, LITERAL, READ, TOPIC, rule};
 use strandline_kafka::frame;
 use strandline_kafka::requests::{create_topic, metadata_of, produce, text};
+use strandline_metrics::{Format, Page, Source};
 use strandline_node::fuzzing::SERVED;
 use strandline_testbed::block_on;
 use tokio::io::AsyncWriteExt;
@@ -405,8 +406,10 @@ fn every_fetch_and_acknowledgement_needs_the_right_to_read_group_and_topic() {
 
 #[test]
 fn a_client_over_its_quota_waits_before_it_acquires_and_can_still_acknowledge() {
-    on_one_node(async |node| {
-        let (mut wire, large) = (Wire::introduced(node).await, "x".repeat(50_000));
+    let mut nodes = steady_cluster(1, 7);
+    let view = nodes[0].start_observed();
+    block_on(async {
+        let (mut wire, large) = (Wire::introduced(&nodes[0]).await, "x".repeat(50_000));
         let topic = queue(&mut wire, &[&large]).await;
         send(&mut wire, &[&large]).await;
         assert_eq!(configure(&mut wire, &[("share.record.lock.duration.ms", "1000")]).await, 0);
@@ -431,5 +434,9 @@ fn a_client_over_its_quota_waits_before_it_acquires_and_can_still_acknowledge() 
         }
         assert_eq!(taken, [(0, 1), (1, 1)]);
         assert!(began.elapsed() > Duration::from_secs(3), "{:?}", began.elapsed());
+        let page = Page::of([&view.get().unwrap().metrics(0) as &dyn Source]).render(Format::accepted(None));
+        let is_counted = |line: &&str| line.starts_with("strandline_throttled_req") && !line.ends_with(" 0");
+        let counted: Vec<_> = page.lines().filter(is_counted).collect();
+        assert!(matches!(counted[..], [line] if line.contains("protocol=\"kafka\"")), "{counted:?}");
     });
 }

@@ -4,6 +4,7 @@ use super::Service;
 use crate::access::quota::{self, Traffic};
 use crate::access::{Asked, Identity, Resource, Rights};
 use crate::context::Context;
+use crate::context::meters::Requests;
 use crate::error::ServeError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,10 +124,15 @@ impl Caller {
         context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms())
     }
 
-    /// Waits until the client has paid for its earlier requests, at most for `limit`. Returns the time waited.
+    /// Waits until a gRPC client has paid for its earlier requests, at most for `limit`. Returns that time.
     pub async fn paid(&self, traffic: Traffic, limit: Duration) -> Duration {
+        self.paid_in(self.service.grpc_meters(traffic), traffic, limit).await
+    }
+
+    /// Like [`Caller::paid`], for the protocol of these meters.
+    pub async fn paid_in(&self, meters: &Requests, traffic: Traffic, limit: Duration) -> Duration {
         match self.quota_client().filter(|_| !self.context().image().quotas.is_empty()) {
-            Some(client) => self.service.wait_for_quota(traffic, client, limit).await,
+            Some(client) => self.service.wait_for_quota(meters, traffic, client, limit).await,
             None => Duration::ZERO,
         }
     }
@@ -138,9 +144,18 @@ impl Caller {
 }
 
 impl Service {
-    /// Like [`Caller::paid`], for any client. Only gRPC waits so; a Kafka client is throttled after its response.
+    /// The meters of the gRPC requests with this traffic.
+    pub fn grpc_meters(&self, traffic: Traffic) -> &Requests {
+        match traffic {
+            Traffic::Produced => &self.context().meters.grpc.produce,
+            Traffic::Consumed => &self.context().meters.grpc.fetch,
+        }
+    }
+
+    /// Like [`Caller::paid_in`], for any client. Kafka's Produce and Fetch are throttled after the response.
     pub async fn wait_for_quota(
         &self,
+        meters: &Requests,
         traffic: Traffic,
         client: quota::Client<'_>,
         limit: Duration,
@@ -158,11 +173,7 @@ impl Service {
             tokio::time::sleep(wait).await;
             waited = began.elapsed();
         }
-        let meters = &context.meters.grpc;
-        match traffic {
-            Traffic::Produced => meters.produce.throttle(waited),
-            Traffic::Consumed => meters.fetch.throttle(waited),
-        }
+        meters.throttle(waited);
         waited
     }
 }

@@ -55,8 +55,10 @@ impl Caller {
         if request.member.is_none() && request.partitions.iter().any(is_new) {
             Box::pin(self.ensure_share_group(&request.group)).await?;
         }
+        let meters =
+            if request.member.is_some() { &context.meters.kafka.fetch } else { &context.meters.grpc.fetch };
         // Before any lock runs.
-        let waited = self.paid(Traffic::Consumed, MAX_THROTTLE).await;
+        let waited = self.paid_in(meters, Traffic::Consumed, MAX_THROTTLE).await;
         if waited >= MAX_THROTTLE {
             request.partitions.clear();
         }
@@ -69,8 +71,6 @@ impl Caller {
         let lock = request.lock.unwrap_or_else(default_lock);
 
         let mut received = self.service.shares.receive(&request, lock).await;
-        let meters =
-            if request.member.is_some() { &context.meters.kafka.fetch } else { &context.meters.grpc.fetch };
         let mut bytes = 0;
         for (tp, delivery) in &received.partitions {
             if let Ok(delivery) = delivery {

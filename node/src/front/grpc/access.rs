@@ -332,7 +332,8 @@ impl Access for AccessFront {
         if has_quota {
             let bytes = usize::try_from(request.bytes).unwrap_or(usize::MAX);
             context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms());
-            self.service.wait_for_quota(traffic, client, MAX_THROTTLE).await;
+            let meters = self.service.grpc_meters(traffic);
+            self.service.wait_for_quota(meters, traffic, client, MAX_THROTTLE).await;
         }
         Ok(Response::new(CountTrafficResponse { error: None, has_quota }))
     }
