@@ -282,6 +282,8 @@ fn the_check_only_remarks_on_share_groups_unless_they_cannot_be_read() {
         );
         migrate(here, there).await;
         assert!(new.lacks().await.contains("share group 'g' cannot be compared"));
+        let refusal = new.links.cutover(LINK, &Cutover::default()).await.unwrap_err().to_string();
+        assert!(refusal.contains("jobs could be skipped: share group 'g' cannot be compared"), "{refusal}");
     });
 }
 
@@ -415,5 +417,56 @@ fn a_mirror_reads_large_progress_in_pages() {
             until(true, async || new.admin.export_queue(group).await.is_ok_and(|found| found == progress))
                 .await;
         }
+    });
+}
+
+#[test]
+fn a_reset_in_the_primary_replaces_the_work_in_a_mirror_and_is_reported_until_then() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        old.accept(2).await;
+        mirror(here, there).await;
+        until(Some(2), async || new.start().await).await;
+        assert_eq!(new.accept(2).await, [2, 3]);
+        assert_eq!((new.lacks().await, new.start().await), (String::new(), Some(4)));
+        old.reset(0).await;
+        until(Some(0), async || new.start().await).await;
+
+        // This reset leaves the primary's position as it is.
+        assert_eq!(new.accept(3).await, [0, 1, 2]);
+        assert_eq!(heartbeat(here, 0).await, 0);
+        old.reset(0).await;
+        assert!(new.lacks().await.contains("was reset or created in t-0 on only one cluster"));
+        new.links.pause(LINK).await.unwrap();
+        sleep(ROUNDS).await;
+        assert_eq!(heartbeat(here, -1).await, 0);
+        assert!(new.lacks().await.contains("has other progress in t-0"));
+        new.links.resume(LINK).await.unwrap();
+        new.links.switch(&old.links, LINK, &Switch::default()).await.unwrap();
+        assert_eq!(new.accept(9).await, [0, 1, 2, 3, 4, 5]);
+    });
+}
+
+#[test]
+fn a_cutover_neither_begins_nor_ends_while_a_group_could_skip_jobs() {
+    on_two_clusters(1, 1, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        old.accept(1).await;
+        migrate(here, there).await;
+        until(Some(1), async || new.start().await).await;
+        new.reset(4).await;
+        let refusal = new.links.cutover(LINK, &Cutover::default()).await.unwrap_err().to_string();
+        assert!(refusal.contains("share group 'g' began at offset 4 in t-0"), "{refusal}");
+        here.await_state("t", LinkTopicState::Copying).await;
+
+        new.reset(1).await;
+        new.links.cutover(LINK, &Cutover::default()).await.unwrap();
+        new.reset(4).await;
+        here.await_status(|status| format!("{status:?}").contains("cannot open: jobs could be skipped"))
+            .await;
+        here.await_state("t", LinkTopicState::Closing).await;
+        new.reset(1).await;
+        here.await_state("t", LinkTopicState::Open).await;
+        assert_eq!(new.accept(9).await, [1, 2, 3, 4, 5]);
     });
 }

@@ -99,7 +99,7 @@ impl World {
     }
 
     fn copy_position(&self, position: Option<SharePosition>) -> Command {
-        let changes = vec![(self.tp(), position)];
+        let changes = vec![(self.tp(), position.map(ShareCopy::from))];
         let change = LinkChange::ShareProgress { group: "q".into(), changes, now_ms: 4 };
         Command::FollowLink { link: "old".into(), change, seen: self.image.index }
     }

@@ -2,21 +2,23 @@
 //!
 //! Workers with receipts are no members, so no event moves a share group from one side to the other. Each
 //! partition is judged by its progress alone: a copy follows the other side, and progress that workers have
-//! made here gives way only to progress that is further. Either way records may come again, but none is
-//! skipped.
+//! made here gives way only to progress that is further, or to a reset in a mirror's primary. Either way
+//! records may come again, but none is skipped.
 
 use super::catalog::settings::SettingsThere;
 use super::groups::common_end;
 use strandline_metadata::Image;
 use strandline_metadata::links::{LinkKind, LinkState};
-use strandline_metadata::share::{GROUP_CONFIGS, GroupConfigs, SharePosition};
+use strandline_metadata::share::{GROUP_CONFIGS, GroupConfigs, ShareCopy, SharePosition};
 use strandline_record::{Offset, TopicPartition};
 
 /// The step that one group needs in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Store this progress here.
-    Copy(SharePosition),
+    Copy(ShareCopy),
+    /// The primary's progress has begun anew, and members here keep it out.
+    AwaitMembers,
     /// Remove the copied progress here.
     Remove,
     /// Raise the start offset in Kafka.
@@ -27,7 +29,7 @@ pub enum Step {
 }
 
 /// Compares a group's progress with that `there`, which was read after `image`. Kafka's is a start offset.
-pub fn step(image: &Image, group: &str, tp: TopicPartition, there: Option<&SharePosition>) -> Option<Step> {
+pub fn step(image: &Image, group: &str, tp: TopicPartition, there: Option<&ShareCopy>) -> Option<Step> {
     let ((link, topic), end) = (image.links.of_topic(tp.topic)?, common_end(image, tp));
     let there = there.map(|there| there.clone().cut(end));
     let Some(progress) = image.share_progress(group, tp) else { return there.map(Step::Copy) };
@@ -42,15 +44,19 @@ pub fn step(image: &Image, group: &str, tp: TopicPartition, there: Option<&Share
         let removes = progress.is_copied && is_free && topic.state.pulls();
         return if removes { Some(Step::Remove) } else { sends.then_some(Step::Send { start, there: None }) };
     };
+    if there.is_unrelated_to(progress) {
+        return Some(if is_free { Step::Copy(there) } else { Step::AwaitMembers });
+    }
     if progress.is_copied {
-        return (is_free && there != here).then_some(Step::Copy(there));
+        return (is_free && there.position != here).then_some(Step::Copy(there));
     }
     // Progress from before a switch or the way back becomes a copy, so that it follows resets too.
-    let start_there = there.start_offset();
+    let start_there = there.position.start_offset();
     let is_former = topic.state == LinkState::Copying && progress.changed <= topic.changed;
-    let adopts = if is_mirror { is_former || there == here } else { is_former && start_there == start };
+    let adopts =
+        if is_mirror { is_former || there.position == here } else { is_former && start_there == start };
     // In an open topic, a lower progress here may be a reset, which must last.
-    if is_free && topic.state.pulls() && (adopts || is_further(&there, &here)) {
+    if is_free && topic.state.pulls() && (adopts || is_further(&there.position, &here)) {
         return Some(Step::Copy(there));
     }
     if start_there < first {

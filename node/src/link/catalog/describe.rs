@@ -107,6 +107,15 @@ pub fn settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, Remo
     Ok(settings)
 }
 
+/// Like [`settings_of`], for a group. Strandline shows no keys to a user who may describe only the cluster's.
+pub fn group_settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, RemoteError> {
+    let settings = settings_of(result)?;
+    if result.configs.is_empty() {
+        return Err(RemoteError::Code(ResponseError::GroupAuthorizationFailed));
+    }
+    Ok(settings)
+}
+
 /// The access rules there.
 #[derive(Debug, Default)]
 pub struct Rules {

@@ -18,7 +18,7 @@ use strandline_metadata::access::{UserCredentials, is_reserved};
 use strandline_metadata::links::{LinkNote, LinkRole};
 use strandline_metadata::quotas::{QuotaEntity, QuotaValues};
 use strandline_metadata::registry::{Digest, SchemaKey, StoredSchema};
-use strandline_metadata::share::{GroupConfigs, SharePosition};
+use strandline_metadata::share::{GroupConfigs, ShareCopy};
 use strandline_metadata::{Acl, Image};
 use strandline_record::TopicPartition;
 
@@ -56,7 +56,7 @@ pub(in crate::link) struct QueuesPage {
 }
 
 /// A progress with its group, the name of its topic, and its partition.
-type NamedProgress = (Arc<str>, Arc<str>, TopicPartition, SharePosition);
+type NamedProgress = (Arc<str>, Arc<str>, TopicPartition, ShareCopy);
 
 impl QueuesPage {
     fn of(
@@ -84,7 +84,8 @@ impl QueuesPage {
             let Some(topic) = image.topics.get(&tp.topic).filter(|_| is_due) else { continue };
             let position = progress.position();
             ranges += 1 + position.open.len();
-            page.progress.push((group.clone(), topic.name.clone(), tp, position));
+            let copy = ShareCopy { position, began_at_ms: Some(progress.began_at_ms) };
+            page.progress.push((group.clone(), topic.name.clone(), tp, copy));
             if ranges >= PAGE_RANGES {
                 page.continues_after = Some((group.clone(), tp));
                 break;

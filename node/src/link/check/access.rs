@@ -96,7 +96,7 @@ impl Survey<'_> {
         let resources = groups.iter().map(|name| describe::resource(describe::GROUP, name)).collect();
         let request = DescribeConfigsRequest::default().with_resources(resources);
         let mut denied = self.remote.call(Target::Any, 4..=4, &request).await?.results;
-        denied.retain(|result| RemoteError::check(result.error_code).is_err_and(|error| error.is_denied()));
+        denied.retain(|result| describe::group_settings_of(result).is_err_and(|error| error.is_denied()));
         let denied = denied.iter().map(|result| format!("group {}", result.resource_name.escape_debug()));
         self.lacks_right("DescribeConfigs", &Vec::from_iter(denied));
         Ok(())

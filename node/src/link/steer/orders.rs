@@ -4,6 +4,7 @@ use super::{mirror, settings};
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::link::catalog::selects;
+use crate::link::groups::queues;
 use crate::link::remote::{Metadata, Remote};
 use crate::link::{Links, compare, losses};
 use std::collections::BTreeSet;
@@ -87,7 +88,7 @@ impl Links {
     }
 
     /// Returns the topics whose state has changed.
-    pub async fn cut_over(&self, request: &v1::CutoverRequest) -> Result<Vec<String>, ServeError> {
+    pub async fn cut_over(self: &Arc<Self>, request: &v1::CutoverRequest) -> Result<Vec<String>, ServeError> {
         if request.quiet_ms.is_some_and(|quiet_ms| quiet_ms > QUIET_MAX_MS) {
             return Err(ServeError::InvalidRequest(
                 "the quiet time of a cutover is at most a day".to_owned(),
@@ -98,6 +99,11 @@ impl Links {
                 && find_running_move(image, &request.link).is_ok_and(|link| !link.is_listed)
         };
         self.wait_while(lacks_topics).await;
+        let closing = about_to_close(&*self.newest_image().await?, request)?;
+        if !closing.is_empty() {
+            let checked = queues::check_cutover(self, &request.link, &closing).await;
+            checked.map_err(|why| refused(format!("the cutover has not begun, because {why}")))?;
+        }
         let now_ms = self.context.clock.wall_ms();
         self.decide(|image| {
             let link = find_running_move(image, &request.link)?;
@@ -338,6 +344,19 @@ impl Links {
         }
         Ok(())
     }
+}
+
+/// The topics that a cutover would close. Empty if it also ends a `back`, which nothing may hold up.
+fn about_to_close(image: &Image, request: &v1::CutoverRequest) -> Result<Vec<String>, ServeError> {
+    let mut names = Vec::new();
+    for (topic, linked) in movable(image, find_running_move(image, &request.link)?, &request.topics)? {
+        match linked.state {
+            LinkState::Copying => names.push(topic.name.to_string()),
+            LinkState::Returning => return Ok(Vec::new()),
+            LinkState::Closing | LinkState::Open => {}
+        }
+    }
+    Ok(names)
 }
 
 fn mirror_change(

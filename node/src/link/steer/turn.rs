@@ -154,7 +154,9 @@ impl Turns {
             crate::link::catalog::hand_over(links, link, &opening)
                 .await
                 .map_err(|why| format!("topics cannot open: {why}"))?;
-            crate::link::groups::queues::hand_over(links, &link.name).await;
+            crate::link::groups::queues::hand_over(links, &link.name, &opening)
+                .await
+                .map_err(|why| format!("topics cannot open: {why}"))?;
         }
         let asked = keys(ready.iter().map(|(topic, _)| *topic));
         let mut listed = remote.list_offsets(&asked, LATEST, Isolation::Uncommitted).await.into_iter();

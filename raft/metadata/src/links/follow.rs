@@ -5,7 +5,7 @@ use crate::access::{Acl, CredentialChange};
 use crate::command::Command;
 use crate::quotas::QuotaEntity;
 use crate::registry::{Scope, StoredSchema, Subject, Version};
-use crate::share::{GroupConfigs, SharePosition};
+use crate::share::{GroupConfigs, ShareCopy};
 use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -44,8 +44,9 @@ pub enum LinkChange {
     /// Replaces all settings of a group.
     GroupConfigs { group: Arc<str>, configs: GroupConfigs },
     /// Like `ResetShareProgress`, for the partitions that `CopyOffsets` takes. `Outdated` also after a save,
-    /// and `GroupRunsHere` if a member subscribes to one of the topics. The group goes with its last progress.
-    ShareProgress { group: Arc<str>, changes: Vec<(TopicPartition, Option<SharePosition>)>, now_ms: i64 },
+    /// and `GroupRunsHere` if a member subscribes to one of the topics. The group goes with its last
+    /// progress.
+    ShareProgress { group: Arc<str>, changes: Vec<(TopicPartition, Option<ShareCopy>)>, now_ms: i64 },
 }
 
 /// One change of a registry that follows another one. A schema exists as long as a version has it.

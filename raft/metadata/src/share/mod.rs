@@ -1,14 +1,14 @@
 //! Share groups (KIP-932): their settings, their members, and their progress in each partition.
 //!
 //! A group id has one type. A share group has no committed or pending offsets, and no consumer group has its
-//! id. Progress exists only together with its group and its partition. Settings are independent of both: as in
-//! Kafka, they can be set before the group exists, and they outlast it.
+//! id. Progress exists only together with its group and its partition. Settings are independent of both: as
+//! in Kafka, they can be set before the group exists, and they outlast it.
 
 mod progress;
 mod settings;
 mod table;
 
-pub use progress::{Due, OpenState, ShareCursor, SharePosition, ShareProgress, ShareSave};
+pub use progress::{Due, OpenState, ShareCopy, ShareCursor, SharePosition, ShareProgress, ShareSave};
 pub use settings::*;
 pub use table::ProgressTable;
 

@@ -24,8 +24,12 @@ pub struct ShareProgress {
     pub cursor: ShareCursor,
     /// Raft index of the last change of any kind.
     pub changed: u64,
-    /// The proposer's time of the last save or reset, in milliseconds since 1970.
+    /// The proposer's time of the last save or reset, in milliseconds since 1970. After revision 1, a
+    /// proposer whose clock is not proven names an earlier time.
     pub saved_at_ms: i64,
+    /// The proposer's time of the creation, or of the last reset by an operator. A mirror's copy has the
+    /// primary's, so another value there shows a reset. Only equality counts.
+    pub began_at_ms: i64,
     /// Whether a link has set the progress, and no save has changed a record or advanced a cursor since.
     pub is_copied: bool,
     open: OpenRanges,
@@ -74,7 +78,7 @@ pub struct ShareSave {
     pub expected: Option<(u64, u64)>,
     /// `next` may go back. Everything at or above it is forgotten.
     pub cursor: ShareCursor,
-    /// New states, applied in this order; `None` for finished records.
+    /// New states, applied in this order; `None` if no record of the range is open.
     pub changes: Vec<(Range<Offset>, Option<OpenState>)>,
 }
 
@@ -84,6 +88,32 @@ pub struct SharePosition {
     pub cursor: ShareCursor,
     /// Ascending and disjoint.
     pub open: Vec<(Range<Offset>, OpenState)>,
+}
+
+/// A position from the other cluster of a link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShareCopy {
+    pub position: SharePosition,
+    /// [`ShareProgress::began_at_ms`] there. Kafka has none.
+    pub began_at_ms: Option<i64>,
+}
+
+impl ShareCopy {
+    /// Whether a reset on either side, or a beginning of its own, separates `here` from this position.
+    pub fn is_unrelated_to(&self, here: &ShareProgress) -> bool {
+        self.began_at_ms.is_some_and(|began_at_ms| began_at_ms != here.began_at_ms)
+    }
+
+    /// Returns the copy for a log that ends at `end`.
+    pub fn cut(self, end: Offset) -> Self {
+        Self { position: self.position.cut(end), ..self }
+    }
+}
+
+impl From<SharePosition> for ShareCopy {
+    fn from(position: SharePosition) -> Self {
+        Self { position, began_at_ms: None }
+    }
 }
 
 impl Due {
@@ -126,6 +156,7 @@ impl ShareProgress {
             cursor,
             changed: index,
             saved_at_ms: now_ms,
+            began_at_ms: now_ms,
             is_copied: false,
             open,
         }
@@ -142,7 +173,8 @@ impl ShareProgress {
             before.is_copied && !has_advanced && save.changes.iter().all(|(at, _)| at.start >= cursor.next)
         });
         let (reset, revision) = before.map_or((index, 1), |old| (old.reset, old.revision.wrapping_add(1)));
-        Self { reset, revision, cursor, changed: index, saved_at_ms: now_ms, is_copied, open }
+        let began_at_ms = before.map_or(now_ms, |before| before.began_at_ms);
+        Self { reset, revision, cursor, changed: index, saved_at_ms: now_ms, began_at_ms, is_copied, open }
     }
 
     /// `reset` and `revision`, which the next save must name.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use strandline_core::link::queues::Step;
 use strandline_metadata::Image;
 use strandline_metadata::links::Link;
-use strandline_metadata::share::ShareProgress;
+use strandline_metadata::share::{SHARE_GROUPS_SINCE, ShareProgress};
 use strandline_record::TopicPartition;
 use tokio::time::{sleep, timeout};
 
@@ -98,13 +98,29 @@ fn arrive<'a>(links: &'a Arc<Links>, link: &'a str, group: &'a str) -> BoxFuture
     })
 }
 
-/// Copies the newest changes before a cutover, after which the other cluster may be stopped at any time. A
-/// failure does not keep producers waiting: the status shows it, and later rounds go on.
-pub async fn hand_over(links: &Arc<Links>, link: &str) {
-    let copy =
-        async { Ok::<_, Unequal>(compare(links, link, None).await?.carry_out(&mut Gate::default()).await) };
-    let outcome = timeout(RECHECK_DEADLINE, copy).await;
-    tracing::debug!(link, ?outcome, "compared the share groups");
+/// Refuses to begin a cutover of these topics while a share group could skip records, and only an operator
+/// can change that. Producers would wait for it in [`hand_over`].
+pub async fn check_cutover(links: &Arc<Links>, link: &str, topics: &[String]) -> Result<(), String> {
+    let Ok(Ok(plan)) = timeout(RECHECK_DEADLINE, compare(links, link, None)).await else { return Ok(()) };
+    plan.check_skips(topics, &BTreeMap::new(), |_, _, step| matches!(step, Step::Report { .. }))
+}
+
+/// Copies the newest changes before these topics open, after which the other cluster may be stopped at any
+/// time. Fails if a group is known that could then skip records. Other differences, and groups that cannot be
+/// listed, do not keep producers waiting: later rounds go on, and `finish` compares again.
+pub async fn hand_over(links: &Arc<Links>, link: &str, topics: &[String]) -> Result<(), String> {
+    let Ok(Ok(plan)) = timeout(RECHECK_DEADLINE, compare(links, link, None)).await else {
+        tracing::warn!(link, "topics open without news of the share groups on the other cluster");
+        return Ok(());
+    };
+    let failures = timeout(RECHECK_DEADLINE, plan.carry_out(&mut Gate::default())).await.unwrap_or_default();
+    let image = links.context.image();
+    plan.check_skips(topics, &failures, |group, tp, step| match step {
+        Step::Copy(there) => image
+            .share_progress(group, tp)
+            .is_none_or(|here| here.start_offset() > there.position.start_offset()),
+        _ => matches!(step, Step::Report { .. }),
+    })
 }
 
 async fn compare<'a>(links: &'a Arc<Links>, link: &str, only: Option<&'a str>) -> Result<Plan<'a>, Unequal> {
@@ -141,8 +157,12 @@ pub fn differences<'a>(
                 let here = |plan: &Plan<'_>| {
                     plan.exchange.image.share_progress(group, tp).map(ShareProgress::position)
                 };
+                let progress = after.exchange.image.share_progress(group, tp);
                 let lasts = match (before.groups.get(group).and_then(|plan| plan.steps.get(&tp)), step) {
-                    (_, Step::Report { .. }) => true,
+                    (_, Step::Report { .. } | Step::AwaitMembers) => true,
+                    (_, Step::Copy(there)) if progress.is_some_and(|here| there.is_unrelated_to(here)) => {
+                        true
+                    }
                     (None, _) => link.paused,
                     (Some(Step::Send { start, there }), Step::Send { start: next, there: sent }) => {
                         start == next || there == sent
@@ -178,6 +198,29 @@ struct Lack {
 }
 
 impl Plan<'_> {
+    /// Names the groups whose progress there is unknown, or that have a step in these topics that `skips`.
+    fn check_skips(
+        mut self,
+        topics: &[String],
+        failures: &BTreeMap<Arc<str>, String>,
+        skips: impl Fn(&str, TopicPartition, &Step) -> bool,
+    ) -> Result<(), String> {
+        let exchange = &self.exchange;
+        let is_meant = |tp| topics.iter().any(|name| name == exchange.name_of(tp).0);
+        self.groups.retain(|group, plan| {
+            plan.steps.retain(|tp, step| is_meant(*tp) && skips(group, *tp, step));
+            plan.unread_progress.is_some() || !plan.steps.is_empty()
+        });
+        if self.groups.is_empty() || exchange.image.metadata_version < SHARE_GROUPS_SINCE {
+            return Ok(());
+        }
+        let texts: Vec<_> = self.lacks(failures, |_, _, _| true).into_iter().map(|lack| lack.text).collect();
+        Err(format!(
+            "jobs could be skipped: {}; exclude a group that is not needed from the link",
+            some_of(&texts)
+        ))
+    }
+
     fn lacks(
         &self,
         failures: &BTreeMap<Arc<str>, String>,
@@ -202,6 +245,10 @@ impl Plan<'_> {
                     Step::Copy(_) | Step::Remove => {
                         format!("has other progress in {topic}-{number} on the other cluster")
                     }
+                    Step::AwaitMembers => format!(
+                        "was reset or created in {topic}-{number} on only one cluster; stop its members on \
+                         this one, so that it gets the primary's progress"
+                    ),
                     Step::Send { start, .. } => {
                         format!("starts at offset {start} in {topic}-{number} only on this cluster")
                     }
@@ -210,7 +257,8 @@ impl Plan<'_> {
                          {there} on the other one; reset it on one of them to the other's offset"
                     ),
                 };
-                add(matches!(step, Step::Send { .. }), matches!(step, Step::Report { .. }), text);
+                let is_problem = matches!(step, Step::Report { .. } | Step::AwaitMembers);
+                add(matches!(step, Step::Send { .. }), is_problem, text);
             }
             let lack = all.into_iter().min_by_key(|lack| (lack.is_there, !lack.is_problem))?;
             let cause = failures.get(group).map(|why| format!(": {why}")).unwrap_or_default();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use strandline_core::link::catalog::follows_access;
 use strandline_core::link::queues::{Step, settings_for_kafka, settings_from_kafka, step};
 use strandline_metadata::links::{LinkChange, LinkKind, LinkNote};
-use strandline_metadata::share::{GroupConfigs, SHARE_GROUPS_SINCE, SharePosition};
+use strandline_metadata::share::{GroupConfigs, SHARE_GROUPS_SINCE, ShareCopy, SharePosition};
 use strandline_metadata::{Command, Rejection};
 use strandline_record::{Offset, TopicPartition};
 
@@ -56,7 +56,7 @@ impl<'a> Plan<'a> {
     /// Makes the changes, as far as the records on each side allow. Returns the failures, by group.
     pub fn carry_out<'b>(
         &'b self,
-        gate: &'b mut Gate<SharePosition>,
+        gate: &'b mut Gate<ShareCopy>,
     ) -> BoxFuture<'b, BTreeMap<Arc<str>, String>> {
         Box::pin(async move {
             let (mut copies, mut partitions) = (BTreeMap::<_, there::Positions>::new(), BTreeSet::new());
@@ -95,17 +95,22 @@ impl<'a> Plan<'a> {
         &self,
         group: &str,
         plan: &GroupPlan,
-        gate: &Gate<SharePosition>,
+        gate: &Gate<ShareCopy>,
         ends: &BTreeMap<TopicPartition, Offset>,
-    ) -> Vec<(TopicPartition, Option<SharePosition>)> {
+    ) -> Vec<(TopicPartition, Option<ShareCopy>)> {
         let Exchange { image, link, .. } = &self.exchange;
-        let possible = |tp: TopicPartition, wanted: &SharePosition| {
+        let possible = |tp: TopicPartition, wanted: &ShareCopy| {
             let here = image.share_progress(group, tp);
-            let position = match gate.released(group, tp) {
+            // A position from before a reset must not undo it.
+            let released = gate.released(group, tp).filter(|it| it.began_at_ms == wanted.began_at_ms);
+            let position = match released {
                 _ if link.kind == LinkKind::Kafka => wanted.clone(),
                 Some(released) => released.clone(),
                 // Without progress, the group would begin as its settings say, and might skip records.
-                None => here.is_none().then(|| SharePosition::at(wanted.cursor.first))?,
+                None => here.is_none().then(|| ShareCopy {
+                    position: SharePosition::at(wanted.position.cursor.first),
+                    began_at_ms: wanted.began_at_ms,
+                })?,
             };
             // An end that is too low, as after a leader's restart, must not take the group back.
             let position = position.cut(ends.get(&tp).copied().max(here.map(|here| here.cursor.next))?);
@@ -114,7 +119,7 @@ impl<'a> Plan<'a> {
         let changes = plan.steps.iter().filter_map(|(tp, step)| match step {
             Step::Copy(wanted) => Some((*tp, Some(possible(*tp, wanted)?))),
             Step::Remove => Some((*tp, None)),
-            Step::Send { .. } | Step::Report { .. } => None,
+            Step::Send { .. } | Step::Report { .. } | Step::AwaitMembers => None,
         });
         changes.collect()
     }
@@ -124,7 +129,7 @@ impl<'a> Plan<'a> {
         &self,
         group: &Arc<str>,
         plan: &GroupPlan,
-        mut here: Vec<(TopicPartition, Option<SharePosition>)>,
+        mut here: Vec<(TopicPartition, Option<ShareCopy>)>,
     ) -> Result<(), String> {
         let mut outcome = Ok(());
         if let Some(configs) = &plan.settings {
@@ -136,7 +141,7 @@ impl<'a> Plan<'a> {
             while ranges < RANGES_PER_COMMAND
                 && let Some(change) = here.pop()
             {
-                ranges += 1 + change.1.as_ref().map_or(0, |position| position.open.len());
+                ranges += 1 + change.1.as_ref().map_or(0, |copy| copy.position.open.len());
                 changes.push(change);
             }
             let now_ms = self.exchange.links.context.clock.wall_ms();

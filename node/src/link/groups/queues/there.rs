@@ -3,7 +3,7 @@
 use super::super::exchange::{Exchange, GROUPS_AT_ONCE, Unequal, in_time};
 use super::super::there::{check, exists};
 use crate::error::ServeError;
-use crate::link::catalog::describe::{GROUP, resource, settings_of};
+use crate::link::catalog::describe::{GROUP, group_settings_of, resource};
 use crate::link::catalog::peer::{self, Question, QueuesPage};
 use crate::link::remote::{Remote, RemoteError, Target};
 use futures::future::join_all;
@@ -24,7 +24,7 @@ use strandline_metadata::TopicConfigs;
 use strandline_metadata::configs::DELIVERY_DELAY_MAX_MS;
 use strandline_metadata::links::LinkKind;
 use strandline_metadata::machine::{MAX_GROUPS, check_group_id};
-use strandline_metadata::share::{GroupConfigs, SharePosition};
+use strandline_metadata::share::{GroupConfigs, ShareCopy, SharePosition};
 use strandline_record::{Offset, PartitionId, TopicPartition};
 use uuid::Uuid;
 
@@ -34,7 +34,7 @@ pub const SHARE: &str = "share";
 const PAGES_MAX: usize = 256;
 
 /// The progress of one group in the partitions of the link.
-pub type Positions = BTreeMap<TopicPartition, SharePosition>;
+pub type Positions = BTreeMap<TopicPartition, ShareCopy>;
 
 /// The share groups there. A group that is missing has no progress.
 #[derive(Default)]
@@ -82,16 +82,14 @@ async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Que
         };
         let page: QueuesPage = postcard::from_bytes(&page).map_err(|error| invalid(error.to_string()))?;
         there.primary_settings = there.primary_settings.or(page.settings);
-        for (group, topic, tp, position) in page.progress {
+        for (group, topic, tp, ShareCopy { position, began_at_ms }) in page.progress {
             if is_wanted(exchange, only, &group)
                 && let Some(tp) = counterpart(exchange, &topic, tp.topic.0, tp.partition.0)
                 && let Ok(positions) = there.progress.entry(group).or_insert(Ok(Positions::new()))
             {
                 position.check().map_err(invalid)?;
-                positions.insert(
-                    tp,
-                    for_copy(position, exchange.image.topics.get(&tp.topic).map(|it| &it.configs)),
-                );
+                let configs = exchange.image.topics.get(&tp.topic).map(|it| &it.configs);
+                positions.insert(tp, ShareCopy { position: for_copy(position, configs), began_at_ms });
             }
         }
         after = page.continues_after;
@@ -142,7 +140,7 @@ async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<Queue
         let results = in_time(remote.call(Target::Any, 4..=4, &request)).await?.results;
         for group in part {
             let result = results.iter().find(|result| *result.resource_name == **group);
-            let settings = result.ok_or(Unequal::NoAnswer).and_then(|result| Ok(settings_of(result)?));
+            let settings = result.ok_or(Unequal::NoAnswer).and_then(|result| Ok(group_settings_of(result)?));
             there.kafka_settings.insert(group.clone(), settings);
         }
     }
@@ -161,7 +159,7 @@ async fn start_offsets(exchange: &Exchange<'_>, group: &str) -> Result<Positions
                 let Some(tp) = tp else { continue };
                 check(&exchange.remote, group, one.error_code)?;
                 if one.start_offset >= 0 {
-                    positions.insert(tp, SharePosition::at(Offset(one.start_offset)));
+                    positions.insert(tp, SharePosition::at(Offset(one.start_offset)).into());
                 }
             }
         }

@@ -4,14 +4,14 @@ use super::{alter_group, check_room};
 use crate::command::{Rejection, Response, tp};
 use crate::image::{Delta, Image};
 use crate::machine::store::{Applied, existing_partition};
-use crate::share::{ShareGroupChange, SharePosition, ShareProgress, ShareSave};
+use crate::share::{ShareCopy, ShareGroupChange, SharePosition, ShareProgress, ShareSave};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_record::{Offset, TopicId, TopicPartition};
 
 /// New positions of one group; `None` removes the progress.
-pub(in crate::machine) type Positions = [(TopicPartition, Option<SharePosition>)];
+pub(in crate::machine) type Positions = [(TopicPartition, Option<ShareCopy>)];
 
 pub(in crate::machine) fn save(
     image: &mut Image,
@@ -40,7 +40,7 @@ fn save_one(image: &mut Image, save: &ShareSave, now_ms: i64, delta: &mut Delta)
 pub(in crate::machine) fn reset(
     image: &mut Image,
     id: &Arc<str>,
-    changes: &Positions,
+    changes: &[(TopicPartition, Option<SharePosition>)],
     seen: u64,
     now_ms: i64,
     delta: &mut Delta,
@@ -58,7 +58,8 @@ pub(in crate::machine) fn reset(
     if let Some(changed) = resets.max().filter(|changed| *changed > seen) {
         return Err(Rejection::Outdated { seen, changed });
     }
-    set_positions(image, id, changes, now_ms, false, delta)
+    let changes: Vec<_> = changes.iter().map(|(tp, new)| (*tp, new.clone().map(ShareCopy::from))).collect();
+    set_positions(image, id, &changes, now_ms, false, delta)
 }
 
 /// Sets all positions or none, and creates the group if it is missing.
@@ -71,12 +72,17 @@ pub(in crate::machine) fn set_positions(
     delta: &mut Delta,
 ) -> Applied {
     let mut next = BTreeMap::new();
-    for (tp, position) in changes {
+    for (tp, new) in changes {
         existing_partition(image, *tp)?;
-        if let Some(Err(fault)) = position.as_ref().map(SharePosition::check) {
+        if let Some(Err(fault)) = new.as_ref().map(|new| new.position.check()) {
             return Err(Rejection::Invalid(format!("progress in partition {}: {fault}", tp.partition)));
         }
-        next.insert(*tp, position.as_ref().map(|position| begin(image, position, now_ms, is_copied)));
+        let progress = new.as_ref().map(|new| {
+            let mut progress = ShareProgress::new(&new.position, image.index, now_ms);
+            (progress.began_at_ms, progress.is_copied) = (new.began_at_ms.unwrap_or(now_ms), is_copied);
+            progress
+        });
+        next.insert(*tp, progress);
     }
     let freed = next.keys().filter_map(|tp| image.share_progress(id, *tp)).map(ShareProgress::cost).sum();
     check_room(image, next.values().flatten().map(ShareProgress::cost).sum::<u64>().saturating_sub(freed))?;
@@ -99,7 +105,7 @@ pub(in crate::machine) fn add_partitions(
     let before = image.progress.clone();
     let groups = (0..added.start).flat_map(|number| before.of_partition(tp(topic, number)));
     for (id, other) in groups.collect::<BTreeMap<_, _>>() {
-        let first = begin(image, &SharePosition::at(Offset::ZERO), other.saved_at_ms, other.is_copied);
+        let first = derive(image, other, &SharePosition::at(Offset::ZERO));
         added.clone().for_each(|number| put(image, id, tp(topic, number), Some(first.clone()), delta));
     }
 }
@@ -114,14 +120,15 @@ pub(in crate::machine) fn remove_partition(image: &mut Image, tp: TopicPartition
 /// Moves groups back to the offset at which a log is cut: the offsets above it will hold other records.
 pub(in crate::machine) fn cut(image: &mut Image, tp: TopicPartition, end: Offset, delta: &mut Delta) {
     for (id, above) in image.progress.clone().of_partition(tp).filter(|(_, one)| one.cursor.next > end) {
-        let lowered = begin(image, &above.position().cut(end), above.saved_at_ms, above.is_copied);
+        let lowered = derive(image, above, &above.position().cut(end));
         put(image, id, tp, Some(lowered), delta);
     }
 }
 
-fn begin(image: &Image, position: &SharePosition, now_ms: i64, is_copied: bool) -> ShareProgress {
-    let mut progress = ShareProgress::new(position, image.index, now_ms);
-    progress.is_copied = is_copied;
+/// Returns a progress at `position` with the times and the origin of another one.
+fn derive(image: &Image, from: &ShareProgress, position: &SharePosition) -> ShareProgress {
+    let mut progress = ShareProgress::new(position, image.index, from.saved_at_ms);
+    (progress.began_at_ms, progress.is_copied) = (from.began_at_ms, from.is_copied);
     progress
 }
 
