@@ -350,3 +350,15 @@ fn the_doctor_names_the_offset_that_blocks_a_queue() {
         assert!(what.contains("offset 1 of jobs-0"), "{what}");
     });
 }
+
+#[test]
+fn letters_wait_while_their_topic_is_compacted() {
+    on_nodes(steady_cluster(1, 3), 1, async |user, _| {
+        user.create(LETTERS, 1, &[ENABLED, ("cleanup.policy", "compact")]).await;
+        user.send(["a", "b"].map(job)).await;
+        user.reject(2).await;
+        user.await_problem("cleanup.policy=delete").await;
+        user.alter_letters(("cleanup.policy", "delete")).await;
+        assert_eq!(values(&user.letters(0).await), ["a", "b"]);
+    });
+}

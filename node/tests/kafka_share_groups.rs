@@ -3,6 +3,7 @@
 use crate::common::wire::Wire;
 use crate::common::{client, cluster, on_one_node, steady_cluster};
 use crate::kafka_share::{ACCEPT, Worker, ask_newer, queue, send};
+use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_share_group_offsets_request::*;
@@ -11,6 +12,7 @@ use kafka_protocol::messages::describe_share_group_offsets_request::*;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::*;
 use std::time::Duration;
+use strandline_kafka::acl::{ALL, ALLOW, CLUSTER, GROUP, LITERAL, rule};
 use strandline_kafka::frame;
 use strandline_kafka::requests::{text, topic_name};
 use strandline_metadata::MetadataVersion;
@@ -293,4 +295,29 @@ fn share_groups_are_refused_until_the_cluster_is_upgraded() {
         assert!(refused.error_message.unwrap().contains("cluster upgrade"));
         assert_eq!(configure(wire, &[("share.ordering", "key")]).await, UnsupportedVersion.code());
     });
+}
+
+#[test]
+fn the_permission_on_the_cluster_alone_describes_a_group_without_its_settings() {
+    let keys = async |wire: &mut Wire, name: &str| {
+        let of =
+            describe_configs_request::DescribeConfigsResource::default().with_resource_type(GROUP_RESOURCE);
+        let request =
+            DescribeConfigsRequest::default().with_resources(vec![of.with_resource_name(text(name))]);
+        let result = wire.ask(4, &request).await.results.remove(0);
+        (result.error_code, !result.configs.is_empty())
+    };
+    on_a_secured_node(
+        |_| {},
+        async |node| {
+            let admin = &mut admin(node).await;
+            set_password(admin, "ann", "secret").await;
+            let ann = &mut log_in(node, "ann", "secret").await;
+            assert_eq!(keys(ann, "g").await, (GroupAuthorizationFailed.code(), false));
+            add_rules(admin, vec![rule("ann", CLUSTER, LITERAL, "kafka-cluster", ALL, ALLOW)]).await;
+            assert_eq!([keys(ann, "g").await, keys(admin, "").await], [(0, false); 2]);
+            add_rules(admin, vec![rule("ann", GROUP, LITERAL, "g", ALL, ALLOW)]).await;
+            assert_eq!(keys(ann, "g").await, (0, true));
+        },
+    );
 }

@@ -105,8 +105,6 @@ impl Controller {
         }
         settings.extend(new.configs.iter().map(|(k, v)| (Arc::from(k.as_str()), topic_value(k, v))));
         configs::validate(&settings).map_err(ServeError::Rejected)?;
-        configs::check_dead_letters(image.metadata_version, &TopicConfigs::new(), &settings)
-            .map_err(ServeError::Rejected)?;
         check_own_minimum(&image, &settings, intended)?;
         if image.topic_by_name(&new.name).is_some() {
             return Err(ServeError::Rejected(Rejection::TopicExists(new.name.as_str().into())));
@@ -242,7 +240,7 @@ impl Controller {
             }
         }
         switching::check_topic(&image, topic)?;
-        check_alteration(image.metadata_version, known, &set, &unset)?;
+        check_alteration(&image, known, &set, &unset)?;
         check_own_minimum(&image, &set, replication)?;
         if validate_only {
             return Ok(());
@@ -527,13 +525,13 @@ fn check_own_minimum(image: &Image, set: &TopicConfigs, replicas: usize) -> Resu
 
 /// Checks a change with the same rules as `apply`.
 fn check_alteration(
-    version: MetadataVersion,
+    image: &Image,
     topic: &Topic,
     set: &BTreeMap<Arc<str>, Arc<str>>,
     unset: &BTreeSet<Arc<str>>,
 ) -> Result<(), ServeError> {
     strandline_metadata::machine::altered_configs(&topic.configs, set, unset)
-        .and_then(|next| configs::check_dead_letters(version, &topic.configs, &next))
+        .and_then(|next| configs::check_dead_letters(image, topic, &next))
         .map_err(ServeError::Rejected)
 }
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::secured::{ADMIN, admin, on_a_secured_node};
 use strandline_client::{AclOperation, AclResource, AclRule, Credentials, Quota, QuotaName};
+use strandline_metrics::{Format, Page, Source};
 
 #[test]
 fn a_group_waits_for_open_transactions_and_skips_aborted_ones_unless_it_reads_uncommitted() {
@@ -71,10 +72,8 @@ fn records_that_compaction_removes_are_finished_whether_open_or_unread() {
         records.sort_by_key(|locked| locked.record.offset);
         assert_eq!(values(&records), ["kept", "latest", "last"]);
         assert_eq!(bed.describe().await.start_offset, 5);
-        for (key, value) in [DELAYS, ("errors.deadletterqueue.group.enable", "true")] {
-            let topic = NewTopic::new("dlq.u").config("cleanup.policy", "compact").config(key, value);
-            refused(bed.client.admin().create_topic(topic).await, Reason::InvalidConfig, "compact");
-        }
+        let topic = NewTopic::new("u").config("cleanup.policy", "compact").config(DELAYS.0, DELAYS.1);
+        refused(bed.client.admin().create_topic(topic).await, Reason::InvalidConfig, "compact");
     });
 }
 
@@ -90,6 +89,24 @@ fn deleted_records_are_finished_in_every_state() {
         bed.acknowledge(&held[0], Outcome::Accept).await.unwrap();
         assert_eq!(values(&bed.drain().await), ["kept"]);
         assert_eq!((bed.describe().await.start_offset, bed.status().await.lag), (5, 0));
+    });
+}
+
+#[test]
+fn deleted_records_are_counted_unless_they_were_finished() {
+    let mut bed = Bed::new(1, 1, &[], &[]);
+    bed.nodes[0].stop();
+    let view = bed.nodes[0].start_observed();
+    block_on(async {
+        bed.send(["finished", "in backoff"].map(record)).await;
+        for outcome in [Outcome::Accept, Outcome::ReleaseAfter(600 * SECOND)] {
+            bed.acknowledge(&bed.one().await, outcome).await.unwrap();
+        }
+        bed.send(["unread", "kept"].map(record)).await;
+        bed.client.admin().delete_records(&first_partition(), Some(3)).await.unwrap();
+        assert_eq!(values(&bed.drain().await), ["kept"]);
+        let page = Page::of([&view.get().unwrap().metrics(9) as &dyn Source]).render(Format::accepted(None));
+        assert!(page.contains("event=\"removed\"} 2\n"), "{page}");
     });
 }
 

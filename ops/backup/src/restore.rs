@@ -13,7 +13,6 @@ use strandline_client::{
     Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, Restore,
     TopicDescription, TopicPartition,
 };
-use strandline_metadata::configs::{CLEANUP_POLICY, DEAD_LETTERS_ENABLE};
 use strandline_metadata::inventory::StateKind;
 
 /// Bytes of batches in one request. A larger batch has its own request.
@@ -74,7 +73,6 @@ async fn run(
     };
     let mut warnings = warn_of_missing(&manifest);
     warnings.extend(queues::prepare(admin, &mut manifest, options).await?);
-    warnings.extend(manifest.topics.iter_mut().filter_map(drop_dead_letter_key));
     warn(&warnings);
     let missing = missing_topics(admin, &manifest.topics).await?;
     for topic in &missing {
@@ -141,16 +139,6 @@ fn warn_of_missing(manifest: &Manifest) -> Vec<String> {
         )
     });
     missing.collect()
-}
-
-/// Removes a key that had no effect on a compacted topic, and with which none can be created. Returns a warning.
-fn drop_dead_letter_key(TopicBackup { name, configs, .. }: &mut TopicBackup) -> Option<String> {
-    let has_both =
-        configs.get(CLEANUP_POLICY)?.contains("compact") && configs.get(DEAD_LETTERS_ENABLE)? == "true";
-    has_both.then(|| {
-        configs.remove(DEAD_LETTERS_ENABLE);
-        format!("topic {name} is restored without {DEAD_LETTERS_ENABLE}, because it is compacted")
-    })
 }
 
 /// Warns of restored topics that should have fewer replicas than in the old cluster.

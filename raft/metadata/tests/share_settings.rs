@@ -95,15 +95,16 @@ fn a_delay_is_set_at_creation_and_can_only_be_raised() {
 }
 
 #[test]
-fn dead_letters_exclude_compaction_but_an_older_topic_with_both_stays_valid() {
+fn a_compacted_topic_takes_no_dead_letters_and_one_that_a_group_uses_is_not_compacted() {
+    let mut world = World::with_brokers(1);
     let both = create_topic("dlq.t", &[&[1]], &[LETTERS, COMPACT]);
-    assert_refused(World::with_brokers(1).apply(both.clone()), "would remove dead letters");
-    let mut world = World::with_version(MetadataVersion::V9, 1);
     assert_eq!(world.apply(both), Response::TopicCreated { id: TOPIC });
-    world.done(Command::SetMetadataVersion { version: MetadataVersion::V10 });
+    world.done(alter(&[(DEAD_LETTER_TOPIC, "dlq.t")], &[]));
     assert_eq!(world.configure(&[("segment.ms", "5")], &[]), Response::Done);
     assert!(!topic_settings(&world).takes_dead_letters);
     assert_eq!(world.configure(&[], &[COMPACT.0]), Response::Done);
     assert!(topic_settings(&world).takes_dead_letters);
     assert_refused(world.configure(&[COMPACT], &[]), "would remove dead letters");
+    world.done(alter(&[], &[DEAD_LETTER_TOPIC]));
+    assert_eq!(world.configure(&[COMPACT], &[]), Response::Done);
 }

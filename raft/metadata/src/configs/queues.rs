@@ -1,15 +1,17 @@
 //! The rules for the topic keys of work queues.
 
 use super::{CLEANUP_POLICY, DEAD_LETTERS_ENABLE, DELIVERY_DELAY_MAX_MS, effective, invalid};
-use crate::image::TopicConfigs;
+use crate::image::{Image, Topic, TopicConfigs};
 use crate::rejection::Rejection;
-use crate::share::SHARE_GROUPS_SINCE;
-use crate::version::MetadataVersion;
+use crate::share::DEAD_LETTER_TOPIC;
 
 /// Refuses a compacted topic with delays.
 pub(super) fn check_delays(configs: &TopicConfigs) -> Result<(), Rejection> {
     if delay_max_ms(configs) > 0 && is_compacted(configs) {
-        return Err(not_with_compaction(DELIVERY_DELAY_MAX_MS, "records before they are due"));
+        let reason = format!(
+            "cannot be combined with {CLEANUP_POLICY}=compact, which would remove records before they are due"
+        );
+        return Err(invalid(DELIVERY_DELAY_MAX_MS, reason));
     }
     Ok(())
 }
@@ -26,18 +28,17 @@ pub(crate) fn check_delay_change(now: &TopicConfigs, next: &TopicConfigs) -> Res
     Err(invalid(DELIVERY_DELAY_MAX_MS, reason))
 }
 
-/// Refuses a change that combines dead letters with compaction; `now` is empty for a new topic. Copies of
-/// other clusters' topics, and topics from before this rule, may have both. They take no letters.
-pub fn check_dead_letters(
-    version: MetadataVersion,
-    now: &TopicConfigs,
-    next: &TopicConfigs,
-) -> Result<(), Rejection> {
-    let has_both = |configs| effective(configs, DEAD_LETTERS_ENABLE) == Some("true") && is_compacted(configs);
-    if version >= SHARE_GROUPS_SINCE && has_both(next) && !has_both(now) {
-        return Err(not_with_compaction(DEAD_LETTERS_ENABLE, "dead letters"));
+/// Refuses to turn on compaction in a topic that a group uses for dead letters. Any other topic may have both
+/// keys, as in earlier releases, and then takes no letters.
+pub fn check_dead_letters(image: &Image, topic: &Topic, next: &TopicConfigs) -> Result<(), Rejection> {
+    let now = &topic.configs;
+    if !is_compacted(next) || is_compacted(now) || effective(now, DEAD_LETTERS_ENABLE) != Some("true") {
+        return Ok(());
     }
-    Ok(())
+    let user = image.group_configs.iter().find(|(_, own)| own.get(DEAD_LETTER_TOPIC) == Some(&topic.name));
+    let Some((group, _)) = user else { return Ok(()) };
+    let reason = format!("compaction would remove dead letters; change {DEAD_LETTER_TOPIC} of group {group}");
+    Err(invalid(CLEANUP_POLICY, reason))
 }
 
 fn delay_max_ms(configs: &TopicConfigs) -> i64 {
@@ -46,8 +47,4 @@ fn delay_max_ms(configs: &TopicConfigs) -> i64 {
 
 fn is_compacted(configs: &TopicConfigs) -> bool {
     configs.get(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
-}
-
-fn not_with_compaction(key: &str, lost: &str) -> Rejection {
-    invalid(key, format!("cannot be combined with {CLEANUP_POLICY}=compact, which would remove {lost}"))
 }

@@ -108,7 +108,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
     key(DEAD_LETTERS_ENABLE, V::V4, Boolean, "false")
         .doc(
             "Whether share groups may write dead letters to the topic, whose name must begin with dlq. \
-            for that. Cannot be combined with compaction.",
+            for that. A compacted topic takes none.",
         )
         .optional()
         .fill(|s, v| s.takes_dead_letters = v == "true" && s.log.compaction.is_none()),

@@ -62,8 +62,8 @@ pub use topics::{MAX_TOPIC_NAME_BYTES, MAX_TOPIC_PARTITIONS, altered_configs, ch
 pub use transactions::fence_all_producers;
 
 use crate::command::{Command, ProposalOrder, Rejection, Response};
-use crate::configs::{MIN_INSYNC_LIMITED_SINCE, check_dead_letters};
-use crate::image::{Delta, Image, TopicConfigs};
+use crate::configs::MIN_INSYNC_LIMITED_SINCE;
+use crate::image::{Delta, Image};
 use crate::version::MetadataVersion;
 use store::Applied;
 use transactions::Sender;
@@ -131,7 +131,6 @@ fn decide(
         Command::SetDraining { id, draining } => brokers::set_draining(image, *id, *draining, delta),
         Command::UnregisterBroker { id } => brokers::unregister(image, index, *id, delta),
         Command::CreateTopic { id, name, assignments, configs, now_ms } => {
-            check_dead_letters(image.metadata_version, &TopicConfigs::new(), configs)?;
             topics::create(image, *id, name, assignments, configs, *now_ms, delta)
         }
         Command::DeleteTopic { id } => topics::delete(image, *id, delta),

@@ -66,7 +66,8 @@ pub(super) fn create(
     Ok(Response::TopicCreated { id })
 }
 
-/// Deletes a topic with its partitions and every group's offsets or progress in them. Transactions go on without it.
+/// Deletes a topic with its partitions and every group's offsets or progress in them. Transactions go on
+/// without it.
 pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Applied {
     let topic = image.topics.get(&id).cloned().ok_or(Rejection::UnknownTopic)?;
     for number in 0..topic.partitions {
@@ -133,7 +134,7 @@ pub(super) fn alter_configs(
     let next = altered_configs(&topic.configs, set, unset)?;
     check_supported(image, set, unset)?;
     if !image.links.pulls(id) {
-        configs::check_dead_letters(image.metadata_version, &topic.configs, &next)?;
+        configs::check_dead_letters(image, &topic, &next)?;
     }
     put_topic(image, Topic { configs: next, ..Topic::clone(&topic) }, delta);
     if let Some(inherited) = image.inherited_configs.get(&id) {

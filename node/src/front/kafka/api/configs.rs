@@ -29,6 +29,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
+use strandline_metadata::machine::check_group_id;
 use strandline_metadata::share::GROUP_CONFIGS;
 use strandline_metadata::{AclOperation, Image, Rejection, Topic};
 use strandline_record::BrokerId;
@@ -168,6 +169,11 @@ async fn describe_group(
     detail: &Detail,
     wanted: impl Fn(&str) -> bool,
 ) -> Described {
+    // Earlier releases gave an empty list for any name to all who may read the cluster's configuration.
+    let is_visible = check_group_id(name).is_ok() && call.sees(READ_SETTINGS, Resource::Group(name));
+    if !is_visible && call.sees(READ_SETTINGS, Resource::Cluster) {
+        return Ok(Vec::new());
+    }
     let values = call.group_configs(name).await.map_err(|error| refused(&error))?;
     let rows = values.iter().filter(|key| wanted(key.name)).map(|key| {
         let [shown, default] = [&key.value, &key.default].map(|value| value.as_deref().unwrap_or_default());
