@@ -120,8 +120,8 @@ impl Record {
         self.deliver_at_ms(i64::try_from(nanos.div_ceil(1_000_000)).unwrap_or(i64::MAX))
     }
 
-    /// Like [`deliver_at`](Self::deliver_at), in milliseconds since the Unix epoch. A time before September 2001
-    /// is refused, because it is likely to be a duration or in seconds.
+    /// Like [`deliver_at`](Self::deliver_at), in milliseconds since the Unix epoch. A time before September
+    /// 2001 is refused, because it is likely to be a duration or in seconds.
     pub fn deliver_at_ms(mut self, time_ms: i64) -> Self {
         self.headers.retain(|header| header.key != DELIVER_AT);
         self.header(DELIVER_AT, time_ms.to_string())

@@ -92,7 +92,8 @@ impl Inner {
         }
     }
 
-    /// Age at which records expire. A delayed record gets the whole of `retention.ms` after its delivery time.
+    /// Age at which records expire. A delayed record gets the whole of `retention.ms` after its delivery
+    /// time.
     fn retention_ms(&self) -> Option<i64> {
         self.config.retention_ms.map(|retention_ms| retention_ms.saturating_add(self.config.delay_max_ms))
     }

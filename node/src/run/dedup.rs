@@ -1,6 +1,6 @@
 //! Idempotency keys of all partitions: reading them after a restart ([`PartitionLog::catch_up_dedup`]) and saving
-//! them for the next one. Every replica does both, so that the next leader has them too. The delivery times of
-//! delayed records are saved with them.
+//! them for the next one. Every replica does both, so that the next leader has them too. The delivery times
+//! of delayed records are saved with them.
 //!
 //! Invariants: one piece of one partition is read at a time, so that other work does not wait for long; a
 //! partition whose log cannot be read is skipped, and its damage is reported in the usual way.

@@ -2,8 +2,8 @@
 //!
 //! A backup is a [`Directory`] with a manifest and one file of record batches for each partition ([`mod@format`]).
 //! It is consistent because [`create()`] reads in this order: committed offsets, the progress of share
-//! groups, leaders, their high watermarks, and the records below them. [`restore()`] appends the records to new
-//! topics at the offsets that they had.
+//! groups, leaders, their high watermarks, and the records below them. [`restore()`] appends the records to
+//! new topics at the offsets that they had.
 
 mod access;
 mod compare;

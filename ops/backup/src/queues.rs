@@ -35,8 +35,9 @@ pub struct ProgressBackup {
 /// For each kind of state, a call that the user may not make.
 pub(crate) type Denied = BTreeMap<StateKind, Error>;
 
-/// Reads all groups that the backup may need. Call it after the topics are listed, so that a new partition has
-/// its progress, and before their ends are read, so that the backup has the letters of finished dead records.
+/// Reads all groups that the backup may need. Call it after the topics are listed, so that a new partition
+/// has its progress, and before their ends are read, so that the backup has the letters of finished dead
+/// records.
 pub(crate) async fn read(admin: &Admin, options: &Options) -> Result<(Vec<QueueBackup>, Denied), Failure> {
     let mut listed = match admin.list_queues().await {
         Err(error) if error.reason() == Some(Reason::Unsupported) => return Ok(Default::default()),

@@ -28,8 +28,8 @@ pub enum Exit {
     Removed = 7,
     /// `strandline cluster doctor` has found something that needs attention soon, a backup lacks partitions that could
     /// not be read, a node cannot be stopped without harm, a checked schema is not compatible, an import or a
-    /// restore has left out schemas, something is in the way of a move, the copy of a partition has stopped, an imported
-    /// configuration has open points, or dead letters were not sent again.
+    /// restore has left out schemas, something is in the way of a move, the copy of a partition has stopped,
+    /// an imported configuration has open points, or dead letters were not sent again.
     Warning = 8,
     /// `strandline cluster doctor` has found something that needs attention now.
     Critical = 9,

@@ -15,9 +15,9 @@ use std::io;
 use std::sync::Arc;
 use strandline_metadata::{Delta, Image};
 
-/// Most entries whose changes of transactions, offsets and progress wait for their write. A write wakes all of sled's
-/// threads and costs more than many commits, and most of their changes are replaced by the next ones. After a crash the
-/// log has these entries.
+/// Most entries whose changes of transactions, offsets and progress wait for their write. A write wakes all
+/// of sled's threads and costs more than many commits, and most of their changes are replaced by the next
+/// ones. After a crash the log has these entries.
 pub const DEFERRED_ENTRIES: u64 = 4096;
 
 /// Position up to which entries were applied, and the membership at that point.

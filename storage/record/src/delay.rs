@@ -1,7 +1,8 @@
 //! The header `deliver-at`: the time before which share groups do not deliver a record.
 //!
 //! It has one form, the 13 decimal digits of the milliseconds since 1970 (the years 2001 to 2286). Seconds, a
-//! duration or a date such as 202601311200 would otherwise be a time long past, and the job would run at once.
+//! duration or a date such as 202601311200 would otherwise be a time long past, and the job would run at
+//! once.
 
 use crate::{DecodedBatch, INVALID_RECORDS_MAX, InvalidRecord, Record, ScannedRecord, TimestampType};
 use std::fmt;
@@ -94,7 +95,8 @@ fn parse(value: &[u8]) -> Result<i64, DeliverAtError> {
         _ => "has characters other than digits",
     };
     Err(DeliverAtError(format!(
-        "has {DELIVER_AT} '{}{}', which {cause}; write the milliseconds since 1970 as text of {DIGITS} digits",
+        "has {DELIVER_AT} '{}{}', which {cause}; write the milliseconds since 1970 as text of \
+         {DIGITS} digits",
         value[..value.len().min(SHOWN_BYTES)].escape_ascii(),
         if value.len() > SHOWN_BYTES { "..." } else { "" },
     )))

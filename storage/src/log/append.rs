@@ -35,7 +35,8 @@ pub struct CheckedBatches {
     /// Records with a wrong schema id. Their batch is never appended, but if it is a retry, it gets the answer of
     /// its first copy: the rules may have changed since that was accepted.
     refused: Vec<InvalidRecord>,
-    /// Set if the topic has delays. A retry passes this check too: the first leader may have had another time.
+    /// Set if the topic has delays. A retry passes this check too: the first leader may have had another
+    /// time.
     delays: Option<DelayCheck>,
 }
 

@@ -488,7 +488,7 @@ pub struct LinkReply {
     #[prost(bytes = "bytes", tag = "1")]
     pub answer: ::prost::bytes::Bytes,
 }
-/// To the leader of a partition of a dead-letter topic: a batch to append with acks=all. Failures are a status.
+/// To the leader of a dead-letter topic's partition: a batch to append with acks=all. Failures are a status.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteLettersRequest {
     #[prost(bytes = "bytes", tag = "1")]

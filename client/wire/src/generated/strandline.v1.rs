@@ -3742,7 +3742,7 @@ pub struct ReceiveRequest {
 pub struct ReceiveResponse {
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
-    /// those with an error, or with records that are acquired or available
+    /// those with an error, or with acquired or available records
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<ReceivedPartition>,
     #[prost(uint32, tag = "3")]
@@ -4083,9 +4083,9 @@ crate::rpc::stubs::message!(ImportQueueRequest);
 crate::rpc::stubs::service! {
     Queues, queues_client::QueuesClient, queues_server::QueuesServer,
     "strandline.v1.Queues"; #[doc =
-    "One request and one response. The client keeps its half of the stream open for as long as it wants to wait, and"]
+    "One request and one response. The client keeps its half of the stream open while it waits, and"]
     #[doc =
-    "closes it to get the response at once. Cancelling the call instead could lose a response with locked records."]
+    "closes it to get the response at once. Cancelling could lose a response with locked records."]
     streaming receive(ReceiveRequest) -> ReceiveResponse, ReceiveStream,
     "/strandline.v1.Queues/Receive"; #[doc =
     "Responds when the cluster has stored the outcomes."] unary

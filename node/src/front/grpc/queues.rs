@@ -83,10 +83,11 @@ impl Queues for QueuesFront {
         let request = timeout(STREAM_TIMEOUT, requests.message()).await.unwrap_or(Ok(None))?;
         let request = request.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
         let waits = request.max_wait_ms > 0;
+        let recipient = Recipient::new(connection.unwrap_or_default());
         let acquired = tokio::select! {
             biased;
             _ = requests.message(), if waits => Ok(Default::default()),
-            acquired = self.acquire(&caller, request, Recipient::new(connection.unwrap_or_default())) => acquired,
+            acquired = self.acquire(&caller, request, recipient) => acquired,
         };
         let (response, memory) = acquired.unwrap_or_else(|error| (self.reply(Err(error)), None));
         // Ending before the client would reset the stream, and HTTP/2 closes a connection with many resets.

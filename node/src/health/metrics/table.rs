@@ -120,8 +120,8 @@ table! {
 
     // Queues.
     QUEUE_RECORDS = gauge("strandline_queue_records", &["group", "topic", "state"],
-        "Unfinished records of a share group in the partitions led by this node, by state: available, locked, \
-        backoff, delayed, or dead (the dead letter is not written yet)");
+        "Unfinished records of a share group in the partitions led by this node, by state: available, \
+        locked, backoff, delayed, or dead (the dead letter is not written yet)");
     QUEUE_OLDEST = gauge("strandline_queue_oldest_seconds", &["group", "topic"],
         "Age of the first unfinished record, from its timestamp or its delivery time; the maximum of the \
         partitions led by this node");
@@ -256,5 +256,6 @@ table! {
 
     // The metrics themselves.
     OMITTED = gauge("strandline_metrics_omitted", &["kind"],
-        "Topics, partitions, groups and partitions of queues without their own series, because there are more than http.metrics.max.partitions");
+        "Topics, partitions, groups and partitions of queues without their own series, because there are \
+        more than http.metrics.max.partitions");
 }

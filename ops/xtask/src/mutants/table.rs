@@ -74,8 +74,8 @@ impl Table {
         let changed = caught - patches.iter().filter(|patch| self.has_caught(patch)).count();
         let (all, survived) = (patches.len(), self.0.len() - caught);
         let mut text = format!(
-            "# Mutants\n\n**{caught} of {all} caught**, {changed} of them with an earlier form of their diff. \
-             {survived} survived, and {} have no recorded run.\n\n{HEAD}",
+            "# Mutants\n\n**{caught} of {all} caught**, {changed} of them with an earlier form of their \
+             diff. {survived} survived, and {} have no recorded run.\n\n{HEAD}",
             all - self.0.len()
         );
         for (name, row) in &self.0 {

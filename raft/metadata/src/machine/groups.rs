@@ -20,7 +20,8 @@ pub const MAX_GROUP_ID_BYTES: usize = 1024;
 /// Most groups of all types together that have or had members.
 pub const MAX_GROUPS: usize = 100_000;
 
-/// Most memory that groups of all types may use on every node (`Image::group_bytes`), from metadata version 4 on.
+/// Most memory that groups of all types may use on every node (`Image::group_bytes`), from metadata version 4
+/// on.
 pub const MAX_GROUP_BYTES: u64 = 256 << 20;
 /// Further memory for assignments: existing groups must still complete their rebalances when new ones are refused.
 pub const ASSIGNMENT_RESERVE_BYTES: u64 = 128 << 20;

@@ -144,7 +144,8 @@ async fn queues(app: &App, topic: &str) -> (Vec<TopicReader>, bool) {
     (readers.collect(), is_complete)
 }
 
-/// The consumer groups that read a topic, and whether all groups have answered. `log` has its starts and ends.
+/// The consumer groups that read a topic, and whether all groups have answered. `log` has its starts and
+/// ends.
 async fn readers(
     app: &App,
     topic: &str,

@@ -126,8 +126,8 @@ pub(super) fn remove_if_unused(image: &mut Image, id: &Arc<str>, delta: &mut Del
 ///
 /// Only a group that begins at the earliest record loses progress. Any other would skip the records that
 /// wait above `next`, which the metadata does not know. The partitions of a topic expire together, so that a
-/// quiet one does not repeat its finished records while workers are busy in another. Progress in a dead-letter
-/// topic stays too: it tells which letters have been sent again.
+/// quiet one does not repeat its finished records while workers are busy in another. Progress in a
+/// dead-letter topic stays too: it tells which letters have been sent again.
 pub(super) fn expire(image: &mut Image, until: u64, delta: &mut Delta) {
     let before = image.clone();
     for (id, group) in before.share_groups.iter().filter(|(_, group)| group.version <= until) {
