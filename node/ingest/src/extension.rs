@@ -1,6 +1,7 @@
 //! The pipeline as an extension of a gateway.
 
 use crate::config::IngestConfig;
+use crate::local_topics::LocalTopics;
 use crate::pipeline::Ingest;
 use crate::{http, metrics};
 use axum::Router;
@@ -25,8 +26,8 @@ impl IngestExtension {
     ///
     /// # Errors
     /// The first invalid key of the configuration, and why it is invalid.
-    pub fn new(config: IngestConfig, client: Client) -> Result<Self, String> {
-        let ingest = config.store.clone().map(|location| Ingest::new(config, location, client));
+    pub fn new(config: IngestConfig, client: Client, local: LocalTopics) -> Result<Self, String> {
+        let ingest = config.store.clone().map(|location| Ingest::new(config, location, client, local));
         ingest.transpose().map(IngestExtension)
     }
 }
@@ -105,7 +106,8 @@ mod tests {
     async fn every_route_has_a_policy_and_is_in_the_documentation_of_the_gateway() {
         let refuse = Arc::new(|_| async { Err(ErrorKind::ConnectionRefused.into()) }.boxed());
         let client = Client::builder().bootstrap("node:7070").connector(refuse).build().unwrap();
-        let extension = IngestExtension::new(IngestConfig::default(), client.clone()).unwrap();
+        let extension =
+            IngestExtension::new(IngestConfig::default(), client.clone(), LocalTopics::default()).unwrap();
         let host = Host { extensions: vec![Arc::new(extension)], ..Host::default() };
         let router =
             strandline_gateway::http::routes(App::new(GatewayConfig::default(), client, host).unwrap());

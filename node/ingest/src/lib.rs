@@ -23,6 +23,7 @@ mod expansion;
 mod extension;
 mod http;
 mod link_cuts;
+mod local_topics;
 mod metrics;
 pub mod normalise;
 mod pipeline;
@@ -42,6 +43,7 @@ pub mod webhooks;
 
 pub use config::{IngestConfig, StoreLocation};
 pub use extension::IngestExtension;
+pub use local_topics::LocalTopics;
 pub use metrics::METRICS;
 pub use schemas::SchemaRule;
 pub use strandline_gateway::input::otlp;

@@ -13,6 +13,7 @@
 use super::archive::{Archive, rebuild};
 use super::cluster_rules::Follower;
 use super::config::{IngestConfig, StoreLocation};
+use super::local_topics::LocalTopics;
 use super::normalise::RulesVersion;
 use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
 use super::progress::Progress;
@@ -81,6 +82,7 @@ pub(super) struct Ingest {
     /// Whether the store could not drop all events that a link has cut.
     pub(super) counts_cut_events: AtomicBool,
     location: StoreLocation,
+    local_topics: LocalTopics,
     stage: Mutex<Stage>,
     producer: Mutex<Option<Producer>>,
 }
@@ -109,6 +111,7 @@ impl Ingest {
         config: IngestConfig,
         location: StoreLocation,
         client: Client,
+        local_topics: LocalTopics,
     ) -> Result<Arc<Ingest>, String> {
         config.compile()?;
         Ok(Arc::new(Ingest {
@@ -127,6 +130,7 @@ impl Ingest {
             is_rewound: AtomicBool::new(false),
             counts_cut_events: AtomicBool::new(false),
             location,
+            local_topics,
             streams: Arc::default(),
             stage: Mutex::new(Stage::Starting),
             producer: Mutex::new(None),
@@ -177,7 +181,7 @@ impl Ingest {
     pub(super) async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
             biased;
-            never = self.cluster_rules.run() => never,
+            never = self.cluster_rules.run(&self.local_topics) => never,
             () = self.process(stop) => {}
         }
     }
@@ -236,7 +240,11 @@ impl Ingest {
                 }
                 Err(_) => *self.stage.lock() = Stage::Idle,
             }
-            self.topics.wait_for_creation(RETRY_INTERVAL).await;
+            tokio::select! {
+                biased;
+                () = self.topics.wait_for_creation() => {}
+                () = self.local_topics.pause(&TOPICS, RETRY_INTERVAL) => {}
+            }
         };
         if let Err(error) = self.topics.enforce_config(topics.version).await {
             tracing::warn!(%error, "could not check the retention of the ingest topics");

@@ -143,9 +143,9 @@ impl TopicManager {
         Ok(are_copies)
     }
 
-    /// Waits until topics were created here, but no longer than `limit`.
-    pub(super) async fn wait_for_creation(&self, limit: Duration) {
-        let _ = tokio::time::timeout(limit, self.created.notified()).await;
+    /// Waits until topics were created here.
+    pub(super) async fn wait_for_creation(&self) {
+        self.created.notified().await;
     }
 
     /// Looks up the topics; `None` if one of them is missing.

@@ -84,13 +84,15 @@ pub fn client_with(config: &GatewayConfig, client: ClientBuilder) -> Result<Clie
 }
 
 /// The extensions of every gateway of this program: the ingest pipeline, and the demonstration that the dashboard starts.
+/// `lacks_topic` tells whether a node runs in this process and knows no topic of that name.
 pub fn extensions(
     config: &GatewayConfig,
     ingest: IngestConfig,
     client: &Client,
+    lacks_topic: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
     let demonstration = Demonstration::new(&config.name, ingest.development);
-    let mut extensions = pipeline::extensions(ingest, client)?;
+    let mut extensions = pipeline::extensions(ingest, client, lacks_topic)?;
     extensions.push(Arc::new(demonstration));
     Ok(extensions)
 }

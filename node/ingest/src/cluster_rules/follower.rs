@@ -13,6 +13,7 @@ use super::topic::{LOOK_INTERVAL, Proposal, RULES, RulesError, RulesTopic, parti
 use super::{ClusterRules, InForce, stamp};
 use crate::config::IngestConfig;
 use crate::link_cuts::REMEDY;
+use crate::local_topics::LocalTopics;
 use crate::removal::{Removal, Removals};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -119,7 +120,7 @@ impl Follower {
     }
 
     /// Follows the topic. Never returns.
-    pub(crate) async fn run(&self) -> ! {
+    pub(crate) async fn run(&self, local_topics: &LocalTopics) -> ! {
         // The newest revision, if it had no start at the last sync.
         let mut open = None;
         loop {
@@ -140,6 +141,10 @@ impl Follower {
                 Some(next) => {
                     let (partition, from) = (partition(), OffsetSpec::Offset(next));
                     matches!(timeout(2 * POLL, self.client.read(&partition, from, options)).await, Ok(Ok(_)))
+                }
+                None if synced.is_ok() => {
+                    local_topics.pause(&[RULES], LOOK_INTERVAL).await;
+                    true
                 }
                 None => false,
             };

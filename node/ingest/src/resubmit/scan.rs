@@ -85,6 +85,7 @@ impl Scan {
                 IngestConfig::default(),
                 StoreLocation::Sqlite(Default::default()),
                 client.clone(),
+                Default::default(),
             );
             let ingest = ingest.map_err(ScanError::Unavailable)?;
             // Without the right to the rules, a pipeline goes on with the defaults and without schemas.

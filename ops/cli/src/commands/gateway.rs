@@ -65,7 +65,7 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
         let host = Host {
             sources: vec![Arc::new(ProcessMetrics)],
             adopt: Some(otlp::adopt),
-            extensions: extensions(&gateway, ingest, &client)?,
+            extensions: extensions(&gateway, ingest, &client, |_| false)?,
             node: None,
         };
         tracing::info!(%address, bootstrap = %global.bootstrap, "serving HTTP");

@@ -112,6 +112,10 @@ async fn with_gateway(
     let (node_metrics, limit) = (StartedNode::default(), config.http_metrics_max_partitions);
     let observe = node_metrics.start(limit);
     let own_node = OwnNode(node.clone());
+    let lacks_topic = {
+        let node = node.clone();
+        move |name: &str| node.get().is_some_and(|node| node.image().topic_by_name(name).is_none())
+    };
     let on_start = move |started: Inspect| {
         let _ = node.set(started.clone());
         observe(started);
@@ -119,7 +123,7 @@ async fn with_gateway(
     let host = Host {
         sources: vec![Arc::new(ProcessMetrics), Arc::new(node_metrics)],
         adopt: Some(otlp::adopt),
-        extensions: extensions(&gateway, ingest, &client)?,
+        extensions: extensions(&gateway, ingest, &client, lacks_topic)?,
         node: Some(Arc::new(own_node)),
     };
     let (served, last_answer) = tokio::sync::oneshot::channel();

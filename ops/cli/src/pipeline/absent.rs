@@ -34,7 +34,11 @@ pub fn ingest_config(config: &NodeConfig, _: &Path) -> Result<IngestConfig, Fail
     }
 }
 
-pub fn extensions(_: IngestConfig, _: &Client) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
+pub fn extensions(
+    _: IngestConfig,
+    _: &Client,
+    _: impl Fn(&str) -> bool,
+) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
     Ok(Vec::new())
 }
 

@@ -19,7 +19,7 @@ use strandline_client::{Client, TopicDescription};
 use strandline_gateway::extension::GatewayExtension;
 use strandline_ingest::cluster_rules::{RulesError, RulesTopic};
 use strandline_ingest::normalise::RulesVersion;
-use strandline_ingest::{IngestExtension, StoreLocation};
+use strandline_ingest::{IngestExtension, LocalTopics, StoreLocation};
 use strandline_node::config::NodeConfig;
 
 /// Timeout for reading the rules of the ingest pipeline.
@@ -54,9 +54,14 @@ pub fn ingest_config(config: &NodeConfig, directory: &Path) -> Result<IngestConf
     Ok(ingest)
 }
 
-/// Returns the extensions that mount the pipeline in a gateway.
-pub fn extensions(config: IngestConfig, client: &Client) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
-    Ok(vec![Arc::new(IngestExtension::new(config, client.clone()).map_err(Failure::usage)?)])
+/// Returns the extensions that mount the pipeline in a gateway. See [`LocalTopics::new`] for `lacks_topic`.
+pub fn extensions(
+    config: IngestConfig,
+    client: &Client,
+    lacks_topic: impl Fn(&str) -> bool + Send + Sync + 'static,
+) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
+    let extension = IngestExtension::new(config, client.clone(), LocalTopics::new(lacks_topic));
+    Ok(vec![Arc::new(extension.map_err(Failure::usage)?)])
 }
 
 /// The rules by which the columns and amounts of a table are read. If the cluster's rules cannot be read, they are the
