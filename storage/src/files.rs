@@ -17,6 +17,8 @@ struct OpenFile {
     file: Arc<dyn DiskFile>,
     /// Time of its last use.
     used: u64,
+    /// Its key in `by_use`. This catches up with `used` only when a file must be closed, which is rare.
+    listed: u64,
     /// Position of the first bytes that [`FileCache::take_written`] has not returned yet.
     written_from: Option<u64>,
 }
@@ -48,26 +50,31 @@ pub struct FileCache {
 impl OpenFiles {
     fn touch(&mut self, key: &FileKey, writes: Option<u64>) -> Option<Arc<dyn DiskFile>> {
         self.clock += 1;
-        let clock = self.clock;
         let open = self.files.get_mut(key)?;
-        let key = self.by_use.remove(&open.used).expect("every open file has its place");
-        open.used = clock;
+        open.used = self.clock;
         open.written_from = open.written_from.or(writes);
-        self.by_use.insert(clock, key);
         Some(open.file.clone())
     }
 
     fn remove(&mut self, key: &FileKey) -> Option<Arc<dyn DiskFile>> {
         self.closed.remove(key);
         let open = self.files.remove(key)?;
-        self.by_use.remove(&open.used);
+        self.by_use.remove(&open.listed);
         Some(open.file)
     }
 
     /// Closes the file that was not used for longest. The caller drops it after releasing the lock, since closing a file may
     /// write.
     fn close_oldest(&mut self) -> Option<OpenFile> {
-        let (_, oldest) = self.by_use.pop_first()?;
+        let oldest = loop {
+            let (_, key) = self.by_use.pop_first()?;
+            let open = self.files.get_mut(&key).expect("only open files are listed");
+            if open.listed == open.used {
+                break key;
+            }
+            open.listed = open.used;
+            self.by_use.insert(open.listed, key);
+        };
         let open = self.files.remove(&oldest)?;
         if let Some(from) = open.written_from {
             self.closed.entry(oldest).or_insert(from);
@@ -145,7 +152,8 @@ impl FileCache {
         }
         open.clock += 1;
         let clock = open.clock;
-        open.files.insert(key, OpenFile { file: file.clone(), used: clock, written_from: writes });
+        open.files
+            .insert(key, OpenFile { file: file.clone(), used: clock, listed: clock, written_from: writes });
         open.by_use.insert(clock, key);
         let mut closed = Vec::new();
         while open.files.len() > self.max {
@@ -192,5 +200,29 @@ pub fn check_kept(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
              and mount it with errors=remount-ro",
             range.start, range.end
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::log::testing::partition;
+
+    #[test]
+    fn the_least_recently_used_files_are_closed() {
+        let (disk, cache) = (SimDisk::new(1), FileCache::new(8));
+        let key = |number: u64| (partition(0), number);
+        let get = |number: u64| {
+            let path = || PathBuf::from(format!("/{number}"));
+            cache.get(&disk, key(number), path, OpenMode::ReadWriteCreate).unwrap();
+        };
+        let open = || (0..20).filter(|number| cache.opened(&key(*number)).is_some()).collect::<Vec<_>>();
+        (0..8).chain([2, 1, 0]).for_each(get);
+        cache.forget(&key(1));
+        (8..11).for_each(get);
+        assert_eq!(open(), [0, 2, 5, 6, 7, 8, 9, 10]);
+        cache.close_half();
+        assert_eq!(open(), [0, 8, 9, 10]);
     }
 }
