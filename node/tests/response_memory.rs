@@ -117,6 +117,28 @@ fn many_readers_stay_within_the_budget_and_get_every_batch() {
     });
 }
 
+/// Regression test: a node wrote the responses of 800 readers in a row, sent no heartbeat, and was fenced.
+/// Writing takes no simulated time, so this checks that readers wait for their turn although each connection
+/// takes its whole response at once.
+#[test]
+fn the_budget_bounds_the_large_responses_that_are_written_in_a_row() {
+    let node = node_with(2 * MIB, |node| node.config.tail_cache_bytes = 16 << 20);
+    block_on(async {
+        for (topic, bytes, takes_turns) in [("small", 100_000, false), ("large", 200_000, true)] {
+            fill(&node, topic, 1, bytes).await;
+            let mut wires = join_all((0..40).map(|_| Wire::introduced(&node))).await;
+            for wire in &mut wires {
+                wire.send(11, &fetch_all(topic, 0)).await;
+            }
+            for wire in &mut wires {
+                assert_eq!(offsets(&wire.receive::<FetchRequest>(11).await.1), [0]);
+            }
+            let waits = figure(&node, "memory_waits_total").await;
+            assert_eq!(waits > 0, takes_turns, "{topic}: {waits} waits");
+        }
+    });
+}
+
 #[test]
 fn responses_get_fewer_batches_while_others_hold_memory_and_do_not_wait_for_min_bytes() {
     let node = node_with(12 * MIB, |_| {});
