@@ -113,6 +113,8 @@ pub struct NodeClock {
     no_majority: bool,
     /// Monotonic time before which nothing ages, because the cluster's time jumped.
     settled_ms: u64,
+    /// Whether the only reason for that pause is a start long after the newest append.
+    was_long_away: bool,
     /// Start of the present problem, and whether it has been reported.
     problem: Option<(u64, bool)>,
 }
@@ -136,7 +138,7 @@ impl NodeClock {
         if let Some(expected_ms) = before.map(|agreed| agreed.now(now_ms))
             && differ(time_ms, expected_ms)
         {
-            self.settled_ms = now_ms + SETTLE_MS;
+            (self.settled_ms, self.was_long_away) = (now_ms + SETTLE_MS, false);
             return Some(ClockNotice::Jumped { by_ms: time_ms.saturating_sub(expected_ms) });
         }
         if let (None, Some(past_ms)) = (before, self.past_ms) {
@@ -147,7 +149,7 @@ impl NodeClock {
                 return Some(ClockNotice::Jumped { by_ms: since_ms });
             }
             if since_ms > LONG_AWAY_MS {
-                self.settled_ms = now_ms + START_SETTLE_MS;
+                (self.settled_ms, self.was_long_away) = (now_ms + START_SETTLE_MS, true);
             }
         }
         let off =
@@ -189,6 +191,20 @@ impl NodeClock {
     /// The time with which appends are dated; `None` while the clocks of the whole cluster may be wrong.
     pub fn known_ms(&self, wall_ms: i64, now_ms: u64) -> Option<i64> {
         (self.agreed.is_some() && now_ms >= self.settled_ms).then(|| self.time_ms(wall_ms, now_ms))
+    }
+
+    /// The time by which queues deliver: like [`NodeClock::known_ms`], but without the pause after a start if
+    /// it is soon after `proven_ms`, an earlier result of [`NodeClock::proven_ms`] on any node.
+    pub fn delivery_ms(&self, proven_ms: i64, wall_ms: i64, now_ms: u64) -> Option<i64> {
+        let time_ms = self.time_ms(wall_ms, now_ms);
+        let fits = (-TOLERANCE_MS..=LONG_AWAY_MS).contains(&time_ms.saturating_sub(proven_ms));
+        self.known_ms(wall_ms, now_ms).or((self.was_long_away && fits).then_some(time_ms))
+    }
+
+    /// The known time, once the clocks have had time to be set. A node without records believes any time at
+    /// its start, which must not convince others.
+    pub fn proven_ms(&self, wall_ms: i64, now_ms: u64) -> Option<i64> {
+        self.known_ms(wall_ms, now_ms).filter(|_| now_ms >= START_SETTLE_MS)
     }
 
     /// The time by which records may be deleted for their age; `None` while this node's clock may be wrong.
@@ -301,6 +317,23 @@ mod tests {
         );
         assert_eq!(clock.known_ms(NOW + 3000, 3000), None);
         assert_eq!(clock.trusted_ms(NOW + 3000, 3000), None);
+    }
+
+    #[test]
+    fn a_recent_proven_time_ends_the_pause_after_a_start_only_for_deliveries() {
+        let mut clock = NodeClock::after(Some(0));
+        assert_eq!(clock.delivery_ms(NOW, NOW, 0), None, "nobody was asked yet");
+        clock.update(Some(NOW), NOW, 0);
+        let proven = [NOW - DAY, NOW - 600_000, NOW + DAY];
+        assert_eq!(proven.map(|proven_ms| clock.delivery_ms(proven_ms, NOW, 0)), [None, Some(NOW), None]);
+        assert_eq!([clock.known_ms(NOW, 0), clock.trusted_ms(NOW, 0), clock.proven_ms(NOW, 0)], [None; 3]);
+        clock.update(Some(NOW + 600_000), NOW + 600_000, 0);
+        assert_eq!(clock.delivery_ms(NOW, NOW + 600_000, 0), None, "the clocks have jumped");
+
+        let mut empty = NodeClock::after(None);
+        empty.update(Some(NOW), NOW, 0);
+        assert_eq!(empty.proven_ms(NOW, 0), None);
+        assert_eq!(empty.proven_ms(NOW + 60_000, 60_000), Some(NOW + 60_000));
     }
 
     #[test]

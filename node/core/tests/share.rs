@@ -195,6 +195,21 @@ fn new_records_at_the_offsets_of_lost_ones_are_delivered() {
     assert_eq!(offsets(&leader.fetch(9)), [1, 2]);
 }
 
+#[test]
+fn scattered_finished_records_share_a_range_unless_one_between_them_is_open() {
+    let facts = |n: i64| RecordFacts { deliver_at_ms: Some(n % 2 * 500), ..RecordFacts::default() };
+    let mut leader = Leader::new(RULES, (0..9).map(facts).collect());
+    let held = leader.fetch(9);
+    assert_eq!(offsets(&held), [0, 2, 4, 6, 8]);
+    leader.core.request_save();
+    leader.save();
+    for n in [0, 1, 3, 4] {
+        leader.answer(held[n], Outcome::Accept).unwrap();
+    }
+    let ranges = leader.core.begin_save().unwrap().ranges;
+    assert_eq!(ranges, [(Offset(0)..Offset(3), None), (Offset(6)..Offset(9), None)]);
+}
+
 proptest! {
     #[test]
     fn every_record_ends_once_in_the_order_of_its_key_and_never_early(
@@ -218,7 +233,8 @@ proptest! {
                 },
                 2 | 3 if !held.is_empty() => {
                     let receipt = held[n.min(held.len() - 1)];
-                    let outcome = if kind == 2 { Outcome::Accept } else { [RELEASE, Outcome::Renew][n % 2].clone() };
+                    let other = [RELEASE, Outcome::Renew][n % 2].clone();
+                    let outcome = if kind == 2 { Outcome::Accept } else { other };
                     if leader.answer(receipt, outcome).is_ok() && kind == 2 {
                         accepted.insert(receipt.offset.0 as usize);
                     }

@@ -39,6 +39,16 @@ impl Clock {
         self.state.lock().known_ms(self.env.wall_clock_ms(), self.now_ms())
     }
 
+    /// See [`NodeClock::delivery_ms`].
+    pub fn delivery_ms(&self, proven_ms: i64) -> Option<i64> {
+        self.state.lock().delivery_ms(proven_ms, self.env.wall_clock_ms(), self.now_ms())
+    }
+
+    /// See [`NodeClock::proven_ms`].
+    pub fn proven_ms(&self) -> Option<i64> {
+        self.state.lock().proven_ms(self.env.wall_clock_ms(), self.now_ms())
+    }
+
     /// The wall clock, if retention may delete records by it. `None` while it does not agree with the
     /// cluster's time.
     pub fn trusted_ms(&self) -> Option<i64> {

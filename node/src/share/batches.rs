@@ -1,5 +1,8 @@
 //! The batches that queues have read lately. Many fetches take their records from one batch, which is then
 //! read and decompressed once.
+//!
+//! Delayed records leave a batch one by one, over a longer time than it stays here. So the cache also keeps
+//! an *extract* of such a batch: a copy of the records that are due next.
 
 use crate::context::Context;
 use crate::error::ServeError;
@@ -8,13 +11,21 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use strandline_metadata::share::Due;
 use strandline_record::{
     BatchBuilder, BatchHeader, BatchIter, Compression, DecodeLimits, LeaderEpoch, Offset, Record, RecordIter,
-    TopicPartition, decode_verified_batch,
+    TopicPartition, decode_verified_batch, deliver_at,
 };
 
 /// Size of a node's cache. One larger batch may exceed it.
 const CACHE_BYTES: usize = 16 << 20;
+/// The part of it that extracts may take, and the size of the largest one.
+const EXTRACTS_BYTES: usize = 10 << 20;
+const EXTRACT_BYTES_MAX: usize = 1 << 20;
+/// An extract has one in so many records of its batch, which is then read about as many times.
+const EXTRACT_RATIO: usize = 8;
+/// A batch whose times are closer together needs no extract.
+const EXTRACT_SPAN_MS: i64 = 250;
 /// Memory of an entry besides its records.
 const ENTRY_BYTES: usize = 512;
 /// Records between two entries of a batch's index.
@@ -33,6 +44,8 @@ pub(super) struct Batch {
     bytes: Bytes,
     /// Places from which to read the records, by offset. `None` until it is decoded; empty if that failed.
     index: Option<Vec<(Offset, RecordIter)>>,
+    /// The ascending offsets of an extract, which are so few that each delivery is thinned. Otherwise empty.
+    extracted: Vec<Offset>,
     memory: usize,
 }
 
@@ -95,18 +108,63 @@ impl Batch {
         builder.build()
     }
 
-    fn decoded(&self, max_decompressed_bytes: usize) -> Option<Batch> {
+    fn new(header: BatchHeader, is_hidden: bool, bytes: &[u8]) -> Batch {
+        // A copy, because the buffer may be much larger.
+        let (memory, bytes) = (ENTRY_BYTES + bytes.len(), Bytes::copy_from_slice(bytes));
+        Batch { header, is_hidden, bytes, index: None, extracted: Vec::new(), memory }
+    }
+
+    /// Returns the batch with its index, and passes each record to `visit`.
+    fn indexed(&self, max_decompressed_bytes: usize, visit: &mut dyn FnMut(Record)) -> Option<Batch> {
         let decoded =
             decode_verified_batch(self.bytes.clone(), DecodeLimits { max_decompressed_bytes }).ok()?;
-        let (mut rest, mut index) = (decoded.iter(), Vec::new());
-        for number in 0..self.header.count() as usize {
+        let (header, mut rest, mut index) = (decoded.header(), decoded.iter(), Vec::new());
+        for number in 0..header.count() as usize {
             let place = (number % INDEX_STEP == 0).then(|| rest.clone());
-            let offset = rest.next()?.ok()?.offset;
-            index.extend(place.map(|place| (offset, place)));
+            let record = rest.next()?.ok()?;
+            index.extend(place.map(|place| (record.offset, place)));
+            visit(record);
         }
-        let copied = if self.header.compression() == Compression::None { 0 } else { decoded.records_bytes() };
-        let memory = self.memory + copied + size_of_val(&*index);
+        index.shrink_to_fit();
+        let copied = if header.compression() == Compression::None { 0 } else { decoded.records_bytes() };
+        let memory = self.memory + copied + size_of_val(&*index) + size_of_val(&*self.extracted);
         Some(Batch { index: Some(index), memory, ..self.clone() })
+    }
+
+    /// Returns the batch with its index, and an extract of the records that are due next after `after`.
+    fn decoded(&self, max_decompressed_bytes: usize, after: Option<Due>) -> Option<(Batch, Option<Batch>)> {
+        let most =
+            (self.header.count() as usize / EXTRACT_RATIO).min(EXTRACT_BYTES_MAX / size_of::<Record>());
+        let (mut next, mut first_ms, mut last_ms) = (BTreeMap::<Due, Record>::new(), i64::MAX, i64::MIN);
+        let whole = self.indexed(max_decompressed_bytes, &mut |record| {
+            let Some(time_ms) = after.and_then(|_| deliver_at(&record).ok()?) else { return };
+            (first_ms, last_ms) = (first_ms.min(time_ms), last_ms.max(time_ms));
+            let due = Due { time_ms, offset: record.offset };
+            let is_next = next.len() < most || next.last_key_value().is_some_and(|(last, _)| due < *last);
+            if is_next && Some(due) > after {
+                next.insert(due, record);
+                if next.len() > most {
+                    next.pop_last();
+                }
+            }
+        })?;
+        let is_useful = !next.is_empty() && last_ms.saturating_sub(first_ms) >= EXTRACT_SPAN_MS;
+        Some((whole, if is_useful { self.extract(next.into_values().collect()) } else { None }))
+    }
+
+    fn extract(&self, mut records: Vec<Record>) -> Option<Batch> {
+        records.sort_unstable_by_key(|record| record.offset);
+        let mut builder = BatchBuilder::default();
+        builder.set_base_offset(self.header.base_offset());
+        for record in &records {
+            builder.append_record(record);
+            if builder.estimated_bytes() > EXTRACT_BYTES_MAX {
+                return None;
+            }
+        }
+        let extracted = records.iter().map(|record| record.offset).collect();
+        let extract = Batch { extracted, ..Batch::new(self.header, false, &builder.build()) };
+        extract.indexed(EXTRACT_BYTES_MAX, &mut drop)
     }
 }
 
@@ -119,7 +177,10 @@ pub(super) struct View {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct BatchCache(Mutex<Cached>);
+pub(super) struct BatchCache {
+    whole: Mutex<Cached>,
+    extracts: Mutex<Cached>,
+}
 
 #[derive(Debug, Default)]
 struct Cached {
@@ -131,9 +192,15 @@ struct Cached {
 
 impl BatchCache {
     pub fn get(&self, view: View, offset: Offset) -> Option<Arc<Batch>> {
-        let cached = self.0.lock();
-        let ((found, _), batch) = cached.batches.range((view, offset)..).next()?;
-        (*found == view && batch.header.base_offset() <= offset).then(|| batch.clone())
+        self.whole.lock().get(view, offset)
+    }
+
+    /// Returns the extract for the first of some ascending offsets, if it has all of them that its batch has.
+    pub fn extract(&self, view: View, offsets: &[Offset]) -> Option<Arc<Batch>> {
+        let extract = self.extracts.lock().get(view, *offsets.first()?)?;
+        let end = extract.header.next_offset();
+        let mut within = offsets.iter().take_while(|offset| **offset < end);
+        within.all(|offset| extract.extracted.binary_search(offset).is_ok()).then_some(extract)
     }
 
     /// Keeps the batches of a read, and returns the first.
@@ -145,59 +212,112 @@ impl BatchCache {
                 Some(it.producer) == producer
                     && (it.first_offset..it.marker_offset).contains(&header.base_offset())
             });
-            // A copy, because the buffer of the read may be much larger.
-            let (memory, bytes) = (ENTRY_BYTES + bytes.len(), Bytes::copy_from_slice(bytes));
             let is_hidden = header.is_control() || is_aborted;
-            let batch = self.insert(view, Batch { header, is_hidden, bytes, index: None, memory });
+            let batch = self.insert(view, Batch::new(header, is_hidden, bytes));
             first.get_or_insert(batch);
         }
         first
     }
 
-    /// Returns the batch with its records decoded.
+    /// Returns the batch with its records decoded. `due` is the reader's cursor, if the topic has delays.
     pub async fn decode(
         &self,
         context: &Context,
         view: View,
         batch: Arc<Batch>,
+        due: Option<Due>,
     ) -> Result<Arc<Batch>, ServeError> {
         if batch.index.is_some() || batch.is_hidden || batch.header.count() == 0 {
             return Ok(batch);
         }
         if batch.bytes.len() <= INLINE_BYTES
-            && let Some(decoded) = batch.decoded(INLINE_BYTES)
+            && let Some(decoded) = batch.decoded(INLINE_BYTES, due)
         {
-            return Ok(self.insert(view, decoded));
+            return Ok(self.insert_decoded(view, decoded));
         }
         let decoded = context.reads.run(move || {
             batch
-                .decoded(DECODED_BYTES_MAX)
-                .unwrap_or_else(|| Batch { index: Some(Vec::new()), ..(*batch).clone() })
+                .decoded(DECODED_BYTES_MAX, due)
+                .unwrap_or_else(|| (Batch { index: Some(Vec::new()), ..(*batch).clone() }, None))
         });
-        Ok(self.insert(view, decoded.await.ok_or(ServeError::ShuttingDown)?))
+        Ok(self.insert_decoded(view, decoded.await.ok_or(ServeError::ShuttingDown)?))
     }
 
     pub fn clear(&self) {
-        *self.0.lock() = Cached::default();
+        *self.whole.lock() = Cached::default();
+        *self.extracts.lock() = Cached::default();
+    }
+
+    fn insert_decoded(&self, view: View, (whole, extract): (Batch, Option<Batch>)) -> Arc<Batch> {
+        if let Some(extract) = extract {
+            self.extracts.lock().insert(view, extract, EXTRACTS_BYTES);
+        }
+        self.insert(view, whole)
     }
 
     fn insert(&self, view: View, batch: Batch) -> Arc<Batch> {
+        let room = CACHE_BYTES - self.extracts.lock().memory;
+        self.whole.lock().insert(view, batch, room)
+    }
+}
+
+impl Cached {
+    fn get(&self, view: View, offset: Offset) -> Option<Arc<Batch>> {
+        let ((found, _), batch) = self.batches.range((view, offset)..).next()?;
+        (*found == view && batch.header.base_offset() <= offset).then(|| batch.clone())
+    }
+
+    fn insert(&mut self, view: View, batch: Batch, room: usize) -> Arc<Batch> {
         let (key, batch) = ((view, batch.header.last_offset()), Arc::new(batch));
-        let cached = &mut *self.0.lock();
-        cached.memory += batch.memory;
-        match cached.batches.insert(key, batch.clone()) {
-            Some(replaced) => cached.memory -= replaced.memory,
-            None => cached.oldest_first.push_back(key),
+        self.memory += batch.memory;
+        match self.batches.insert(key, batch.clone()) {
+            Some(replaced) => self.memory -= replaced.memory,
+            None => self.oldest_first.push_back(key),
         }
-        while cached.memory > CACHE_BYTES.max(batch.memory)
-            && let Some(oldest) = cached.oldest_first.pop_front()
+        while self.memory > room.max(batch.memory)
+            && let Some(oldest) = self.oldest_first.pop_front()
         {
             if oldest == key {
-                cached.oldest_first.push_back(key);
-            } else if let Some(evicted) = cached.batches.remove(&oldest) {
-                cached.memory -= evicted.memory;
+                self.oldest_first.push_back(key);
+            } else if let Some(evicted) = self.batches.remove(&oldest) {
+                self.memory -= evicted.memory;
             }
         }
         batch
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline_record::{PartitionId, RecordHeader, TopicId};
+
+    #[test]
+    fn a_batch_of_shuffled_times_is_decoded_eight_times_and_its_extracts_deliver_the_same_bytes() {
+        let due = |n: i64| Due { time_ms: 1_800_000_000_000 + n * 37 % 400 * 100, offset: Offset(70 + n) };
+        let mut builder = BatchBuilder::new(Compression::Lz4);
+        builder.set_base_offset(Offset(70)).set_leader_epoch(LeaderEpoch(3));
+        for n in 0..400 {
+            let header = RecordHeader::new("deliver-at", Some(due(n).time_ms.to_string().into()));
+            builder.append(n, None, Some(n.to_string().as_bytes()), &[header]);
+        }
+        let bytes = builder.build();
+        let stored = Batch::new(BatchHeader::parse(&bytes).unwrap(), false, &bytes);
+        let whole = stored.decoded(INLINE_BYTES, None).unwrap().0;
+        let tp = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
+        let view = View { tp, epoch: LeaderEpoch(3), is_committed: false };
+        let (cache, mut decodes) = (BatchCache::default(), 0);
+        for due in (0..400).map(due).collect::<std::collections::BTreeSet<_>>() {
+            let batch = cache.extract(view, &[due.offset, Offset(470)]).unwrap_or_else(|| {
+                decodes += 1;
+                cache.insert_decoded(view, stored.decoded(INLINE_BYTES, Some(due)).unwrap())
+            });
+            assert_eq!(batch.bytes_for(&[due.offset]), whole.bytes_for(&[due.offset]));
+            let mut all = cache.extracts.lock().get(view, due.offset).unwrap().extracted.clone();
+            assert_eq!(cache.extract(view, &all).unwrap().bytes_for(&all), whole.bytes_for(&all));
+            all.insert(1, all[0].plus(1));
+            assert!(cache.extract(view, &all).is_none() || all[1] == all[2], "it lacks a record");
+        }
+        assert_eq!(decodes, EXTRACT_RATIO);
     }
 }

@@ -66,6 +66,8 @@ impl Shares {
                 errors.remove(&queue.partition.tp());
                 if request.member.is_none() {
                     queue.keep_alive();
+                } else {
+                    queue.save_time();
                 }
             }
             let mut results: Vec<_> = errors.into_iter().map(|(tp, error)| (tp, Err(error))).collect();

@@ -1,6 +1,6 @@
 //! The writing of dead letters (KIP-1191), to a leader on this node or on another one.
 //!
-//! The caller finishes a dead record only after [`write()`] has succeeded, and repeats a call that has failed.
+//! The caller finishes a dead record only after [`write()`] has succeeded, and repeats a failed call.
 //! So a letter may be written twice, but with the same id, by which its topic's `dedup.key` can drop it.
 
 use super::status::named;
@@ -11,7 +11,7 @@ use crate::partition::{Acks, Partition, ProduceCall, ProduceScope};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::configs::{DEAD_LETTERS_ENABLE, DEDUP_KEY, DELIVERY_DELAY_MAX_MS};
+use strandline_metadata::configs::{CLEANUP_POLICY, DEAD_LETTERS_ENABLE, DEDUP_KEY, DELIVERY_DELAY_MAX_MS};
 use strandline_metadata::share::{DEAD_LETTER_COPY, ShareSettings};
 use strandline_metadata::{Image, TopicSettings};
 use strandline_record::{BatchBuilder, Offset, PartitionId, RecordHeader, TopicPartition};
@@ -99,6 +99,9 @@ fn target(
         return unfit("does not exist", "create", DEAD_LETTERS_ENABLE, "true");
     };
     let settings = TopicSettings::with_defaults(&topic.configs, &context.topic_defaults(image), 1);
+    if settings.log.compaction.is_some() {
+        return unfit("could drop letters because it is compacted", "alter", CLEANUP_POLICY, "delete");
+    }
     if !settings.takes_dead_letters {
         return unfit("takes no dead letters", "alter", DEAD_LETTERS_ENABLE, "true");
     }

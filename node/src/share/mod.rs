@@ -35,8 +35,9 @@ use parking_lot::Mutex;
 use queue::{Queue, epoch_before};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
+use strandline_core::clock::TOLERANCE_MS;
 use strandline_core::share::{Now, QueueStatus};
 use strandline_metadata::share::{ShareCursor, ShareSave, ShareStart};
 use strandline_metadata::{Delta, Image};
@@ -65,14 +66,25 @@ struct Common {
     context: Arc<Context>,
     batches: batches::BatchCache,
     saves: saves::Saves,
+    /// The newest time in the metadata that a clock with a wrong start cannot have written.
+    proven_ms: AtomicI64,
 }
 
 impl Common {
     fn now(&self) -> Now {
         let clock = &self.context.clock;
-        let known_ms = clock.known_ms();
+        let known_ms = clock.delivery_ms(self.proven_ms.load(Ordering::Relaxed));
         let wall_ms = known_ms.unwrap_or_else(|| clock.wall_ms());
         Now { monotonic_ms: clock.now_ms(), wall_ms, is_confirmed: known_ms.is_some() }
+    }
+
+    /// Takes the proven time from the saves of all queues. The time of revision 1 is not proven.
+    fn find_proven_time(&self, image: &Image) {
+        let latest_ms = self.context.clock.wall_ms().saturating_add(TOLERANCE_MS);
+        let saved =
+            image.progress.iter().filter_map(|(_, _, it)| (it.revision > 1).then_some(it.saved_at_ms));
+        let newest_ms = saved.chain([image.formed_at_ms]).filter(|time_ms| *time_ms <= latest_ms).max();
+        self.proven_ms.fetch_max(newest_ms.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// The error that sends a client to the partition's next queue.
@@ -94,7 +106,12 @@ impl Shares {
         let context = broker.context().clone();
         Arc::new(Shares {
             broker,
-            common: Arc::new(Common { context, batches: Default::default(), saves: Default::default() }),
+            common: Arc::new(Common {
+                context,
+                batches: Default::default(),
+                saves: Default::default(),
+                proven_ms: AtomicI64::new(0),
+            }),
             queues: Mutex::default(),
             image_changed: Notify::new(),
             tickets: AtomicU64::new(0),
@@ -171,6 +188,7 @@ impl Shares {
             }
             image
         };
+        self.common.find_proven_time(&image);
         let led = image.progress.iter().filter(|(_, tp, _)| self.leads(&image, *tp));
         let own = led.filter(|(_, tp, _)| image.check_writable(tp.topic).is_ok());
         own.filter(|(group, tp, _)| self.open(group, *tp).is_err()).count() == 0
@@ -196,6 +214,10 @@ impl Shares {
                 "group {group} has no progress in {topic}/{number}; it was deleted"
             ))
         })?;
+        if queues.is_empty() {
+            // Before a save replaces it.
+            self.common.find_proven_time(&image);
+        }
         let queue = Queue::new(self.common.clone(), group.clone(), partition, epoch, &image, progress)?;
         if let Some(previous) = queues.insert(key, queue.clone()) {
             previous.end();
@@ -234,7 +256,7 @@ impl Shares {
             }
         }
         if !saves.is_empty() {
-            outcome = match saves::propose(context, saves).await {
+            outcome = match saves::propose(context, saves, context.clock.wall_ms()).await {
                 Ok(_) => context.metadata.linearize().await,
                 Err(error) => Err(ServeError::ClusterNotReady(error.to_string())),
             };

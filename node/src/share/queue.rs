@@ -3,7 +3,7 @@
 
 use super::Common;
 use super::letters::{self, Letter, LetterCopy};
-use super::reader::Reader;
+use super::reader::{Reader, Turn};
 use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use crate::partition::{FetchWaiter, Partition};
@@ -28,6 +28,8 @@ const LETTER_BYTES: usize = 1 << 20;
 /// Interval between empty saves while workers without membership ask. Half of the shortest retention of
 /// offsets.
 const KEEP_ALIVE_MS: u64 = 30_000;
+/// The same while members ask or records wait for a time. A node that starts checks its clock by these saves.
+const SAVE_TIME_MS: u64 = 300_000;
 /// Shortest interval between log lines about removed records.
 const REPORT_MS: u64 = 60_000;
 
@@ -39,7 +41,7 @@ pub(super) struct Queue {
     pub reset: u64,
     pub common: Arc<Common>,
     /// Held by the [`Reader`].
-    pub turn: tokio::sync::Mutex<()>,
+    pub turn: tokio::sync::Mutex<Turn>,
     /// The agreed revision, and whether the queue has ended.
     agreed: watch::Sender<(u64, bool)>,
     state: Mutex<State>,
@@ -214,6 +216,14 @@ impl Queue {
         }
     }
 
+    /// Saves unless the progress has a recent time.
+    pub fn save_time(&self) {
+        let saved_at_ms = self.state.lock().saved_at_ms.unwrap_or(0);
+        if self.common.context.now_ms() - saved_at_ms >= SAVE_TIME_MS {
+            self.change(|core, _| core.request_save());
+        }
+    }
+
     /// Returns the next save. The caller answers it with [`Queue::saved`] or [`Queue::end`].
     pub fn begin_save(&self) -> Option<ShareSave> {
         let mut changes = {
@@ -273,6 +283,10 @@ impl Queue {
             self.partition.wake_on_change(&self.events);
             let filled = async { Reader::new(self).await?.fill(1).await }.await;
             let mut sleep_ms = self.offer();
+            if self.inspect(SharePartition::has_timers) {
+                self.save_time();
+                sleep_ms = Some(sleep_ms.map_or(SAVE_TIME_MS, |ms| ms.min(SAVE_TIME_MS)));
+            }
             let (removed, now_ms) =
                 (self.inspect(|core| core.counters().removed), self.common.context.now_ms());
             if removed > reported && now_ms >= report_at_ms {

@@ -19,10 +19,18 @@ const TURN_BYTES: usize = 2 << 20;
 /// Time after which a delivery takes no further batch. Each of its records may need a read of its own.
 const PREPARE_TIME: std::time::Duration = std::time::Duration::from_millis(50);
 
+/// The state that one [`Reader`] leaves for the next.
+#[derive(Default)]
+pub(super) struct Turn {
+    /// Whether the last delivery left out some delayed records. No more are admitted while those are
+    /// available: deliveries take the lowest offsets, so later times would overtake them again and again.
+    has_leftovers: bool,
+}
+
 /// The right to read for a queue and to move its cursors. Fetches get it in the order of their arrival.
 pub(super) struct Reader<'a> {
     queue: &'a Queue,
-    _turn: tokio::sync::MutexGuard<'a, ()>,
+    turn: tokio::sync::MutexGuard<'a, Turn>,
     view: View,
     isolation: Isolation,
     visible: Range<Offset>,
@@ -45,7 +53,7 @@ pub(super) struct Prepared {
 impl<'a> Reader<'a> {
     /// Waits for the turn, and tells the queue its present settings and the visible offsets.
     pub async fn new(queue: &'a Queue) -> Result<Self, ServeError> {
-        let _turn = queue.turn.lock().await;
+        let turn = queue.turn.lock().await;
         let (rules, is_committed) = queue.rules()?;
         let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
         let visible = queue.partition.visible(queue.epoch, isolation).await?;
@@ -57,12 +65,14 @@ impl<'a> Reader<'a> {
         let view = View { tp: queue.partition.tp(), epoch: queue.epoch, is_committed };
         let has_delays = queue.partition.has_delays();
         let needs_content = rules.is_ordered || has_delays;
-        Ok(Reader { queue, _turn, view, isolation, visible, needs_content, has_delays, read_bytes: 0 })
+        Ok(Reader { queue, turn, view, isolation, visible, needs_content, has_delays, read_bytes: 0 })
     }
 
     /// Admits records until `wanted` are available or there are no more. Returns `false` if it stopped before
     /// that.
     pub async fn fill(&mut self, wanted: usize) -> Result<bool, ServeError> {
+        let has_enough = self.turn.has_leftovers && self.queue.inspect(|core| core.available() > 0);
+        let wanted = if has_enough { 0 } else { wanted };
         while self.read_bytes < TURN_BYTES {
             let (unread, lacking) = self.queue.inspect(|core| (core.unread(), core.lacking(wanted)));
             if let Some(offset) = unread {
@@ -114,7 +124,7 @@ impl<'a> Reader<'a> {
         let time_ms = self.record(offset).await?.and_then(|record| self.facts(&record).deliver_at_ms);
         loop {
             let is_admitted = self.queue.inspect(|core| {
-                let is_reached = time_ms.is_none_or(|time_ms| core.has_reached(Due { time_ms, offset }));
+                let is_reached = time_ms.is_none_or(|time_ms| core.due() >= Due { time_ms, offset });
                 core.has_admitted(offset).unwrap_or(is_reached)
             });
             if is_admitted || !self.advance(16).await? {
@@ -124,7 +134,7 @@ impl<'a> Reader<'a> {
     }
 
     async fn read_open(&mut self, offset: Offset) -> Result<(), ServeError> {
-        let batch = self.batch(offset, 1, self.needs_content).await?;
+        let batch = self.batch_for(&[offset], 1, self.needs_content).await?;
         let facts = batch.record(offset).map(|record| self.facts(&record));
         self.queue.change(|core, _| match facts {
             Some(facts) => core.read(offset, facts),
@@ -142,11 +152,10 @@ impl<'a> Reader<'a> {
         is_first: bool,
     ) -> Result<Prepared, ServeError> {
         let (mut prepared, began) = (Prepared::default(), tokio::time::Instant::now());
-        while let Some(&first) = offsets.first()
-            && (prepared.bytes == 0 || began.elapsed() < PREPARE_TIME)
-        {
+        let last = offsets.last().copied();
+        while !offsets.is_empty() && (prepared.bytes == 0 || began.elapsed() < PREPARE_TIME) {
             let mut batch =
-                self.batch(first, (offsets.len() * RECORD_BYTES).min(READ_BYTES.start), false).await?;
+                self.batch_for(offsets, (offsets.len() * RECORD_BYTES).min(READ_BYTES.start), false).await?;
             let within;
             (within, offsets) =
                 offsets.split_at(offsets.partition_point(|it| *it < batch.header.next_offset()));
@@ -169,6 +178,7 @@ impl<'a> Reader<'a> {
             prepared.batches.push(bytes);
             prepared.offsets.extend(present.into_iter().map(|offset| (offset, batch.header.leader_epoch())));
         }
+        self.turn.has_leftovers = self.has_delays && prepared.offsets.last().map(|it| it.0) != last;
         Ok(prepared)
     }
 
@@ -184,6 +194,19 @@ impl<'a> Reader<'a> {
     /// Whether this turn has read so much that it should end.
     pub fn is_spent(&self) -> bool {
         self.read_bytes >= TURN_BYTES
+    }
+
+    /// Like [`Reader::batch`] for the first of some ascending offsets. The result may lack all other records.
+    async fn batch_for(
+        &mut self,
+        offsets: &[Offset],
+        ahead: usize,
+        decoded: bool,
+    ) -> Result<Arc<Batch>, ServeError> {
+        match self.queue.common.batches.extract(self.view, offsets) {
+            Some(extract) => Ok(extract),
+            None => self.batch(offsets[0], ahead, decoded).await,
+        }
     }
 
     /// Returns the batch of a visible offset. If the cache lacks it, reads about `ahead` bytes.
@@ -205,7 +228,8 @@ impl<'a> Reader<'a> {
     }
 
     async fn decode(&self, batch: Arc<Batch>) -> Result<Arc<Batch>, ServeError> {
-        self.queue.common.batches.decode(&self.queue.common.context, self.view, batch).await
+        let due = self.has_delays.then(|| self.queue.inspect(|core| core.due()));
+        self.queue.common.batches.decode(&self.queue.common.context, self.view, batch, due).await
     }
 
     fn facts(&self, record: &Record) -> RecordFacts {

@@ -57,9 +57,13 @@ impl Saves {
 }
 
 /// Proposes saves, and returns for each whether the metadata has it.
-pub(super) async fn propose(context: &Context, saves: Vec<ShareSave>) -> Result<Vec<bool>, ServeError> {
+pub(super) async fn propose(
+    context: &Context,
+    saves: Vec<ShareSave>,
+    now_ms: i64,
+) -> Result<Vec<bool>, ServeError> {
     let count = saves.len();
-    let command = Command::SaveShareProgress { saves, now_ms: context.clock.wall_ms() };
+    let command = Command::SaveShareProgress { saves, now_ms };
     match context.metadata.propose(command, SAVE_TIMEOUT).await? {
         Response::SharesSaved(saved) if saved.len() == count => Ok(saved),
         other => Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
@@ -75,9 +79,10 @@ impl Shares {
                 all.has_any.notified().await;
                 continue;
             }
+            let now_ms = context.clock.proven_ms().unwrap_or(self.common.proven_ms.load(Ordering::Relaxed));
             let began = tokio::time::Instant::now();
             let saved = loop {
-                match propose(context, saves.clone()).await {
+                match propose(context, saves.clone(), now_ms).await {
                     Ok(saved) => break saved,
                     Err(error) => tracing::debug!(%error, "cannot save the progress of queues; trying again"),
                 }

@@ -17,6 +17,7 @@ pub struct TestEnv {
     pub disk: SimDisk,
     pub workers: Arc<dyn WorkerHost>,
     pub seed: u64,
+    pub clock_ahead_ms: i64,
     pub metadata_version_max: MetadataVersion,
 }
 
@@ -37,7 +38,7 @@ impl Env for TestEnv {
         Box::pin(ready(Ok(listener(addr, None))))
     }
     fn wall_clock_ms(&self) -> i64 {
-        strandline_testbed::wall_clock_ms()
+        strandline_testbed::wall_clock_ms() + self.clock_ahead_ms
     }
     fn fork_seed(&self, stream: &str) -> u64 {
         // FNV-1a, which unlike the standard hasher is the same with each compiler.

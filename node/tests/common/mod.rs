@@ -29,6 +29,8 @@ pub struct Node {
     pub disk: SimDisk,
     /// Lower for a node that stands for an earlier release.
     pub metadata_version_max: MetadataVersion,
+    /// Added to the wall clock from the next start on.
+    pub clock_ahead_ms: i64,
     /// Changes with each start.
     seed: u64,
     running: Option<(Process, tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<()>)>,
@@ -54,6 +56,7 @@ impl Node {
             disk: self.disk.clone(),
             workers: process.workers(),
             seed: self.seed,
+            clock_ahead_ms: self.clock_ahead_ms,
             metadata_version_max: self.metadata_version_max,
         });
         let (stop, stopped) = tokio::sync::oneshot::channel();
@@ -128,6 +131,7 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
                 disk: SimDisk::new(seed),
                 metadata_version_max: MetadataVersion::LATEST,
                 seed,
+                clock_ahead_ms: 0,
                 running: None,
             }
         })

@@ -31,3 +31,47 @@ fn a_renewal_at_a_new_leader_keeps_the_duration_that_the_worker_chose() {
         assert_eq!(bed.one().await.deliveries, 2);
     });
 }
+
+#[test]
+fn later_times_do_not_overtake_due_records_that_a_full_response_left_out() {
+    let bed = Bed::new(1, 1, &[DELAYS], &[]);
+    block_on(async {
+        let due_ms = wall_clock_ms() + 3000;
+        for n in 0..20 {
+            bed.send([record(n).deliver_at_ms(due_ms - n)]).await;
+        }
+        assert!(bed.receive(1, SECOND).await.is_empty());
+        sleep(3 * SECOND).await;
+        let mut records = Vec::new();
+        for _ in 0..4 {
+            let options = ReceiveOptions::default().max_records(4).max_bytes(1).max_wait(SECOND);
+            records.extend(bed.client.receive("t", "g", options).await.unwrap());
+        }
+        assert_eq!(values(&records), ["16", "17", "18", "19"]);
+    });
+}
+
+#[test]
+fn records_of_one_batch_come_at_their_shuffled_times() {
+    for group in [&[][..], &[ORDERED]] {
+        let bed = Bed::new(1, 1, &[DELAYS], group);
+        block_on(async {
+            let start = wall_clock_ms() + 1000;
+            let due_ms = |n: i64| start + n * 37 % 100 * 30;
+            bed.send((0..300i64).map(|n| record(n).key(n.to_string()).deliver_at_ms(due_ms(n)))).await;
+            let mut offsets = Vec::new();
+            while offsets.len() < 300 {
+                let records = bed.receive(10, 2 * SECOND).await;
+                assert!(!records.is_empty());
+                for record in records.iter().map(|locked| &locked.record) {
+                    assert_eq!(value(record), record.offset.to_string());
+                    assert!((0..100).contains(&(wall_clock_ms() - due_ms(record.offset))));
+                    offsets.push(record.offset);
+                }
+                bed.acknowledge_all(&records, Outcome::Accept).await;
+            }
+            offsets.sort_unstable();
+            assert!(offsets.into_iter().eq(0..300));
+        });
+    }
+}

@@ -189,3 +189,44 @@ fn after_an_unclean_election_new_records_are_delivered_at_the_offsets_of_lost_on
         assert_eq!(values(&bed.drain().await), ["new1", "new2", "new3"]);
     });
 }
+
+/// Kills all nodes after a quiet time. Returns the time from their start until a record comes that is due.
+fn wait_after_a_restart(nodes: u64, quiet: Duration, down: Duration) -> Duration {
+    let mut bed = Bed::new(nodes, 1, &[DELAYS], &[]);
+    block_on(async {
+        bed.send([record("a").deliver_at_ms(wall_clock_ms() + quiet.as_millis() as i64 + 2000)]).await;
+        assert_eq!(bed.receive(1, SECOND).await, []);
+        sleep(quiet).await;
+        bed.nodes.iter_mut().for_each(Node::kill);
+    });
+    for node in &mut bed.nodes {
+        node.clock_ahead_ms = down.as_millis() as i64;
+        node.start();
+    }
+    block_on(async {
+        let started = Instant::now();
+        let mut queue = bed.queue().await;
+        timeout(90 * SECOND, queue.next()).await.unwrap().unwrap().unwrap().accept().await.unwrap();
+        started.elapsed()
+    })
+}
+
+#[test]
+fn delays_go_on_after_a_restart_of_a_young_cluster() {
+    for nodes in [1, 3] {
+        let waited = wait_after_a_restart(nodes, Duration::ZERO, SECOND);
+        assert!(waited < 10 * SECOND, "{nodes} nodes: {waited:?}");
+    }
+}
+
+#[test]
+fn delays_go_on_after_a_restart_an_hour_after_the_last_append() {
+    let waited = wait_after_a_restart(1, 320 * SECOND, 3400 * SECOND);
+    assert!(waited < 10 * SECOND, "{waited:?}");
+}
+
+#[test]
+fn delays_wait_a_minute_after_a_start_with_a_clock_that_may_be_hours_ahead() {
+    let waited = wait_after_a_restart(1, Duration::ZERO, 7200 * SECOND);
+    assert!((60..70).contains(&waited.as_secs()), "{waited:?}");
+}

@@ -34,6 +34,9 @@ const LAST_WAIT: Duration = Duration::from_secs(18);
 /// The first jobs may still meet connections that a fault has silenced.
 const PROMPT_TRIES: usize = 3;
 const LAST_DELAY: Duration = Duration::from_millis(500);
+/// Time in which the groups finish their jobs after the faults, besides the error of the clocks. It is well
+/// below the minute for which a node may doubt its clock.
+const DRAIN: Duration = Duration::from_secs(30);
 
 pub const QUEUES: Condition = Condition {
     name: "queues",
@@ -106,7 +109,7 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
             names.find(|name| name.starts_with("producer") && harness.world.client_is_running(name));
         running.map_or(Ok(()), |name| Err(format!("{name} still runs")))
     })?;
-    drain(harness, &workers.plan)?;
+    drain(harness, &workers.plan, &oracle)?;
 
     WORKERS.iter().for_each(|(name, _)| harness.world.crash_client(name));
     harness.world.crash_client(GATEWAY);
@@ -115,8 +118,8 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     harness.world.add_client(LAST_WORKER, Workers { wait: LAST_WAIT, ..workers.clone() }.program(*protocol));
     harness.run_for(Duration::from_secs(1))?;
     let shell = Shell::open(harness, "queue-judge");
-    deliver_promptly(harness, &shell, &oracle, workers.plan.has_delays && oracle.has_exact_clocks())?;
-    drain(harness, &workers.plan)?;
+    deliver_promptly(harness, &shell, &oracle, workers.plan.has_delays && oracle.clock_error().is_zero())?;
+    drain(harness, &workers.plan, &oracle)?;
 
     harness.world.crash_client(LAST_WORKER);
     oracle.check_logs(&read_logs(harness, &shell)?).map_err(Failure::Safety)?;
@@ -124,8 +127,9 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
 }
 
 /// Waits until the metadata shows that each group has finished all records.
-fn drain(harness: &mut Harness<'_>, plan: &QueuePlan) -> Result<(), Failure> {
-    let drained = harness.until(SETTLING, "the groups did not finish their jobs", |harness| {
+fn drain(harness: &mut Harness<'_>, plan: &QueuePlan, oracle: &QueueOracle) -> Result<(), Failure> {
+    let within = SETTLING.min(DRAIN + oracle.clock_error());
+    let drained = harness.until(within, "the groups did not finish their jobs", |harness| {
         let agreed = harness.agreed();
         for (group, tp) in plan.groups.iter().flat_map(|group| partitions().map(move |tp| (group.name, tp))) {
             let leader = harness.leader_of(&tp).and_then(|leader| harness.replica(leader, &tp));

@@ -13,6 +13,7 @@ use crate::history::{Attempt, Event, EventKind, Tp};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Clones share their state.
 #[derive(Clone, Debug)]
@@ -36,9 +37,9 @@ impl QueueOracle {
         ledger.groups.iter().all(|group| ledger.of_job(group.name, job).next().is_some())
     }
 
-    /// Whether the clocks of all nodes have always been right.
-    pub fn has_exact_clocks(&self) -> bool {
-        self.clocks.borrow().error_ms == 0
+    /// The largest error that the clock of a node has had.
+    pub fn clock_error(&self) -> Duration {
+        Duration::from_millis(self.clocks.borrow().error_ms)
     }
 
     /// Checks the committed records of all logs, once the groups have finished them.

@@ -22,6 +22,7 @@ impl Node {
     pub fn start(&mut self) {
         let process = self.process.insert(Process::new());
         let env = Arc::new(env::TestEnv {
+            clock_ahead_ms: 0,
             disk: self.disk.clone(),
             workers: process.workers(),
             seed: self.config.node_id.0 + elapsed().as_micros() as u64,

@@ -1,5 +1,5 @@
-//! The delivery times of a segment's records, in `<base>-<number>.due`: chunks back to back, which are written
-//! while the segment grows and never synced on their own. Layout of a chunk, little-endian:
+//! The delivery times of a segment's records, in `<base>-<number>.due`: chunks back to back, which are
+//! written while the segment grows and never synced on their own. Layout of a chunk, little-endian:
 //!
 //! ```text
 //!   0   8  magic "SLDELAY1"

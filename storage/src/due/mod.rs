@@ -1,8 +1,9 @@
 //! Finds the delayed records of a log (`delivery.delay.max.ms`) in the order of their delivery times.
 //!
-//! Every replica copies the times from its records into a [`mod@file`] beside each segment, in the background.
-//! Appends do nothing for it, and no time stays in memory. A search reads a file as far as it is intact and
-//! matches the log, and the records from there on. So its answer never depends on the files, only its speed.
+//! Every replica copies the times from its records into a [`mod@file`] beside each segment, in the
+//! background. Appends do nothing for it, and no time stays in memory. A search reads a file as far as it is
+//! intact and matches the log, and the records from there on. So its answer never depends on the files, only
+//! its speed.
 
 mod file;
 
@@ -79,8 +80,8 @@ impl Search {
 
 impl PartitionLog {
     /// Finds the records in `offsets` whose (delivery time, offset) is greater than `after`, and returns the
-    /// `limit` earliest. Aborted records are included, and offsets outside the log are ignored. A topic without
-    /// delays has no such records. Blocks while it reads.
+    /// `limit` earliest. Aborted records are included, and offsets outside the log are ignored. A topic
+    /// without delays has no such records. Blocks while it reads.
     ///
     /// # Errors
     /// If the log is deleted or damaged, or records that are needed cannot be read.
@@ -239,8 +240,8 @@ impl Inner {
         }
     }
 
-    /// Returns the next records whose times are to be saved. Only flushed records count: after a power loss the
-    /// others may be replaced in the same segment.
+    /// Returns the next records whose times are to be saved. Only flushed records count: after a power loss
+    /// the others may be replaced in the same segment.
     fn unsaved_times(&self) -> Option<(Segment, Range<Offset>)> {
         if self.config.delay_max_ms <= 0 || self.usable().is_err() {
             return None;

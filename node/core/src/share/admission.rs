@@ -95,7 +95,7 @@ impl SharePartition {
     }
 
     /// Whether a record has been admitted. `None` if that depends on its time, see
-    /// [`SharePartition::has_reached`].
+    /// [`SharePartition::due`].
     pub fn has_admitted(&self, offset: Offset) -> Option<bool> {
         if offset >= self.cursor.next {
             return Some(false);
@@ -104,9 +104,9 @@ impl SharePartition {
             .then_some(true)
     }
 
-    /// Whether the cursor `due` has reached a delayed record.
-    pub fn has_reached(&self, due: Due) -> bool {
-        due <= self.cursor.due
+    /// The last delayed record that the cursor `due` has reached.
+    pub fn due(&self) -> Due {
+        self.cursor.due
     }
 
     /// The scan that `due` needs to go on: for the delayed records after a position, within some offsets.

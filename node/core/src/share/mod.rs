@@ -305,6 +305,12 @@ impl SharePartition {
             let state = self.entries.get(&offset).and_then(Entry::to_save);
             match ranges.last_mut() {
                 Some((range, last)) if range.end == offset && *last == state => range.end = offset.plus(1),
+                // Scattered records, such as delayed ones, share a range if none between them is open.
+                Some((range, None))
+                    if state.is_none() && self.entries.range(range.end..offset).next().is_none() =>
+                {
+                    range.end = offset.plus(1);
+                }
                 _ => ranges.push((offset..offset.plus(1), state)),
             }
         }
@@ -348,6 +354,11 @@ impl SharePartition {
         {
             self.set_stage(offset, Stage::Idle, None);
         }
+    }
+
+    /// Whether a record waits for a time.
+    pub fn has_timers(&self) -> bool {
+        !self.waiting.is_empty() || self.cursor.delayed_from.is_some()
     }
 
     /// Milliseconds until a tick or [`SharePartition::admit_due`] may change something.

@@ -109,7 +109,7 @@ pub struct Changes {
     /// The revision that they follow.
     pub revision: u64,
     pub cursor: ShareCursor,
-    /// Ascending ranges with their new state; `None` if they are finished.
+    /// Ascending ranges with their new state; `None` if no record of the range is open.
     pub ranges: Vec<(Range<Offset>, Option<OpenState>)>,
 }
 

@@ -60,6 +60,10 @@ async fn serve(call: &Call, request: &SessionRequest) -> SessionAnswer {
     if request.epoch == CLOSE_EPOCH {
         call.front.share_sessions.close(request, &turn, &call.service.shares);
     }
+    if !saves.is_empty() && !turn.partitions.is_empty() {
+        // A fetch from the cache hardly waits, so the save would begin only after it.
+        tokio::task::yield_now().await;
+    }
     let (saves, received) = join(join_all(saves), receive(call, request, &turn)).await;
     for (tp, saved) in saves {
         if let Err(error) = saved {
