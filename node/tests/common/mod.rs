@@ -34,6 +34,8 @@ pub struct Node {
     pub metadata_version_max: MetadataVersion,
     pub bucket: Option<SimBucket>,
     pub tier_sizes: Sizes,
+    /// Added to the wall clock from the next start on.
+    pub clock_ahead_ms: i64,
     /// Changes with each start.
     seed: u64,
     running: Option<(Process, tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<()>)>,
@@ -59,6 +61,7 @@ impl Node {
             disk: self.disk.clone(),
             workers: process.workers(),
             seed: self.seed,
+            clock_ahead_ms: self.clock_ahead_ms,
             metadata_version_max: self.metadata_version_max,
             bucket: self.bucket.clone(),
             tier_sizes: self.tier_sizes,
@@ -137,6 +140,7 @@ pub fn cluster(count: u64, seed: u64) -> Vec<Node> {
                 bucket: None,
                 tier_sizes: Sizes::default(),
                 seed,
+                clock_ahead_ms: 0,
                 running: None,
             }
         })
