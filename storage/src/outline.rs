@@ -48,12 +48,19 @@ impl PartitionLog {
         self.lock().bytes_from(from)
     }
 
-    /// Returns the closed segments from `from` on. The first one counts only with its bytes from there on.
+    /// Like [`bytes_from`](Self::bytes_from), but leaves out a first segment whose rest it would have to
+    /// guess. Retention must not delete records because of a guess.
+    pub fn known_bytes_from(&self, from: Offset) -> u64 {
+        let inner = self.lock();
+        inner.segments_from(from).filter_map(|segment| inner.rest_of(segment, from)).sum()
+    }
+
+    /// Returns the closed segments from `from` on. One that begins earlier counts with no bytes.
     pub fn extents(&self, from: Offset, now_ms: i64) -> Vec<Extent> {
         let (inner, ages) = (self.lock(), Ages::at(now_ms, &self.shared));
         let extent = |segment: &Segment| Extent {
             end: segment.end,
-            bytes: inner.rest_of(segment, from),
+            bytes: inner.rest_of(segment, from).unwrap_or(0),
             age_time_ms: ages.time_of(segment),
         };
         inner.segments_from(from).filter(|segment| segment.closed).map(extent).collect()
@@ -110,19 +117,22 @@ impl Inner {
     }
 
     fn bytes_from(&self, from: Offset) -> u64 {
-        self.segments_from(from).map(|segment| self.rest_of(segment, from)).sum()
+        let by_offsets = |segment: &Segment| {
+            let span = |start: Offset| u128::from(segment.end.get().abs_diff(start.get()));
+            (u128::from(segment.bytes) * span(from) / span(segment.base)) as u64
+        };
+        self.segments_from(from).map(|it| self.rest_of(it, from).unwrap_or_else(|| by_offsets(it))).sum()
     }
 
-    /// Estimates a segment's bytes from `from` on, which is below its end: by its index if that is in memory,
-    /// otherwise by the offsets.
-    fn rest_of(&self, segment: &Segment, from: Offset) -> u64 {
-        let span = |start: Offset| u128::from(segment.end.get().abs_diff(start.get()));
+    /// Returns a segment's bytes from `from` on, which is below its end, as exactly as its index tells them.
+    /// `None`: the index is needed, and not in memory.
+    fn rest_of(&self, segment: &Segment, from: Offset) -> Option<u64> {
         match &self.loaded {
-            _ if from <= segment.base => segment.bytes,
+            _ if from <= segment.base => Some(segment.bytes),
             Some(loaded) if !segment.closed => {
-                segment.bytes.saturating_sub(loaded.index.before_offset(from).0)
+                Some(segment.bytes.saturating_sub(loaded.index.before_offset(from).0))
             }
-            _ => (u128::from(segment.bytes) * span(from) / span(segment.base)) as u64,
+            _ => None,
         }
     }
 }

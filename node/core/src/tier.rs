@@ -46,6 +46,11 @@ pub fn conflict(
     local: Range<Offset>,
     epochs: &[(LeaderEpoch, Offset)],
 ) -> Option<Offset> {
+    // It shares no offset with the bucket, but has missed the rewind or the unclean election behind a run.
+    let is_older = epochs.first().zip(remote.epochs.last()).is_some_and(|(own, last)| own.0 < last.0);
+    if is_older && local.start >= remote.end() {
+        return Some(local.start);
+    }
     let differs = |offset: Offset| {
         let own = epochs.iter().rev().find(|(_, start)| *start <= offset);
         remote.epoch_at(offset) != own.map(|(epoch, _)| *epoch)

@@ -45,6 +45,8 @@ fn a_log_leads_only_if_it_reaches_the_remote_end_in_the_agreed_epoch() {
     assert_eq!(check(&remote, 50, 100, &[(1, 50), (3, 60)]), None);
     assert_eq!(check(&remote, 100, 100, &[]), None);
     assert_eq!(check(&remote, 120, 130, &[(4, 120)]), None, "a gap");
+    assert_eq!(check(&remote, 120, 130, &[(2, 120)]), Some(120), "epochs must not fall");
+    assert_eq!(check(&remote, 100, 130, &[(3, 100)]), None);
     assert_eq!(check(&remote, 0, 0, &[]), Some(0));
     assert_eq!(check(&remote, 50, 99, &[(1, 50), (3, 60)]), Some(99), "the bucket has all its records");
     assert_eq!(check(&remote, 0, 150, &[(1, 0)]), Some(60));

@@ -33,7 +33,11 @@ impl Partition {
             return false;
         };
         let local = self.log.log_start()..self.log.log_end();
-        let rewind = state.rewind.agreed.filter(|rewind| remote.end().max(local.start) > rewind.offset);
+        let rewind = state.rewind.agreed.filter(|rewind| {
+            // Tiering may have begun after the cut, when the log start had passed the offset again.
+            let is_cut = self.log.epoch_start_above(LeaderEpoch(rewind.leader_epoch.get() - 1)).is_some();
+            remote.end() > rewind.offset || local.start > rewind.offset && !is_cut
+        });
         let restart = conflict(&remote, local.clone(), &self.log.epochs_in(local));
         let Some(step) = restart.map(Step::Restart).or(rewind.map(Step::Rewind)) else { return false };
         state.rewind.is_running = true;

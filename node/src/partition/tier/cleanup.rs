@@ -7,10 +7,11 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_bucket::{Entry, Listed, ObjectName};
+use strandline_bucket::{BucketError, Entry, Listed, ObjectName};
 use strandline_metadata::tier::{RemoteLog, Run};
 use strandline_record::{Offset, RunName};
 
+const PROBLEM: &str = "bucket:cleanup";
 /// Longest interval between listings of a partition.
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Shortest interval between them, for each listed object. So a large partition costs no more requests than a
@@ -26,13 +27,14 @@ pub(super) type ListedRuns = BTreeMap<RunName, BTreeMap<ObjectName, u64>>;
 
 /// The last pass over all objects of the partition.
 struct Pass {
-    log_start: Offset,
+    /// The log start of the pass; `None` if objects were missing or could not be deleted.
+    settled_at: Option<Offset>,
     at_ms: u64,
     objects: u64,
 }
 
 impl TierLeader {
-    /// Cleans up at the start of the leadership, after trims and daily, until the leadership ends.
+    /// Cleans up at the start of the leadership, after trims, after an unsettled pass, and daily.
     pub(super) async fn clean_up(&self) {
         let (mut written, mut last) = (None, None);
         while let Some(view) = self.view() {
@@ -55,8 +57,8 @@ impl TierLeader {
     ) -> Result<(), String> {
         let (context, log_start) = (&self.partition.context, remote.log_start);
         let is_due = last.as_ref().is_none_or(|last| {
-            let pause_ms =
-                if last.log_start == log_start { DAY_MS } else { last.objects * PAUSE_MS_PER_OBJECT };
+            let is_settled = last.settled_at == Some(log_start);
+            let pause_ms = if is_settled { DAY_MS } else { last.objects * PAUSE_MS_PER_OBJECT };
             context.now_ms() >= last.at_ms + pause_ms.min(DAY_MS)
         });
         if !is_due && *written == Some(log_start) {
@@ -70,19 +72,26 @@ impl TierLeader {
         self.verify_bucket().await?;
         *written = Some(log_start);
         if is_due {
-            let objects = self.delete_and_compare(remote).await?;
-            *last = Some(Pass { log_start, at_ms: context.now_ms(), objects });
+            *last = Some(self.delete_and_compare(remote).await?);
         }
         Ok(())
     }
 
-    /// Returns the number of objects that remain. `remote` is from before the listing, which so has all its
-    /// objects.
-    async fn delete_and_compare(&self, remote: &RemoteLog) -> Result<u64, String> {
-        let (bucket, log_start) = (self.partition.context.remote.bucket()?, remote.log_start);
-        let listing = bucket.list(&self.dir.path()).await.map_err(|error| error.to_string())?;
+    /// `remote` is from before the listing, which so has all its objects.
+    async fn delete_and_compare(&self, remote: &RemoteLog) -> Result<Pass, String> {
+        let context = &self.partition.context;
+        let (bucket, log_start) = (context.remote.bucket()?, remote.log_start);
+        // The bucket has just worked, so the cause may be a missing right, which no upload would show.
+        let report = |error: BucketError| {
+            let text = format!("cannot delete expired objects: {error}; check the rights to list and delete");
+            context.problems.set_unlisted(PROBLEM, text);
+            error.to_string()
+        };
+        let listing = bucket.list(&self.dir.path()).await.map_err(report)?;
         self.verify_bucket().await?;
-        self.progress.lock().damage = self.find_damage(remote, &listing);
+        let damage = self.find_damage(remote, &listing);
+        let (mut settled_at, mut objects) = (damage.is_none().then_some(log_start), listing.len() as u64);
+        self.progress.lock().damage = damage;
         // A later leader may have lowered the log start in a rewind.
         let is_obsolete = |listed: &&Listed| match self.dir.parse(&listed.path) {
             Some(Entry::Object(run, name)) => run.epoch <= self.epoch && name.end <= log_start,
@@ -92,9 +101,14 @@ impl TierLeader {
         let obsolete: Vec<&Listed> = listing.iter().filter(is_obsolete).collect();
         for some in obsolete.chunks(DELETIONS_MAX) {
             let deletions: Vec<_> = some.iter().map(|listed| bucket.delete(&listed.path)).collect();
-            try_join_all(deletions).await.map_err(|error| error.to_string())?;
+            if try_join_all(deletions).await.map_err(report).is_err() {
+                settled_at = None;
+                break;
+            }
+            context.problems.clear(PROBLEM);
+            objects -= some.len() as u64;
         }
-        Ok((listing.len() - obsolete.len()) as u64)
+        Ok(Pass { settled_at, at_ms: context.now_ms(), objects })
     }
 
     fn find_damage(&self, remote: &RemoteLog, listing: &[Listed]) -> Option<String> {

@@ -8,9 +8,8 @@
 //! ```
 //!
 //! Invariant: the leader raises its local start only to an *agreed* remote end, and deletes objects only
-//! below an
-//! *agreed* log start. Both stay safe however stale the leader is. `ops/docs/internals/design/tiering.md` has
-//! the rules.
+//! below an *agreed* log start. Both stay safe however stale the leader is.
+//! `ops/docs/internals/design/tiering.md` has the rules.
 
 mod align;
 mod cleanup;

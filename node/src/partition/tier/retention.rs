@@ -131,7 +131,7 @@ impl TierLeader {
     /// Returns the log start that retention asks for, given the oldest `extents` of the log.
     fn expired(&self, view: &View, extents: &[Extent], remote_bytes: u64) -> Option<Offset> {
         let (log, wall_ms) = (&self.partition.log, self.partition.context.clock.wall_ms());
-        let total_bytes = remote_bytes.saturating_add(log.bytes_from(view.remote.end()));
+        let total_bytes = remote_bytes.saturating_add(log.known_bytes_from(view.remote.end()));
         view.retention.expired(extents, total_bytes, log.kept_from(wall_ms).removal.min(view.bound))
     }
 

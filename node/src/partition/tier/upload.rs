@@ -178,7 +178,7 @@ impl TierLeader {
         let image = self.partition.context.image();
         let topic = image.topics.get(&self.dir.tp.topic)?;
         let configs = topic.configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        let (name, replicas) = (topic.name.to_string(), image.partition(self.dir.tp)?.target_replication() as u32);
+        let (name, replicas) = (topic.name.to_string(), image.intended_replicas(self.dir.tp) as u32);
         Some(TopicDescription { name, partitions: topic.partitions as u32, replicas, configs })
     }
 
