@@ -1,0 +1,145 @@
+//! Tiered topics where several rare conditions meet. The tests use the topic `t`.
+
+use crate::common::linked::{LINK, on_two_clusters_with};
+use crate::common::tiered::*;
+use crate::common::wire::batch;
+use crate::link_pull::{FOR_EVER, delete_before, pause};
+use kafka_protocol::ResponseError;
+use std::time::Duration;
+use strandline_client::{NewTopic, TopicPartition};
+use strandline_wire::v1;
+use tokio::time::sleep;
+
+/// Time for many uploads and retention passes.
+const A_WHILE: Duration = Duration::from_secs(3);
+const ENABLED: (&str, &str) = ("remote.storage.enable", "true");
+
+/// Waits until the problems that `cluster doctor` shows contain a text, or no longer do.
+async fn await_problem(side: &Side, text: &str, is_shown: bool) {
+    eventually(async || {
+        let nodes = side.sdk().admin().describe_nodes().await.unwrap();
+        let all: String = nodes.into_iter().filter_map(|it| it.report).flat_map(|it| it.problems).collect();
+        (all.contains(text) == is_shown).then_some(()).ok_or(all)
+    })
+    .await;
+}
+
+#[test]
+fn retention_by_size_does_not_guess_the_rest_of_a_partly_uploaded_segment() {
+    on_tiered_cluster(1, async |side, bucket| {
+        let configs = [ENABLED, FOR_EVER[0], ("segment.bytes", "60000"), ("retention.bytes", "76000")];
+        side.create_topic("t", 1, &configs).await;
+        for _ in 0..4 {
+            side.write("t", 0, &[&"x".repeat(10_000)]).await;
+        }
+        side.await_offset("t", 0, LAST_UPLOADED, 3).await;
+        bucket.set_outage(true);
+        // The rest of the segment has most of its offsets, and few of its bytes.
+        side.write("t", 0, &["x"; 200]).await;
+        side.write("t", 0, &[&"x".repeat(30_000)]).await;
+        sleep(A_WHILE).await;
+        assert_eq!(side.offset("t", 0, LOG_START).await, 0);
+    });
+}
+
+#[test]
+fn an_object_that_is_put_back_is_no_longer_reported_as_missing() {
+    on_tiered_cluster(1, async |side, bucket| {
+        side.create_topic("t", 1, TIERED).await;
+        let records = side.fill("t", 0, 12).await;
+        side.await_offset("t", 0, LOCAL_START, 12).await;
+        let path = bucket.record_paths().pop().unwrap();
+        let content = bucket.remove(&path).unwrap();
+        delete_before(side, 1).await;
+        await_problem(side, "records are missing", true).await;
+        bucket.insert(&path, content);
+        await_problem(side, "records are missing", false).await;
+        assert_eq!(side.records("t", 0).await, records[1..]);
+    });
+}
+
+#[test]
+fn a_log_of_an_older_history_that_starts_above_the_remote_end_does_not_lead() {
+    on_tiered_cluster(3, async |side, _| {
+        let topic = NewTopic::new("t").partitions(1).replication_factor(2).config("retention.ms", "-1");
+        let topic = topic.config("min.insync.replicas", "1").config("unclean.leader.election.enable", "true");
+        side.sdk().admin().create_topic(topic).await.unwrap();
+        let first = side.leader("t", 0).await;
+        let topic = side.sdk().admin().describe_topic("t").await.unwrap();
+        let second = topic.partitions[0].replicas.iter().map(|id| *id as usize - 1).find(|it| *it != first);
+        let second = second.unwrap();
+        side.nodes[second].kill();
+        side.fill("t", 0, 10).await;
+        let tp = TopicPartition::new("t", 0);
+        side.sdk().admin().delete_records(&tp, Some(8)).await.unwrap();
+        sleep(A_WHILE).await;
+        side.nodes[first].kill();
+        side.nodes[second].start();
+        let mut records = side.fill("t", 0, 3).await;
+        side.alter("t", &[ENABLED]).await.unwrap();
+        side.await_offset("t", 0, LAST_UPLOADED, 2).await;
+        side.nodes[second].kill();
+        side.nodes[first].start();
+        records.extend(side.fill("t", 0, 1).await);
+        assert_eq!((records[3].0, &side.records("t", 0).await), (3, &records));
+    });
+}
+
+#[test]
+fn a_backlog_leaves_the_headroom_to_other_topics_and_is_uploaded_from_a_full_disk() {
+    on_tiered_cluster(1, async |side, bucket| {
+        side.create_topic("t", 1, TIERED).await;
+        side.create_topic("other", 1, FOR_EVER).await;
+        bucket.set_outage(true);
+        let records = side.fill("t", 0, 12).await;
+        let (disk, reserved) = (&side.node().disk, side.node().config.disk_reserved_bytes);
+        disk.set_capacity(Some(disk.used_bytes() + reserved + (1 << 20)));
+        sleep(4 * A_WHILE).await;
+        let write = async |topic| side.try_produce(topic, 0, &batch(&["x"])).await;
+        assert_eq!((write("t").await, write("other").await), (Err(ResponseError::KafkaStorageError), Ok(0)));
+        disk.set_capacity(Some(disk.used_bytes() + reserved / 2));
+        sleep(4 * A_WHILE).await;
+        assert_eq!(write("other").await, Err(ResponseError::KafkaStorageError));
+        bucket.set_outage(false);
+        side.await_offset("t", 0, LOCAL_START, 12).await;
+        assert_eq!(side.records("t", 0).await, records);
+    });
+}
+
+#[test]
+fn a_rewind_into_a_remote_batch_survives_a_power_loss_at_any_time() {
+    for delay_ms in [0, 300, 600, 900, 1_200, 1_500] {
+        let change = |node: &mut crate::common::Node| node.use_bucket(&SimBucket::default());
+        on_two_clusters_with(1, 1, change, async |here, there| {
+            there.create_topic("t", 1, FOR_EVER).await;
+            here.start_link(there.as_source()).await;
+            here.await_partitions("t", |it| it.joined).await;
+            here.alter("t", &[ENABLED, ("local.retention.ms", "1")]).await.unwrap();
+            there.fill("t", 0, 4).await;
+            let earlier = there.nodes[0].disk.fork(1);
+            there.write("t", 0, &["a", "b", "lost"]).await;
+            there.fill("t", 0, 5).await;
+            here.await_offset("t", 0, LOCAL_START, 12).await;
+
+            pause(here, true).await;
+            there.nodes[0].kill();
+            there.nodes[0].disk = earlier;
+            there.nodes[0].start();
+            there.write("t", 0, &["a", "b", "new"]).await;
+            there.fill("t", 0, 7).await;
+            here.node().bucket().set_delay(Duration::from_millis(50));
+            pause(here, false).await;
+            sleep(Duration::from_millis(delay_ms)).await;
+            here.nodes[0].power_loss();
+            here.nodes[0].start();
+            here.await_offset("t", 0, LOCAL_START, 14).await;
+            assert_eq!(here.records("t", 0).await, there.records("t", 0).await, "after {delay_ms} ms");
+            let request = v1::ListLostRequest { link: LINK.to_owned() };
+            let lost = here.links().await.list_lost(request).await.unwrap().into_inner().ranges;
+            let lost: Vec<i64> = lost.iter().flat_map(|range| range.first_offset..range.end_offset).collect();
+            assert_eq!(lost, Vec::from_iter(6..12), "after {delay_ms} ms");
+            here.nodes[0].kill();
+            there.nodes[0].kill();
+        });
+    }
+}
