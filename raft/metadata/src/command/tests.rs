@@ -158,7 +158,7 @@ fn commands() -> Vec<Command> {
 }
 
 fn responses() -> Vec<Response> {
-    let partition = Partition {
+    let partition = crate::Partition {
         replicas: vec![BrokerId(1)],
         leader: Some(BrokerId(1)),
         leader_epoch: LeaderEpoch(1),
@@ -475,7 +475,11 @@ fn commands_responses_and_snapshots_of_version_6_keep_their_bytes() {
         TransactionRejection::LateRequest { changed: 3 },
         TransactionRejection::Full,
     ];
-    let reply = Response::Transaction(TransactionReply { identity: next, index: 4, ended: Some(ended) });
+    let reply = Response::Transaction(crate::transactions::TransactionReply {
+        identity: next,
+        index: 4,
+        ended: Some(ended),
+    });
     let responses = (reply, rejections.map(|rejection| Response::Rejected(rejection.into())));
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let found = [
