@@ -44,7 +44,7 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "DIR")]
     pub compare: Vec<PathBuf>,
     /// Do not read the bucket; tiered topics lose the records that were uploaded after this copy was written
-    /// and are on no disk
+    /// and are on no disk. Their objects may be deleted
     #[arg(long)]
     pub ignore_bucket: bool,
     /// Make the node the only voter
