@@ -8,7 +8,7 @@ use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, queu
 use crate::copy::{PAUSE, copy};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
-use crate::tiered::is_tiered;
+use crate::tiered;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,8 +73,11 @@ async fn run(
     let no_leader = Failure::new(Cause::Unreachable, "no replica with all records runs");
     ends.extend(leaderless.into_iter().map(|tp| (tp, Err(no_leader.clone()))));
     let ends = &ends;
-    let in_bucket = topics.iter().filter(|topic| options.no_remote && is_tiered(&topic.configs));
+    let in_bucket = topics.iter().filter(|topic| options.no_remote && tiered::uploads(topic));
     let in_bucket = &in_bucket.map(|topic| &*topic.name).collect::<BTreeSet<&str>>();
+    if !in_bucket.is_empty() {
+        warnings.extend(tiered::warn_of_failed_uploads(admin, &status.brokers, &topics).await);
+    }
     progress(Progress::Began(Pass::Copy, all.len()));
     let copied: BTreeMap<TopicPartition, (PartitionBackup, Duration)> = stream::iter(all)
         .map(|tp| async move {

@@ -78,6 +78,9 @@ async fn run(
         warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     };
     let mut warnings = warn_of_missing(&manifest);
+    warnings.extend(manifest.topics.iter().filter(|topic| topic.in_bucket).map(|topic| {
+        format!("topic {} exists, so it counts as restored from the bucket and gets its groups", topic.name)
+    }));
     warnings.extend_from_slice(&losses);
     warnings.extend(tiered::drop_tiering_without_bucket(admin, &mut manifest.topics).await);
     warnings.extend(queues::prepare(admin, &mut manifest, options).await?);

@@ -5,15 +5,34 @@ use crate::failure::Failure;
 use crate::format::{Manifest, TopicBackup};
 use crate::restore::{keeps_less, new_topic};
 use std::collections::BTreeMap;
-use strandline_client::{Admin, TopicPartition};
+use std::time::Duration;
+use strandline_client::{Admin, Broker, TopicDescription, TopicPartition};
+use strandline_metadata::configs::{REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE as ENABLE};
 
-const ENABLE: &str = "remote.storage.enable";
+/// Time for the leaders to report on their uploads.
+const WITHIN: Duration = Duration::from_secs(5);
 /// Part of the refusal of a cluster without a bucket. One whose bucket is only unreachable must not get the
 /// topic untiered: it may be larger than the disks.
 const NO_BUCKET: &str = "remote.log.location is not set";
 
 pub(crate) fn is_tiered(configs: &BTreeMap<String, String>) -> bool {
     configs.get(ENABLE).is_some_and(|value| value == "true")
+}
+
+/// Whether the new records of a topic go to the bucket, so that a backup may leave them out.
+pub(crate) fn uploads(topic: &TopicDescription) -> bool {
+    topic.is_tiered() && topic.configs.get(REMOTE_COPY_DISABLE).is_none_or(|value| value != "true")
+}
+
+/// Warns if records that a backup leaves out do not reach the bucket either.
+pub(crate) async fn warn_of_failed_uploads(
+    admin: &Admin,
+    brokers: &[Broker],
+    topics: &[TopicDescription],
+) -> Option<String> {
+    let tiers = admin.describe_tiers(brokers, topics, WITHIN).await;
+    let (tp, why) = tiers.into_iter().find_map(|(tp, tier)| Some((tp, tier.upload_error?)))?;
+    Some(format!("new records of {tp} are in neither the backup nor the bucket, because uploads fail: {why}"))
 }
 
 /// Turns tiering off for topics that a cluster without a bucket would refuse. Returns warnings.

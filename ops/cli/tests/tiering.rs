@@ -172,6 +172,10 @@ async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     let [whole, rest] = ["whole", "rest"].map(|name| source.dev.dir.path().join(name).display().to_string());
     assert_eq!(cli.json(&["cluster", "backup", &whole, "--topic", "t"])["records"], 3);
     assert_eq!(cli.json(&["cluster", "backup", &rest, "--topic", "t", "--no-remote"])["records"], 0);
+    let stop = [("remote.log.copy.disable".to_owned(), "true".to_owned())];
+    admin.alter_topic("t", stop, ["local.retention.ms".to_owned()]).await.unwrap();
+    let stopped = format!("{rest}-stopped");
+    assert_eq!(cli.json(&["cluster", "backup", &stopped, "--topic", "t", "--no-remote"])["records"], 3);
 
     let target = Single::start(&[]);
     let (cli, admin) = (&target.cli, client(&target.cli).admin());
