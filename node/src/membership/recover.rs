@@ -162,12 +162,11 @@ impl StoppedNode {
 
     /// Brings the copy's tiered topics, if there are any, up to date with the bucket that `config` names.
     /// Returns the number of objects that the copy did not know.
-    pub async fn read_bucket(&mut self, config: Option<&NodeConfig>) -> Result<usize, String> {
+    pub async fn read_bucket(&mut self, config: &NodeConfig) -> Result<usize, String> {
         if self.copy.image.tiers.logs.is_empty() {
             return Ok(0);
         }
-        let bucket = config.map(|config| RealEnv::new().bucket(config)).transpose()?.flatten();
-        let bucket = bucket.ok_or("remote.log.location is not known")?;
+        let bucket = RealEnv::new().bucket(config)?.ok_or("remote.log.location is not known")?;
         add_uploads(&mut self.copy.image, &*bucket).await
     }
 

@@ -147,11 +147,12 @@ pub async fn run(args: &RecoverArgs, out: Output) -> Result<(), Failure> {
         }));
     }
     if !args.ignore_bucket {
-        let added = own.node.read_bucket(config.as_ref()).await.map_err(|why| {
+        let config = config.map_or_else(|| bucket_from_variables(&own), Ok)?;
+        let added = own.node.read_bucket(&config).await.map_err(|why| {
             let what = format!("cannot read the bucket of the tiered topics: {why}; nothing was changed");
             Failure::new(Exit::Refused, what).hint(
-                "name a file with the node's remote.log settings with --config, or give up the uploads that this \
-                 copy does not know with --ignore-bucket",
+                "give the node's remote.log settings with --config or STRANDLINE_REMOTE_LOG_* variables, or \
+                 give up the uploads that this copy does not know with --ignore-bucket",
             )
         })?;
         document["objects_added"] = json!(added);
@@ -173,7 +174,23 @@ fn load(path: &Path) -> Result<NodeConfig, Failure> {
         Failure::usage(format_args!("cannot read the configuration file {name}: {error}"))
     })?;
     let file = Some(ConfigFile { name: &name, text: &text });
-    let sources = Sources { file, env: Default::default(), flags: Default::default() };
+    let sources = Sources { file, env: bucket_variables().collect(), flags: Default::default() };
+    Ok(config::load(&sources).map_err(Failure::usage)?.config)
+}
+
+/// The variables with settings of the bucket, whose secret is often in no file.
+fn bucket_variables() -> impl Iterator<Item = (String, String)> {
+    let all = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+    all.filter(|(name, _)| name.starts_with("STRANDLINE_REMOTE_LOG_"))
+}
+
+/// The settings of the bucket for a node without a configuration file.
+fn bucket_from_variables(own: &Copy) -> Result<NodeConfig, Failure> {
+    let flags = vec![
+        ("node.id".to_owned(), own.node.id.to_string()),
+        ("data.dir".to_owned(), own.dir.display().to_string()),
+    ];
+    let sources = Sources { file: None, env: bucket_variables().collect(), flags };
     Ok(config::load(&sources).map_err(Failure::usage)?.config)
 }
 
@@ -336,7 +353,7 @@ fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String
         }
     }
     if !own.node.copy.image.tiers.logs.is_empty() {
-        text += "Tiered topics keep the records that were uploaded later, if --config names the bucket.\n";
+        text += "Tiered topics keep the records that were uploaded later, if the bucket can be read.\n";
     }
     text
 }

@@ -107,7 +107,7 @@ pub async fn alter(
             let records = tiers.sum(TierDescription::remote_only_records);
             let count = records.map_or_else(|| "all".to_owned(), grouped);
             out.remark(&format!(
-                "without tiering, topic {name} loses {count} records that only the bucket has"
+                "without tiering, topic {name} would lose {count} records that only the bucket has"
             ));
             document["deleted_records"] = json!(records);
         }
