@@ -41,6 +41,7 @@ pub const TOOLS: &[(&str, &str)] = &[
     ("ops/bench/clients", "the processor time of the SDK, compared with rust-rdkafka"),
     ("ops/bench/compare", "throughput and latency, compared with other brokers"),
     ("ops/bench/costs", "messages, wake-ups, system calls and allocations of one request"),
+    ("ops/bench/dashboard", "first records, search and long lists of the dashboard"),
     ("ops/bench/dev-start", "the time until a test has a new cluster"),
     ("ops/bench/figures.sh", "start time, memory, catching up, HTTP"),
     ("ops/bench/profile", "throughput, latency and processor time of several programs in turns"),
