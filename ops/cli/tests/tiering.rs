@@ -67,7 +67,7 @@ impl Source {
     async fn upload(&self, value: &str, timestamp_ms: i64) -> PathBuf {
         let record = Record::to("t").partition(0).key("k").value(value.to_owned()).header("h", "v");
         let producer = self.client.producer().build().unwrap();
-        let offset = producer.send_and_wait(record.timestamp_ms(timestamp_ms)).await.unwrap().offset;
+        let offset = producer.send_and_wait(record.timestamp_ms(timestamp_ms)).await.unwrap().offset.unwrap();
         self.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == offset + 1)).await
     }
 
