@@ -63,7 +63,7 @@ impl Node {
     /// Gives the node a bucket from its next start on, with small objects and short intervals.
     pub fn use_bucket(&mut self, bucket: &SimBucket) {
         (self.bucket, self.tier_sizes) = (Some(bucket.connect()), SMALL_SIZES);
-        self.config.remote_log_location = Some("file:///bucket".to_owned());
+        self.config.remote_log_location = Some("/bucket".to_owned());
         self.config.remote_log_upload_interval = Duration::from_millis(200);
         self.config.remote_log_delete_delay = Duration::from_secs(5);
         self.config.log_retention_check_interval = Duration::from_millis(200);

@@ -82,7 +82,7 @@ impl TierPlan {
 
     pub fn configure(self, config: &mut NodeConfig) {
         let mut rng = self.0.fork("nodes").rng();
-        config.remote_log_location = Some("file:///bucket".to_owned());
+        config.remote_log_location = Some("/bucket".to_owned());
         config.remote_log_cache_bytes = CACHE_BYTES;
         config.remote_log_upload_interval = Duration::from_millis(rng.random_range(200..3_000));
         config.remote_log_delete_delay = Duration::from_secs(3);
