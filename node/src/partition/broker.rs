@@ -252,6 +252,8 @@ impl Broker {
             };
             affected.extend(self.partitions.read().keys().filter(|tp| has_changed(tp.topic)));
         }
+        // The end of a rewind changes nothing else, and uploads wait for it.
+        affected.extend(&delta.links.rewinds);
         if delta.node_configs {
             // The defaults of topics are among them.
             affected.extend(self.partitions.read().keys());
