@@ -4,7 +4,7 @@ use crate::common::linked::{LINK, on_two_clusters_with};
 use crate::common::tiered::*;
 use crate::common::wire::batch;
 use crate::link_pull::{FOR_EVER, delete_before, pause};
-use kafka_protocol::ResponseError;
+use kafka_protocol::error::ResponseError;
 use std::time::Duration;
 use strandline_client::{NewTopic, TopicPartition};
 use strandline_wire::v1;
