@@ -98,7 +98,9 @@ async fn look_up(
     };
     let (high_watermarks, (starts, ends, at_time)) = tokio::time::timeout(LOOKUP_TIMEOUT, all)
         .await
-        .map_err(|_| format!("the leader did not respond within {LOOKUP_TIMEOUT:?}"))?
+        .map_err(|_| {
+            format!("the leader did not respond within {LOOKUP_TIMEOUT:?}, or cannot read its disk or bucket")
+        })?
         .map_err(|error| error.message().to_owned())?;
     let ranges = starts.into_iter().zip(ends).enumerate().map(|(index, (start, end))| {
         let end = end.unwrap_or(0);

@@ -142,9 +142,11 @@ impl Scan {
     /// If the cluster cannot look up a schema.
     pub(super) async fn advance(&mut self, query: &Query, step: Step) -> Result<(), Problem> {
         let read = tokio::time::timeout(READ_TIMEOUT, self.read_window(&query.client, step)).await;
-        let (window, mut records) = match read
-            .unwrap_or_else(|_| Err(format!("the leader did not respond within {READ_TIMEOUT:?}")))
-        {
+        let (window, mut records) = match read.unwrap_or_else(|_| {
+            Err(format!(
+                "the leader did not respond within {READ_TIMEOUT:?}, or cannot read its disk or bucket"
+            ))
+        }) {
             Ok(read) => read,
             Err(why) => {
                 self.failure = Some(why);
