@@ -7,7 +7,7 @@ use crate::common::wire::{Wire, batch};
 use crate::link_pull::{FOR_EVER, delete_before};
 use bytes::Bytes;
 use futures::future::join_all;
-use kafka_protocol::error::ResponseError::{KafkaStorageError, OffsetOutOfRange};
+use kafka_protocol::error::ResponseError::{KafkaStorageError, NotLeaderOrFollower, OffsetOutOfRange};
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -40,6 +40,14 @@ async fn remote_records(side: &Side, count: usize) -> Vec<(i64, String)> {
 
 async fn keep_new_records_local(side: &Side) {
     side.alter("t", &[("local.retention.ms", "-2")]).await.unwrap();
+}
+
+/// Skips the ten minutes for which the batches of a producer stay local, because it may repeat them.
+async fn outlast_retries(side: &mut Side) {
+    sleep(SECOND).await;
+    side.nodes[0].kill();
+    side.nodes[0].clock_ahead_ms = 11 * 60_000;
+    side.nodes[0].start();
 }
 
 async fn ask(node: &Node, request: &FetchRequest) -> PartitionData {
@@ -241,7 +249,7 @@ fn a_consumer_is_sent_to_its_rack_only_for_local_records() {
         assert_eq!((read.preferred_read_replica.0, headers(&read).len()), (-1, 1));
         assert_eq!(ask(leader, &near(5)).await.preferred_read_replica.0, follower.config.node_id.0 as i32);
         sleep(2 * SECOND).await;
-        assert_eq!(ask(follower, &near(0)).await.current_leader.leader_id.0, leader.config.node_id.0 as i32);
+        assert_eq!(ask(follower, &near(0)).await.error_code, NotLeaderOrFollower.code());
         assert_eq!(ask(follower, &near(5)).await.log_start_offset, 0);
     });
 }
@@ -259,8 +267,7 @@ fn kafka_clients_get_the_next_record_after_remote_fillers() {
         let mut record = batch(&["remote"]).to_vec();
         write_base_offset(&mut record, Offset(200));
         restore.append(&partition, 200, 300, record.into()).await.unwrap();
-        // The batches of a producer stay local for as long as it may repeat them.
-        sleep(600 * SECOND).await;
+        outlast_retries(side).await;
         side.await_offset("t", 0, LOCAL_START, 300).await;
         keep_new_records_local(side).await;
         side.write("t", 0, &["local"]).await;
@@ -286,7 +293,7 @@ fn uploads_wait_for_a_transaction_and_both_isolation_levels_read_as_before() {
         producer.write(0, "committed").await;
         producer.end(true).await;
         committed.push((20, "committed".to_owned()));
-        sleep(600 * SECOND).await;
+        outlast_retries(side).await;
         side.await_offset("t", 0, LOCAL_START, 22).await;
 
         assert_eq!(side.records("t", 0).await, committed);
@@ -301,15 +308,16 @@ fn uploads_wait_for_a_transaction_and_both_isolation_levels_read_as_before() {
 
 #[test]
 fn more_readers_than_the_cache_holds_all_advance_and_load_little_twice() {
-    const CACHE: u64 = 32 << 10;
+    const CACHE: u64 = 512 << 10;
     let small = |node: &mut Node| node.config.remote_log_cache_bytes = CACHE;
     on_tiered_cluster_with(1, small, async |side, bucket| {
         side.nodes[0].kill();
-        side.nodes[0].tier_sizes.object_bytes = 64 << 10;
-        side.nodes[0].config.remote_log_upload_interval = 20 * SECOND;
+        side.nodes[0].tier_sizes.object_bytes = 256 << 10;
         let inspect = side.nodes[0].start_observed();
         side.create_topic("t", 1, FOR_EVER).await;
-        side.fill("t", 0, 240).await;
+        for _ in 0..240 {
+            side.write("t", 0, &[&"x".repeat(16_000)]).await;
+        }
         side.alter("t", TIERED).await.unwrap();
         side.await_offset("t", 0, LOCAL_START, 240).await;
         bucket.set_delay(DELAY);
@@ -324,7 +332,7 @@ fn more_readers_than_the_cache_holds_all_advance_and_load_little_twice() {
         }))
         .await;
         let loaded = bucket.counts().bytes_read - before;
-        assert!(loaded < 2 * 240 * 1_100, "{loaded}");
+        assert!(loaded < 2 * 240 * 16_000, "{loaded}");
         sleep(IDLE).await;
         assert_eq!(used(), 0);
     });

@@ -21,7 +21,6 @@ const LINGER: Duration = Duration::from_secs(1);
 pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// Values and loads that nobody has asked for during this time are dropped.
 const IDLE: Duration = Duration::from_secs(30);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Most values, failures and loads.
 const ENTRIES_MAX: usize = 16 << 10;
 
@@ -88,7 +87,6 @@ struct State<V> {
     bytes: u64,
     ahead_bytes: u64,
     is_swept: bool,
-    warned_at: Option<Instant>,
 }
 
 struct Entry<V> {
@@ -106,8 +104,7 @@ struct Entry<V> {
 impl<V: Clone + Send + 'static> Cache<V> {
     pub fn new(capacity: u64, meters: &Arc<RemoteMeters>, stopping: &CancellationToken) -> Arc<Self> {
         let (entries, by_use) = Default::default();
-        let state =
-            State { capacity, entries, by_use, bytes: 0, ahead_bytes: 0, is_swept: false, warned_at: None };
+        let state = State { capacity, entries, by_use, bytes: 0, ahead_bytes: 0, is_swept: false };
         let (turn, released) = Default::default();
         let (meters, stopping) = (meters.clone(), stopping.clone());
         Arc::new(Cache { state: Mutex::new(state), turn, released, meters, stopping })
@@ -194,7 +191,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
             self.reserve(key, own, bytes).await;
         }
         if let Err(why) = &loaded {
-            self.report(why);
+            self.meters.load_failed(why);
         }
         let (mut state, now) = (self.state.lock(), Instant::now());
         let Some(entry) = state.entries.get_mut(&key).filter(|_| !own.0.is_cancelled()) else { return };
@@ -220,16 +217,6 @@ impl<V: Clone + Send + 'static> Cache<V> {
         while !try_resize(bytes) {
             // Holds also end by time.
             _ = timeout(LINGER / 10, self.released.notified()).await;
-        }
-    }
-
-    /// Counts a failure, and logs some.
-    pub fn report(&self, why: &str) {
-        self.meters.failed_loads.inc();
-        let warned_at = &mut self.state.lock().warned_at;
-        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *warned_at = Some(Instant::now());
-            tracing::warn!("cannot read records from the bucket: {why}");
         }
     }
 

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use futures::TryFutureExt;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_bucket::{Bucket, BucketCall, Listed};
 use strandline_metrics::Counter;
+use tokio::time::{Duration, Instant};
 
 /// Names of the calls, in the order of their counters.
 pub const OPERATIONS: [&str; 4] = ["put", "get", "list", "delete"];
@@ -14,6 +16,8 @@ const PUT: usize = 0;
 const GET: usize = 1;
 const LIST: usize = 2;
 const DELETE: usize = 3;
+/// Time for which a failed load is shown, and between warnings about such loads.
+const RECENT: Duration = Duration::from_secs(60);
 
 /// Counters of tiered storage.
 #[derive(Debug, Default)]
@@ -26,6 +30,25 @@ pub struct RemoteMeters {
     pub served_bytes: Counter,
     /// Loads that found an object unreachable, missing or damaged.
     pub failed_loads: Counter,
+    last_failure: Mutex<Option<(Instant, String)>>,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+impl RemoteMeters {
+    /// The cause of the last failed load, if that was within the last minute.
+    pub fn recent_failure(&self) -> Option<String> {
+        self.last_failure.lock().clone().filter(|(at, _)| at.elapsed() < RECENT).map(|(_, why)| why)
+    }
+
+    pub(super) fn load_failed(&self, why: &str) {
+        self.failed_loads.inc();
+        *self.last_failure.lock() = Some((Instant::now(), why.to_owned()));
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= RECENT) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!("cannot read records from the bucket: {why}");
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -91,7 +91,7 @@ impl RemotePart<'_> {
                 cache.forget(key, Duration::ZERO);
             } else if need == Need::Ahead || !cache.forget(key, RETRY) {
                 let why = format!("the object with offset {offset} is missing in {}", self.dir.run(run.name));
-                cache.report(&why);
+                self.remote.meters.load_failed(&why);
                 return Err(Miss::Failed(why));
             }
         }
