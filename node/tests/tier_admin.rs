@@ -9,7 +9,7 @@ use strandline_metadata::tier::RemoteLog;
 use strandline_metadata::{Image, MetadataVersion};
 use strandline_node::inspect::Inspect;
 use strandline_node::recover::add_uploads;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const ON: (&str, &str) = ("remote.storage.enable", "true");
 const OFF: (&str, &str) = ("remote.storage.enable", "false");
@@ -119,9 +119,14 @@ fn operators_see_both_sizes_and_the_backlog_of_an_outage() {
         bucket.set_outage(false);
         await_problem(side, "uploads fail", false).await;
 
-        bucket.remove(&bucket.record_paths()[0]);
+        for path in bucket.record_paths() {
+            bucket.remove(&path);
+        }
         restart(side).await;
         await_problem(side, "records are missing in partition t:0", true).await;
+        // A lookup by time reads the first object, and is repeated while it fails.
+        assert!(timeout(Duration::from_secs(3), side.offset("t", 0, 0)).await.is_err());
+        await_problem(side, "reads from the bucket fail", true).await;
     });
 }
 

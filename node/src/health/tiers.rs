@@ -34,7 +34,7 @@ pub(super) fn led(broker: &Broker) -> Vec<(Arc<Partition>, TierReport)> {
     own.filter_map(|partition| report(&partition, &image).map(|report| (partition, report))).collect()
 }
 
-/// Returns one text about failing uploads and one about damage, however many partitions have them.
+/// Returns one text each about failing uploads, damage and failing reads, however many partitions have them.
 pub(super) fn problems(broker: &Broker) -> Vec<String> {
     let led = led(broker);
     let first = |cause: fn(&TierReport) -> &Option<String>| {
@@ -55,5 +55,8 @@ pub(super) fn problems(broker: &Broker) -> Vec<String> {
     let damage = first(|report| &report.damage).map(|what| {
         format!("records are missing in {what}. Put missing objects back, or delete the records up to there")
     });
-    uploads.into_iter().chain(damage).collect()
+    let reads = broker.context().remote.meters.recent_failure().map(|why| {
+        format!("reads from the bucket fail: {why}. Readers wait until the bucket or the object is repaired")
+    });
+    uploads.into_iter().chain(damage).chain(reads).collect()
 }
