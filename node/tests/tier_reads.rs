@@ -22,6 +22,7 @@ use strandline_client::{Client, OffsetSpec, ReadOptions, TopicPartition};
 use strandline_kafka::requests::{fetch, text, topic_name};
 use strandline_metadata::transactions::TransactionFlow::Implicit;
 use strandline_record::{BatchBuilder, BatchHeader, BatchIter, Offset, write_base_offset};
+use strandline_testbed::block_on;
 use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -42,12 +43,18 @@ async fn keep_new_records_local(side: &Side) {
     side.alter("t", &[("local.retention.ms", "-2")]).await.unwrap();
 }
 
-/// Skips the ten minutes for which the batches of a producer stay local, because it may repeat them.
-async fn outlast_retries(side: &mut Side) {
-    sleep(SECOND).await;
-    side.nodes[0].kill();
-    side.nodes[0].clock_ahead_ms = 11 * 60_000;
-    side.nodes[0].start();
+/// Runs `write`, and skips the ten minutes for which batches stay local because a producer may repeat them.
+fn long_after(write: impl AsyncFnOnce(&Side)) -> Side {
+    let mut nodes = Vec::new();
+    on_tiered_cluster(1, async |side, _| {
+        write(side).await;
+        sleep(SECOND).await;
+        nodes = std::mem::take(&mut side.nodes);
+    });
+    nodes[0].stop();
+    nodes[0].clock_ahead_ms = 11 * 60_000;
+    nodes[0].start();
+    Side { nodes }
 }
 
 async fn ask(node: &Node, request: &FetchRequest) -> PartitionData {
@@ -256,7 +263,7 @@ fn a_consumer_is_sent_to_its_rack_only_for_local_records() {
 
 #[test]
 fn kafka_clients_get_the_next_record_after_remote_fillers() {
-    on_tiered_cluster(1, async |side, _| {
+    let side = &long_after(async |side| {
         side.create_topic("t", 1, TIERED).await;
         let (restore, partition) =
             (side.sdk().admin().begin_restore().await.unwrap(), TopicPartition::new("t", 0));
@@ -267,7 +274,8 @@ fn kafka_clients_get_the_next_record_after_remote_fillers() {
         let mut record = batch(&["remote"]).to_vec();
         write_base_offset(&mut record, Offset(200));
         restore.append(&partition, 200, 300, record.into()).await.unwrap();
-        outlast_retries(side).await;
+    });
+    block_on(async {
         side.await_offset("t", 0, LOCAL_START, 300).await;
         keep_new_records_local(side).await;
         side.write("t", 0, &["local"]).await;
@@ -280,8 +288,9 @@ fn kafka_clients_get_the_next_record_after_remote_fillers() {
 
 #[test]
 fn uploads_wait_for_a_transaction_and_both_isolation_levels_read_as_before() {
-    on_tiered_cluster(1, async |side, _| {
-        let mut committed = remote_records(side, 1).await;
+    let mut committed = Vec::new();
+    let side = &long_after(async |side| {
+        committed = remote_records(side, 1).await;
         let mut producer = Transactional::new(side.node(), "id", Implicit).await;
         for _ in 0..2 {
             producer.write(0, "aborted").await;
@@ -293,7 +302,8 @@ fn uploads_wait_for_a_transaction_and_both_isolation_levels_read_as_before() {
         producer.write(0, "committed").await;
         producer.end(true).await;
         committed.push((20, "committed".to_owned()));
-        outlast_retries(side).await;
+    });
+    block_on(async {
         side.await_offset("t", 0, LOCAL_START, 22).await;
 
         assert_eq!(side.records("t", 0).await, committed);
