@@ -39,7 +39,10 @@ const AS_HERE: &[(&str, &str)] = &[
     ("compression.type", "producer"),
     ("delete.topic.enable", "true"),
     ("group.consumer.migration.policy", "bidirectional"),
-    ("group.share.enable", "false"),
+    ("group.share.delivery.count.limit", "5"),
+    ("group.share.enable", "true"),
+    ("group.share.partition.max.record.locks", "2000"),
+    ("group.share.record.lock.duration.ms", "30000"),
     ("log.cleaner.delete.retention.ms", "86400000"),
     ("log.cleaner.enable", "true"),
     ("log.cleaner.max.compaction.lag.ms", "9223372036854775807"),
@@ -117,7 +120,12 @@ const TABLE: &[(&str, WithoutEquivalent)] = &[
          remote.log.index.* remote.fetch.* remote.list.* remote.copy.* log.remote.* rsm.config.* rlmm.config.* confluent.tier.*",
         NotNeeded("it tunes Kafka's tiered storage"),
     ),
-    ("group.share.enable", NotSupported("there are no share groups; use consumer groups")),
+    ("group.share.enable", NotSupported("share groups cannot be turned off; remove the key")),
+    (
+        "group.share.delivery.count.limit group.share.partition.max.record.locks \
+         group.share.record.lock.duration.ms",
+        NotSupported("set it on each group with `strandline queue alter`, without the prefix `group.`"),
+    ),
     (
         "transaction.two.phase.commit.enable",
         NotSupported("transactions cannot be prepared; commit them in one step"),
@@ -192,10 +200,8 @@ const TABLE: &[(&str, WithoutEquivalent)] = &[
         NotNeeded("the nodes have a schema registry; `strandline schema import` fills it"),
     ),
     ("confluent.*", NotNeeded("it configures a component of Confluent Platform")),
-    (
-        "group.share.* share.* group.streams.*",
-        NotNeeded("it tunes a kind of group that Strandline does not have"),
-    ),
+    ("group.share.* share.*", NotNeeded("it tunes Kafka's share groups")),
+    ("group.streams.*", NotNeeded("it tunes a kind of group that Strandline does not have")),
     (
         "*.class *.class.name",
         NotSupported("a node cannot load Java classes; check what this one did for you"),

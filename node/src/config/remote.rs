@@ -26,6 +26,10 @@ impl NodeConfig {
 }
 
 pub(super) fn check(config: &NodeConfig, mut refuse: impl FnMut(&'static str, String)) {
+    let location = config.remote_log_location.as_deref().unwrap_or_default();
+    if !location.contains("://") && location.split('/').next().is_some_and(|first| first.contains(':')) {
+        return refuse("remote.log.location", "needs :// after its scheme, as in s3://BUCKET".to_owned());
+    }
     let Some(Err(why)) = config.bucket().map(|bucket| bucket.check()) else { return };
     let as_key =
         |why: String, field: &str| why.replace(field, &format!("remote.log.{}", field.replace('_', ".")));

@@ -1,12 +1,12 @@
 //! The rules of backups and restores for topics with tiered storage.
 
 use crate::RETENTION;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, TopicBackup};
 use crate::restore::{keeps_less, new_topic};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_client::{Admin, Broker, TopicDescription, TopicPartition};
+use strandline_client::{Admin, Broker, NewTopic, TopicDescription, TopicPartition};
 use strandline_metadata::configs::{REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE as ENABLE};
 
 /// Time for the leaders to report on their uploads.
@@ -73,6 +73,25 @@ pub(crate) async fn lift_default_retention(
     Ok(warnings)
 }
 
+/// Refuses a topic that no restore from the bucket has created, such as that of an early producer: the
+/// groups would skip its records.
+async fn must_be_restored(
+    admin: &Admin,
+    known: &TopicDescription,
+    saved: &BTreeMap<String, String>,
+) -> Result<(), Failure> {
+    let has_keys = saved.keys().all(|key| key == ENABLE || known.configs.contains_key(key));
+    // A restored topic is untiered only if the cluster refuses tiered ones.
+    let trial =
+        NewTopic::new(format!("{:.200}-restore-trial", known.name)).config(ENABLE, "true").validate_only();
+    if known.is_tiered() || has_keys && admin.create_topic(trial).await.is_err() {
+        return Ok(());
+    }
+    let message = format!("topic {} exists without the backup's settings; nothing was restored", known.name);
+    Err(Failure::new(Cause::Refused, message)
+        .hint("delete it and restore it with --from-bucket; if it is the restored one, set those keys on it"))
+}
+
 /// Fits a backup without remote records to the topics that were restored from the bucket: they stay as
 /// they are, and no committed offset lies beyond their ends. The others lose `in_bucket`, and are created
 /// without records. Returns a warning for each loss of records.
@@ -82,7 +101,7 @@ pub(crate) async fn adopt_restored(admin: &Admin, manifest: &mut Manifest) -> Re
         return Ok(warnings);
     }
     let known = admin.list_confirmed_topics().await?;
-    for TopicBackup { name, partitions, in_bucket, .. } in
+    for TopicBackup { name, configs, partitions, in_bucket, .. } in
         manifest.topics.iter_mut().filter(|it| it.in_bucket)
     {
         let Some(known) = known.iter().find(|known| *known.name == **name) else {
@@ -95,6 +114,7 @@ pub(crate) async fn adopt_restored(admin: &Admin, manifest: &mut Manifest) -> Re
             }));
             continue;
         };
+        must_be_restored(admin, known, configs).await?;
         if known.partitions.len() < partitions.len() {
             warnings.push(format!(
                 "topic {name} has {} of {} partitions",

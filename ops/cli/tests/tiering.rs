@@ -172,6 +172,9 @@ async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     let [whole, rest] = ["whole", "rest"].map(|name| source.dev.dir.path().join(name).display().to_string());
     assert_eq!(cli.json(&["cluster", "backup", &whole, "--topic", "t"])["records"], 3);
     assert_eq!(cli.json(&["cluster", "backup", &rest, "--topic", "t", "--no-remote"])["records"], 0);
+    let other = Dev::start(1);
+    other.ok(&["topic", "create", "t", "--config=local.retention.ms=1", "--config=retention.ms=-1"]);
+    other.cli().refuses(&["cluster", "restore", &rest], "", 6, &["without the backup's settings"]);
     let stop = [("remote.log.copy.disable".to_owned(), "true".to_owned())];
     admin.alter_topic("t", stop, ["local.retention.ms".to_owned()]).await.unwrap();
     let stopped = format!("{rest}-stopped");
@@ -202,6 +205,7 @@ fn wrong_settings_stop_a_node_and_the_secret_is_never_shown() {
     let [node] = NodeFlags::cluster(directory.path(), &["--remote-log-endpoint=http://127.0.0.1:0"]);
     node.refused(2, &["remote.log.location", "must be given"]);
     node.with(&["--remote-log-location=ftp://b"]).refused(2, &["must be a directory, s3://"]);
+    node.with(&["--remote-log-location=s3:/b"]).refused(2, &["needs ://"]);
     node.with(&["--remote-log-location=s3://b"]).refused(2, &["needs remote.log.access.key.id"]);
     let line = "config check --node-id=1 --data-dir=d --remote-log-location=s3://b \
                 --remote-log-endpoint=http://127.0.0.1:0 --remote-log-access-key-id=i \

@@ -90,6 +90,10 @@ pub async fn create(
         count(missing.len(), "partition"),
         names(&missing)
     );
+    if report.manifest.missing().any(|(_, why)| why.contains("from the bucket")) {
+        let hint = "repair the bucket and take another backup, or use --no-remote";
+        return Err(Failure::new(Exit::Warning, message).hint(hint));
+    }
     Err(Failure::new(Exit::Warning, message).hint(
         "start the nodes that hold them and take another backup; if their data is lost, `strandline topic \
          elect-leader TOPIC --unclean` shows what can be saved",
