@@ -114,6 +114,12 @@ fn object_ends(bucket: &SimBucket) -> Vec<i64> {
     bucket.record_paths().iter().map(|path| end(path).unwrap()).collect()
 }
 
+/// Waits until the next put has begun.
+async fn await_put(bucket: &SimBucket) {
+    let before = bucket.counts().puts;
+    eventually(async || (bucket.counts().puts > before).then_some(()).ok_or("nothing is put")).await;
+}
+
 async fn await_deletion(bucket: &SimBucket, start: i64) {
     eventually(async || object_ends(bucket).into_iter().find(|end| *end <= start).map_or(Ok(()), Err)).await;
 }
@@ -121,16 +127,19 @@ async fn await_deletion(bucket: &SimBucket, start: i64) {
 // ---- uploads ----
 
 #[test]
-fn a_full_object_is_uploaded_at_once_and_the_rest_after_the_interval() {
+fn a_few_records_are_uploaded_after_the_interval_and_full_objects_at_once() {
     let change = |node: &mut Node| node.config.remote_log_upload_interval = 4 * A_WHILE;
     on_tiered_cluster_with(1, change, async |side, bucket| {
         create(side, 1, &[("segment.bytes", "1000000"), ("local.retention.ms", "-2")]).await;
-        side.fill("t", 0, 4).await;
-        assert_eq!(settled(side).await, [0, 0, 2]);
-        side.await_offset("t", 0, LAST_UPLOADED, 3).await;
-        assert_eq!(object_ends(bucket), [3, 4]);
+        side.fill("t", 0, 2).await;
+        assert_eq!(settled(side).await, [0, 0, -1]);
+        side.await_offset("t", 0, LAST_UPLOADED, 1).await;
+        assert_eq!(object_ends(bucket), [2]);
+        sleep(A_WHILE).await;
         let idle = bucket.counts();
-        assert_eq!((settled(side).await, bucket.counts()), ([0, 0, 3], idle));
+        assert_eq!((settled(side).await, bucket.counts()), ([0, 0, 1], idle));
+        side.fill("t", 0, 9).await;
+        assert!(settled(side).await[2] >= 7);
     });
 }
 
@@ -201,9 +210,9 @@ fn the_late_upload_of_a_dead_leader_changes_no_record_and_goes_with_the_log_star
     on_tiered_cluster(3, async |side, bucket| {
         create(side, 3, &[]).await;
         let mut records = fill_remote(side, 3).await;
-        side.nodes[side.leader("t", 0).await].bucket().set_delay(HOUR);
+        side.nodes[side.leader("t", 0).await].bucket().set_delay(A_WHILE);
         records.extend(side.fill("t", 0, 2).await);
-        assert_eq!(settled(side).await, [0, 3, 2]);
+        await_put(bucket).await;
         kill_leader(side).await;
         records.extend(fill_remote(side, 4).await);
         let agreed = bucket.record_paths().len();
@@ -372,9 +381,9 @@ fn delete_records_inside_a_batch_that_is_being_uploaded_keeps_the_rest_of_it() {
     on_tiered_cluster(1, async |side, bucket| {
         create(side, 1, &[]).await;
         fill_remote(side, 2).await;
-        bucket.set_delay(2 * A_WHILE);
+        bucket.set_delay(A_WHILE);
         side.write("t", 0, &["a", "b", "c"]).await;
-        sleep(A_WHILE).await;
+        await_put(bucket).await;
         delete_before(side, 4).await;
         bucket.set_delay(Duration::ZERO);
         let records = [vec![(4, "c".to_owned())], fill_remote(side, 4).await].concat();

@@ -4,6 +4,7 @@
 use super::Condition;
 use super::common::{Ending, before_faults, draw_ms, take_down};
 use super::shell::SETTLING;
+use crate::clock::WallClock;
 use crate::faults::bucket::BucketFaults;
 use crate::harness::Harness;
 use crate::history::Tp;
@@ -69,6 +70,11 @@ fn swap_replicas(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fail
 }
 
 fn check(harness: &mut Harness<'_>, _: Seed) -> Result<(), Failure> {
+    // Records from the future are not uploaded while no majority of the clocks agrees.
+    for id in harness.world.node_ids() {
+        let (clock, now_us) = (&harness.world.node(id).machine().clock, harness.world.now_us());
+        clock.jump(now_us, WallClock::default().read_ms(now_us) - clock.read_ms(now_us));
+    }
     let set = vec![(COPY_DISABLE.to_owned(), "false".to_owned())];
     harness.carry_out(AdminCommand::AlterTopic { name: SWITCHED.to_owned(), set })?;
     let bucket = harness.world.bucket().expect("the plan has tiering").clone();

@@ -46,8 +46,9 @@ fn check_probe(ledger: &Ledger, tp: &Tp, probe: &Probe) -> Check {
         Probe::ByTime { read, found } => up_to(read).find(|it| {
             it.timestamp_ms >= read.timestamp_ms && found.is_none_or(|found| it.offset < found.offset)
         }),
+        // An untiered log finds nothing either while its largest timestamp is above the high watermark.
         Probe::Largest { read, found } => {
-            up_to(read).find(|it| found.is_none_or(|found| it.timestamp_ms > found.timestamp_ms))
+            up_to(read).find(|it| found.is_some_and(|found| it.timestamp_ms > found.timestamp_ms))
         }
     };
     passed.map_or(Ok(()), |passed| violated(format!("{tp}: {probe:?} has passed {passed:?}")))
