@@ -24,6 +24,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Time after which objects that cannot be put make way for those of other partitions.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
+/// Retention would count the age of these records from their append, whose time is unknown.
+const UNDATED: &str = "records without a past timestamp wait until the nodes' clocks agree; set the clocks";
 
 /// An object in memory.
 struct Object {
@@ -166,6 +168,7 @@ impl TierLeader {
                     Ok(Some(object)) => object,
                     // A trim has passed these records.
                     Ok(None) | Err(ReadError::OutOfRange { .. }) => break,
+                    Err(ReadError::Failed(why)) => return Err(why),
                     Err(error) => return Err(partition.read_error(error).to_string()),
                 };
             offsets.start = object.name.end;
@@ -244,8 +247,7 @@ fn summary(name: RunName, objects: &[Object]) -> Option<Run> {
     })
 }
 
-/// Reads the first object of `offsets`. `None`: they hold no whole batch, or the time of their append is
-/// needed and not known yet.
+/// Reads the first object of `offsets`. `None`: they hold no whole batch, or a trim has passed them.
 fn read_object(
     log: &Arc<PartitionLog>,
     offsets: Range<Offset>,
@@ -273,7 +275,10 @@ fn read_object(
     let (age_time_ms, epochs) =
         (log.age_time_ms(base..end, max_timestamp_ms, now_ms), log.epochs_in(base..end));
     // The log forgets both below its start.
-    let Some(age_time_ms) = age_time_ms.filter(|_| log.log_start() <= base) else { return Ok(None) };
+    if log.log_start() > base {
+        return Ok(None);
+    }
+    let age_time_ms = age_time_ms.ok_or_else(|| ReadError::Failed(UNDATED.to_owned()))?;
     let contents = Contents { base, end, batches: &batches, epochs: epochs.clone(), aborted, topic };
     let content =
         encode(contents, sizes.block_bytes).map_err(|damage| ReadError::Failed(damage.to_string()))?;
