@@ -1,5 +1,6 @@
 //! Tiered topics where several rare conditions meet. The tests use the topic `t`.
 
+use crate::common::Node;
 use crate::common::linked::{LINK, on_two_clusters_with};
 use crate::common::tiered::*;
 use crate::common::wire::batch;
@@ -7,6 +8,7 @@ use crate::link_pull::{FOR_EVER, delete_before, pause};
 use kafka_protocol::error::ResponseError;
 use std::time::Duration;
 use strandline_client::{NewTopic, TopicPartition};
+use strandline_record::BatchBuilder;
 use strandline_wire::v1;
 use tokio::time::sleep;
 
@@ -109,7 +111,7 @@ fn a_backlog_leaves_the_headroom_to_other_topics_and_is_uploaded_from_a_full_dis
 #[test]
 fn a_rewind_into_a_remote_batch_survives_a_power_loss_at_any_time() {
     for delay_ms in [0, 300, 600, 900, 1_200, 1_500] {
-        let change = |node: &mut crate::common::Node| node.use_bucket(&SimBucket::default());
+        let change = |node: &mut Node| node.use_bucket(&SimBucket::default());
         on_two_clusters_with(1, 1, change, async |here, there| {
             there.create_topic("t", 1, FOR_EVER).await;
             here.start_link(there.as_source()).await;
@@ -142,4 +144,17 @@ fn a_rewind_into_a_remote_batch_survives_a_power_loss_at_any_time() {
             there.nodes[0].kill();
         });
     }
+}
+
+#[test]
+fn uploads_that_wait_for_the_clocks_name_the_cause() {
+    let change = |node: &mut Node| node.clock_ahead_ms = node.config.node_id.0 as i64 * 3_600_000;
+    on_tiered_cluster_with(3, change, async |side, _| {
+        side.create_topic("t", 1, TIERED).await;
+        let mut builder = BatchBuilder::default();
+        builder.append(-1, None, Some(b"undated"), &[]);
+        let undated = builder.build();
+        eventually(async || side.try_produce("t", 0, &undated).await).await;
+        await_problem(side, "records without a past timestamp wait", true).await;
+    });
 }
