@@ -109,10 +109,14 @@ fn a_backlog_leaves_the_headroom_to_other_topics_and_is_uploaded_from_a_full_dis
 }
 
 #[test]
-fn a_rewind_into_a_remote_batch_survives_a_power_loss_at_any_time() {
-    for delay_ms in [0, 300, 600, 900, 1_200, 1_500] {
+fn a_rewind_into_a_remote_batch_survives_a_power_loss_between_its_steps() {
+    // The remote end before and after it is lowered.
+    for remote_end in [12, 4] {
         let change = |node: &mut Node| node.use_bucket(&SimBucket::default());
         on_two_clusters_with(1, 1, change, async |here, there| {
+            here.nodes[0].kill();
+            let node = here.nodes[0].start_observed();
+            crate::common::client(&here.nodes[0], 1).await;
             there.create_topic("t", 1, FOR_EVER).await;
             here.start_link(there.as_source()).await;
             here.await_partitions("t", |it| it.joined).await;
@@ -130,16 +134,29 @@ fn a_rewind_into_a_remote_batch_survives_a_power_loss_at_any_time() {
             there.write("t", 0, &["a", "b", "new"]).await;
             there.fill("t", 0, 7).await;
             here.node().bucket().set_delay(Duration::from_millis(50));
-            pause(here, false).await;
-            sleep(Duration::from_millis(delay_ms)).await;
+            let has_reached_step = || {
+                let image = node.get().unwrap().image();
+                let (tp, log) = image.tiers.logs.iter().next().unwrap();
+                image.links.rewind(*tp).is_some() && log.end().get() == remote_end
+            };
+            let step = async {
+                while !has_reached_step() {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = step => {}
+                () = pause(here, false) => panic!("the rewind has passed the remote end {remote_end}"),
+            }
             here.nodes[0].power_loss();
             here.nodes[0].start();
-            here.await_offset("t", 0, LOCAL_START, 14).await;
-            assert_eq!(here.records("t", 0).await, there.records("t", 0).await, "after {delay_ms} ms");
+            here.await_offset("t", 0, LAST_UPLOADED, 13).await;
+            assert_eq!(here.records("t", 0).await, there.records("t", 0).await, "at {remote_end}");
             let request = v1::ListLostRequest { link: LINK.to_owned() };
             let lost = here.links().await.list_lost(request).await.unwrap().into_inner().ranges;
             let lost: Vec<i64> = lost.iter().flat_map(|range| range.first_offset..range.end_offset).collect();
-            assert_eq!(lost, Vec::from_iter(6..12), "after {delay_ms} ms");
+            assert_eq!(lost, Vec::from_iter(6..12), "at {remote_end}");
             here.nodes[0].kill();
             there.nodes[0].kill();
         });
