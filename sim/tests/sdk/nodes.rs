@@ -22,6 +22,8 @@ impl Node {
     pub fn start(&mut self) {
         let process = self.process.insert(Process::new());
         let env = Arc::new(env::TestEnv {
+            bucket: None,
+            tier_sizes: Default::default(),
             clock_ahead_ms: 0,
             disk: self.disk.clone(),
             workers: process.workers(),
