@@ -1,5 +1,6 @@
 //! The topics are [tiered](crate::workload::tiers), the [bucket has faults](crate::faults::bucket), and I49
-//! to I53 judge beside the usual invariants. One partition gets a leader whose log ends below the remote end.
+//! to I53 judge beside the usual invariants. One partition may get a leader whose log ends below the remote
+//! end.
 
 use super::Condition;
 use super::common::{Ending, before_faults, draw_ms, take_down};
@@ -18,6 +19,9 @@ use crate::world::{Failure, software};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::Duration;
+
+/// Longest wait for an upload, and for an unclean election.
+const SWAPPING: Duration = Duration::from_secs(8);
 
 pub const TIERING: Condition = Condition {
     name: "tiering",
@@ -61,11 +65,15 @@ fn swap_replicas(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fail
     let tp = Tp::new(FRAGILE, 0);
     let Some(leader) = harness.leader_of(&tp) else { return Ok(()) };
     let follower = harness.partition(&tp).replicas.iter().copied().find(|id| *id != leader);
-    for id in follower.into_iter().chain([leader]) {
-        take_down(harness, &[id], Ending::Crash)?;
-        harness.run_for(draw_ms(rng, 2_000..5_000))?;
-        harness.start(id);
-    }
+    let Some(follower) = follower else { return Ok(()) };
+    let end = harness.replica(follower, &tp).map_or(0, |replica| replica.log_end);
+    take_down(harness, &[follower], Ending::Crash)?;
+    harness.wait(SWAPPING, |harness| harness.agreed().remote.get(&tp).is_some_and(|it| it.end() > end))?;
+    harness.run_for(draw_ms(rng, 0..500))?;
+    take_down(harness, &[leader], Ending::Crash)?;
+    harness.start(follower);
+    harness.wait(SWAPPING, |harness| harness.leader_of(&tp).is_some_and(|id| id != leader))?;
+    harness.start(leader);
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use super::FaultKind;
 use super::inject::Injector;
 use super::links::FaultId;
+use crate::observe::NodeView;
 use crate::seeds::Seed;
 use crate::world::World;
 use rand::RngExt;
@@ -71,7 +72,14 @@ impl BucketFaults {
             _ => (FaultKind::WrongBucket, "an empty bucket", calm),
         };
         let is_wrong = kind == FaultKind::WrongBucket;
-        let node = world.node_ids().choose(rng).copied().filter(|_| is_wrong || rng.random_bool(0.3));
+        // Only leaders use the bucket.
+        let tiered = |view: &NodeView| {
+            let agreed = view.image.remote.keys().filter_map(|tp| view.image.partitions.get(tp));
+            agreed.filter_map(|partition| partition.leader).collect::<Vec<_>>()
+        };
+        let leaders = world.views().values().map(tiered).find(|leaders| !leaders.is_empty());
+        let nodes = leaders.unwrap_or_else(|| world.node_ids());
+        let node = nodes.choose(rng).copied().filter(|_| is_wrong || rng.random_bool(0.3));
         let handle = self.handle(world, node);
         handle.set_faults(faults);
         handle.redirect(is_wrong.then(SimBucket::default).as_ref());
