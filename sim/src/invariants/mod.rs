@@ -69,8 +69,6 @@ pub mod queue_oracle;
 #[cfg(test)]
 mod testkit;
 mod tier_ledger;
-#[cfg(test)]
-mod tier_tests;
 mod transaction_ledger;
 
 use crate::history::Event;

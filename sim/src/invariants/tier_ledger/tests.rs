@@ -1,17 +1,17 @@
 //! Tests of I49 to I53. Each begins with a good history: six records, of which four are in two agreed
 //! objects.
 
-use super::batch::made;
-use super::i49_two_tiers::TwoTiers;
-use super::i50_objects::Objects;
-use super::i51_remote_answers::RemoteAnswers;
-use super::i52_restorable::Restorable;
-use super::i53_tier_bounds::drained;
-use super::ledger::Shared;
-use super::testkit::{READER, TestBench, assert_violation, tp};
-use super::{Check, Invariant};
 use crate::history::EventKind;
 use crate::history::tiers::{Probe, Stamp};
+use crate::invariants::batch::made;
+use crate::invariants::i49_two_tiers::TwoTiers;
+use crate::invariants::i50_objects::Objects;
+use crate::invariants::i51_remote_answers::RemoteAnswers;
+use crate::invariants::i52_restorable::Restorable;
+use crate::invariants::i53_tier_bounds::drained;
+use crate::invariants::ledger::Shared;
+use crate::invariants::testkit::{READER, TestBench, assert_violation, tp};
+use crate::invariants::{Check, Invariant};
 use crate::observe::RemoteView;
 use bytes::Bytes;
 use std::ops::Range;

@@ -148,3 +148,6 @@ impl TierLedger {
         self.bucket.as_ref().is_some_and(|bucket| bucket.object(&object.path).is_some())
     }
 }
+
+#[cfg(test)]
+mod tests;
