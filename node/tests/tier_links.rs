@@ -146,6 +146,33 @@ fn a_rewind_below_the_local_start_keeps_the_lost_records_and_replaces_them() {
 }
 
 #[test]
+fn retention_by_size_counts_no_bytes_that_a_rewind_has_cut() {
+    with_buckets(async |here, there| {
+        tier_the_copy(here, there).await;
+        there.write("t", 0, &["in an object that stays whole"]).await;
+        here.await_offset("t", 0, LAST_UPLOADED, 0).await;
+        // The next two batches arrive together, and so share an object.
+        pause(here, true).await;
+        there.write("t", 0, &["kept"]).await;
+        let earlier = there.nodes[0].disk.fork(1);
+        there.write("t", 0, &[&"x".repeat(3_000)]).await;
+        pause(here, false).await;
+        here.await_offset("t", 0, LOCAL_START, 3).await;
+
+        pause(here, true).await;
+        there.nodes[0].kill();
+        there.nodes[0].disk = earlier;
+        there.nodes[0].start();
+        there.write("t", 0, &["new", "newer"]).await;
+        pause(here, false).await;
+        here.await_offset("t", 0, LOCAL_START, 4).await;
+        here.alter("t", &[("retention.bytes", "3000")]).await.unwrap();
+        sleep(3 * SECOND).await;
+        assert_eq!(here.offset("t", 0, LOG_START).await, 0);
+    });
+}
+
+#[test]
 fn a_tiered_topic_goes_back_with_all_records() {
     with_buckets(async |here, there| {
         tier_the_copy(here, there).await;

@@ -121,6 +121,17 @@ fn only_a_rewind_lowers_the_remote_end_and_a_late_copy_spares_new_uploads() {
 }
 
 #[test]
+fn a_run_loses_its_size_only_if_a_cut_shortens_it() {
+    let mut log = RemoteLog::new(TierId(1));
+    log.add(run(LeaderEpoch(1), 0, 0, 10), &[]).unwrap();
+    log.add(run(LeaderEpoch(1), 1, 10, 20), &[]).unwrap();
+    for (end, bytes) in [(25, 200), (20, 200), (11, 100), (10, 100)] {
+        log.cut(Offset(end));
+        assert_eq!(log.bytes(), bytes, "cut at {end}");
+    }
+}
+
+#[test]
 fn disabling_needs_consent_and_leaves_a_tombstone_as_deletion_does() {
     let mut world = World::with_partition(&[ON]);
     let first = world.remote().tier;
