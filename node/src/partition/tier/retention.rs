@@ -86,7 +86,7 @@ impl TierLeader {
         self.trim_first_run(first).await
     }
 
-    /// Trims the expired objects of the first run, and keeps its agreed size exact.
+    /// Trims the expired objects of the first run, and corrects its agreed size.
     async fn trim_first_run(&self, first: &mut Option<FirstObject>) -> Result<(), ServeError> {
         let Some(view) = self.view() else { return Ok(()) };
         let (Some(&run), log_start) = (view.remote.runs.first(), view.remote.log_start) else {
@@ -122,7 +122,11 @@ impl TierLeader {
         };
         let listing =
             tokio::time::timeout(LISTING_DEADLINE, list).await.map_err(|error| error.to_string())??;
-        let objects = objects_of(&self.entries(&listing), run, log_start);
+        let mut objects = objects_of(&self.entries(&listing), run, log_start);
+        // The rest of an object that a rewind has cut is of unknown size. Counting too much deletes early.
+        for (_, bytes) in objects.iter_mut().filter(|(name, _)| name.end > run.end) {
+            *bytes = 0;
+        }
         // The age of a missing object is unknown, so its run can only expire as a whole.
         first_missing(&objects, run, log_start)
             .map_or(Ok(objects), |_| Err(format!("{path} lacks an object")))

@@ -9,9 +9,10 @@ pub struct Run {
     pub name: RunName,
     /// Records of the directory from this offset on are not part of the log.
     pub end: Offset,
-    /// Number of objects that were not trimmed. After a cut, this and the next fields are upper bounds.
+    /// Number of objects that were not trimmed. After a cut, this and both times are upper bounds.
     pub objects: u32,
-    /// Size of those objects.
+    /// Size of those objects. After a cut it is a lower bound, so that retention deletes nothing early: zero,
+    /// until the run is the first one and its leader counts the objects that are left whole.
     pub bytes: u64,
     /// Largest timestamp of a record.
     pub max_timestamp_ms: i64,
@@ -112,8 +113,8 @@ impl RemoteLog {
     pub fn cut(&mut self, end: Offset) {
         self.log_start = self.log_start.min(end);
         self.runs.retain(|run| run.name.base < end);
-        if let Some(last) = self.runs.last_mut() {
-            last.end = last.end.min(end);
+        if let Some(last) = self.runs.last_mut().filter(|last| last.end > end) {
+            (last.end, last.bytes) = (end, 0);
         }
         self.drop_outside();
     }
