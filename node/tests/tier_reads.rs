@@ -212,6 +212,30 @@ fn lookups_by_time_find_the_first_record_of_both_tiers_from_any_log_start() {
 }
 
 #[test]
+fn the_largest_timestamp_is_that_of_the_visible_records() {
+    for configs in [FOR_EVER, TIERED] {
+        on_tiered_cluster(1, async |side, _| {
+            side.create_topic("t", 1, configs).await;
+            // Timestamps begin at 1 000 in each batch, and rise by one with each record.
+            side.write("t", 0, &["a", "b"]).await;
+            side.write("t", 0, &["c"]).await;
+            sleep(2 * SECOND).await;
+            let mut producer = Transactional::new(side.node(), "id", Implicit).await;
+            producer.write(0, "open").await;
+            side.write("t", 0, &["d", "e", "f"]).await;
+            assert!(side.offset("t", 0, MAX_TIMESTAMP).await >= 3);
+
+            let asked = vec![ListOffsetsPartition::default().with_timestamp(MAX_TIMESTAMP)];
+            let topics = vec![ListOffsetsTopic::default().with_name(topic_name("t")).with_partitions(asked)];
+            let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(topics);
+            let response = Wire::introduced(side.node()).await.ask(9, &request.with_isolation_level(1)).await;
+            let found = &response.topics[0].partitions[0];
+            assert_eq!((found.error_code, found.offset), (0, 1), "{configs:?}");
+        });
+    }
+}
+
+#[test]
 fn a_consumer_of_remote_epochs_is_not_told_that_it_has_diverged() {
     on_tiered_cluster(1, async |side, _| {
         remote_records(side, 5).await;
