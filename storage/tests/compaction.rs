@@ -386,7 +386,7 @@ fn lookups_by_time_find_the_remaining_records() {
         assert_eq!(found, expected.map(|seen| (seen.offset, seen.timestamp)));
     }
     let newest = all.iter().max_by_key(|seen| seen.timestamp).unwrap();
-    assert_eq!(log.max_timestamp().unwrap(), Some((Offset(newest.offset), newest.timestamp)));
+    assert_eq!(log.max_timestamp(log.log_end()).unwrap(), Some((Offset(newest.offset), newest.timestamp)));
 }
 
 #[test]

@@ -278,7 +278,25 @@ fn the_largest_timestamp_belongs_to_an_existing_record() {
     for (start, newest) in [(0, Some((0, 5000))), (1, Some((2, 3000))), (3, Some((3, 1000))), (4, None)] {
         log.advance_log_start(Offset(start)).unwrap();
         let newest = newest.map(|(offset, at)| (Offset(offset), at));
-        assert_eq!(log.max_timestamp().unwrap(), newest, "from {start} on");
+        assert_eq!(log.max_timestamp(log.log_end()).unwrap(), newest, "from {start} on");
+    }
+}
+
+#[test]
+fn the_largest_timestamp_is_found_between_any_log_start_and_bound() {
+    let disk = SimDisk::new(1);
+    let node = Node::open(&disk);
+    let log = node.log(0);
+    let time = |offset: i64| 1000 + offset * 5 + offset * 37 % 101;
+    for n in 0..40 {
+        log.check_and_append(&batch_with(n, 1, 300, None, time(n as i64)), LeaderEpoch(1), NOW).unwrap();
+    }
+    for start in 0..=40 {
+        log.advance_log_start(Offset(start)).unwrap();
+        for end in 0..=40 {
+            let newest = (start..end).min_by_key(|at| -time(*at)).map(|at| (Offset(at), time(at)));
+            assert_eq!(log.max_timestamp(Offset(end)).unwrap(), newest, "{start}..{end}");
+        }
     }
 }
 
@@ -298,7 +316,7 @@ fn a_lookup_by_time_finds_the_exact_record() {
             assert_eq!(log.offset_for_timestamp(at - 9).unwrap(), Some((Offset(n * 2), at)));
         }
         assert_eq!(log.offset_for_timestamp(1391).unwrap(), None);
-        assert_eq!(log.max_timestamp().unwrap(), Some((Offset(78), 1390)));
+        assert_eq!(log.max_timestamp(log.log_end()).unwrap(), Some((Offset(78), 1390)));
     };
     check(&log);
     node.run();
@@ -306,7 +324,7 @@ fn a_lookup_by_time_finds_the_exact_record() {
     check(&node.log(0));
     let log = node.log(0);
     log.truncate_to(Offset(51)).unwrap();
-    assert_eq!(log.max_timestamp().unwrap(), Some((Offset(48), 1240)));
+    assert_eq!(log.max_timestamp(log.log_end()).unwrap(), Some((Offset(48), 1240)));
     log.advance_log_start(Offset(11)).unwrap();
     assert_eq!(log.offset_for_timestamp(0).unwrap(), Some((Offset(11), 1050)));
 }

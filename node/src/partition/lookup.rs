@@ -66,7 +66,7 @@ impl Partition {
             return Ok((Some(end), -1, epoch));
         }
         let find = move |log: &Arc<PartitionLog>| match timestamp_ms {
-            MAX_TIMESTAMP => log.max_timestamp(),
+            MAX_TIMESTAMP => log.max_timestamp(end),
             _ => log.offset_for_timestamp(timestamp_ms),
         };
         let found = self.on_reader(find).await;

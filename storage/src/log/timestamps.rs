@@ -54,33 +54,53 @@ impl PartitionLog {
         Err(kept_changing())
     }
 
-    /// Returns offset and timestamp of the first record with the largest timestamp (KIP-734).
-    pub fn max_timestamp(self: &Arc<Self>) -> Result<Option<(Offset, i64)>, ReadError> {
-        let (first, others) = {
+    /// Returns offset and timestamp of the first record with the largest timestamp below `end` (KIP-734).
+    pub fn max_timestamp(self: &Arc<Self>, end: Offset) -> Result<Option<(Offset, i64)>, ReadError> {
+        let (first, others, splits_segment) = {
             let inner = self.lock();
-            let mut segments = inner.segments.iter();
-            let first = segments.next().map(|segment| (segment.end, segment.max_timestamp));
-            (first, segments.map(|segment| segment.max_timestamp).max().unwrap_or(-1))
+            let mut whole = inner.segments.iter().filter(|segment| segment.end <= end);
+            let first = whole.next().map(|segment| (segment.end, segment.max_timestamp));
+            let others = whole.map(|segment| segment.max_timestamp).max().unwrap_or(-1);
+            (first, others, inner.segments.iter().any(|segment| segment.base < end && end < segment.end))
         };
-        let Some((first_end, of_first)) = first.filter(|(_, of_first)| others.max(*of_first) >= 0) else {
-            return Ok(None);
+        let of_last = if splits_segment { self.largest_in_segment_below(end)? } else { -1 };
+        let (first_end, of_first, others) = match first {
+            Some((first_end, of_first)) => (first_end, of_first, others.max(of_last)),
+            None => (end, of_last, -1),
         };
-        let found = self.offset_for_timestamp(others.max(of_first))?;
-        if found.is_some() {
+        let find = |largest: i64| match largest {
+            ..0 => Ok(None),
+            _ => self.offset_for_timestamp(largest).map(|found| found.filter(|(offset, _)| *offset < end)),
+        };
+        let found = find(others.max(of_first))?;
+        if found.is_some() || of_first < 0 {
             return Ok(found);
         }
         // The record with that timestamp was deleted: the first segment's maximum includes records below the
         // log start.
-        match self.largest_before(first_end)?.max(others) {
-            ..0 => Ok(None),
-            largest => self.offset_for_timestamp(largest),
-        }
+        find(self.largest_between(Offset::ZERO, first_end)?.max(others))
     }
 
-    /// Returns the largest timestamp of the records from the log start to `end`; -1 if there are none.
-    fn largest_before(self: &Arc<Self>, end: Offset) -> Result<i64, ReadError> {
+    /// Returns the largest timestamp below `end` in the segment that holds `end`; -1 if there is none. It may
+    /// be that of a deleted record. Reads only from the last index entry before `end` on.
+    fn largest_in_segment_below(self: &Arc<Self>, end: Offset) -> Result<i64, ReadError> {
+        let holds = |segment: &&Segment| (segment.base..segment.end).contains(&end);
+        let before = |index: &SparseIndex| index.before_offset_with_timestamp(end);
+        for _ in 0..ATTEMPTS {
+            let chosen = self.choose(|inner| inner.segments.iter().find(holds).copied(), before)?;
+            let Some(chosen) = chosen else { return Ok(-1) };
+            match self.begin(&chosen, before) {
+                Ok((_, from, indexed)) => return Ok(self.largest_between(from, end)?.max(indexed)),
+                Err(fault) => self.judge(&chosen, fault)?,
+            }
+        }
+        Err(kept_changing())
+    }
+
+    /// Returns the largest timestamp of the log's records from the batch at `from` to `end`; -1 if there are none.
+    fn largest_between(self: &Arc<Self>, from: Offset, end: Offset) -> Result<i64, ReadError> {
         let log_start = self.log_start();
-        let (mut from, mut largest) = (log_start, -1);
+        let (mut from, mut largest) = (from.max(log_start), -1);
         while from < end {
             let read = self.read(from, 1 << 20, true, end)?;
             if read.bytes.is_empty() {
