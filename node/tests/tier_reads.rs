@@ -110,6 +110,20 @@ fn both_protocols_read_both_tiers_and_see_the_log_start() {
 }
 
 #[test]
+fn describe_log_dirs_counts_only_local_bytes() {
+    on_tiered_cluster(1, async |side, _| {
+        remote_records(side, 30).await;
+        keep_new_records_local(side).await;
+        side.fill("t", 0, 2).await;
+        let request = DescribeLogDirsRequest::default().with_topics(None);
+        let response = Wire::introduced(side.node()).await.ask(4, &request).await;
+        let topic = response.results[0].topics.iter().find(|it| it.name == topic_name("t")).unwrap();
+        let bytes: i64 = topic.partitions.iter().map(|it| it.partition_size).sum();
+        assert!((2_048..4_096).contains(&bytes), "{bytes}");
+    });
+}
+
+#[test]
 fn a_cold_read_takes_three_requests_for_all_its_readers_and_later_ones_are_loaded_ahead() {
     on_tiered_cluster(1, async |side, bucket| {
         let records = remote_records(side, 90).await;

@@ -38,6 +38,16 @@ fn commands_gateway_and_metrics_show_both_tiers_and_what_a_change_does() {
 
 #[test]
 fn a_recovered_node_serves_the_records_that_were_uploaded_after_its_death() {
+    assert_eq!(records_after_recovery(false), "a\nb\nc\nd\n");
+}
+
+#[test]
+fn a_recovery_that_ignores_the_bucket_gives_up_the_later_uploads() {
+    assert_eq!(records_after_recovery(true), "a\nd\n");
+}
+
+/// Recovers a node that has record `a` and has missed the upload of `b` and `c`, writes `d`, and reads all.
+fn records_after_recovery(ignores_bucket: bool) -> String {
     let dir = tempfile::tempdir().unwrap();
     let bucket = dir.path().join("bucket").display().to_string();
     let more = [words(FAST), vec!["--remote-log-location", &bucket]].concat();
@@ -57,12 +67,20 @@ fn a_recovered_node_serves_the_records_that_were_uploaded_after_its_death() {
 
     let (data, config) = (flags[2].dir.to_str().unwrap(), dir.path().join("node.toml"));
     alone.refuses(&["cluster", "recover", "--yes", "--data-dir", data], "", 6, &["--ignore-bucket"]);
-    std::fs::write(&config, format!("node.id = 3\ndata.dir = {data:?}\nremote.log.location = {bucket:?}\n"))
+    if ignores_bucket {
+        let done = alone.json(&["cluster", "recover", "--yes", "--data-dir", data, "--ignore-bucket"]);
+        assert_eq!(done["done"], true, "{done}");
+    } else {
+        std::fs::write(
+            &config,
+            format!("node.id = 3\ndata.dir = {data:?}\nremote.log.location = {bucket:?}\n"),
+        )
         .unwrap();
-    let done = alone.json(&["cluster", "recover", "--yes", "--config", config.to_str().unwrap()]);
-    assert!(done["objects_added"].as_u64().unwrap() > 0, "{done}");
+        let done = alone.json(&["cluster", "recover", "--yes", "--config", config.to_str().unwrap()]);
+        assert!(done["objects_added"].as_u64().unwrap() > 0, "{done}");
+    }
     let _survivor = Node::start(&flags[2]);
     wait_for("the node to serve", || alone.run(&words("topic describe t")).status.success());
     alone.produce_ok(&["t"], "d\n");
-    assert_eq!(alone.read("t"), "a\nb\nc\nd\n");
+    alone.read("t")
 }
