@@ -62,7 +62,6 @@ async fn tick(live: &Live) {
             }
             cluster.tick(now_ms, elapsed, reading).map(|json| ("tick", json)).into_iter().collect()
         });
-        live.mark_received(|received| received.all |= received.ends && received.groups);
     }
 }
 
@@ -129,6 +128,8 @@ fn view(answer: strandline_client::Result<NodeView>) -> Result<NodeView, NodeErr
 
 /// Asks the doctor again and again, and soon after a change of the cluster.
 async fn diagnose(live: &Live) {
+    // The doctor's many queries would delay the first lists of a large cluster.
+    let _ = tokio::time::timeout(TICK, live.wait_until(|run| run.received.all)).await;
     let admin = live.client.admin();
     let mut times = every(TICK);
     let mut last = None;
@@ -150,18 +151,11 @@ async fn diagnose(live: &Live) {
 
 async fn poll_high_watermarks(live: &Live) {
     let admin = live.client.admin();
+    live.wait_until(|run| run.cluster.knows_topics()).await;
     let mut times = every(TICK);
-    let mut knows_topics = false;
     loop {
         times.tick().await;
-        let layout = read(live, |cluster| (cluster.layout(), !cluster.topics_are_stale()));
-        let Some(((brokers, topics), is_current)) = layout else { return };
-        knows_topics |= is_current && !brokers.is_empty();
-        if brokers.is_empty() || !knows_topics {
-            // The nodes answer before the first one has listed the topics.
-            times.reset_after(NODE_INTERVAL / 4);
-            continue;
-        }
+        let Some((brokers, topics)) = read(live, ClusterView::layout) else { return };
         let ends = admin.high_watermarks(&brokers, &topics, DETAIL_TIMEOUT).await;
         live.update(|cluster| {
             cluster.update_high_watermarks(ends);

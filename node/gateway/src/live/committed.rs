@@ -20,7 +20,7 @@ pub(super) struct Reader {
     seconds: f64,
     /// Records processed per second between the last two updates.
     pub(super) rate: f64,
-    /// Lag at the last tick.
+    /// Lag at the last tick, or when the view became complete.
     pub(super) lag: i64,
 }
 
@@ -45,8 +45,12 @@ impl Reader {
         if std::mem::take(&mut self.updated) {
             self.rate = processed as f64 / std::mem::take(&mut self.seconds);
         }
-        self.lag = self.offsets.iter().filter_map(|(partition, next)| lag(ends, partition, *next)).sum();
+        self.update_lag(ends);
         processed
+    }
+
+    pub(super) fn update_lag(&mut self, ends: &Offsets) {
+        self.lag = self.offsets.iter().filter_map(|(partition, next)| lag(ends, partition, *next)).sum();
     }
 
     pub(super) fn summary(&self, group: &str) -> GroupSummary {

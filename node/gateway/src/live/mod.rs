@@ -83,7 +83,7 @@ struct Run {
 struct Received {
     ends: bool,
     groups: bool,
-    /// Both of the above, and a tick since then, which computes the lag.
+    /// Both of the above, and the lag was computed from them.
     all: bool,
 }
 
@@ -192,25 +192,38 @@ impl Live {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
+    /// Records that data has arrived. The last kind completes the view, so that queries need not wait for a tick.
     fn mark_received(&self, what: impl FnOnce(&mut Received)) {
+        let reader = self.extensions.iter().find_map(|extension| extension.reader());
         if let Some(run) = &mut self.shared.lock().run {
             what(&mut run.received);
+            if run.received.ends && run.received.groups && !run.received.all {
+                if let Some((name, next)) = &reader {
+                    let offsets = run.cluster.by_topic_name(next);
+                    run.cluster.update_offsets(name, offsets);
+                }
+                run.cluster.update_lag();
+                run.received.all = true;
+            }
         }
         self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Waits until the collector's data meets a condition.
+    async fn wait_until(&self, condition: fn(&Run) -> bool) {
+        let mut changes = self.changes.subscribe();
+        while !self.shared.lock().run.as_ref().is_some_and(condition) {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
     }
 
     /// Answers a query from the view once it is complete, or after [`FIRST_DATA_TIMEOUT`] from incomplete
     /// data. `None` if not even the nodes were queried by then.
     pub(crate) async fn query<T>(self: &Arc<Self>, read: impl Fn(&ClusterView) -> T) -> Option<T> {
         self.ensure_running();
-        let mut changes = self.changes.subscribe();
-        let complete = async {
-            while !self.shared.lock().run.as_ref().is_some_and(|run| run.received.all) {
-                if changes.changed().await.is_err() {
-                    std::future::pending::<()>().await;
-                }
-            }
-        };
+        let complete = self.wait_until(|run| run.received.all);
         let _ = tokio::time::timeout(FIRST_DATA_TIMEOUT, complete).await;
         self.shared.lock().run.as_ref().filter(|run| run.nodes_polled).map(|run| read(&run.cluster))
     }

@@ -7,8 +7,10 @@ use crate::http::routes;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use axum::response::Response;
+use futures::FutureExt;
 use http_body_util::BodyExt;
 use serde_json::Value;
+use strandline_client::TopicPartition;
 use tower::ServiceExt;
 
 fn app() -> Arc<App> {
@@ -174,6 +176,27 @@ async fn lists_are_served_even_if_the_cluster_is_unreachable() {
         assert_eq!(get(&app, path, &[]).await.status(), StatusCode::BAD_REQUEST, "{path}");
     }
     assert!(app.live.shared.lock().run.is_some(), "a query starts the collector");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_list_has_the_lag_and_does_not_wait_for_a_tick() {
+    // The test never yields, so the collector does not run and no time passes.
+    let app = app();
+    let mut list = std::pin::pin!(app.live.query(|cluster| cluster.groups("", 0, 10)));
+    assert!(list.as_mut().now_or_never().is_none());
+    let at = |offset: i64| committed::Offsets::from([(TopicPartition::new("t", 0), offset)]);
+    app.live.update(|cluster| {
+        cluster.update_readers([("g".to_owned(), "Empty".to_owned())].into(), false);
+        cluster.update_offsets("g", at(40));
+        cluster.update_high_watermarks(at(100));
+        Vec::new()
+    });
+    app.live.mark_nodes_polled();
+    app.live.mark_received(|received| received.groups = true);
+    assert!(list.as_mut().now_or_never().is_none(), "the leaders have not reported yet");
+    app.live.mark_received(|received| received.ends = true);
+    let (groups, total) = list.now_or_never().flatten().expect("the view is complete");
+    assert_eq!((total, groups[0].lag), (1, 60));
 }
 
 #[tokio::test]

@@ -98,6 +98,11 @@ impl ClusterView {
         (self.brokers.values().cloned().collect(), self.topics.values().cloned().collect())
     }
 
+    /// Whether a node has listed the nodes and the topics.
+    pub(super) fn knows_topics(&self) -> bool {
+        !self.brokers.is_empty() && self.topics_index.is_some()
+    }
+
     /// Whether the topics are older than the rest of the metadata.
     pub(super) fn topics_are_stale(&self) -> bool {
         self.reachable && self.topics_index != Some(self.metadata_index)
@@ -268,6 +273,13 @@ impl ClusterView {
     pub(super) fn update_offsets(&mut self, name: &str, offsets: Offsets) {
         if let Some(reader) = self.readers.get_mut(name) {
             reader.update(offsets);
+        }
+    }
+
+    /// Computes the lag of all readers between two ticks.
+    pub(super) fn update_lag(&mut self) {
+        for reader in self.readers.values_mut() {
+            reader.update_lag(&self.ends);
         }
     }
 
