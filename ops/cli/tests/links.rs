@@ -99,7 +99,7 @@ fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
     let (old, new) = (with_orders(), Dev::start(1));
     let (there, here) = (old.cli(), new.cli());
     here.ok(&["migrate", "start", "--from", &kafka(&old), "--link", "old"]);
-    here.refuses(&["mirror", "finish", "--force"], "", 6, &["a move from Kafka"]);
+    here.refuses(&["mirror", "finish", "--force"], "", 6, &["a migration from Kafka"]);
     here.ok(&["migrate", "pause"]);
     here.refuses_in_time(&["migrate", "status", "--wait=2s"], "", 4, &["paused"]);
     there.ok(&["topic", "delete", "orders"]);

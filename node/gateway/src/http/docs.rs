@@ -21,7 +21,7 @@ use utoipa::openapi::{Content, Ref, ResponseBuilder};
 #[openapi(
     info(
         title = "Strandline HTTP API",
-        description = "Write and read events of a Strandline cluster. A write is answered with 200 once it is on \
+        description = "Write and read events of a Strandline cluster. A write gets the response 200 once it is on \
                        disk on every in-sync replica. Errors are problem documents (RFC 9457): `hint` tells what to \
                        do, and with 429 and 5xx `may_have_happened` tells whether the request may have taken effect. \
                        The paths of the schema registry follow Confluent's API: their errors have `error_code` and \

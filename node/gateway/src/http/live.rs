@@ -220,7 +220,7 @@ pub(crate) struct ClusterFigures {
 #[derive(Serialize, ToSchema)]
 struct NodeFigures {
     id: u64,
-    /// By the name of the metric. Empty if the node does not answer or runs an older release.
+    /// By the name of the metric. Empty if the node does not respond or runs an older release.
     figures: BTreeMap<String, Figure>,
 }
 
@@ -230,9 +230,9 @@ struct Figure {
     help: String,
 }
 
-/// Show the figures of every node
+/// Show the metrics of every node
 ///
-/// A figure is a counter or gauge without labels from the node's `/metrics`.
+/// Returns the counters and gauges without labels from each node's `/metrics`.
 #[utoipa::path(
     get,
     path = "/v1/cluster/figures",

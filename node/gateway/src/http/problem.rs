@@ -178,9 +178,9 @@ const LATER: &str = "try again in a moment";
 const NOT_ALLOWED: &str = "#gateway-not-allowed";
 /// Hint for when the cluster refuses the login of the gateway.
 pub(crate) const LOGIN_OF_GATEWAY: &str =
-    "start the gateway with a valid login, for example --client-config FILE";
+    "start the gateway with valid credentials, for example --client-config FILE";
 /// Hint for when the gateway lacks a right.
-pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this right, and cluster-action on the cluster \
+pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this permission, and cluster-action on the cluster \
                                             to check its callers: strandline acl add --user GATEWAY --cluster --allow \
                                             cluster-action";
 
@@ -294,7 +294,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("invalid-idempotency-key", "400: a key must have 1 to 255 printable ASCII characters"),
     ("invalid-receipt", "400: the receipt is malformed, or belongs to another topic or group"),
     ("invalid-delivery-time", "400: the header `deliver-at` is malformed, or beyond delivery.delay.max.ms"),
-    ("not-logged-in", "401: the request has no valid login; send the header Authorization"),
+    ("not-logged-in", "401: the request has no valid credentials; send the header Authorization"),
     ("access-denied", "403: the user may not do this; `strandline acl add` allows it"),
     ("no-such-path", "404: no route has this path; GET /docs lists them"),
     ("unknown-topic", "404: the topic does not exist; create it with POST /v1/topics"),
@@ -353,7 +353,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("not-ready", "503: the gateway cannot reach a majority of the cluster"),
     (
         "gateway-not-allowed",
-        "503: the cluster refuses the gateway's own login, or the gateway lacks a permission",
+        "503: the cluster refuses the gateway's own credentials, or the gateway lacks a permission",
     ),
     ("schemas-unavailable", "503: the cluster cannot look up a schema now; nothing was written or skipped"),
     ("transaction-aborted", "503: an atomic write failed for a temporary reason; nothing was written"),

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use strandline_client::{Client, ClientBuilder, Settings};
 
-const HEADING: &str = "Login and encryption";
+const HEADING: &str = "Authentication and encryption";
 
 /// Options for logging in, which every command takes.
 #[derive(Clone, Debug, Default, Args)]
@@ -23,14 +23,14 @@ pub struct LoginArgs {
     /// STRANDLINE_CLIENT_CONFIG]
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     pub client_config: Option<PathBuf>,
-    /// User to log in as; the password comes from --password-file, STRANDLINE_PASSWORD or a prompt [env:
+    /// User to authenticate as; the password comes from --password-file, STRANDLINE_PASSWORD or a prompt [env:
     /// STRANDLINE_USER]
     #[arg(long, global = true, value_name = "NAME", help_heading = HEADING)]
     pub user: Option<String>,
     /// File with the password of --user [env: STRANDLINE_PASSWORD_FILE]
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     pub password_file: Option<PathBuf>,
-    /// File with a token (JWT) to log in with [env: STRANDLINE_TOKEN_FILE, STRANDLINE_TOKEN]
+    /// File with a token (JWT) to authenticate with [env: STRANDLINE_TOKEN_FILE, STRANDLINE_TOKEN]
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     pub token_file: Option<PathBuf>,
     /// Certificate (PEM) of the CA that issued the nodes' certificates; encrypts connections [env:

@@ -193,8 +193,11 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
                 facts([
                     ("user", name.to_owned()),
                     ("address", if me.host.is_empty() { "-".to_owned() } else { me.host.clone() }),
-                    ("login ends", me.expires_at_ms.map_or_else(|| "never".to_owned(), time_of_ms)),
-                    ("clients must log in", yes(me.login_required)),
+                    (
+                        "authentication expires",
+                        me.expires_at_ms.map_or_else(|| "never".to_owned(), time_of_ms),
+                    ),
+                    ("clients must authenticate", yes(me.login_required)),
                     ("ACLs apply", yes(me.rules_apply)),
                 ])
             })

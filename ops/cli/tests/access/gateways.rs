@@ -26,7 +26,7 @@ fn a_gateway_does_not_lend_its_own_rights_whatever_its_flags_say() {
     let problem = http::get(&nobody.address, "/readyz").expect(503);
     assert!(problem["hint"].as_str().is_some_and(|hint| hint.contains("--client-config")), "{problem}");
     let form = http::request(&nobody.address, "POST", "/login", &[], "user=a&password=b");
-    assert!(form.body.contains("not allowed to check logins"), "{form:?}");
+    assert!(form.body.contains("not allowed to check credentials"), "{form:?}");
 
     let wrong = cluster.directory.path().join("wrong.password");
     std::fs::write(&wrong, "wrong").expect("it is written");

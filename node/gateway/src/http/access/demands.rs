@@ -118,7 +118,7 @@ impl Answer {
             // The node runs a release that has no users and no rules.
             Err(error) if error.code() == Some(ErrorCode::Rejected) => Answer::Demands(Demands::default()),
             Err(error) => {
-                tracing::debug!(%error, "a node has not said whether callers must log in");
+                tracing::debug!(%error, "a node has not said whether callers must authenticate");
                 Answer::Missing
             }
         }

@@ -225,7 +225,7 @@ fn not_logged_in(why: String) -> Problem {
 }
 
 fn unknown_demands() -> Problem {
-    let detail = "the cluster has not told this gateway yet whether callers must log in";
+    let detail = "the cluster has not told this gateway yet whether callers must authenticate";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-unreachable", detail)
         .hint("a node of the cluster must be running and reachable; try again in a moment")
         .retry_after(Duration::from_secs(1))

@@ -16,7 +16,7 @@ pub(super) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem>
         return Ok(());
     }
     let detail = "the session of a browser may write only from the pages of this gateway";
-    let hint = format!("a program sends its login in the header Authorization; {PROXY}");
+    let hint = format!("a program sends its credentials in the header Authorization; {PROXY}");
     Err(Problem::new(StatusCode::FORBIDDEN, "cross-site", detail).hint(hint))
 }
 

@@ -143,7 +143,7 @@ fn second_failed(error: Error, has_changed: bool) -> Problem {
     }
 }
 
-/// List all access rules
+/// List all ACLs
 #[utoipa::path(
     get,
     path = "/v1/acls",
@@ -160,7 +160,7 @@ pub(super) async fn list(
     Ok(AccessRules::of(general, admin.list_subject_acls(&SubjectRuleFilter::default()).await?))
 }
 
-/// Add access rules
+/// Add ACLs
 ///
 /// Rules that exist already have no effect.
 #[utoipa::path(
@@ -186,7 +186,7 @@ pub(super) async fn add(State(app): State<AppState>, request: WriteRequest) -> R
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Remove exactly these access rules
+/// Remove exactly these ACLs
 #[utoipa::path(
     post,
     path = "/v1/acls/remove",

@@ -40,7 +40,7 @@ struct Me {
     /// `User:NAME`; null in a cluster without logins and access rules.
     principal: Option<String>,
     login_required: bool,
-    /// Whether access rules apply. Otherwise everybody may do everything.
+    /// Whether ACLs apply. Otherwise everybody may do everything.
     rules_apply: bool,
     /// Allowed operations on the cluster, such as `describe` and `alter-configs`.
     cluster: Vec<String>,

@@ -50,7 +50,7 @@ struct OpenTransaction {
 struct TransactionPartition {
     topic: String,
     partition: i32,
-    /// Last stable offset, at which readers of committed records wait; null if a leader does not answer.
+    /// Last stable offset, at which readers of committed records wait; null if a leader does not respond.
     stable_end: Option<i64>,
     high_watermark: Option<i64>,
     /// Groups with a committed offset in the partition, at most 100.

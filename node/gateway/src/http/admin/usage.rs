@@ -80,7 +80,7 @@ struct TopicReader {
 
 /// Show the records, bytes and readers of a topic
 ///
-/// A figure is null if a leader does not answer.
+/// A value is null if a leader does not respond.
 #[utoipa::path(
     get,
     path = "/v1/topics/{topic}/usage",

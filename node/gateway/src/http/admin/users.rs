@@ -124,7 +124,7 @@ pub(super) async fn set_password(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Remove a user and the access rules that allow it something
+/// Remove a user and the ACLs that allow it something
 ///
 /// Rules that deny stay, because a certificate or token of the same name may still be valid.
 #[utoipa::path(

@@ -88,7 +88,7 @@ pub struct Who {
     /// IP address from which the user may do it; '*' stands for all
     #[arg(long, value_name = "IP")]
     pub host: Option<String>,
-    /// User to log in as, which is --user for other commands
+    /// User to authenticate as, which is --user for other commands
     #[arg(long, value_name = "NAME")]
     pub login: Option<String>,
 }
@@ -341,7 +341,7 @@ async fn remark(admin: &Admin, who: &Who, out: Output) {
         && !users.iter().any(|known| known.name == user)
     {
         out.remark(&format!(
-            "note: no user {user} has a password; the rule is for anyone who logs in under this name with a certificate or \
+            "note: no user {user} has a password; the rule is for anyone who authenticates under this name with a certificate or \
              token"
         ));
     }

@@ -206,7 +206,7 @@ impl Authority {
             certificate.issuer
         );
         Err(Failure::new(Exit::Refused, message).hint(
-            "name the directory of its authority with --dir; for a certificate of this authority, use `strandline \
+            "name the directory of its CA with --dir; for a certificate of this CA, use `strandline \
              cert node`, `server` or `client`",
         ))
     }

@@ -60,7 +60,7 @@ added, and the one by which nodes recognise each other.")]
         #[command(flatten)]
         life: Life,
     },
-    /// Issue the certificate with which a user logs in
+    /// Issue the certificate with which a user authenticates
     #[command(after_help = r"Examples:
     strandline cert client admin
     strandline cert client billing --days 30

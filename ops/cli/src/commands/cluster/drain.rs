@@ -33,7 +33,7 @@ pub struct DrainArgs {
     /// Move only the leadership; the node keeps its replicas and continues copying
     #[arg(long)]
     leaders_only: bool,
-    /// End the drain: the node may lead and take replicas again, and moves away from it are cancelled
+    /// End the drain: the node may lead and take replicas again, and reassignments away from it are cancelled
     #[arg(long, conflicts_with_all = ["leaders_only", "dry_run", "no_wait"])]
     undo: bool,
     /// Only show what would be moved

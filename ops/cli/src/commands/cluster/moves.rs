@@ -15,12 +15,12 @@ Examples:
     strandline cluster moves
     strandline cluster moves --json | jq 'map(.bytes_left) | add'
 
-`strandline cluster rebalance --cancel` and `strandline topic reassign TOPIC --cancel` stop moves.")]
+`strandline cluster rebalance --cancel` and `strandline topic reassign TOPIC --cancel` stop reassignments.")]
 pub struct MovesArgs {}
 
 /// Spread replicas and leadership over the nodes by load, disk space and rack
 ///
-/// A node that has joined gets its share. Only moves that are worth the copying are made, a few at a time, and
+/// A node that has joined gets its share. Only reassignments that are worth the copying are made, a few at a time, and
 /// no replica is given up before the new one is in sync.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -29,13 +29,13 @@ Examples:
     strandline cluster rebalance
     strandline cluster rebalance --cancel")]
 pub struct RebalanceArgs {
-    /// Only show the moves
+    /// Only show the reassignments
     #[arg(long)]
     dry_run: bool,
-    /// Stop all moves that were ordered; the partitions keep the replicas that they had
+    /// Stop all reassignments that were ordered; the partitions keep the replicas that they had
     #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
     cancel: bool,
-    /// Return as soon as the moves are ordered
+    /// Return as soon as the reassignments are ordered
     #[arg(long)]
     no_wait: bool,
 }
@@ -105,7 +105,7 @@ pub async fn rebalance(
         watch.changes_nothing();
     }
     let moves = admin.rebalance(args.dry_run).await?;
-    let mut balanced = "the load is balanced; no move is worth its copying".to_owned();
+    let mut balanced = "the load is balanced; no reassignment is worth the copying".to_owned();
     if moves.is_empty() && !out.json {
         balanced += &full_disks(admin).await;
     }
@@ -117,7 +117,7 @@ pub async fn rebalance(
         return show_plan(out, &moves, &summary);
     }
     watch.goes_on(
-        "the moves continue in the cluster; `strandline cluster moves` shows them, `strandline cluster rebalance \
+        "the reassignments continue in the cluster; `strandline cluster moves` shows them, `strandline cluster rebalance \
          --cancel` stops them",
     );
     let done = match moves.len() {

@@ -332,7 +332,7 @@ fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String
          \x20 on without this node after {since}, that is everything since then.\n\
          - The votes of node {}. Nodes that still have their data rejoin when they are started. Never start\n\
          \x20 them while this node is down: they could continue the old cluster.\n\
-         - The way back to releases without this command, which cannot read the recovered metadata. Install this\n\
+         - A rollback to releases without this command, which cannot read the recovered metadata. Install this\n\
          \x20 release on the other nodes before you start them.\n",
         ids.join(", ")
     );

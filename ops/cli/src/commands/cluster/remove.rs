@@ -23,7 +23,7 @@ pub struct RemoveArgs {
     /// Id of the node
     #[arg(value_parser = parse_node)]
     node: u64,
-    /// Only show the moves that the removal takes
+    /// Only show the reassignments that the removal takes
     #[arg(long)]
     dry_run: bool,
     /// Stop a removal that has not ended; the node keeps the replicas that it still has
@@ -56,7 +56,7 @@ pub async fn run(args: &RemoveArgs, admin: &Admin, out: Output, watch: &Watch) -
 pub async fn keep(node: u64, admin: &Admin, out: Output) -> Result<(), Failure> {
     admin.undrain(node).await?;
     out.show(&json!({ "node": node, "draining": false }), || {
-        format!("node {node} stays in the cluster, and the moves away from it are cancelled")
+        format!("node {node} stays in the cluster, and the reassignments away from it are cancelled")
     })
 }
 

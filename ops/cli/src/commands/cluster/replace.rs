@@ -37,7 +37,7 @@ pub struct ReplaceArgs {
     /// Id of the new node; without it, the same node comes back with an empty disk
     #[arg(long, value_name = "NODE", value_parser = parse_node)]
     with: Option<u64>,
-    /// Only show the moves
+    /// Only show the reassignments
     #[arg(long)]
     dry_run: bool,
     /// Stop a replacement that has not ended; the node keeps the replicas that it still has

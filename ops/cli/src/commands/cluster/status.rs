@@ -234,7 +234,7 @@ fn page(status: &ClusterStatus, details: &Details) -> String {
     };
     let summary = facts([
         ("cluster", status.cluster_id.clone()),
-        ("answered by", format!("node {} (version {})", status.node_id, status.version)),
+        ("response from", format!("node {} (version {})", status.node_id, status.version)),
         ("metadata leader", or_dash(status.raft_leader)),
         ("voters", list(&status.voters)),
         ("learners", list(&status.learners)),
@@ -249,7 +249,7 @@ fn page(status: &ClusterStatus, details: &Details) -> String {
         ("partitions", grouped(status.partitions.into())),
         ("under-replicated", grouped(status.under_replicated.into())),
         ("without leader", grouped(status.leaderless.into())),
-        ("moves under way", moves),
+        ("reassignments", moves),
     ]);
     let rows = status.brokers.iter().map(|broker| {
         let count = status.leaders.iter().find(|count| count.broker_id == broker.id);

@@ -50,7 +50,7 @@ use supervisor::Supervisor;
 /// Variables such as STRANDLINE_NUM_PARTITIONS, the file of STRANDLINE_CONFIG and flags after -- configure every
 /// node. Addresses (listen.*, advertise.*, listeners) can be set that way only with --nodes 1.
 ///
-/// With --secure, all connections use TLS and clients must log in. DATA_DIR/client has the settings of the user
+/// With --secure, all connections use TLS and clients must authenticate. DATA_DIR/client has the settings of the user
 /// `admin` for every kind of client, and DATA_DIR/client/demo those of `demo`, who may use demo.* only.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
@@ -111,7 +111,7 @@ pub struct DevArgs {
     /// Pause before a node that died is started again
     #[arg(long, default_value = "3s", value_name = "TIME", value_parser = crate::cli::parse_time)]
     pub restart_after: Duration,
-    /// Encrypt all connections, and let clients log in
+    /// Encrypt all connections, and require authentication
     #[arg(long)]
     pub secure: bool,
     /// With --secure: also secure a cluster that has run without it; its clients then need the new settings

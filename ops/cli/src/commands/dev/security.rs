@@ -54,7 +54,7 @@ impl Security {
         }
         if secure && has_data && !convert {
             let message = format!(
-                "{} holds a cluster that runs without --secure: its programs connect without TLS and without a login, \
+                "{} holds a cluster that runs without --secure: its programs connect without TLS or authentication, \
                  and would be locked out",
                 security.data_dir.display()
             );

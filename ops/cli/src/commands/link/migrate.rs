@@ -19,7 +19,7 @@ const DEFAULT_NAME: &str = "kafka";
 /// Move here from a Kafka cluster, with equal offsets and a way back
 #[derive(Debug, clap::Subcommand)]
 pub enum MigrateCommand {
-    /// Say how large a move is, how long it takes, and what is in its way
+    /// Say how large a migration is, how long it takes, and what is in its way
     ///
     /// Every node tries every broker of the old cluster. Nothing is changed on either side.
     #[command(after_help = "\
@@ -59,9 +59,9 @@ Examples:
 
 Exits with 1 if a cluster lacks something or records differ, and with 4 if a part cannot be compared.")]
     Verify(VerifyArgs),
-    /// Let producers write here, and copy their records back to the old cluster
+    /// Let producers write to this cluster, and copy their records back to the old cluster
     ///
-    /// Stop the producers there, or point them here, where they wait. A topic opens when nothing has been written there
+    /// Stop the source's producers, or point them to the target, where they wait. A topic opens when nothing has been written there
     /// for the time of --quiet and the copy is complete. The command waits for that, and Ctrl-C ends only the display.
     #[command(after_help = "\
 Examples:
@@ -70,26 +70,26 @@ Examples:
 
 Exits with 6 if the cutover is refused, and with 8 if a partition has stopped.")]
     Cutover(CutoverArgs),
-    /// Undo a cutover: let producers write to the old cluster again, and copy from there
+    /// Undo a cutover: let producers write to the old cluster again, and copy from it
     ///
-    /// Start the producers there only when the command has ended: the old cluster then has every record. Ctrl-C ends
+    /// Start the producers in the old cluster only when the command has ended: the old cluster then has every record. Ctrl-C ends
     /// only the display.
     #[command(after_help = "\
 Examples:
     strandline migrate back
     strandline migrate back orders
 
-Exits with 6 if there is no way back, and with 8 if a partition has stopped or the old cluster lacks something.")]
+Exits with 6 if no rollback is possible, and with 8 if a partition has stopped or the old cluster lacks something.")]
     Back(BackArgs),
     /// Show where a consumer group runs, or return it to the old cluster
     ///
-    /// A group moves here by itself, with its first join or commit.
+    /// A group migrates by itself, with its first join or commit.
     #[command(after_help = "\
 Examples:
     strandline migrate group billing
     strandline migrate group billing --back
 
-With --back, exits with 6 if the group has members here.")]
+With --back, exits with 6 if the group has members in this cluster.")]
     Group(GroupArgs),
     /// Add the SCRAM users of the old cluster, with the passwords that they have
     ///
@@ -120,25 +120,25 @@ Examples:
     /// Leave out a damaged or oversized batch at which a partition has stopped
     #[command(after_help = "Example:\n    strandline migrate skip orders:3 81250")]
     Skip(SkipArgs),
-    /// List or print the records that were cut here because the old cluster has lost them
+    /// List or print the records that this cluster has truncated because the old cluster has lost them
     #[command(after_help = "\
 Examples:
     strandline migrate lost
     strandline migrate lost orders --records --json > lost.jsonl
 
-Exits with 8 if a node that may keep more does not answer.")]
+Exits with 8 if a node that may keep more does not respond.")]
     Lost(LostArgs),
-    /// Print the records that were written to the old cluster after the cutover, or add them here
+    /// Print the records that were written to the old cluster after the cutover, or add them to this one
     #[command(after_help = "\
 Examples:
     strandline migrate strays
     strandline migrate strays orders --add")]
     Strays(StraysArgs),
-    /// End the link, and with it the way back; its topics become ordinary ones
+    /// End the link, and with it the option of a rollback; its topics become ordinary ones
     #[command(after_help = "\
 Examples:
     strandline migrate finish
-    strandline migrate finish --force                        gives up a move, and keeps what was copied
+    strandline migrate finish --force                        gives up a migration, and keeps what was copied
 
 Exits with 6 if a topic is not open, or if this cluster lacks something that the old one has.")]
     Finish(FinishArgs),
@@ -173,10 +173,10 @@ pub struct StartArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct CutoverArgs {
-    /// Topics to move; all of the link if none is named
+    /// Topics to migrate; all of the link if none is named
     #[arg(value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Time without writes to the old cluster after which a topic opens here; 8s at first, then the last value
+    /// Time without writes to the old cluster after which a topic opens in this one; 8s at first, then the last value
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     quiet: Option<Duration>,
     /// Deny all writes to these topics in the old cluster until `back`; the link's user must be a super user there

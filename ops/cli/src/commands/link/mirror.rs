@@ -91,13 +91,13 @@ Examples:
     /// Leave out a damaged or oversized batch at which a partition has stopped
     #[command(after_help = "Example:\n    strandline mirror skip orders:3 81250")]
     Skip(SkipArgs),
-    /// List or print the records that were cut here because the primary does not have them
+    /// List or print the records that this cluster has truncated because the primary does not have them
     #[command(after_help = "\
 Examples:
     strandline mirror lost
     strandline mirror lost orders --records --json > lost.jsonl
 
-Exits with 8 if a node that may keep more does not answer.")]
+Exits with 8 if a node that may keep more does not respond.")]
     Lost(LostArgs),
     /// End the link of this cluster; its topics become ordinary ones
     ///
@@ -130,7 +130,7 @@ pub struct StartArgs {
     /// Name of the link, needed if the cluster has several; a new link is called `mirror` without it
     #[arg(long, value_name = "NAME")]
     link: Option<String>,
-    /// Kafka addresses at which the nodes here reach the primary; those that it advertises if not given
+    /// Kafka addresses at which this cluster's nodes reach the primary; those that it advertises if not given
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_address)]
     from_kafka: Vec<String>,
     #[command(flatten)]
@@ -138,10 +138,10 @@ pub struct StartArgs {
     /// As --from-kafka, for the primary's nodes to reach this cluster
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_address)]
     back_kafka: Vec<String>,
-    /// As --from-config, for the primary's nodes to log in here
+    /// As --from-config, for the primary's nodes to authenticate to this cluster
     #[arg(long, value_name = "FILE")]
     back_config: Option<PathBuf>,
-    /// As --login-file, for the primary's nodes to log in here
+    /// As --login-file, for the primary's nodes to authenticate to this cluster
     #[arg(long, value_name = "PATH", conflicts_with = "back_config")]
     back_login_file: Option<String>,
     #[command(flatten)]
@@ -234,7 +234,7 @@ impl PrimaryArgs {
         }
         let client = connect(&there).await.map_err(|failure| {
             failure.context("--from").hint(
-                "--from takes the gRPC addresses of the other cluster, and --from-client-config the login there",
+                "--from takes the gRPC addresses of the other cluster, and --from-client-config the credentials for it",
             )
         })?;
         Ok(client.admin().links())

@@ -113,7 +113,7 @@ impl Session {
         let status = self.find(name).await?;
         let (what, command) = match status.settings.kind {
             kind if kind == self.kind => return Ok(status),
-            LinkKind::Kafka => ("a move from Kafka", "migrate"),
+            LinkKind::Kafka => ("a migration from Kafka", "migrate"),
             _ => ("a mirror", "mirror"),
         };
         let message = format!("link {} belongs to {what}", status.settings.name);

@@ -34,7 +34,7 @@ pub struct StraysArgs {
     /// Only these topics
     #[arg(value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Append them to their partitions here, as new records
+    /// Append them to their partitions in this cluster, as new records
     #[arg(long)]
     add: bool,
     /// Format of a record, as for `strandline consume`; '%t %p %o %k %v' if not given

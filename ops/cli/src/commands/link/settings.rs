@@ -33,10 +33,10 @@ pub(super) struct CopyArgs {
     /// Limit in bytes per second for all nodes together, such as 100MB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     rate: Option<u64>,
-    /// Delete a topic here when it is deleted there
+    /// Delete a topic in the target when it is deleted in the source
     #[arg(long)]
     follow_deletes: bool,
-    /// Raise delete.retention.ms of compacted topics there during their first pass, so that no deleted key comes back
+    /// Raise delete.retention.ms of compacted topics in the source during their first pass, so that no deleted key comes back
     #[arg(long)]
     hold_deletes: bool,
 }

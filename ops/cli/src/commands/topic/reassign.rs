@@ -29,13 +29,13 @@ pub struct ReassignArgs {
     /// Ids of the nodes that should have the replicas
     #[arg(long, value_name = "NODE,…", value_delimiter = ',', value_parser = parse_node)]
     to: Vec<u64>,
-    /// Stop the moves that were ordered; the partitions keep the replicas that they had
+    /// Stop the reassignments that were ordered; the partitions keep the replicas that they had
     #[arg(long, conflicts_with_all = ["dry_run", "no_wait"])]
     cancel: bool,
-    /// Only show the moves
+    /// Only show the reassignments
     #[arg(long)]
     dry_run: bool,
-    /// Return as soon as the moves are ordered
+    /// Return as soon as the reassignments are ordered
     #[arg(long)]
     no_wait: bool,
 }
@@ -53,7 +53,7 @@ pub async fn run(args: &ReassignArgs, admin: &Admin, out: Output, watch: &Watch)
                 for (partition, _) in moving {
                     admin.cancel_reassignment(partition).await?;
                     watch.goes_on(
-                        "some moves have been cancelled; `strandline cluster moves` shows those that continue",
+                        "some reassignments have been cancelled; `strandline cluster moves` shows those that continue",
                     );
                     cancelled += 1;
                 }
@@ -75,7 +75,7 @@ pub async fn run(args: &ReassignArgs, admin: &Admin, out: Output, watch: &Watch)
     for change in &moves {
         admin.reassign(&change.partition, change.to.clone()).await?;
         watch.goes_on(format!(
-            "the moves continue in the cluster; `strandline cluster moves` shows them, `strandline topic reassign {} \
+            "the reassignments continue in the cluster; `strandline cluster moves` shows them, `strandline topic reassign {} \
              --cancel` stops them",
             args.target.topic
         ));

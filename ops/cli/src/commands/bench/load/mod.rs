@@ -61,7 +61,7 @@ pub struct LoadArgs {
     /// Protocol of the requests; grpc is the SDK's producer
     #[arg(long, value_enum, default_value_t = Via::Http, value_name = "PROTOCOL")]
     pub via: Via,
-    /// Requests per second (500, 20k), or max to send each request when the previous one is answered (a
+    /// Requests per second (500, 20k), or max to send each request when the previous one has its response (a
     /// closed loop)
     #[arg(long, default_value = "1000", value_name = "R")]
     pub rate: Rate,

@@ -13,7 +13,7 @@ use std::time::Duration;
 pub enum Rate {
     /// Requests per second, in an open loop.
     PerSecond(f64),
-    /// A closed loop: each request is sent when the previous one is answered.
+    /// A closed loop: each request is sent when the previous one has its response.
     Max,
 }
 

@@ -33,7 +33,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Convert the server.properties of a Kafka broker into a node's configuration
 ///
 /// The report says for each line whether it was taken, converted, not needed, not supported or invalid. Passwords are
-/// neither printed nor written. A listener that needs TLS or a login in Kafka needs them in the result too.
+/// neither printed nor written. A listener that needs TLS or authentication in Kafka needs them in the result too.
 ///
 /// The exit code is 8 if the file was written and something is left to do, and 2 if nothing was written.
 #[derive(Debug, clap::Args)]

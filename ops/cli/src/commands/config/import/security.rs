@@ -24,13 +24,13 @@ pub(super) fn convert(conversion: &mut Conversion, listeners: &Listeners) {
         conversion.add(
             "client.authentication",
             "required",
-            "the SDK, the command line and HTTP need a login too",
+            "the SDK, the command line and HTTP need authentication too",
         );
         for listener in open {
             conversion.add(&listener.key("client.authentication"), "none", "the listener is open in Kafka");
         }
         if conversion.value("super.user.password.file").is_none() {
-            let task = "clients must log in, and the cluster has no users yet; set super.users and \
+            let task = "clients must authenticate, and the cluster has no users yet; set super.users and \
                         super.user.password.file, then run `strandline user add` or `strandline migrate users`";
             conversion.to_do.push(task.to_owned());
         }

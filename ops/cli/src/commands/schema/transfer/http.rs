@@ -33,7 +33,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 #[derive(Debug, clap::Args)]
 #[group(id = "source-login")]
 pub struct LoginArgs {
-    /// User or API key to log in to the source with
+    /// User or API key for authentication at the source
     #[arg(long, value_name = "NAME", requires = "from_password_file")]
     from_user: Option<String>,
     /// File with the password of --from-user
@@ -81,7 +81,7 @@ impl HttpClient {
         // The URL is not quoted before it is known to have no password.
         if url.contains('@') {
             return Err(Failure::usage(
-                "the URL of --from contains a login, which other users of this machine can see",
+                "the URL of --from contains credentials, which other users of this machine can see",
             )
             .hint("use --from-user and --from-password-file"));
         }
@@ -147,7 +147,7 @@ impl HttpClient {
             StatusCode::OK => serde_json::from_slice(body)
                 .map_err(|error| failure(Exit::Failure, format!("the response is not that of a schema registry: {}", quoted(error.to_string().as_bytes())))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(failure(Exit::Refused, answered(status, body))
-                .hint("log in to the source with --from-user and --from-password-file, or with --from-token-file")),
+                .hint("authenticate to the source with --from-user and --from-password-file, or with --from-token-file")),
             _ => Err(failure(Exit::Failure, answered(status, body))
                 .hint("--from takes the URL that the source's clients have as schema.registry.url; redirects are not followed")),
         }
@@ -276,7 +276,7 @@ fn bearer(file: &Path) -> Result<HeaderValue, Failure> {
 }
 
 fn answered(status: StatusCode, body: &[u8]) -> String {
-    format!("the source answered {status}: {}", quoted(body))
+    format!("the source responded with {status}: {}", quoted(body))
 }
 
 /// Returns the beginning of a server's text, without control characters.

@@ -102,7 +102,7 @@ impl Source {
                 Source::Remote(Box::new(Remote::new(url, &args.login, timeout)?))
             }
             _ if args.login.is_used() => {
-                return Err(Failure::usage("a login for the source needs --from with a URL"));
+                return Err(Failure::usage("authentication at the source needs --from with a URL"));
             }
             (Some(directory), _) => Source::Directory(directory.into()),
             (None, topic) => Source::Topic(topic.clone().expect("clap demands a source")),

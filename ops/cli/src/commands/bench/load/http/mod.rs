@@ -26,9 +26,9 @@ const OPENED_AT_ONCE: usize = 64;
 pub enum Path {
     /// POST /produce, or /v1/topics/TOPIC/records with --topic
     Produce,
-    /// POST /api/events: answered when the event is processed
+    /// POST /api/events: responds when the event is processed
     Ingest,
-    /// POST /register_event: answered when the event is durable
+    /// POST /register_event: responds when the event is durable
     Register,
 }
 

@@ -220,7 +220,7 @@ impl Cluster {
             && connection.negotiate(CLIENT_ID, env!("CARGO_PKG_VERSION"), OPENING).await.is_ok()
         {
             out.remark(&format!(
-                "no TLS connection to a Kafka listener ({why}); continuing in plain text, without a login"
+                "no TLS connection to a Kafka listener ({why}); continuing in plain text, without authentication"
             ));
             return Ok(connection);
         }
