@@ -190,7 +190,8 @@ impl From<Error> for Failure {
                 failure.hint("`strandline schema describe SUBJECT --version N` lists the schemas that refer to it")
             }
             _ if *error.kind() == ErrorKind::Authentication => failure.hint(
-                "`strandline --help` lists the options for authentication and encryption; `strandline user whoami` tests them",
+                "`strandline --help` lists the options for authentication and encryption; `strandline \
+                 user whoami` tests them",
             ),
             _ => match error.code().or(error.last_broker_error()).and_then(advice) {
                 Some(advice) => failure.hint(advice),

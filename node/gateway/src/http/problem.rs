@@ -180,7 +180,8 @@ const NOT_ALLOWED: &str = "#gateway-not-allowed";
 pub(crate) const LOGIN_OF_GATEWAY: &str =
     "start the gateway with valid credentials, for example --client-config FILE";
 /// Hint for when the gateway lacks a right.
-pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this permission, and cluster-action on the cluster \
+pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this permission, and \
+                                            cluster-action on the cluster \
                                             to check its callers: strandline acl add --user GATEWAY --cluster --allow \
                                             cluster-action";
 

@@ -35,7 +35,8 @@ const LASTS: Duration = Duration::from_secs(12 * 3600);
 const MAX_SESSIONS: usize = 10_000;
 const MAX_FORM_BYTES: usize = 24 << 10;
 const NO_ANSWER: &str = "The cluster does not respond. Try again.";
-const NOT_ALLOWED: &str = "This gateway is not allowed to check credentials, whatever you enter. Its log tells an administrator why.";
+const NOT_ALLOWED: &str = "This gateway is not allowed to check credentials, whatever you enter. Its \
+                           log tells an administrator why.";
 
 /// Sessions by the digest of their cookie: (end, `Authorization` header).
 #[derive(Default)]

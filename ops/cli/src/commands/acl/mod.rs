@@ -341,7 +341,8 @@ async fn remark(admin: &Admin, who: &Who, out: Output) {
         && !users.iter().any(|known| known.name == user)
     {
         out.remark(&format!(
-            "note: no user {user} has a password; the rule is for anyone who authenticates under this name with a certificate or \
+            "note: no user {user} has a password; the rule is for anyone who authenticates under this \
+             name with a certificate or \
              token"
         ));
     }

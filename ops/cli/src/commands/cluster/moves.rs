@@ -117,7 +117,8 @@ pub async fn rebalance(
         return show_plan(out, &moves, &summary);
     }
     watch.goes_on(
-        "the reassignments continue in the cluster; `strandline cluster moves` shows them, `strandline cluster rebalance \
+        "the reassignments continue in the cluster; `strandline cluster moves` shows them, `strandline \
+         cluster rebalance \
          --cancel` stops them",
     );
     let done = match moves.len() {

@@ -17,11 +17,16 @@ pub(super) async fn run(session: &Session, settings: &LinkSettings) -> Result<()
     }
     let lacking = check.findings.iter().filter(|finding| finding.blocks).count();
     match check.unreachable {
-        Some(reason) => Err(Failure::new(Exit::Unreachable, format_args!("cannot ask the old cluster: {reason}"))
-            .hint("the nodes must reach the addresses of --from; for TLS and authentication, name a file with --from-config")),
-        None if lacking > 0 => {
-            Err(Failure::new(Exit::Warning, format_args!("the migration has {}", plural(lacking, "obstacle"))))
+        Some(reason) => {
+            Err(Failure::new(Exit::Unreachable, format_args!("cannot ask the old cluster: {reason}")).hint(
+                "the nodes must reach the addresses of --from; for TLS and authentication, name a \
+                   file with --from-config",
+            ))
         }
+        None if lacking > 0 => Err(Failure::new(
+            Exit::Warning,
+            format_args!("the migration has {}", plural(lacking, "obstacle")),
+        )),
         None => Ok(()),
     }
 }

@@ -61,8 +61,9 @@ Exits with 1 if a cluster lacks something or records differ, and with 4 if a par
     Verify(VerifyArgs),
     /// Let producers write to this cluster, and copy their records back to the old cluster
     ///
-    /// Stop the source's producers, or point them to the target, where they wait. A topic opens when nothing has been written there
-    /// for the time of --quiet and the copy is complete. The command waits for that, and Ctrl-C ends only the display.
+    /// Stop the source's producers, or point them to the target, where they wait. A topic opens when the source has
+    /// had no writes for the time of --quiet and the copy is complete. The command waits for that, and Ctrl-C ends
+    /// only the display.
     #[command(after_help = "\
 Examples:
     strandline migrate cutover
@@ -72,8 +73,8 @@ Exits with 6 if the cutover is refused, and with 8 if a partition has stopped.")
     Cutover(CutoverArgs),
     /// Undo a cutover: let producers write to the old cluster again, and copy from it
     ///
-    /// Start the producers in the old cluster only when the command has ended: the old cluster then has every record. Ctrl-C ends
-    /// only the display.
+    /// Start the producers in the old cluster only when the command has ended: the old cluster then has every
+    /// record. Ctrl-C ends only the display.
     #[command(after_help = "\
 Examples:
     strandline migrate back

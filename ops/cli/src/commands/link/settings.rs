@@ -36,7 +36,8 @@ pub(super) struct CopyArgs {
     /// Delete a topic in the target when it is deleted in the source
     #[arg(long)]
     follow_deletes: bool,
-    /// Raise delete.retention.ms of compacted topics in the source during their first pass, so that no deleted key comes back
+    /// Raise delete.retention.ms of compacted topics in the source during their first pass, so that no deleted key
+    /// comes back
     #[arg(long)]
     hold_deletes: bool,
 }

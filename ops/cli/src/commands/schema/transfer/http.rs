@@ -147,7 +147,8 @@ impl HttpClient {
             StatusCode::OK => serde_json::from_slice(body)
                 .map_err(|error| failure(Exit::Failure, format!("the response is not that of a schema registry: {}", quoted(error.to_string().as_bytes())))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(failure(Exit::Refused, answered(status, body))
-                .hint("authenticate to the source with --from-user and --from-password-file, or with --from-token-file")),
+                .hint("authenticate to the source with --from-user and --from-password-file, or with \
+                       --from-token-file")),
             _ => Err(failure(Exit::Failure, answered(status, body))
                 .hint("--from takes the URL that the source's clients have as schema.registry.url; redirects are not followed")),
         }
