@@ -181,8 +181,8 @@ pub(crate) const LOGIN_OF_GATEWAY: &str =
     "start the gateway with valid credentials, for example --client-config FILE";
 /// Hint for when the gateway lacks a right.
 pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this permission, and \
-                                            cluster-action on the cluster \
-                                            to check its callers: strandline acl add --user GATEWAY --cluster --allow \
+                                            cluster-action on the cluster to check its callers: \
+                                            strandline acl add --user GATEWAY --cluster --allow \
                                             cluster-action";
 
 /// Whether the cluster refuses the gateway itself. The rights of callers are checked before the gateway acts for them.

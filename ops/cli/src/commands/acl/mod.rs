@@ -342,8 +342,7 @@ async fn remark(admin: &Admin, who: &Who, out: Output) {
     {
         out.remark(&format!(
             "note: no user {user} has a password; the rule is for anyone who authenticates under this \
-             name with a certificate or \
-             token"
+             name with a certificate or token"
         ));
     }
 }

@@ -118,8 +118,7 @@ pub async fn rebalance(
     }
     watch.goes_on(
         "the reassignments continue in the cluster; `strandline cluster moves` shows them, `strandline \
-         cluster rebalance \
-         --cancel` stops them",
+         cluster rebalance --cancel` stops them",
     );
     let done = match moves.len() {
         0 => balanced,

@@ -20,7 +20,7 @@ pub(super) async fn run(session: &Session, settings: &LinkSettings) -> Result<()
         Some(reason) => {
             Err(Failure::new(Exit::Unreachable, format_args!("cannot ask the old cluster: {reason}")).hint(
                 "the nodes must reach the addresses of --from; for TLS and authentication, name a \
-                   file with --from-config",
+                 file with --from-config",
             ))
         }
         None if lacking > 0 => Err(Failure::new(

@@ -76,8 +76,7 @@ pub async fn run(args: &ReassignArgs, admin: &Admin, out: Output, watch: &Watch)
         admin.reassign(&change.partition, change.to.clone()).await?;
         watch.goes_on(format!(
             "the reassignments continue in the cluster; `strandline cluster moves` shows them, \
-             `strandline topic reassign {} \
-             --cancel` stops them",
+             `strandline topic reassign {} --cancel` stops them",
             args.target.topic
         ));
     }
