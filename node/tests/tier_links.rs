@@ -166,9 +166,15 @@ fn retention_by_size_counts_no_bytes_that_a_rewind_has_cut() {
         there.write("t", 0, &["new", "newer"]).await;
         pause(here, false).await;
         here.await_offset("t", 0, LOCAL_START, 4).await;
+        // A topic has no retention of its own while it pulls.
+        let cutover = v1::CutoverRequest { quiet_ms: Some(300), ..Default::default() };
+        assert_eq!(here.links().await.cutover(cutover).await.unwrap().into_inner().error, None);
+        here.await_state("t", v1::LinkTopicState::Open).await;
         here.alter("t", &[("retention.bytes", "3000")]).await.unwrap();
-        sleep(3 * SECOND).await;
+        sleep(10 * SECOND).await;
         assert_eq!(here.offset("t", 0, LOG_START).await, 0);
+        here.alter("t", &[("retention.bytes", "1")]).await.unwrap();
+        here.await_offset("t", 0, LOG_START, 2).await;
     });
 }
 
