@@ -5,10 +5,15 @@ use crate::common::linked::{LINK, on_two_clusters_with};
 use crate::common::tiered::*;
 use crate::common::wire::batch;
 use crate::link_pull::{FOR_EVER, delete_before, pause};
+use crate::secured::{ADMIN, admin, log_in, set_password};
 use kafka_protocol::error::ResponseError;
+use std::path::Path;
 use std::time::Duration;
 use strandline_client::{NewTopic, TopicPartition};
+use strandline_kafka::requests::fetch;
+use strandline_node::config::{ClientAuthentication, Principals};
 use strandline_record::BatchBuilder;
+use strandline_storage::disk::Disk;
 use strandline_wire::v1;
 use tokio::time::sleep;
 
@@ -41,6 +46,46 @@ fn retention_by_size_does_not_guess_the_rest_of_a_partly_uploaded_segment() {
         side.write("t", 0, &[&"x".repeat(30_000)]).await;
         sleep(A_WHILE).await;
         assert_eq!(side.offset("t", 0, LOG_START).await, 0);
+    });
+}
+
+#[test]
+fn uploads_keep_to_the_nodes_rate() {
+    let limit = |node: &mut Node| node.config.remote_log_copy_bytes_per_second = Some(2_000);
+    on_tiered_cluster_with(1, limit, async |side, _| {
+        side.create_topic("t", 1, FOR_EVER).await;
+        side.fill("t", 0, 30).await;
+        side.alter("t", &[ENABLED]).await.unwrap();
+        sleep(A_WHILE).await;
+        assert!(side.offset("t", 0, LAST_UPLOADED).await < 15);
+        sleep(5 * A_WHILE).await;
+        side.await_offset("t", 0, LAST_UPLOADED, 29).await;
+    });
+}
+
+#[test]
+fn remote_records_need_the_permission_to_read_their_topic() {
+    on_tiered_cluster(1, async |side, _| {
+        side.create_topic("t", 1, TIERED).await;
+        side.fill("t", 0, 4).await;
+        side.await_offset("t", 0, LOCAL_START, 4).await;
+        sleep(A_WHILE).await;
+        let node = &mut side.nodes[0];
+        node.disk.write_file_atomically(Path::new("/admin.password"), ADMIN.as_bytes()).unwrap();
+        node.kill();
+        node.config.client_authentication = ClientAuthentication::Required;
+        node.config.authorizer_enable = true;
+        node.config.super_users = Principals(vec!["User:admin".into()]);
+        node.config.super_user_password_file = Some("/admin.password".to_owned());
+        node.start();
+        let mut allowed = admin(node).await;
+        set_password(&mut allowed, "guest", "the guest's password").await;
+        let denied = log_in(node, "guest", "the guest's password").await;
+        sleep(A_WHILE).await;
+        for (mut wire, code) in [(allowed, 0), (denied, ResponseError::TopicAuthorizationFailed.code())] {
+            let read = wire.ask(12, &fetch("t", 0, 0)).await.responses.remove(0).partitions.remove(0);
+            assert_eq!((read.error_code, read.records.unwrap_or_default().is_empty()), (code, code != 0));
+        }
     });
 }
 

@@ -159,6 +159,25 @@ async fn a_deleted_topic_comes_back_and_a_name_with_two_directories_needs_a_choi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn schemas_come_from_a_backup_after_the_restore_from_the_bucket() {
+    let source = Source::start().await;
+    let cli = source.dev.cli();
+    let [schema, backup] =
+        ["t.avsc", "backup"].map(|name| source.dev.dir.path().join(name).display().to_string());
+    std::fs::write(&schema, "\"string\"").unwrap();
+    cli.ok(&["schema", "register", "t-value", &schema]);
+    source.upload("a", 1).await;
+    cli.ok(&["cluster", "backup", &backup, "--no-remote"]);
+
+    let target = Single::start(&[]);
+    target.cli.ok(&source.restore(&[]));
+    assert_eq!(target.cli.json(&["schema", "list"]), json!([]));
+    target.cli.ok(&["cluster", "restore", &backup]);
+    assert_eq!(target.cli.json(&["schema", "list"])[0]["versions"], json!([1]));
+    assert_eq!(records(&target.cli, "%v"), "a ");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     let source = Source::start().await;
     let (cli, admin) = (source.dev.cli(), source.client.admin());
