@@ -4,7 +4,7 @@ use crate::feed::{ImageFeed, ImageReceiver};
 use crate::join_barrier::JoinBarrier;
 use crate::log::{LogConfig, LogStore};
 use crate::network::Peers;
-use crate::proposal_queue::{self, Outcome, ProposalState, QueuedProposal};
+use crate::proposal_queue::{self, Dispatch, Outcome, ProposalState, QueuedProposal};
 use crate::reads::ReadRounds;
 use crate::recover::Position;
 use crate::snapshots::SnapshotStore;
@@ -167,7 +167,18 @@ impl RaftHandle {
     /// Proposes `command` from any node, and returns the state machine's response once the command is applied
     /// on the leader. Proposals of many callers share log entries. Waits for a leader until the deadline.
     pub async fn propose(&self, command: Command, deadline: Duration) -> Result<Response, ProposeError> {
-        self.propose_to(command, deadline, false).await
+        self.propose_to(command, deadline, Dispatch::AtOnce).await
+    }
+
+    /// Like [`RaftHandle::propose`], but waits for others to share its log entry, until `linger` has passed
+    /// since this node's previous batch. No later proposal overtakes it or is delayed by it.
+    pub async fn propose_lingering(
+        &self,
+        command: Command,
+        deadline: Duration,
+        linger: Duration,
+    ) -> Result<Response, ProposeError> {
+        self.propose_to(command, deadline, Dispatch::Linger(linger)).await
     }
 
     /// Proposes a command that is only right while this node leads. Another leader never gets it: a leader that is cut
@@ -177,7 +188,7 @@ impl RaftHandle {
         command: Command,
         deadline: Duration,
     ) -> Result<Response, ProposeError> {
-        self.propose_to(command, deadline, true).await
+        self.propose_to(command, deadline, Dispatch::OnlyHere).await
     }
 
     #[inline(never)]
@@ -185,7 +196,7 @@ impl RaftHandle {
         &self,
         command: Command,
         deadline: Duration,
-        only_here: bool,
+        dispatch: Dispatch,
     ) -> BoxFuture<'_, Result<Response, ProposeError>> {
         Box::pin(async move {
             let (commands, batch) = match command {
@@ -207,7 +218,7 @@ impl RaftHandle {
                     encoded.len()
                 )));
             }
-            match self.inner.enqueue(count, encoded, deadline, only_here).await {
+            match self.inner.enqueue(count, encoded, deadline, dispatch).await {
                 Outcome::Applied(responses) if batch => Ok(Response::Batch(responses)),
                 Outcome::Applied(mut responses) => {
                     Ok(responses.pop().expect("one response for each command"))
@@ -370,11 +381,16 @@ impl Inner {
     }
 
     /// Queues `count` encoded commands and waits for their outcome until the deadline.
-    /// Those that are `only_here` are refused while this node does not lead.
-    pub async fn enqueue(&self, count: u32, commands: Bytes, deadline: Instant, only_here: bool) -> Outcome {
+    pub async fn enqueue(
+        &self,
+        count: u32,
+        commands: Bytes,
+        deadline: Instant,
+        dispatch: Dispatch,
+    ) -> Outcome {
         let (reply, answer) = oneshot::channel();
         let state = Arc::new(ProposalState::default());
-        let queued = QueuedProposal { commands, count, deadline, only_here, state: state.clone(), reply };
+        let queued = QueuedProposal { commands, count, deadline, dispatch, state: state.clone(), reply };
         match tokio::time::timeout_at(deadline, self.queue.send(queued)).await {
             Err(_) => return Outcome::NotProposed("too many proposals are waiting".to_owned()),
             Ok(Err(_)) => return Outcome::NotProposed("raft has stopped".to_owned()),
@@ -398,6 +414,6 @@ impl Inner {
             return Outcome::NotProposed(why);
         }
         // The forwarding node has its own deadline, and reports the outcome known at that time.
-        self.enqueue(count, commands, Instant::now() + Duration::from_secs(10), true).await
+        self.enqueue(count, commands, Instant::now() + Duration::from_secs(10), Dispatch::OnlyHere).await
     }
 }

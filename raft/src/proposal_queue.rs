@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 use strandline_metadata::{Command, Response};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -23,17 +24,41 @@ pub enum Outcome {
     Unknown(String),
 }
 
+/// Where and when a proposal is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dispatch {
+    /// To the leader, without delay.
+    AtOnce,
+    /// Without delay, but never to another leader: another node has forwarded the commands, or they are only
+    /// right while this node leads.
+    OnlyHere,
+    /// To the leader, at the latest this long after the node's previous batch.
+    Linger(Duration),
+}
+
 /// Commands of one caller, which have a common outcome.
 pub struct QueuedProposal {
     /// Concatenated encodings of the commands.
     pub commands: Bytes,
     pub count: u32,
     pub deadline: Instant,
-    /// The commands are never sent to another leader: another node has forwarded them, or they are only right while this
-    /// node leads.
-    pub only_here: bool,
+    pub dispatch: Dispatch,
     pub state: Arc<ProposalState>,
     pub reply: oneshot::Sender<Outcome>,
+}
+
+impl QueuedProposal {
+    pub fn is_only_here(&self) -> bool {
+        self.dispatch == Dispatch::OnlyHere
+    }
+
+    /// The time at which it must be sent, given that of the node's previous batch.
+    pub fn due(&self, previous_batch: Instant) -> Instant {
+        match self.dispatch {
+            Dispatch::Linger(linger) => previous_batch + linger,
+            Dispatch::AtOnce | Dispatch::OnlyHere => previous_batch,
+        }
+    }
 }
 
 /// State shared between the caller and the queue. It settles whether an attempt had been made when the

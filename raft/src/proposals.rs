@@ -50,6 +50,7 @@ fn entry(count: u32, parts: &[&Bytes]) -> Proposal {
 pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>) {
     let mut waiting: VecDeque<QueuedProposal> = VecDeque::new();
     let mut leadership = inner.leadership.clone();
+    let mut previous_batch = Instant::now();
     loop {
         if waiting.is_empty() {
             match incoming.recv().await {
@@ -57,6 +58,8 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
                 None => return,
             }
         }
+        linger(&mut waiting, &mut incoming, previous_batch).await;
+        previous_batch = Instant::now();
         while waiting.len() < QUEUE {
             let Ok(queued) = incoming.try_recv() else { break };
             waiting.push_back(queued);
@@ -66,7 +69,7 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
         if !inner.is_leader() {
             // Forwarding again could go round in circles: the node that forwarded the commands looks for the
             // leader again.
-            let (only_here, others) = batch.into_iter().partition(|q| q.only_here);
+            let (only_here, others) = batch.into_iter().partition(QueuedProposal::is_only_here);
             refuse_all(only_here, "this node is not the leader");
             batch = others;
         }
@@ -88,7 +91,8 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
             }
             Outcome::NotProposed(why) => {
                 tracing::debug!(why, commands = batch.len(), "proposals are waiting for a leader");
-                let (only_here, others): (Vec<_>, Vec<_>) = batch.into_iter().partition(|q| q.only_here);
+                let (only_here, others): (Vec<_>, Vec<_>) =
+                    batch.into_iter().partition(QueuedProposal::is_only_here);
                 refuse_all(only_here, &why);
                 for queued in others.into_iter().rev() {
                     queued.state.change(ProposalState::TRYING, ProposalState::WAITING);
@@ -101,6 +105,20 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
                 }
             }
         }
+    }
+}
+
+/// Collects further proposals until one of all is due, or a batch is full. Their order stays.
+async fn linger(
+    waiting: &mut VecDeque<QueuedProposal>,
+    incoming: &mut mpsc::Receiver<QueuedProposal>,
+    previous_batch: Instant,
+) {
+    let mut due = waiting.iter().map(|queued| queued.due(previous_batch)).min().unwrap_or(previous_batch);
+    while Instant::now() < due && waiting.len() < BATCH_COMMANDS as usize {
+        let Ok(Some(queued)) = tokio::time::timeout_at(due, incoming.recv()).await else { return };
+        due = due.min(queued.due(previous_batch));
+        waiting.push_back(queued);
     }
 }
 
@@ -146,7 +164,7 @@ async fn attempt(inner: &Arc<Inner>, batch: &[QueuedProposal]) -> Outcome {
             None => Outcome::NotProposed("there is no leader".to_owned()),
             Some((leader, _)) if leader == inner.id => write(inner, count, entry(count, &parts)).await,
             // The leadership has just changed.
-            Some(_) if batch.iter().any(|q| q.only_here) => {
+            Some(_) if batch.iter().any(QueuedProposal::is_only_here) => {
                 Outcome::NotProposed("this node is not the leader".to_owned())
             }
             Some((leader, _)) => match inner.address(leader) {

@@ -6,7 +6,7 @@
 
 use crate::handle::{Inner, RaftHandle};
 use crate::network::TrafficClass;
-use crate::proposal_queue::{Outcome, encode_commands};
+use crate::proposal_queue::{Dispatch, Outcome, encode_commands};
 use crate::proto::MetadataVersionRequest;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -49,7 +49,7 @@ pub async fn upgrade_automatically(inner: Arc<Inner>) {
                 Ok(version) if version > used => {
                     let command = encode_commands(&[Command::SetMetadataVersion { version }]);
                     let deadline = Instant::now() + ASK_INTERVAL;
-                    match inner.enqueue(1, command, deadline, false).await {
+                    match inner.enqueue(1, command, deadline, Dispatch::AtOnce).await {
                         Outcome::Applied(_) => {
                             tracing::info!(%version, "the cluster uses a new metadata version")
                         }

@@ -61,6 +61,34 @@ fn a_commit_of_offsets_is_a_change_only_for_those_who_wait_for_its_index() {
 }
 
 #[test]
+fn lingering_proposals_share_an_entry_but_wait_neither_on_a_quiet_node_nor_before_an_urgent_one() {
+    const LINGER: Duration = Duration::from_secs(1);
+    let cluster = Cluster::simulated(1, |_| {});
+    let node = &cluster.handle(1);
+    // Proposes with each of these lingers, a moment apart. Returns the new entries and the time taken.
+    let propose = |lingers: &[Duration]| {
+        block_on(async {
+            let (index, began) = (node.image().index, tokio::time::Instant::now());
+            let clients = lingers.iter().zip(0_u32..).map(|(linger, number)| async move {
+                tokio::time::sleep(MOMENT * number).await;
+                node.propose_lingering(commit(), PATIENCE, *linger).await.unwrap();
+            });
+            join_all(clients).await;
+            (node.image().index - index, began.elapsed())
+        })
+    };
+    run_for(LINGER * 5);
+    for (lingers, time) in [
+        (&[LINGER][..], Duration::ZERO..MOMENT),
+        (&[LINGER; 5], LINGER - MOMENT..LINGER + MOMENT),
+        (&[LINGER, Duration::ZERO], MOMENT..MOMENT * 2),
+    ] {
+        let (entries, taken) = propose(lingers);
+        assert!(entries == 1 && time.contains(&taken), "{lingers:?}: {entries} entries in {taken:?}");
+    }
+}
+
+#[test]
 fn each_of_many_concurrent_reads_sees_the_proposal_that_was_answered_before_it() {
     let cluster = Cluster::simulated(3, |_| {});
     let (leader, follower) = (cluster.handle(cluster.leader()), cluster.handle(cluster.follower()));

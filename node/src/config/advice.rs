@@ -3,7 +3,8 @@
 
 use super::aliases::ALIASES;
 use super::kafka_keys::without_equivalent;
-use super::keys::{KEYS, Key, NodeConfig, key};
+use super::keys::{KEYS, NodeConfig, key};
+use super::row::Key;
 use super::source::suggest;
 use strandline_metadata::configs::TOPIC_CONFIGS;
 

@@ -1,7 +1,8 @@
 //! Kafka's names for keys that have another name or unit here, and Kafka's values for "no limit".
 
 use super::address::list;
-use super::keys::{Key, key};
+use super::keys::key;
+use super::row::Key;
 
 /// Another name of a key. It works in the file, as a variable and as a flag.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,8 @@
 //! The configuration page and a commented sample file, written from the table of keys.
 
 use super::aliases::{ALIASES, UNLIMITED};
-use super::keys::{KEYS, Key, NodeConfig};
+use super::keys::{KEYS, NodeConfig};
+use super::row::Key;
 use super::value::{BYTE_SUFFIXES, TIME_SUFFIXES};
 use std::fmt::Write;
 

@@ -5,9 +5,10 @@
 
 use super::address::{FormCluster, HostPort};
 use super::listeners::{ByListener, ListenerProtocol, ListenerSettings, SecurityProtocol};
+use super::row::Key;
 use super::security::{AuditLog, ClientAuthentication, Principals, TopicRights};
 use super::tls::{NodeNames, TlsClientAuth, TlsListener};
-use super::value::{ConfigValue, FlushMode, LogFormat, TimestampType, Unit};
+use super::value::{ConfigValue, FlushMode, LogFormat, TimestampType};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,94 +19,6 @@ use strandline_core::group::consumer::assignor::Assignor;
 use strandline_record::BrokerId;
 use strandline_storage::StoreConfig;
 use uuid::Uuid;
-
-/// A row of the table.
-pub struct Key {
-    pub name: &'static str,
-    /// Heading under which the key is listed.
-    pub section: &'static str,
-    /// Documentation as one line. Lists show its first sentence, which should have at most 80 characters.
-    pub documentation: &'static str,
-    pub example: &'static str,
-    /// Whether the key must be set. Its default has no meaning then.
-    pub required: bool,
-    /// Whether all nodes need the same value, because behaviour would otherwise depend on the node that leads
-    /// a partition or answers a request. `cluster doctor` compares these keys.
-    pub same_everywhere: bool,
-    range: Option<(u64, u64)>,
-    kind: fn(Unit) -> &'static str,
-    allowed: fn(Unit) -> &'static str,
-    get: fn(&NodeConfig, Unit) -> String,
-    set: fn(&mut NodeConfig, &str, Unit) -> Result<(), String>,
-    number: fn(&NodeConfig, Unit) -> Option<u64>,
-}
-
-impl Key {
-    fn unit(&self) -> Unit {
-        Unit::of(self.name)
-    }
-
-    /// The key as a flag: `broker-session-timeout-ms`, without the leading dashes.
-    pub fn flag(&self) -> String {
-        self.name.replace('.', "-")
-    }
-
-    /// The key as an environment variable: `STRANDLINE_BROKER_SESSION_TIMEOUT_MS`.
-    pub fn env(&self) -> String {
-        format!("STRANDLINE_{}", self.name.to_uppercase().replace(['.', '-'], "_"))
-    }
-
-    /// Type of the value in one or two words.
-    pub fn kind(&self) -> &'static str {
-        (self.kind)(self.unit())
-    }
-
-    /// The lowest and the highest allowed number in the key's unit, if the table limits it.
-    pub fn range(&self) -> Option<(u64, u64)> {
-        self.range
-    }
-
-    /// Description of the allowed values.
-    pub fn allowed(&self) -> String {
-        let words = (self.allowed)(self.unit());
-        match self.range {
-            Some((low, u64::MAX)) => format!("{words}; at least {low}"),
-            Some((low, high)) => format!("{words}; {low} to {high}"),
-            None => words.to_owned(),
-        }
-    }
-
-    /// Returns the value in `config` as text that [`Key::set`] can read; empty if there is none.
-    pub fn get(&self, config: &NodeConfig) -> String {
-        (self.get)(config, self.unit())
-    }
-
-    /// Returns the default as text, or `None` if there is none.
-    pub fn default(&self) -> Option<String> {
-        let text = self.get(&NodeConfig::default());
-        (!self.required && !text.is_empty()).then_some(text)
-    }
-
-    /// Sets the value from text. The error describes what is wrong with the text, not what is allowed.
-    pub fn set(&self, config: &mut NodeConfig, text: &str) -> Result<(), String> {
-        (self.set)(config, text, self.unit())?;
-        self.check_range(config)
-    }
-
-    /// Checks that the value is within the key's range.
-    pub(super) fn check_range(&self, config: &NodeConfig) -> Result<(), String> {
-        let (Some((low, high)), Some(number)) = (self.range, (self.number)(config, self.unit())) else {
-            return Ok(());
-        };
-        if number < low {
-            return Err(format!("{number} is too small"));
-        }
-        if number > high {
-            return Err(format!("{number} is too large"));
-        }
-        Ok(())
-    }
-}
 
 /// Finds a key by its name.
 pub fn key(name: &str) -> Option<&'static Key> {
@@ -517,6 +430,9 @@ node_config! {
         /// Time for which a new group waits for members before it assigns partitions. A member that joins
         /// meanwhile extends it, up to the rebalance timeout.
         group_initial_rebalance_delay: Duration = ms(500), "group.initial.rebalance.delay.ms", "3000" [0, 300_000] same_everywhere;
+        /// Longest wait of a commit of offsets for others that share its disk sync. It counts from the node's
+        /// previous metadata write, and is at most 2 % of the time since the group's previous commit.
+        group_commit_linger: Duration = ms(20), "group.commit.linger.ms", "0" [0, 1000];
         /// Maximum members per group.
         group_max_size: usize = 1000, "group.max.size", "1000" [1, 100_000] same_everywhere;
         /// Silence after which a group member is removed (consumer protocol, KIP-848).

@@ -27,6 +27,7 @@ mod kafka_keys;
 mod keys;
 mod listeners;
 mod remote;
+mod row;
 mod security;
 mod source;
 mod tls;
@@ -40,10 +41,11 @@ pub use advice::{Notation, advice};
 pub use aliases::{ALIASES, Alias, Translated, translate};
 pub use docs::{markdown, sample_toml};
 pub use kafka_keys::{WithoutEquivalent, without_equivalent};
-pub use keys::{KEYS, Key, NodeConfig, key};
+pub use keys::{KEYS, NodeConfig, key};
 pub use listeners::{
     ByListener, Listener, ListenerProtocol, ListenerSettings, SecurityProtocol, TlsSettings,
 };
+pub use row::Key;
 pub use security::{AuditLog, ClientAuthentication, Principals, TopicRights, without_secrets};
 pub use source::{
     ConfigError, ConfigFile, Loaded, Origin, Problem, Sources, import_advice, load, suggest, unquoted,

@@ -30,6 +30,15 @@ impl Metadata {
         outcome(self.0.propose(command, deadline).await)
     }
 
+    /// Proposes a command that may wait up to `linger` for others to share its log entry.
+    pub async fn propose_lingering(
+        &self,
+        command: Command,
+        linger: Duration,
+    ) -> Result<Response, ServeError> {
+        outcome(self.0.propose_lingering(command, PROPOSE_DEADLINE, linger).await)
+    }
+
     /// Proposes a decision of this node's controller, which no later leader may get.
     pub async fn propose_as_leader(
         &self,

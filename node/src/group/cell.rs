@@ -32,6 +32,8 @@ pub(super) struct CellState {
     /// looks the group up again.
     pub group: Option<Coordinated>,
     pub waiting: BTreeMap<ReplyId, Waiter>,
+    /// Monotonic time of the group's last commit of offsets through this cell.
+    pub last_commit_ms: Option<u64>,
     /// Number of states that the cell has held. Failures of one state's proposals do not concern the next.
     incarnation: u64,
 }
@@ -61,7 +63,7 @@ pub(super) struct Limits {
 impl Cell {
     pub fn adopt(name: &Arc<str>, image: &Image, limits: &Limits, now: Now) -> Arc<Cell> {
         let group = Some(Coordinated::adopt(name, image, limits, now));
-        let state = CellState { group, waiting: BTreeMap::new(), incarnation: 0 };
+        let state = CellState { group, waiting: BTreeMap::new(), last_commit_ms: None, incarnation: 0 };
         Arc::new(Cell { name: name.clone(), state: Mutex::new(state) })
     }
 }

@@ -11,6 +11,7 @@ use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use aws_lc_rs::digest;
 use std::sync::Arc;
+use std::time::Duration;
 use strandline_core::group::GroupError;
 use strandline_metadata::{
     Command, CommitMember, CommittedOffset, GroupEpoch, MetadataVersion, ProposalOrder, Rejection,
@@ -23,6 +24,9 @@ const MAX_METADATA: usize = 4096;
 /// Maximum bytes of metadata in one commit, so that its command fits into a Raft proposal of 16 MiB. Raft refuses a
 /// larger one with an error that clients retry.
 const MAX_TOTAL_METADATA: usize = 15 << 20;
+/// Longest wait of a commit for others, as a share of the time since its group's previous commit. A client
+/// that waits for each commit loses at most this share of its time.
+const LINGER_PERCENT: u64 = 2;
 
 /// Refuses a commit that exceeds the limits.
 pub fn check_commit_size(offsets: &[(TopicPartition, CommittedOffset)]) -> Result<(), ServeError> {
@@ -71,16 +75,20 @@ impl Groups {
         check_commit_size(&offsets)?;
         // A classic client does not know the errors of the consumer protocol.
         let mut is_classic = false;
-        let member = self.on_cell(group, |_, state, now| match state.group.as_mut() {
-            Some(Coordinated::Classic(state)) => {
-                state.commit_check(member, instance, generation, now).map_err(ServeError::Group)
+        let mut pause_ms = 0;
+        let member = self.on_cell(group, |_, state, now| {
+            pause_ms = state.last_commit_ms.replace(now.mono_ms).map_or(0, |last_ms| now.mono_ms - last_ms);
+            match state.group.as_mut() {
+                Some(Coordinated::Classic(state)) => {
+                    state.commit_check(member, instance, generation, now).map_err(ServeError::Group)
+                }
+                Some(Coordinated::Consumer(state)) => {
+                    let epoch = generation.map(|generation| GroupEpoch(generation.0));
+                    is_classic = state.is_classic(member);
+                    state.commit_check(member, epoch).map_err(|error| stale(error, is_classic))
+                }
+                None => unreachable!("a cell in use has a group"),
             }
-            Some(Coordinated::Consumer(state)) => {
-                let epoch = generation.map(|generation| GroupEpoch(generation.0));
-                is_classic = state.is_classic(member);
-                state.commit_check(member, epoch).map_err(|error| stale(error, is_classic))
-            }
-            None => unreachable!("a cell in use has a group"),
         })??;
         if offsets.is_empty() {
             return Ok(());
@@ -90,7 +98,9 @@ impl Groups {
         if let Some(order) = order {
             command = Command::Ordered { order, command: Box::new(command) };
         }
-        let proposed = self.context.metadata.propose(command, PROPOSE_DEADLINE).await;
+        let linger = Duration::from_millis(pause_ms * LINGER_PERCENT / 100)
+            .min(self.context.config.group_commit_linger);
+        let proposed = self.context.metadata.propose_lingering(command, linger).await;
         proposed.map(|_| ()).map_err(|error| match error {
             ServeError::Rejected(Rejection::IllegalGeneration { .. } | Rejection::StaleGeneration(_)) => {
                 ServeError::Group(GroupError::IllegalGeneration)
