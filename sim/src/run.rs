@@ -48,7 +48,8 @@ pub struct RunOptions {
 impl RunOptions {
     /// The condition that this run draws, and the seed for its choices.
     fn condition(&self) -> Option<(&'static Condition, Seed)> {
-        let is_usual = self.scenario.is_none() && !self.dense && self.limits.nodes >= 3;
+        let is_usual =
+            self.scenario.is_none() && !self.dense && self.limits.nodes >= conditions::FEWEST_NODES;
         let condition = conditions::of(self.seed)?;
         (is_usual && self.faulty_for >= conditions::SHORTEST_EXPLORATION)
             .then(|| (condition, Seed::new(self.seed).fork(condition.name)))

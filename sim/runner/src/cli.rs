@@ -2,6 +2,7 @@
 
 use super::spec::{RunSpec, Shape};
 use clap::{Args, Parser, Subcommand};
+use std::io;
 use std::path::PathBuf;
 use strandline_sim::conditions;
 
@@ -130,6 +131,28 @@ impl Seeds {
         };
         (0..self.seeds).map_while(move |n| from.checked_add(n)).filter(is_wanted)
     }
+
+    /// Checks that at least one run will have the wanted condition.
+    ///
+    /// # Errors
+    /// No seed draws the condition, or the runs are too small to have one.
+    pub fn check_condition(&self, shape: &Shape) -> io::Result<()> {
+        let Some(name) = &self.condition else { return Ok(()) };
+        let (seconds, nodes) = (conditions::SHORTEST_EXPLORATION.as_secs(), conditions::FEWEST_NODES);
+        if shape.seconds < seconds || shape.max_nodes.is_some_and(|most| most < nodes) {
+            return Err(io::Error::other(format!(
+                "--condition needs at least {seconds} seconds and {nodes} nodes; raise --seconds or \
+                 --max-nodes"
+            )));
+        }
+        if self.iter().next().is_none() {
+            let (first, last) = (self.from, self.from.saturating_add(self.seeds - 1));
+            return Err(io::Error::other(format!(
+                "--condition {name} selects no seed from {first} to {last}; raise --seeds or change --from"
+            )));
+        }
+        Ok(())
+    }
 }
 
 const ANY_CONDITION: &str = "any";
@@ -168,7 +191,9 @@ pub struct Sweep {
     pub shape: Shape,
 
     /// Run every scenario with every seed.
-    #[arg(long, conflicts_with_all = ["scenario", "max_nodes", "max_clients", "max_faults", "transactions"])]
+    #[arg(long, conflicts_with_all = [
+        "scenario", "condition", "max_nodes", "max_clients", "max_faults", "transactions",
+    ])]
     pub all_scenarios: bool,
 
     /// Start no new run after this many failures.

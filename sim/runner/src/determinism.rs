@@ -26,8 +26,9 @@ enum Pair {
 }
 
 /// # Errors
-/// The directory for the traces cannot be written.
+/// The directory for the traces cannot be written, or `--condition` selects no run.
 pub fn check(command: &CheckDeterminism) -> io::Result<Verdict> {
+    command.seeds.check_condition(&command.shape)?;
     let deadline = Duration::from_secs(command.seeds.workers.deadline);
     if let Some(directory) = &command.keep {
         std::fs::create_dir_all(directory)?;

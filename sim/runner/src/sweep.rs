@@ -131,8 +131,9 @@ struct Failed<'a> {
 }
 
 /// # Errors
-/// A file or directory named on the command line cannot be written.
+/// A file or directory named on the command line cannot be written, or `--condition` selects no run.
 pub fn sweep(command: &Sweep) -> io::Result<Verdict> {
+    command.seeds.check_condition(&command.shape)?;
     let watch = Stopwatch::start();
     let deadline = Duration::from_secs(command.seeds.workers.deadline);
     let is_enough = |totals: &Totals| {

@@ -110,6 +110,23 @@ fn a_failure_that_both_runs_of_a_seed_share_fails_the_check_for_determinism() {
 }
 
 #[test]
+fn a_condition_that_no_run_would_have_is_refused() {
+    let plain = (0..500).find(|seed| strandline_sim::conditions::of(*seed).is_none()).unwrap().to_string();
+    for command in ["sweep", "check-determinism"] {
+        for (option, value, expected) in [
+            ("--from", plain.as_str(), "--condition tiering selects no seed"),
+            ("--seconds", "19", "at least 20 seconds"),
+            ("--max-nodes", "2", "3 nodes"),
+        ] {
+            let output = sim(&[command, "--seeds", "1", "--condition", "tiering", option, value]);
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.code(), Some(2), "{command} {option}: {error}");
+            assert!(error.contains(expected), "{command} {option}: {error}");
+        }
+    }
+}
+
+#[test]
 fn scenarios_are_listed_with_what_they_are_about() {
     let listed = said(&["list"], 0);
     let scenarios = strandline_sim::scenarios::all();

@@ -38,6 +38,8 @@ use std::time::Duration;
 
 /// Shorter explorations have no condition, because a condition may last for minutes.
 pub const SHORTEST_EXPLORATION: Duration = Duration::from_secs(20);
+/// Explorations that are limited to fewer nodes have no condition.
+pub const FEWEST_NODES: usize = 3;
 /// Each condition takes one of this many equal shares of the seeds. A new one takes a free share that no seed
 /// of `sim/seeds.txt` draws, and leaves the seeds of the others alone.
 const SHARES: usize = 25;

@@ -268,7 +268,17 @@ fn find_failure(
     let end = most.min(spent.left);
     let mut from = 0;
     while from < end {
-        let found = mutant.sweep(Sweep { runs, from, seeds: end - from })?;
+        let found = match mutant.sweep(Sweep { runs, from, seeds: end - from }) {
+            // The simulator refuses a rest of the range in which no seed draws the condition.
+            Err(error)
+                if from > 0
+                    && matches!(runs, Runs::Condition(_))
+                    && error.kind() == io::ErrorKind::InvalidInput =>
+            {
+                break;
+            }
+            found => found?,
+        };
         spent.runs += found.runs;
         spent.left = spent.left.saturating_sub(found.runs);
         let Some(last) = found.failures.last() else { return Ok(None) };
