@@ -15,12 +15,16 @@ use strandline_testbed::bucket::{Faults, SimBucket};
 const TICK_US: u64 = 100_000;
 /// Share of the late writes that land in a tick.
 const LANDING: f64 = 0.04;
+/// Share of the reads that return a flipped bit between faults. A single fault meets few reads of blocks.
+const CALM_FLIPS: f64 = 0.05;
+/// Duration of a slow put. A backlog grows meanwhile, and the puts of a node's partitions overlap.
+const SLOW_PUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub struct BucketFaults {
     bucket: SimBucket,
     rng: StdRng,
-    /// The latency between faults.
+    /// The latency and the flipped bits between faults.
     calm: Faults,
     /// The fault in effect, with its node unless it hits all.
     current: Option<(FaultId, FaultKind, Option<u64>)>,
@@ -31,7 +35,8 @@ pub struct BucketFaults {
 impl BucketFaults {
     pub fn new(bucket: SimBucket, seed: Seed, now_us: u64) -> BucketFaults {
         let mut rng = seed.rng();
-        let calm = Faults { jitter: Duration::from_millis(rng.random_range(0..120)), ..Faults::default() };
+        let jitter = Duration::from_millis(rng.random_range(0..120));
+        let calm = Faults { jitter, flips: CALM_FLIPS, ..Faults::default() };
         bucket.set_faults(calm);
         let change_at_us = now_us + rng.random_range(0..4_000_000);
         BucketFaults { bucket, rng, calm, current: None, tick_at_us: now_us, change_at_us }
@@ -46,31 +51,36 @@ impl BucketFaults {
         self.tick_at_us = now_us + TICK_US;
         self.bucket.land_late_writes(LANDING);
         if now_us >= self.change_at_us {
+            self.change_at_us = now_us;
             match self.current {
                 Some(_) => self.end(injector, world),
                 None => self.begin(injector, world),
             }
-            self.change_at_us = now_us + self.rng.random_range(300_000..4_000_000);
+            self.change_at_us += self.rng.random_range(300_000..4_000_000);
         }
     }
 
     /// Ends the faults for good.
     pub fn heal(mut self, injector: &mut Injector, world: &mut World) {
         self.end(injector, world);
+        self.bucket.set_faults(Faults { flips: 0.0, ..self.calm });
         self.bucket.land_late_writes(1.0);
     }
 
     fn begin(&mut self, injector: &mut Injector, world: &World) {
         let (rng, calm) = (&mut self.rng, self.calm);
         let (slow, share) = (Duration::from_millis(rng.random_range(0..3_000)), rng.random_range(0.2..0.8));
-        let (kind, how, faults) = match rng.random_range(0..8) {
+        let (kind, how, faults) = match rng.random_range(0..9) {
             0 | 1 => (FaultKind::BucketOutage, "no response", Faults { outage: true, jitter: slow, ..calm }),
             2 => (FaultKind::FlakyBucket, "delays", Faults { jitter: slow, ..calm }),
             3 | 4 => (FaultKind::FlakyBucket, "errors", Faults { errors: share, ..calm }),
             5 => (FaultKind::DamagedObjects, "flipped bits", Faults { flips: share, ..calm }),
             6 => (FaultKind::DamagedObjects, "lost objects", Faults { losses: share, ..calm }),
+            7 => (FaultKind::FlakyBucket, "slow puts", Faults { upload_delay: SLOW_PUT, ..calm }),
             _ => (FaultKind::WrongBucket, "an empty bucket", calm),
         };
+        // The first round of slow puts only builds the backlog.
+        self.change_at_us += 2 * faults.upload_delay.as_micros() as u64;
         let is_wrong = kind == FaultKind::WrongBucket;
         // Only leaders use the bucket.
         let tiered = |view: &NodeView| {

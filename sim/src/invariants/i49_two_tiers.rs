@@ -3,6 +3,7 @@
 //!
 //! I8 checks the ends of the replicas. This checks that:
 //! * the agreed objects have all offsets from the log start to the remote end, and only committed ones;
+//! * no object has uncommitted offsets, even if it is never agreed, because a restore may choose it;
 //! * no replica starts above the remote end;
 //! * the leader's log reaches the remote end, also after an unclean election;
 //! * at the end, a batch that is in both tiers has the same bytes there.
@@ -57,6 +58,20 @@ impl Invariant for TwoTiers {
                         "node {node} leads {tp} with {local:?}, below the remote end {end}"
                     ));
                 }
+            }
+        }
+        for object in ledger.tiers.writes.iter().filter_map(|write| ledger.tiers.objects.get(&write.path)) {
+            let (path, dir) = (&object.path, object.path.rsplitn(3, '/').last());
+            let owner = ledger.tiers.partitions.iter().find(|(_, it)| Some(it.view.dir.as_str()) == dir);
+            // After an unclean election, the ceiling does not bind an older leader.
+            if let Some(partition) = owner.and_then(|(tp, _)| ledger.partition(tp))
+                && partition.is_clean()
+                && object.offsets.end > partition.ceiling
+            {
+                return violated(format!(
+                    "{path} was uploaded, but the high watermark was never above {}",
+                    partition.ceiling
+                ));
             }
         }
         Ok(())

@@ -68,18 +68,20 @@ pub async fn watch(world: ClientWorld, plan: WatcherPlan, stop: Signal) {
         if !plan.deletes_from.is_empty() && rng.random_bool(0.05) {
             let (topic, count) = &plan.deletes_from[rng.random_range(0..plan.deletes_from.len())];
             let tp = TopicPartition::new(topic.as_str(), rng.random_range(0..*count));
-            delete_some(&world, session, &client, &tp, &mut rng).await;
+            delete_some(&world, session, &client, &tp, 0..50, &mut rng).await;
         }
         tokio::time::sleep(plan.pace.pause(Duration::from_millis(rng.random_range(50..400)))).await;
     }
     world.recorder.record(&world.name, EventKind::Gone { session });
 }
 
+/// Deletes the oldest part of the log. Its share is drawn from `percent`.
 pub(super) async fn delete_some(
     world: &ClientWorld,
     session: crate::history::Session,
     client: &strandline_client::Client,
     tp: &TopicPartition,
+    percent: std::ops::Range<i64>,
     rng: &mut rand::rngs::StdRng,
 ) {
     let admin = client.admin();
@@ -91,7 +93,7 @@ pub(super) async fn delete_some(
             Err(_) => return,
         }
     }
-    let before = places[0] + (places[1] - places[0]).max(0) * rng.random_range(0..50) / 100;
+    let before = places[0] + (places[1] - places[0]).max(0) * rng.random_range(percent) / 100;
     let delete = world.recorder.new_call();
     let tp_named: Tp = tp_of(tp);
     world.recorder.record(&world.name, EventKind::DeleteRecords { session, delete, tp: tp_named, before });

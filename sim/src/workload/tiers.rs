@@ -36,6 +36,9 @@ pub const CACHE_BYTES: u64 = 64 << 10;
 pub const SEGMENT_BYTES_MAX: usize = 10_000;
 pub const LOCAL_RETENTION_BYTES_MAX: usize = 8_192;
 const RETENTION_BYTES: u64 = 24 << 10;
+/// In its first rounds, the prober of [`ARCHIVE`] deletes most of the log, so that the log start moves into
+/// objects that are being uploaded. Later it leaves remote records for the readers.
+const DEEP_DELETION_ROUNDS: u32 = 20;
 
 /// The tiering of a run, drawn from the seed.
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +101,7 @@ fn impatient_client(world: &ClientWorld, bootstrap: &str) -> Client {
 pub async fn probe(world: ClientWorld, bootstrap: &str, topic: &str, stop: &Signal) {
     let (client, session) = (impatient_client(&world, bootstrap), world.recorder.new_session());
     let (tp, mut rng) = (TopicPartition::new(topic, 0), world.seed.fork("prober").rng());
+    let mut deep_rounds = if topic == ARCHIVE { DEEP_DELETION_ROUNDS } else { 0 };
     while !stop.is_set() {
         let probe = probe_once(&world, session, &client, &tp, &mut rng).await.unwrap_or_else(|error| {
             record_error(&world, session, &error);
@@ -112,8 +116,10 @@ pub async fn probe(world: ClientWorld, bootstrap: &str, topic: &str, stop: &Sign
         if let Some(probe) = probe {
             world.recorder.record(&world.name, EventKind::Probed { session, tp: tp_of(&tp), probe });
         }
-        if topic != SWITCHED && rng.random_bool(0.08) {
-            delete_some(&world, session, &client, &tp, &mut rng).await;
+        let (chance, percent) = if deep_rounds > 0 { (0.4, 40..100) } else { (0.08, 0..50) };
+        deep_rounds = deep_rounds.saturating_sub(1);
+        if topic != SWITCHED && rng.random_bool(chance) {
+            delete_some(&world, session, &client, &tp, percent, &mut rng).await;
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(20..400))).await;
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Bucket, BucketCall, BucketError, Listed, Sizes};
+use strandline_bucket::{Bucket, BucketCall, BucketError, Entry, Listed, PartitionDir, Sizes};
 
 /// Sizes with which a few records fill blocks, objects and runs.
 pub const SMALL_SIZES: Sizes = Sizes { object_bytes: 4 << 10, block_bytes: 1 << 10, run_objects: 3 };
@@ -26,6 +26,8 @@ pub struct Faults {
     pub outage: bool,
     /// Time that each call takes.
     pub delay: Duration,
+    /// Further time that each put of records takes.
+    pub upload_delay: Duration,
     /// Upper bound of a further, random time.
     pub jitter: Duration,
     /// Share of the calls that fail. Such a write takes effect at once, late or never.
@@ -215,6 +217,7 @@ impl Bucket for SimBucket {
             let mut call = Call::begin(self, |counts| counts.puts += 1);
             if has_records(path) {
                 call.count_upload();
+                call.faults.delay += call.faults.upload_delay;
             }
             call.write(Write { path: path.to_owned(), content: Some(content) }).await
         })
@@ -264,10 +267,23 @@ impl Bucket for SimBucket {
 impl Store {
     fn apply(&mut self, write: Write) -> Option<Bytes> {
         self.writes.push(write.clone());
+        // A trim has overtaken this put, so the listing of its cleanup may be over.
+        if write.content.is_some() && self.is_below_start(&write.path) {
+            self.overlooked.insert(write.path.clone());
+        }
         match write.content {
             Some(content) => self.objects.insert(write.path, content),
             None => self.objects.remove(&write.path),
         }
+    }
+
+    /// Whether an object with records ends at or below a `.start` object of its partition.
+    fn is_below_start(&self, path: &str) -> bool {
+        let Some(dir) = path.rsplitn(3, '/').nth(2).and_then(PartitionDir::of) else { return false };
+        let Some(Entry::Object(_, name)) = dir.parse(path) else { return false };
+        self.listing(&dir.path())
+            .iter()
+            .any(|it| matches!(dir.parse(&it.path), Some(Entry::Start(_, start)) if name.end <= start))
     }
 
     fn listing(&self, prefix: &str) -> Vec<Listed> {
@@ -302,6 +318,7 @@ impl Call<'_> {
         let faults = Faults {
             outage: one.outage || all.outage,
             delay: one.delay + all.delay,
+            upload_delay: one.upload_delay + all.upload_delay,
             jitter: one.jitter + all.jitter,
             errors: one.errors.max(all.errors),
             flips: one.flips.max(all.flips),

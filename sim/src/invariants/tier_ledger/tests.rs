@@ -69,6 +69,15 @@ fn only_committed_records_in_agreed_objects_may_leave_a_replica() {
 }
 
 #[test]
+fn an_upload_of_uncommitted_records_is_a_violation_before_it_is_agreed() {
+    let (mut bench, bucket) = tiered(TwoTiers);
+    put(&bucket, RUN, 4..6, 1);
+    bench.step().unwrap();
+    put(&bucket, RUN, 6..7, 1);
+    assert_violation(bench.step(), "was uploaded, but the high watermark was never above 6");
+}
+
+#[test]
 fn replicas_agree_with_the_bucket() {
     let (mut bench, _) = tiered(TwoTiers);
     bench.log(1, log(4..6, 1));
