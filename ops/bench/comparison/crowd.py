@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 from comparison import load
 from comparison.install import home
-from comparison.process import Usage, await_quiet_disk, compiler_seconds, resident_mib
+from comparison.process import Usage, compiler_seconds, resident_mib
 from comparison.systems import System
+from harness.disk import await_quiet_disk
 
 
 class Row(NamedTuple):

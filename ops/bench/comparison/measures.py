@@ -9,9 +9,10 @@ from typing import Any
 from comparison import load, readers, steady
 from comparison.install import home
 from comparison.load import PARTITIONS, REPLICAS, Figures
-from comparison.process import await_quiet_disk, await_steady_syncs, write_back
+from comparison.process import write_back
 from comparison.steady import SteadyPlan
 from comparison.systems import Kafka, Krabka, Nats, Strandline, System
+from harness.disk import await_quiet_disk, await_steady_syncs
 
 # By measure, then by system and its durability.
 Round = dict[str, dict[str, Figures]]

@@ -1,9 +1,7 @@
-"""The use of processor, memory and disk by the processes of a measurement, and waits for a quiet disk."""
+"""The use of processor, memory and disk by the processes of a measurement."""
 import mmap
 import os
 import stat
-import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -62,34 +60,6 @@ def compiler_seconds(pids: Sequence[int]) -> float:
 def withheld_seconds() -> float:
     """The time for which the host of a virtual machine has kept each of its processors waiting, on average (`steal`)."""
     return int(Path("/proc/stat").read_text().split()[8]) / TICKS / (os.cpu_count() or 1)
-
-
-def await_quiet_disk(directory: Path, seconds: float = 20) -> None:
-    """Waits until the disk of `directory` has had nothing to do for a moment, at most for so many seconds. Deleted topics keep it
-    busy for a while where the file system tells the disk which blocks are free."""
-    device = os.stat(directory).st_dev
-    state = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    until, before = time.monotonic() + seconds, ""
-    while state.exists() and time.monotonic() < until:
-        now = state.read_text()
-        if now == before:
-            return
-        before = now
-        time.sleep(0.2)
-
-
-def await_steady_syncs(directory: Path, seconds: float = 20) -> None:
-    """Waits until small writes to the disk of `directory` have been synced without a pause for a second, at most for so many
-    seconds. A virtual disk that has taken gigabytes stalls now and then, though it has nothing left to do."""
-    until = time.monotonic() + seconds
-    steady = time.monotonic()
-    with tempfile.TemporaryFile(dir=directory) as file:
-        while (began := time.monotonic()) < min(until, steady + 1):
-            os.pwrite(file.fileno(), os.urandom(4096), 0)
-            os.fdatasync(file.fileno())
-            if time.monotonic() - began > 0.01:
-                steady = time.monotonic()
-            time.sleep(0.005)
 
 
 def write_back(directory: Path, forget: bool = False) -> None:

@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from comparison import load
-from comparison.process import await_quiet_disk, await_steady_syncs, disk_use, withheld_seconds
+from comparison.process import disk_use, withheld_seconds
 from comparison.systems import Kafka, System
+from harness.disk import await_quiet_disk, await_steady_syncs
 
 # The systems that speak Kafka's protocol, with their names on the pages. `before` is another build of Strandline.
 NAMES = {"strandline": "Strandline", "before": "Strandline before", "kafka": "Kafka", "krabka": "Krabka"}

@@ -1,6 +1,7 @@
 """An S3 server on the loopback interface, behind a relay that delays and counts its requests."""
 import contextlib
 import http.client
+import os
 import socket
 import threading
 import time
@@ -19,8 +20,9 @@ class Minio:
     """Runs while the context is entered. `minio` must be on the PATH."""
     location = "s3://records/tiered"
 
-    def __init__(self, directory: Path, delay: float) -> None:
-        """`delay`: seconds that are added to each request."""
+    def __init__(self, directory: Path, delay: float, yields: bool = False) -> None:
+        """`delay`: seconds that are added to each request. `yields`: server and relay only get processor time that others leave."""
+        self.yields = yields
         self.directory, self.delay, self.port = directory, delay, free_ports(1)
         self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
         # Requests by their method, and the bytes of all responses as "sent".
@@ -43,7 +45,8 @@ class Minio:
 
     def start(self) -> None:
         variables = [f"MINIO_ROOT_USER={USER}", f"MINIO_ROOT_PASSWORD={PASSWORD}", "MINIO_UPDATE=off", "MINIO_CALLHOME_ENABLE=off", "MINIO_BROWSER=off"]
-        self.server = Server(["env", *variables, "minio", "server", "data", "--certs-dir", "certs", "--address", f"127.0.0.1:{self.port}"],
+        policy = ["chrt", "--idle", "0"] if self.yields else []
+        self.server = Server([*policy, "env", *variables, "minio", "server", "data", "--certs-dir", "certs", "--address", f"127.0.0.1:{self.port}"],
                              self.directory / "minio.txt")
 
         def is_ready() -> bool:
@@ -58,6 +61,9 @@ class Minio:
         self.server.stop()
 
     def _accept(self) -> None:
+        if self.yields:
+            # For this thread and those that it starts.
+            os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
         with contextlib.suppress(OSError):
             while True:
                 threading.Thread(target=self._relay, args=[self.listener.accept()[0]], daemon=True).start()
