@@ -75,7 +75,7 @@ fn a_topic_without_a_way_back_stays_open_and_outlives_its_link() {
         cut_over(here, v1::CutoverRequest { quiet_ms: Some(0), no_way_back: true, ..Default::default() })
             .await;
         here.await_state("orders", Open).await;
-        assert_refused(go_back(here).await.error, "has no way back");
+        assert_refused(go_back(here).await.error, "has no reverse replication");
         assert_eq!(finish(here).await, None);
         assert_refused(finish(here).await, "has no link");
         assert_eq!(here.write("orders", 0, &["b"]).await, 1);

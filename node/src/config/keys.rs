@@ -215,7 +215,7 @@ node_config! {
         /// cluster changes from plain connections to TLS or back. With `peer`, this node also connects without
         /// TLS to nodes where it fails.
         tls_optional_listeners: Vec<TlsListener> = Vec::new(), "tls.optional.listeners", "grpc,kafka,http,peer";
-        /// Whether clients must log in, unless their listener sets this key itself. `none`: they may, and others
+        /// Whether clients must authenticate, unless their listener sets this key itself. `none`: they may, and others
         /// are anonymous. `required`: with a user name and password, a token, or a client certificate.
         client_authentication: ClientAuthentication = ClientAuthentication::None, "client.authentication", "required" same_everywhere;
         /// SASL mechanisms that Kafka clients may use.
@@ -230,7 +230,7 @@ node_config! {
         super_user_password_file: Option<String> = None, "super.user.password.file", "/etc/strandline/admin.password";
         /// Allows an operation if no rule names its resource. When false, only what a rule allows is allowed.
         allow_everyone_if_no_acl_found: bool = false, "allow.everyone.if.no.acl.found", "true" same_everywhere;
-        /// Time after which a Kafka client must log in again on its connection. 0 never asks for it (KIP-368).
+        /// Time after which a Kafka client must authenticate again on its connection. 0 never asks for it (KIP-368).
         /// Clients that do not are disconnected. A token's own end counts if it is earlier.
         connections_max_reauth: Duration = ms(0), "connections.max.reauth.ms", "1h" same_everywhere;
         /// Keys that verify tokens (JWT): a JWKS file or an https URL. They apply to OAUTHBEARER and to
@@ -340,7 +340,7 @@ node_config! {
         /// Memory for records that are on their way to consumers, over all protocols. When it is short, responses
         /// get fewer batches, and connections that have stopped reading are closed.
         fetch_inflight_max_bytes: u64 = 64 * MIB, "fetch.inflight.max.bytes", "64MiB" [MIB];
-        /// Maximum size of a Kafka request. Where clients must log in, it is 64 KiB before the login.
+        /// Maximum size of a Kafka request. Where clients must authenticate, it is 64 KiB before authentication.
         kafka_max_request_bytes: u64 = 100 * MIB, "kafka.max.request.bytes", "100MiB" [64 * KIB, 1024 * MIB];
         /// Memory for requests that are being received. Kafka clients and those of the SDK have it each. When it
         /// is used up, requests of more than 64 KiB wait, those of the SDK for at most 5 s. A request that arrives

@@ -70,7 +70,7 @@ impl Caller {
             (true, _) => " with a fence",
             _ => "",
         };
-        let way_back = if request.no_way_back { " without a way back" } else { "" };
+        let way_back = if request.no_way_back { " without reverse replication" } else { "" };
         let change = format!("cut over {}{fence}{way_back}", topics(&request.link, &request.topics));
         self.order(&change)?.cut_over(&request).await
     }

@@ -240,7 +240,7 @@ fn an_imported_node_serves_and_demands_the_logins_that_the_broker_did() {
             wait_for("the node to serve", || cli.run(&["topic", "create", "t"]).status.success());
             wait_for("the Kafka listener", || TcpStream::connect(("127.0.0.1", kafka)).is_ok());
         } else {
-            wait_for("a refusal", || cli.fails(&["topic", "list"], "").1.contains("must log in"));
+            wait_for("a refusal", || cli.fails(&["topic", "list"], "").1.contains("must authenticate"));
         }
     }
 }

@@ -16,10 +16,10 @@ const ROOMS: &[(&str, &str)] = &[
     ("error", "Defines the errors of requests and of the node, without wire codes"),
     ("env", "Provides files, threads, sockets, clocks, the metadata and the list of problems"),
     ("net", "Accepts and opens connections, with TLS and limits"),
-    ("access", "Verifies logins, checks rights and quotas, writes the audit log"),
+    ("access", "Authenticates clients, checks ACLs and quotas, writes the audit log"),
     ("registry", "Parses, compares and registers schemas"),
     ("remote", "Reads objects from the bucket, through one cache"),
-    ("context", "Holds the state that all later rooms share"),
+    ("context", "Holds the state that all later modules share"),
     ("partition", "Runs this node's replicas: produce, fetch and replication"),
     ("group", "Coordinates consumer groups and their offsets"),
     ("share", "Hands out the records of share groups, and saves their progress"),
@@ -29,7 +29,7 @@ const ROOMS: &[(&str, &str)] = &[
     ("health", "Watches the disk; reports state and metrics"),
     ("service", "Serves the requests that both client protocols have"),
     ("front", "Translates gRPC, Kafka and peer requests"),
-    ("run", "Connects the rooms, starts and stops their tasks"),
+    ("run", "Connects the modules, starts and stops their tasks"),
 ];
 
 fn read(path: &str) -> String {
@@ -143,7 +143,7 @@ fn the_use_of_a_later_room_is_found_in_every_notation() {
 #[test]
 fn the_manual_lists_the_same_rooms() {
     let rows: String = ROOMS.iter().map(|(room, job)| format!("| `{room}` | {job} |\n")).collect();
-    let table = format!("| Room | Job |\n|---|---|\n{rows}\n");
+    let table = format!("| Module | Job |\n|---|---|\n{rows}\n");
     assert!(
         read("ops/docs/internals/architecture.md").contains(&table),
         "architecture.md needs this table:\n{table}"

@@ -230,7 +230,7 @@ pub(super) async fn gateway_caller(
         }
     };
     if identity.is_anonymous() && service.caller_must_log_in(login_required) {
-        return Ok(Err("clients of this cluster must log in".to_owned()));
+        return Ok(Err("clients of this cluster must authenticate".to_owned()));
     }
     Ok(Ok(identity))
 }

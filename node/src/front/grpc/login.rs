@@ -129,10 +129,10 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
         let subject = remote.and_then(|remote| remote.certificate_subject.as_deref());
         return Err(Status::unauthenticated(match subject {
             Some(subject) => format!(
-                "clients of this cluster must log in, and no rule of ssl.principal.mapping.rules matches this one's \
+                "clients of this cluster must authenticate, and no rule of ssl.principal.mapping.rules matches this one's \
                  certificate {subject}"
             ),
-            None => "clients of this cluster must log in, and this one has sent neither a user and password, nor a token, \
+            None => "clients of this cluster must authenticate, and this one has sent neither a user and password, nor a token, \
                      nor a certificate"
                 .to_owned(),
         }));

@@ -167,10 +167,10 @@ requests! { |call|
         => groups::list(call, &call.decode()?).await;
     // Answered by `sasl::Login`.
     SaslHandshake(SaslHandshakeRequest), versions 0..=1, flexible NEVER, needs [],
-        note "before and during a login",
+        note "before and during authentication",
         shape { string };
     ApiVersions(ApiVersionsRequest), versions 0..=4, flexible 3, needs [],
-        note "before and during a login",
+        note "before and during authentication",
         shape { string(3+), string(3+) }
         => versions::answer(call, &call.decode()?);
     CreateTopics(CreateTopicsRequest), versions 2..=7, flexible 5,
@@ -240,7 +240,7 @@ requests! { |call|
         => replicas::describe_log_dirs(call, &call.decode()?);
     // Answered by `sasl::Login`.
     SaslAuthenticate(SaslAuthenticateRequest), versions 0..=2, flexible 2, needs [],
-        note "before and during a login",
+        note "before and during authentication",
         shape { bytes };
     CreatePartitions(CreatePartitionsRequest), versions 0..=3, flexible 2, needs [Alter Topic],
         shape { [{ string, int32, [{ [int32] }] }], int32, bool }
@@ -372,7 +372,7 @@ pub fn kafka_tables() -> String {
         let needed = if needed.is_empty() { "none".to_owned() } else { needed.join(", ") };
         let VersionRange { min, max } = served.advertised();
         let range = if min == max { min.to_string() } else { format!("{min}–{max}") };
-        let note = if min < served.min { format!(" (answered from {})", served.min) } else { String::new() };
+        let note = if min < served.min { format!(" (served from {})", served.min) } else { String::new() };
         let (name, key) = (served.name, served.key as i16);
         table += &format!("| {name} | {key} | {range}{note} | {needed} | {} |\n", served.note);
     }

@@ -84,7 +84,7 @@ impl Survey<'_> {
         let names: Vec<_> = groups.iter().map(|name| name.escape_debug().to_string()).collect();
         let message = format!(
             "share groups ({}) move with their start offsets, so finished records above those come again; \
-             after a way back, Kafka ignores delays, order per key and backoff",
+             after a rollback, Kafka ignores delays, order per key and backoff",
             some_of(&names)
         );
         self.remark(

@@ -66,8 +66,8 @@ impl Survey<'_> {
         compacted: &[&str],
     ) -> Result<(), RemoteError> {
         let Some(rights) = Rights::ask(self.remote, names).await? else {
-            let message = "the brokers do not tell the permissions of the link's user, so those for the way back are not checked";
-            self.remark("unknown-rights", message, "rehearse the way back on a topic of its own");
+            let message = "the brokers do not tell the permissions of the link's user, so those for reverse replication are not checked";
+            self.remark("unknown-rights", message, "rehearse a rollback on a topic of its own");
             return Ok(());
         };
         let mut unheld = rights.topics_without(ALTER_CONFIGS);
@@ -134,7 +134,7 @@ impl Survey<'_> {
     fn hinders_way_back(&mut self, right: &str, names: &[impl std::fmt::Display], of: &str) {
         if !names.is_empty() {
             let message = format!(
-                "the link's user lacks {right} on {}, so there is no way back for {of}",
+                "the link's user lacks {right} on {}, so there is no reverse replication for {of}",
                 some_of(names)
             );
             self.remark(

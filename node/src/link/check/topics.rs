@@ -35,8 +35,7 @@ impl Survey<'_> {
             return self.remark("no-topics", "the other cluster shows no topic to copy", remedy);
         }
         if strandline_kafka::remote::is_redpanda(&self.there.cluster_id) {
-            let message =
-                "the way back to Redpanda ends at a partition's first transaction or dropped duplicate here";
+            let message = "reverse replication to Redpanda ends at a partition's first transaction or dropped duplicate here";
             self.remark("redpanda", message, "move the groups of such topics before their producers");
         }
         let described = describe::topics(self.context, self.remote, &names).await.unwrap_or_else(|error| {
@@ -202,7 +201,7 @@ impl Survey<'_> {
         }
         if self.link.kind == LinkKind::Kafka && !timed.is_empty() {
             let message = format!(
-                "only the other cluster limits timestamps, so a producer's wrong clock can stop the way back of {}",
+                "only the other cluster limits timestamps, so a producer's wrong clock can stop reverse replication of {}",
                 some_of(&timed)
             );
             let remedy =

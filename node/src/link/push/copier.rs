@@ -202,7 +202,7 @@ impl Copier {
         if count > DELETED_MAX {
             return Err(Failure::Diverged(format!(
                 "the records from offset {} to {log_start} were deleted here before they were copied back, so this \
-                 partition has no way back",
+                 partition has no reverse replication",
                 self.position
             )));
         }
@@ -344,7 +344,7 @@ impl Copier {
             Failure::Stopped(reason) | Failure::Diverged(reason) => {
                 self.report(|progress| {
                     if progress.stopped.is_none() {
-                        tracing::warn!(%topic, partition, "the way back has stopped: {reason}");
+                        tracing::warn!(%topic, partition, "reverse replication has stopped: {reason}");
                     }
                     (progress.joined, progress.waiting, progress.stopped) = (false, None, Some(reason));
                 });
@@ -380,7 +380,7 @@ fn is_consumed(image: &Image, tp: TopicPartition, offset: Offset) -> bool {
 
 fn differs_at(offset: Offset) -> Failure {
     Failure::Diverged(format!(
-        "the log there differs from this one at offset {offset}, so this partition has no way back"
+        "the log there differs from this one at offset {offset}, so this partition has no reverse replication"
     ))
 }
 

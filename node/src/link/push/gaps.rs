@@ -178,7 +178,7 @@ impl Gaps {
         if way.links.context.image().links.get(&way.name).is_some_and(|link| is_redpanda(&link.cluster_id)) {
             return Err(Failure::Stopped(format!(
                 "offset {position} has no record, and Redpanda cannot leave out a single offset; the partition has \
-                 no way back from there on, so move its groups here"
+                 no reverse replication from there on, so move its groups here"
             )));
         }
         let id = format!("strandline-link-{}-{}-{}", way.name, of.topic, of.tp.partition.0);

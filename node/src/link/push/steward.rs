@@ -36,8 +36,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 const PARTS: [(&str, &str); 5] = [
     ("producer id", "records cannot be copied back without a producer id"),
     ("fence", "the rule that denies writes there cannot be changed"),
-    ("topics from here", "topics that were created here have no way back"),
-    ("partitions from here", "partitions that were added here have no way back"),
+    ("topics from here", "topics that were created here have no reverse replication"),
+    ("partitions from here", "partitions that were added here have no reverse replication"),
     ("writes there", "the other cluster may have records that this one lacks"),
 ];
 

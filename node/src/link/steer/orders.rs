@@ -157,7 +157,7 @@ impl Links {
                     }
                     LinkState::Open => {
                         return Err(refused(format!(
-                            "topic '{}' has no way back, so the other cluster lacks its newest records; name the \
+                            "topic '{}' has no reverse replication, so the other cluster lacks its newest records; name the \
                              other topics",
                             topic.name
                         )));

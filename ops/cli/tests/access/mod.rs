@@ -149,7 +149,7 @@ fn a_user_may_do_what_a_rule_allows_and_learns_what_it_may_not() {
     // Nobody gets in without a login, with a wrong password or under an unknown name.
     let nobody = cluster.cli().run(&["topic", "list"]);
     assert_eq!(nobody.status.code(), Some(6), "{}", String::from_utf8_lossy(&nobody.stderr));
-    assert!(String::from_utf8_lossy(&nobody.stderr).contains("must log in"));
+    assert!(String::from_utf8_lossy(&nobody.stderr).contains("must authenticate"));
     cluster.refuses("alice", "wrong", &["topic", "list"], 6, &["refused the login", "wrong password"]);
     cluster.refuses("mallory", "wrong", &["topic", "list"], 6, &["wrong password"]);
 

@@ -159,7 +159,9 @@ impl<'a> Plan<'a> {
             Unequal::Remote(error) if super::super::there::has_members(&error) => {
                 "it has worked here and has members on the other cluster; stop it on one of them".to_owned()
             }
-            why => format!("its start offsets have no way back: {why}; if it needs none, exclude it"),
+            why => {
+                format!("its start offsets have no reverse replication: {why}; if it needs none, exclude it")
+            }
         }))
     }
 
